@@ -66,9 +66,9 @@ pub(crate) use copies::{CheckpointRef, CopyOutcome, CopyReport, CopySource, Expe
 use decide::RoundTask;
 pub(crate) use error::LeaderError;
 pub(crate) use event::{
-    AgentAttach, AgentDirective, AgentHello, AgentReport, Annotation, ClientRequest, ClusterInfo,
-    CoordinatorRequest, DesiredWorker, DetachReason, Event, JobAction, ReplaceProgress, Reply,
-    SliceWritten, Submission, WireLoad, WorkerAttach, WorkerDirective, WorkerHello, WorkerReport,
+    AgentAttach, AgentDirective, AgentHello, AgentReport, ClientRequest, ClusterInfo,
+    CoordinatorRequest, DesiredWorker, DetachReason, Event, ReplaceProgress, Reply, SliceWritten,
+    StateChange, Submission, WireLoad, WorkerAttach, WorkerDirective, WorkerHello, WorkerReport,
 };
 use inputs::Inputs;
 use jobs::LiveJob;

@@ -10,7 +10,7 @@ use convoy_common::limits::MAX_LIFETIME_S;
 use convoy_proto::v1;
 use convoy_proto::v1::accounts_server::Accounts;
 use convoy_proto::v1::join_reply::Credentials;
-use convoy_state_machine::command::Origin;
+use convoy_state_machine::Command;
 use tonic::{Code, Request, Response, Status};
 
 use super::{Api, callers, convert};
@@ -58,11 +58,9 @@ impl Accounts for Api {
         let (caller, request) = self.split_request(request)?;
         let change = convert::account_change(request.change, unix_seconds())?;
         self.await_first_version().await?;
-        self.change_accounts(
-            change,
-            callers::origin(&caller, request.client_id, request.sequence),
-        )
-        .await?;
+        let origin = callers::origin(&caller, request.client_id, request.sequence);
+        self.change_state(Command::ChangeAccounts(change), origin)
+            .await?;
         Ok(Response::new(v1::AccountChanged {}))
     }
 
@@ -83,10 +81,8 @@ impl Accounts for Api {
             let highest_id = used_ids.fold(cluster.accounts().newest_coordinator(), ReplicaId::max);
             let id = highest_id.max(self.directory.own_id()).next();
             attempts += 1;
-            match self
-                .change_accounts(AccountChange::ReserveCoordinator { id }, None)
-                .await
-            {
+            let command = Command::ChangeAccounts(AccountChange::ReserveCoordinator { id });
+            match self.change_state(command, None).await {
                 Err(status)
                     if status.code() == Code::FailedPrecondition
                         && attempts < MAX_RESERVE_ATTEMPTS => {}
@@ -220,21 +216,5 @@ impl Api {
         let members = addresses.filter(|(id, _)| !departed.contains(id));
         let members = members.map(|(id, address)| (id.0, address.to_string()));
         Ok(members.collect())
-    }
-
-    async fn change_accounts(
-        &self,
-        change: AccountChange,
-        origin: Option<Origin>,
-    ) -> Result<(), Status> {
-        let change = Box::new(change);
-        self.call_leader(|reply| {
-            Event::Client(ClientRequest::ChangeAccounts {
-                change,
-                origin,
-                reply,
-            })
-        })
-        .await
     }
 }

@@ -21,7 +21,7 @@ pub(super) use accounts::{account_change, revocations, users};
 pub(super) use chaos::{coordinator_fault, node_fault};
 pub(super) use events::{curve, event_query, events};
 pub(super) use incoming::{
-    agent_hello, agent_report, annotation, job_id, node_id, submission, worker_hello, worker_report,
+    agent_hello, agent_report, job_id, node_id, submission, worker_hello, worker_report,
 };
 pub(super) use lists::{job_query, jobs, ledger, node, nodes, submitted_spec};
 pub(super) use logs::{parse_query as parse_log_request, part as log_part};

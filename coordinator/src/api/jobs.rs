@@ -2,6 +2,7 @@
 
 use convoy_proto::v1;
 use convoy_proto::v1::jobs_server::Jobs;
+use convoy_state_machine::Command;
 use convoy_wire::redirect::Redirect;
 use futures::stream;
 use tokio_stream::StreamExt;
@@ -10,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::events::ReadSource;
 use super::{Api, ResponseStream, callers, convert};
-use crate::leader::{ClientRequest, Event, JobAction};
+use crate::leader::{ClientRequest, Event, StateChange};
 
 #[tonic::async_trait]
 impl Jobs for Api {
@@ -34,14 +35,10 @@ impl Jobs for Api {
         request: Request<v1::CancelRequest>,
     ) -> Result<Response<v1::CancelReply>, Status> {
         let (caller, request) = self.split_request(request)?;
-        let v1::CancelRequest {
-            job_id,
-            reason,
-            client_id,
-            sequence,
-        } = request;
-        let origin = callers::origin(&caller, client_id, sequence);
-        self.control_job(&job_id, JobAction::Cancel { reason }, origin)
+        let origin = callers::origin(&caller, request.client_id, request.sequence);
+        let job = convert::job_id(&request.job_id)?;
+        let reason = request.reason;
+        self.change_state(Command::CancelJob { job, reason }, origin)
             .await?;
         Ok(Response::new(v1::CancelReply {}))
     }
@@ -51,14 +48,10 @@ impl Jobs for Api {
         request: Request<v1::PauseRequest>,
     ) -> Result<Response<v1::PauseReply>, Status> {
         let (caller, request) = self.split_request(request)?;
-        let v1::PauseRequest {
-            job_id,
-            reason,
-            client_id,
-            sequence,
-        } = request;
-        let origin = callers::origin(&caller, client_id, sequence);
-        self.control_job(&job_id, JobAction::Pause { reason }, origin)
+        let origin = callers::origin(&caller, request.client_id, request.sequence);
+        let job = convert::job_id(&request.job_id)?;
+        let reason = request.reason;
+        self.change_state(Command::PauseJob { job, reason }, origin)
             .await?;
         Ok(Response::new(v1::PauseReply {}))
     }
@@ -68,14 +61,10 @@ impl Jobs for Api {
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeReply>, Status> {
         let (caller, request) = self.split_request(request)?;
-        let v1::ResumeRequest {
-            job_id,
-            from_start,
-            client_id,
-            sequence,
-        } = request;
-        let origin = callers::origin(&caller, client_id, sequence);
-        self.control_job(&job_id, JobAction::Resume { from_start }, origin)
+        let origin = callers::origin(&caller, request.client_id, request.sequence);
+        let job = convert::job_id(&request.job_id)?;
+        let from_start = request.from_start;
+        self.change_state(StateChange::ResumeJob { job, from_start }, origin)
             .await?;
         Ok(Response::new(v1::ResumeReply {}))
     }
@@ -85,8 +74,10 @@ impl Jobs for Api {
         request: Request<v1::AnnotateRequest>,
     ) -> Result<Response<v1::AnnotateReply>, Status> {
         let (caller, request) = self.split_request(request)?;
-        let annotation = Box::new(convert::annotation(&caller, request)?);
-        self.call_leader(|reply| Event::Client(ClientRequest::Annotate { annotation, reply }))
+        let origin = callers::origin(&caller, request.client_id, request.sequence);
+        let job = convert::job_id(&request.job_id)?;
+        let (key, value) = (request.key, request.value);
+        self.change_state(Command::AnnotateJob { job, key, value }, origin)
             .await?;
         Ok(Response::new(v1::AnnotateReply {}))
     }
@@ -96,14 +87,10 @@ impl Jobs for Api {
         request: Request<v1::DrainNodeRequest>,
     ) -> Result<Response<v1::DrainNodeReply>, Status> {
         let (caller, request) = self.split_request(request)?;
-        let v1::DrainNodeRequest {
-            node_id,
-            reason,
-            client_id,
-            sequence,
-        } = request;
-        let origin = callers::origin(&caller, client_id, sequence);
-        self.drain(node_id, reason, origin).await?;
+        let origin = callers::origin(&caller, request.client_id, request.sequence);
+        let (node, reason) = (convert::node_id(request.node_id)?, request.reason);
+        self.change_state(Command::DrainNode { node, reason }, origin)
+            .await?;
         Ok(Response::new(v1::DrainNodeReply {}))
     }
 

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::{Api, convert};
-use crate::leader::{ClientRequest, Event, JobAction, LeaderError, Reply, SessionId};
+use crate::leader::{ClientRequest, Event, LeaderError, Reply, SessionId, StateChange};
 
 impl Api {
     /// Builds an event with a reply channel, sends it to the leader loop and waits for the reply.
@@ -27,37 +27,16 @@ impl Api {
             .map_err(|error| convert::status(&error))
     }
 
-    /// Drains a node, or lets it accept workers again if `reason` is `None`.
-    pub(super) async fn drain(
+    /// Returns once the change is committed and applied.
+    pub(super) async fn change_state(
         &self,
-        node: String,
-        reason: Option<String>,
+        change: impl Into<StateChange>,
         origin: Option<Origin>,
     ) -> Result<(), Status> {
-        let node = convert::node_id(node)?;
+        let change = change.into();
         self.call_leader(|reply| {
-            Event::Client(ClientRequest::Drain {
-                node,
-                reason,
-                origin,
-                reply,
-            })
-        })
-        .await
-    }
-
-    /// Requests a change to a job, such as pausing or cancelling it.
-    pub(super) async fn control_job(
-        &self,
-        job: &str,
-        action: JobAction,
-        origin: Option<Origin>,
-    ) -> Result<(), Status> {
-        let job = convert::job_id(job)?;
-        self.call_leader(|reply| {
-            Event::Client(ClientRequest::ControlJob {
-                job,
-                action,
+            Event::Client(ClientRequest::Change {
+                change,
                 origin,
                 reply,
             })

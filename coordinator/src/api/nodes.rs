@@ -5,7 +5,7 @@ use convoy_proto::v1::nodes_server::Nodes;
 use tonic::{Request, Response, Status};
 
 use super::{Api, callers, convert};
-use crate::leader::{ClientRequest, Event};
+use crate::leader::{ClientRequest, Event, StateChange};
 
 #[tonic::async_trait]
 impl Nodes for Api {
@@ -25,23 +25,10 @@ impl Nodes for Api {
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeReply>, Status> {
         let (caller, request) = self.split_request(request)?;
-        let v1::RemoveNodeRequest {
-            node_id,
-            client_id,
-            sequence,
-            force,
-        } = request;
-        let node = convert::node_id(node_id)?;
-        let origin = callers::origin(&caller, client_id, sequence);
-        self.call_leader(|reply| {
-            Event::Client(ClientRequest::RemoveNode {
-                node,
-                force,
-                origin,
-                reply,
-            })
-        })
-        .await?;
+        let origin = callers::origin(&caller, request.client_id, request.sequence);
+        let (node, force) = (convert::node_id(request.node_id)?, request.force);
+        self.change_state(StateChange::RemoveNode { node, force }, origin)
+            .await?;
         Ok(Response::new(v1::RemoveNodeReply {}))
     }
 }

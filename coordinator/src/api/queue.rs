@@ -3,6 +3,7 @@
 use convoy_common::ids::UserName;
 use convoy_proto::v1;
 use convoy_proto::v1::queue_server::Queue;
+use convoy_state_machine::Command;
 use convoy_state_machine::command::Origin;
 use tonic::{Request, Response, Status};
 
@@ -19,15 +20,8 @@ impl Api {
     ) -> Result<(), Status> {
         let user = UserName::try_from(user)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        self.call_leader(|reply| {
-            Event::Client(ClientRequest::SetQuota {
-                user,
-                slots,
-                origin,
-                reply,
-            })
-        })
-        .await
+        self.change_state(Command::SetQuota { user, slots }, origin)
+            .await
     }
 }
 
@@ -39,12 +33,13 @@ impl Queue for Api {
     ) -> Result<Response<v1::ChangeJobReply>, Status> {
         let (caller, request) = self.split_request(request)?;
         let change = convert::job_change(
+            &request.job_id,
             request.workers,
             request.min_workers,
             request.priority.as_deref(),
         )?;
         let origin = callers::origin(&caller, request.client_id, request.sequence);
-        self.control_job(&request.job_id, change, origin).await?;
+        self.change_state(change, origin).await?;
         Ok(Response::new(v1::ChangeJobReply {}))
     }
 

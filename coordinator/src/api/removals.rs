@@ -5,12 +5,13 @@ use convoy_common::accounts::Role;
 use convoy_common::limits::MAX_NAMED_JOBS;
 use convoy_proto::v1;
 use convoy_proto::v1::removals_server::Removals;
+use convoy_state_machine::Command;
 use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::{Api, callers, convert};
 use crate::leader::{
-    CleanDirective, CleanOptions, CleanupRequest, ClientRequest, Event, JobAction, RemovedJob,
+    CleanDirective, CleanOptions, CleanupRequest, ClientRequest, Event, RemovedJob,
 };
 
 #[tonic::async_trait]
@@ -21,8 +22,8 @@ impl Removals for Api {
     ) -> Result<Response<v1::RemoveJobReply>, Status> {
         let (caller, request) = self.split_request(request)?;
         let origin = callers::origin(&caller, request.client_id, request.sequence);
-        let models = request.models;
-        self.control_job(&request.job_id, JobAction::Remove { models }, origin)
+        let (job, models) = (convert::job_id(&request.job_id)?, request.models);
+        self.change_state(Command::RemoveJob { job, models }, origin)
             .await?;
         Ok(Response::new(v1::RemoveJobReply {}))
     }

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use super::jobs::may_move;
 use super::proposals::Waiter;
 use super::sessions::Sessions;
-use super::{ClientRequest, JobAction, Leader, LeaderError, NumberedView, Reply, Submission};
+use super::{ClientRequest, Leader, LeaderError, NumberedView, Reply, StateChange, Submission};
 use crate::command_log::Log;
 use chaos::FaultRequests;
 use logs::FileReads;
@@ -70,7 +70,6 @@ impl Clients {
 }
 
 impl<L: Log> Leader<L> {
-    #[expect(clippy::too_many_lines, reason = "one arm for each request")]
     pub(super) fn on_client_request(&mut self, request: ClientRequest) {
         let (command, waiter) = match request {
             ClientRequest::Submit { submission, reply } => {
@@ -87,66 +86,14 @@ impl<L: Log> Leader<L> {
                 };
                 (command.with_origin(Some(origin)), Waiter::Submit(reply))
             }
-            ClientRequest::ControlJob {
-                job,
-                action,
-                origin,
-                reply,
-            } => (
-                self.job_command(job, action).with_origin(origin),
-                Waiter::Client(reply),
-            ),
-            ClientRequest::Annotate { annotation, reply } => {
-                let (job, key, value) = (annotation.job, annotation.key, annotation.value);
-                let command = Command::AnnotateJob { job, key, value };
-                (
-                    command.with_origin(annotation.origin),
-                    Waiter::Client(reply),
-                )
-            }
-            ClientRequest::Drain {
-                node,
-                reason,
-                origin,
-                reply,
-            } => {
-                let command = Command::DrainNode { node, reason };
-                (command.with_origin(origin), Waiter::Client(reply))
-            }
-            ClientRequest::RemoveNode {
-                node,
-                force,
-                origin,
-                reply,
-            } => {
-                let command = match self.cluster.version() >= ClusterVersion::DURABLE {
-                    true => Command::ForgetNode(NodeRemoval { node, force }),
-                    false => match self.cluster.check_last_copies(&node) {
-                        Err(rejection) if !force => {
-                            return reply.send(Err(LeaderError::State(rejection)));
-                        }
-                        Ok(()) | Err(_) => Command::RemoveNode { node },
-                    },
-                };
-                (command.with_origin(origin), Waiter::Client(reply))
-            }
-            ClientRequest::ChangeAccounts {
+            ClientRequest::Change {
                 change,
                 origin,
                 reply,
-            } => {
-                let command = Command::ChangeAccounts(*change);
-                (command.with_origin(origin), Waiter::Client(reply))
-            }
-            ClientRequest::SetQuota {
-                user,
-                slots,
-                origin,
-                reply,
-            } => (
-                Command::SetQuota { user, slots }.with_origin(origin),
-                Waiter::Client(reply),
-            ),
+            } => match self.command_for(change) {
+                Ok(command) => (command.with_origin(origin), Waiter::Client(reply)),
+                Err(error) => return reply.send(Err(error)),
+            },
             read @ (ClientRequest::Describe { .. }
             | ClientRequest::Watch { .. }
             | ClientRequest::Spec { .. }
@@ -165,17 +112,21 @@ impl<L: Log> Leader<L> {
         self.proposals.propose(command, waiter);
     }
 
-    fn job_command(&mut self, job: JobId, order: JobAction) -> Command {
-        match order {
-            JobAction::Cancel { reason } => Command::CancelJob { job, reason },
-            JobAction::Remove { models } => Command::RemoveJob { job, models },
-            JobAction::Change { workers, priority } => Command::ChangeJob {
-                job,
-                workers,
-                priority,
-            },
-            JobAction::Pause { reason } => Command::PauseJob { job, reason },
-            JobAction::Resume { from_start } => {
+    fn command_for(&mut self, change: StateChange) -> Result<Command, LeaderError> {
+        Ok(match change {
+            StateChange::Command(command) => *command,
+            StateChange::RemoveNode { node, force }
+                if self.cluster.version() >= ClusterVersion::DURABLE =>
+            {
+                Command::ForgetNode(NodeRemoval { node, force })
+            }
+            StateChange::RemoveNode { node, force } => {
+                match self.cluster.check_last_copies(&node) {
+                    Err(rejection) if !force => return Err(LeaderError::State(rejection)),
+                    Ok(()) | Err(_) => Command::RemoveNode { node },
+                }
+            }
+            StateChange::ResumeJob { job, from_start } => {
                 let restart_attempt = from_start.then(|| self.leadership.next_attempt());
                 let record = self.cluster.job(&job);
                 let may_move =
@@ -186,7 +137,7 @@ impl<L: Log> Leader<L> {
                     may_move,
                 }
             }
-        }
+        })
     }
 
     /// Serves a read from the local state, even on a follower, which lacks the leader's volatile
@@ -212,12 +163,7 @@ impl<L: Log> Leader<L> {
             | ClientRequest::State { .. }
             | ClientRequest::ListNodes { .. }) => self.serve(read),
             other @ (ClientRequest::Submit { .. }
-            | ClientRequest::ControlJob { .. }
-            | ClientRequest::Annotate { .. }
-            | ClientRequest::Drain { .. }
-            | ClientRequest::ChangeAccounts { .. }
-            | ClientRequest::SetQuota { .. }
-            | ClientRequest::RemoveNode { .. }
+            | ClientRequest::Change { .. }
             | ClientRequest::Watch { .. }
             | ClientRequest::ReadLog { .. }
             | ClientRequest::ReadSlice { .. }
@@ -271,13 +217,9 @@ impl<L: Log> Leader<L> {
             } => {
                 reply.send(Ok(self.list_nodes(after.as_ref(), limit)));
             }
-            write @ (ClientRequest::Submit { .. }
-            | ClientRequest::ControlJob { .. }
-            | ClientRequest::Annotate { .. }
-            | ClientRequest::Drain { .. }
-            | ClientRequest::ChangeAccounts { .. }
-            | ClientRequest::SetQuota { .. }
-            | ClientRequest::RemoveNode { .. }) => self.on_client_request(write),
+            write @ (ClientRequest::Submit { .. } | ClientRequest::Change { .. }) => {
+                self.on_client_request(write)
+            }
         }
     }
 

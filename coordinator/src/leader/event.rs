@@ -32,7 +32,7 @@ use super::{
 };
 use crate::command_log::LogEvent;
 
-pub(crate) use clients::{Annotation, ClientRequest, JobAction, Submission};
+pub(crate) use clients::{ClientRequest, StateChange, Submission};
 pub(crate) use coordinators::{ClusterInfo, CoordinatorRequest, ReplaceProgress};
 
 /// An input to the leader loop.

@@ -33,8 +33,7 @@ use convoy_state_machine::{Cluster, Command, Envelope, Rejection};
 use super::proposals::Waiter;
 use super::sessions::MAX_QUEUED_DIRECTIVES;
 use super::{
-    AgentDirective, AgentReport, ClientRequest, JobAction, LeaderError, WorkerDirective,
-    WorkerReport,
+    AgentDirective, AgentReport, ClientRequest, LeaderError, WorkerDirective, WorkerReport,
 };
 use crate::command_log::{InMemoryLog, Log, LogEvent, ProposalId, ReadId};
 use fixture::{Fixture, job_id, node, progress};
@@ -384,14 +383,11 @@ fn unknown_job_error_names_the_job() {
     });
     let error = error.expect_err("there is none");
     assert_eq!(error.to_string(), "there is no job other-7");
-    let error = fixture.request(|reply| ClientRequest::ControlJob {
+    let cancel = Command::CancelJob {
         job: job.clone(),
-        action: JobAction::Cancel {
-            reason: "why not".to_owned(),
-        },
-        origin: None,
-        reply,
-    });
+        reason: "why not".to_owned(),
+    };
+    let error = fixture.change(cancel, None);
     assert_eq!(
         error,
         Err(LeaderError::State(Rejection::UnknownJob { job }))

@@ -22,8 +22,7 @@ use tonic::Status;
 use super::{chaos, copies, inputs, load, logs, numerics, recovery, switch};
 use crate::api::callers;
 use crate::leader::{
-    Activity, AgentHello, AgentReport, Annotation, SliceWritten, Submission, WorkerHello,
-    WorkerReport,
+    Activity, AgentHello, AgentReport, SliceWritten, Submission, WorkerHello, WorkerReport,
 };
 
 /// Bytes of a SHA-256 or BLAKE3.
@@ -60,25 +59,6 @@ pub(in crate::api) fn submission(
         spec,
         workers,
         request: common_wire::scheduling::parse_request(request).map_err(malformed)?,
-    })
-}
-
-pub(in crate::api) fn annotation(
-    caller: &Principal,
-    request: v1::AnnotateRequest,
-) -> Result<Annotation, Status> {
-    let v1::AnnotateRequest {
-        job_id: job,
-        key,
-        value,
-        client_id,
-        sequence,
-    } = request;
-    Ok(Annotation {
-        job: job_id(&job)?,
-        key,
-        value,
-        origin: callers::origin(caller, client_id, sequence),
     })
 }
 

@@ -2,11 +2,9 @@
 
 use convoy_common::scheduling::WorkerRange;
 use convoy_proto::v1;
-use convoy_state_machine::Cluster;
 use convoy_state_machine::view::SchedulingView;
+use convoy_state_machine::{Cluster, Command};
 use tonic::Status;
-
-use crate::leader::JobAction;
 
 pub(super) fn scheduling(scheduling: &SchedulingView) -> v1::Scheduling {
     v1::Scheduling {
@@ -19,19 +17,21 @@ pub(super) fn scheduling(scheduling: &SchedulingView) -> v1::Scheduling {
 }
 
 pub(in crate::api) fn job_change(
+    job: &str,
     max: Option<u32>,
     min: Option<u32>,
     priority: Option<&str>,
-) -> Result<JobAction, Status> {
+) -> Result<Command, Status> {
     if min.is_some() && max.is_none() {
         return Err(Status::invalid_argument(
             "`min_workers` needs `workers`, the most that the job may have",
         ));
     }
     let priority = priority.map(str::parse).transpose();
-    Ok(JobAction::Change {
+    Ok(Command::ChangeJob {
         workers: max.map(|max| WorkerRange { min, max }),
         priority: priority.map_err(super::incoming::malformed)?,
+        job: super::job_id(job)?,
     })
 }
 

@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use convoy_access::gate::Principal;
 use convoy_common::scheduling::{JobRequest, Priority};
 use convoy_common::spec::JobSpec;
+use convoy_state_machine::Command;
 use convoy_state_machine::command::Origin;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -19,7 +20,7 @@ use super::super::{Api, callers, convert};
 use super::extract::{Checked, JsonBody, RawBody};
 use super::forward::IDEMPOTENCY_KEY;
 use super::problem::{ApiError, Refusals};
-use crate::leader::{ClientRequest, Event, JobAction, Submission};
+use crate::leader::{ClientRequest, Event, StateChange, Submission};
 
 /// A job to train.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -160,7 +161,8 @@ pub(super) async fn cancel(
     requester: Requester,
     JsonBody(Why { reason }): JsonBody<Why>,
 ) -> Result<StatusCode, ApiError> {
-    control_job(&api, &job, JobAction::Cancel { reason }, requester).await
+    let job = convert::job_id(&job)?;
+    change_state(&api, Command::CancelJob { job, reason }, requester).await
 }
 
 /// Pause a job
@@ -173,7 +175,8 @@ pub(super) async fn pause(
     requester: Requester,
     JsonBody(Why { reason }): JsonBody<Why>,
 ) -> Result<StatusCode, ApiError> {
-    control_job(&api, &job, JobAction::Pause { reason }, requester).await
+    let job = convert::job_id(&job)?;
+    change_state(&api, Command::PauseJob { job, reason }, requester).await
 }
 
 /// Where a job resumes.
@@ -192,16 +195,16 @@ pub(super) async fn resume(
     requester: Requester,
     JsonBody(Resumption { from_start }): JsonBody<Resumption>,
 ) -> Result<StatusCode, ApiError> {
-    control_job(&api, &job, JobAction::Resume { from_start }, requester).await
+    let job = convert::job_id(&job)?;
+    change_state(&api, StateChange::ResumeJob { job, from_start }, requester).await
 }
 
-async fn control_job(
+async fn change_state(
     api: &Api,
-    job: &str,
-    action: JobAction,
+    change: impl Into<StateChange>,
     requester: Requester,
 ) -> Result<StatusCode, ApiError> {
-    api.control_job(job, action, Some(requester.origin)).await?;
+    api.change_state(change, Some(requester.origin)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -213,7 +216,8 @@ pub(super) async fn drain(
     requester: Requester,
     JsonBody(Why { reason }): JsonBody<Why>,
 ) -> Result<StatusCode, ApiError> {
-    set_drain(&api, node, Some(reason), requester).await
+    let (node, reason) = (convert::node_id(node)?, Some(reason));
+    change_state(&api, Command::DrainNode { node, reason }, requester).await
 }
 
 /// Let a drained node accept workers again
@@ -223,7 +227,8 @@ pub(super) async fn undrain(
     Checked(Path(node)): Checked<Path<String>>,
     requester: Requester,
 ) -> Result<StatusCode, ApiError> {
-    set_drain(&api, node, None, requester).await
+    let node = convert::node_id(node)?;
+    change_state(&api, Command::DrainNode { node, reason: None }, requester).await
 }
 
 /// Options for removing a node.
@@ -245,27 +250,8 @@ pub(super) async fn remove_node(
     Checked(Path(node)): Checked<Path<String>>,
     requester: Requester,
 ) -> Result<StatusCode, ApiError> {
-    let (node, origin) = (convert::node_id(node)?, Some(requester.origin));
-    api.call_leader(|reply| {
-        Event::Client(ClientRequest::RemoveNode {
-            node,
-            force: options.force.unwrap_or(false),
-            origin,
-            reply,
-        })
-    })
-    .await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-async fn set_drain(
-    api: &Api,
-    node: String,
-    reason: Option<String>,
-    requester: Requester,
-) -> Result<StatusCode, ApiError> {
-    api.drain(node, reason, Some(requester.origin)).await?;
-    Ok(StatusCode::NO_CONTENT)
+    let (node, force) = (convert::node_id(node)?, options.force.unwrap_or(false));
+    change_state(&api, StateChange::RemoveNode { node, force }, requester).await
 }
 
 /// The caller of a mutating request, and the origin by which retries are deduplicated.

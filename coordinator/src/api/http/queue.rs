@@ -37,12 +37,12 @@ pub(super) async fn change(
 ) -> Result<StatusCode, ApiError> {
     let change: JobChange = body.json()?;
     let change = convert::job_change(
+        &job,
         change.workers,
         change.min_workers,
         change.priority.as_deref(),
     )?;
-    api.control_job(&job, change, Some(requester.origin))
-        .await?;
+    api.change_state(change, Some(requester.origin)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

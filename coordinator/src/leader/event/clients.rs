@@ -1,14 +1,13 @@
 //! The requests that API handlers send to the leader loop on behalf of clients.
 
-use convoy_common::accounts::AccountChange;
-use convoy_common::ids::{JobId, NodeId, UserName};
-use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
-use convoy_state_machine::Cluster;
+use convoy_common::ids::{JobId, NodeId};
+use convoy_common::scheduling::JobRequest;
 use convoy_state_machine::command::Origin;
 use convoy_state_machine::curve::CurvePoint;
 use convoy_state_machine::history::JobLedger;
 use convoy_state_machine::spec::StoredSpec;
 use convoy_state_machine::view::JobSummary;
+use convoy_state_machine::{Cluster, Command};
 use tokio::sync::watch;
 
 use super::super::{
@@ -24,37 +23,8 @@ pub(crate) enum ClientRequest {
         submission: Box<Submission>,
         reply: Reply<JobId>,
     },
-    ControlJob {
-        job: JobId,
-        action: JobAction,
-        origin: Option<Origin>,
-        reply: Reply<()>,
-    },
-    Annotate {
-        annotation: Box<Annotation>,
-        reply: Reply<()>,
-    },
-    Drain {
-        node: NodeId,
-        /// `None` ends the drain.
-        reason: Option<String>,
-        origin: Option<Origin>,
-        reply: Reply<()>,
-    },
-    RemoveNode {
-        node: NodeId,
-        force: bool,
-        origin: Option<Origin>,
-        reply: Reply<()>,
-    },
-    ChangeAccounts {
-        change: Box<AccountChange>,
-        origin: Option<Origin>,
-        reply: Reply<()>,
-    },
-    SetQuota {
-        user: UserName,
-        slots: u32,
+    Change {
+        change: StateChange,
         origin: Option<Origin>,
         reply: Reply<()>,
     },
@@ -126,12 +96,7 @@ impl ClientRequest {
     pub(in crate::leader) fn reject(self, error: LeaderError) {
         match self {
             Self::Submit { reply, .. } => reply.send(Err(error)),
-            Self::ControlJob { reply, .. }
-            | Self::Annotate { reply, .. }
-            | Self::Drain { reply, .. }
-            | Self::SetQuota { reply, .. }
-            | Self::ChangeAccounts { reply, .. }
-            | Self::RemoveNode { reply, .. } => reply.send(Err(error)),
+            Self::Change { reply, .. } => reply.send(Err(error)),
             Self::Describe { reply, .. } => reply.send(Err(error)),
             Self::Watch { reply, .. } => reply.send(Err(error)),
             Self::Spec { reply, .. } => reply.send(Err(error)),
@@ -149,25 +114,19 @@ impl ClientRequest {
     }
 }
 
-/// A change that a client requests to a job.
+/// A change to the replicated state that a client requests. The leader builds the commands that
+/// depend on its state.
 #[derive(Debug)]
-pub(crate) enum JobAction {
-    Cancel {
-        reason: String,
-    },
-    Remove {
-        models: bool,
-    },
-    Pause {
-        reason: String,
-    },
-    Resume {
-        from_start: bool,
-    },
-    Change {
-        workers: Option<WorkerRange>,
-        priority: Option<Priority>,
-    },
+pub(crate) enum StateChange {
+    Command(Box<Command>),
+    ResumeJob { job: JobId, from_start: bool },
+    RemoveNode { node: NodeId, force: bool },
+}
+
+impl From<Command> for StateChange {
+    fn from(command: Command) -> Self {
+        Self::Command(Box::new(command))
+    }
 }
 
 #[derive(Debug)]
@@ -176,12 +135,4 @@ pub(crate) struct Submission {
     pub(crate) spec: StoredSpec,
     pub(crate) workers: u32,
     pub(crate) request: JobRequest,
-}
-
-#[derive(Debug)]
-pub(crate) struct Annotation {
-    pub(crate) job: JobId,
-    pub(crate) key: String,
-    pub(crate) value: Option<String>,
-    pub(crate) origin: Option<Origin>,
 }

@@ -2,9 +2,9 @@
 
 use convoy_state_machine::command::Origin;
 use convoy_state_machine::job::{JobPhase, PhaseName};
-use convoy_state_machine::{Outcome, Rejection};
+use convoy_state_machine::{Command, Outcome, Rejection};
 
-use super::super::{Annotation, ClientRequest, JobAction, JobFilter, JobQuery, LeaderError};
+use super::super::{ClientRequest, JobFilter, JobQuery, LeaderError};
 use super::fixture::{Fixture, job_id, origin};
 use crate::command_log::Log;
 
@@ -13,13 +13,12 @@ fn annotate<L: Log>(
     value: Option<&str>,
     origin: Option<Origin>,
 ) -> Result<(), LeaderError> {
-    let annotation = Box::new(Annotation {
+    let command = Command::AnnotateJob {
         job: job_id("talk-1"),
         key: "note".to_owned(),
         value: value.map(str::to_owned),
-        origin,
-    });
-    fixture.request(|reply| ClientRequest::Annotate { annotation, reply })
+    };
+    fixture.change(command, origin)
 }
 
 fn read_note<L: Log>(fixture: &mut Fixture<L>) -> Option<String> {
@@ -30,14 +29,8 @@ fn read_note<L: Log>(fixture: &mut Fixture<L>) -> Option<String> {
 }
 
 fn cancel<L: Log>(fixture: &mut Fixture<L>, job: &str, sequence: u64) -> Result<(), LeaderError> {
-    fixture.request(|reply| ClientRequest::ControlJob {
-        job: job_id(job),
-        action: JobAction::Cancel {
-            reason: "no more".to_owned(),
-        },
-        origin: Some(origin(sequence)),
-        reply,
-    })
+    let (job, reason) = (job_id(job), "no more".to_owned());
+    fixture.change(Command::CancelJob { job, reason }, Some(origin(sequence)))
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use convoy_common::exit::{ExitCause, MemoryLimit};
 
 use super::fixture::{Fleet, numerics_class};
-use crate::leader::JobAction;
 
 const OOM: ExitCause = ExitCause::OutOfMemory(MemoryLimit::Kernel);
 
@@ -25,7 +24,7 @@ fn third_oom_fails_the_job_with_a_hint_and_resume_resets_the_count() {
         "worker 0 on node old",
         "raise the memory limit",
     ]);
-    fleet.send_order(JobAction::Resume { from_start: false });
+    fleet.resume(false);
     fleet.advance_s(1);
     kill_repeatedly(&mut fleet, OOM, 2, 1);
     assert_eq!(fleet.training_node(), Some("old"));

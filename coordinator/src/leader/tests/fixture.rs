@@ -12,6 +12,7 @@ use std::time::Duration;
 use convoy_common::ids::{Attempt, JobId, Position, ReplicaId, WorkerId, WorkerRef};
 use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::JobSpec;
+use convoy_state_machine::command::Origin;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::records::GenerationRecord;
 use convoy_state_machine::replica::Replica;
@@ -24,7 +25,8 @@ use tokio::sync::{oneshot, watch};
 use super::super::{
     AgentAttach, AgentDirective, AgentHello, AgentReport, ClientRequest, DetachReason,
     DirectiveReceiver, Event, Leader, LeaderError, LeaderParams, NumberedView, Reply, SessionId,
-    Submission, SwitchReport, WorkerAttach, WorkerDirective, WorkerHello, WorkerReport, channel,
+    StateChange, Submission, SwitchReport, WorkerAttach, WorkerDirective, WorkerHello,
+    WorkerReport, channel,
 };
 use crate::command_log::{InMemoryLog, Log};
 use crate::config::Timings;
@@ -175,6 +177,26 @@ impl<L: Log> Fixture<L> {
         let (reply, mut response) = oneshot::channel();
         self.handle(Event::Client(request(Reply(reply))));
         response.try_recv().expect("answered at once")
+    }
+
+    /// Requests a change of the replicated state, and expects an immediate response.
+    pub(super) fn change(
+        &mut self,
+        change: impl Into<StateChange>,
+        origin: Option<Origin>,
+    ) -> Result<(), LeaderError> {
+        let change = change.into();
+        self.request(|reply| ClientRequest::Change {
+            change,
+            origin,
+            reply,
+        })
+    }
+
+    pub(super) fn resume(&mut self, from_start: bool) {
+        let job = job_id("talk-1");
+        self.change(StateChange::ResumeJob { job, from_start }, None)
+            .unwrap();
     }
 
     /// Another coordinator introduces itself to the leader.

@@ -7,9 +7,6 @@ use convoy_state_machine::job::PhaseName;
 use convoy_state_machine::numerics::NumericsClass;
 
 use super::fixture::{Fleet, numerics_class};
-use crate::leader::JobAction;
-
-const RESUME: JobAction = JobAction::Resume { from_start: false };
 
 fn gpu(canary: u8) -> NumericsClass {
     NumericsClass {
@@ -53,7 +50,7 @@ fn job_leaves_gpus_for_cpus_only_when_it_is_resumed() {
     let mut fleet = stranded(gpu(1), numerics_class(2), false);
     fleet.advance_s(700);
     assert_eq!(fleet.training_node(), None);
-    fleet.send_order(RESUME);
+    fleet.resume(false);
     fleet.advance_s(2);
     assert_moved_to_new_node(&fleet);
 }
@@ -62,7 +59,7 @@ fn job_leaves_gpus_for_cpus_only_when_it_is_resumed() {
 fn moving_job_prefers_other_gpus_to_cpus() {
     let mut fleet = stranded(gpu(1), gpu(2), false);
     fleet.start_node("plain", numerics_class(3));
-    fleet.send_order(RESUME);
+    fleet.resume(false);
     fleet.advance_s(3);
     assert_moved_to_new_node(&fleet);
 }
@@ -74,7 +71,7 @@ fn resumed_job_finds_its_own_kind_among_many_other_nodes() {
         fleet.start_node(&format!("new-{number}"), numerics_class(2));
     }
     fleet.start_node("spare", numerics_class(1));
-    fleet.send_order(RESUME);
+    fleet.resume(false);
     fleet.advance_s(5);
     assert_eq!(fleet.training_node(), Some("spare"));
     assert_eq!(fleet.job().comparable_until(), None);
@@ -87,7 +84,7 @@ fn resumed_job_finds_its_own_kind_among_many_other_nodes() {
 #[test]
 fn resume_of_a_job_that_trains_allows_no_later_move() {
     let mut fleet = Fleet::training(numerics_class(1), false);
-    fleet.send_order(RESUME);
+    fleet.resume(false);
     fleet.start_node("new", numerics_class(2));
     fleet.lose_node("old");
     fleet.advance_s(30);
@@ -97,7 +94,7 @@ fn resume_of_a_job_that_trains_allows_no_later_move() {
 #[test]
 fn same_hardware_job_waits_for_a_node_of_its_kind() {
     let mut fleet = stranded(numerics_class(1), numerics_class(2), true);
-    fleet.send_order(RESUME);
+    fleet.resume(false);
     fleet.advance_s(700);
     let reason = fleet.scene.reason();
     assert!(reason.contains("elastic.same_hardware"), "{reason}");
@@ -111,7 +108,7 @@ fn same_hardware_job_waits_for_a_node_of_its_kind() {
 #[test]
 fn job_restarted_from_scratch_on_other_hardware_stays_bitwise_comparable() {
     let mut fleet = stranded(numerics_class(1), numerics_class(2), false);
-    fleet.send_order(JobAction::Resume { from_start: true });
+    fleet.resume(true);
     fleet.advance_s(2);
     assert_eq!(fleet.training_node(), Some("new"));
     assert_eq!(fleet.job().comparable_until(), None);

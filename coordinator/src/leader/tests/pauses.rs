@@ -1,24 +1,18 @@
 //! Tests how the leader pauses and resumes jobs.
 
+use convoy_state_machine::Command;
 use convoy_state_machine::job::PhaseName;
 
 use super::fixture::{Fixture, job_id};
 use crate::command_log::{InMemoryLog, Log};
-use crate::leader::{ClientRequest, JobAction, WorkerDirective};
-
-fn send_order<L: Log>(fixture: &mut Fixture<L>, action: JobAction) {
-    let result = fixture.request(|reply| ClientRequest::ControlJob {
-        job: job_id("talk-1"),
-        action,
-        origin: None,
-        reply,
-    });
-    assert_eq!(result, Ok(()));
-}
+use crate::leader::WorkerDirective;
 
 fn pause<L: Log>(fixture: &mut Fixture<L>) {
     let reason = "others are in a hurry".to_owned();
-    send_order(fixture, JobAction::Pause { reason });
+    let job = job_id("talk-1");
+    fixture
+        .change(Command::PauseJob { job, reason }, None)
+        .unwrap();
 }
 
 fn state<L: Log>(fixture: &Fixture<L>) -> PhaseName {
@@ -40,7 +34,7 @@ fn job_resumed_before_its_workers_left_keeps_training_and_can_be_paused_again() 
     for _ in 0..2 {
         pause(&mut fixture);
         assert!(was_asked_to_leave(&mut fixture));
-        send_order(&mut fixture, JobAction::Resume { from_start: false });
+        fixture.resume(false);
         fixture.advance_ms(1_000, &[0, 1]);
         assert!(!was_asked_to_leave(&mut fixture));
         assert_eq!(state(&fixture), PhaseName::Training);
@@ -51,9 +45,12 @@ fn job_resumed_before_its_workers_left_keeps_training_and_can_be_paused_again() 
 fn job_that_ended_before_it_trained_waits_for_slots_once_it_is_resumed() {
     let mut fixture = Fixture::placed();
     let reason = "no more".to_owned();
-    send_order(&mut fixture, JobAction::Cancel { reason });
+    let job = job_id("talk-1");
+    fixture
+        .change(Command::CancelJob { job, reason }, None)
+        .unwrap();
     // Its workers still hold the only slots.
-    send_order(&mut fixture, JobAction::Resume { from_start: false });
+    fixture.resume(false);
     fixture.advance_ms(1_000, &[]);
     assert_eq!(state(&fixture), PhaseName::Waiting);
 }
@@ -68,7 +65,7 @@ fn job_whose_workers_still_stage_inputs_is_paused_at_once_and_placed_again() {
     }
     fixture.advance_ms(10_000, &[]);
     assert_eq!(state(&fixture), PhaseName::Paused);
-    send_order(&mut fixture, JobAction::Resume { from_start: false });
+    fixture.resume(false);
     fixture.advance_ms(10_000, &[]);
     assert_eq!(state(&fixture), PhaseName::Forming);
 }

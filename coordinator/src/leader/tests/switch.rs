@@ -2,6 +2,7 @@
 //! current one keeps training.
 
 use convoy_common::ids::{Attempt, Generation, Phase, Rank, StepIndex, WorkerId};
+use convoy_state_machine::Command;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::membership::NextGeneration;
 use convoy_state_machine::records::Member;
@@ -9,9 +10,7 @@ use convoy_state_machine::records::Member;
 use super::fixture::{Fixture, checkpoint, job_id, position, progress};
 use super::leadership::{lose_leadership, win_leadership};
 use crate::command_log::InMemoryLog;
-use crate::leader::{
-    Activity, AgentReport, ClientRequest, SwitchReport, WorkerDirective, WorkerReport,
-};
+use crate::leader::{Activity, AgentReport, SwitchReport, WorkerDirective, WorkerReport};
 
 const KILLED: &str = "killed by signal 9 (SIGKILL)";
 
@@ -108,12 +107,7 @@ fn report_entered(
 
 fn drain(fixture: &mut Fixture<InMemoryLog>, reason: Option<&str>) {
     let (node, reason) = (super::fixture::node("n1"), reason.map(str::to_owned));
-    let result = fixture.request(|reply| ClientRequest::Drain {
-        node,
-        reason,
-        origin: None,
-        reply,
-    });
+    let result = fixture.change(Command::DrainNode { node, reason }, None);
     result.unwrap();
 }
 
