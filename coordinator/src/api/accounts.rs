@@ -13,8 +13,8 @@ use convoy_proto::v1::join_reply::Credentials;
 use convoy_state_machine::Command;
 use tonic::{Code, Request, Response, Status};
 
+use super::events::ReadSource;
 use super::{Api, callers, convert};
-use crate::leader::{ClientRequest, Event};
 
 /// An attempt to reserve a coordinator id fails only if another host joins at the same time.
 const MAX_RESERVE_ATTEMPTS: u32 = 32;
@@ -45,9 +45,7 @@ impl Accounts for Api {
         &self,
         _: Request<v1::ListUsersRequest>,
     ) -> Result<Response<v1::ListUsersReply>, Status> {
-        let cluster = self
-            .call_leader(|reply| Event::Client(ClientRequest::State { reply }))
-            .await?;
+        let cluster = self.state(ReadSource::Leader).await?;
         Ok(Response::new(convert::users(cluster.accounts())))
     }
 
@@ -71,9 +69,7 @@ impl Accounts for Api {
         let departed = self.replica_status().await?.departed;
         let mut attempts = 0;
         loop {
-            let cluster = self
-                .call_leader(|reply| Event::Client(ClientRequest::State { reply }))
-                .await?;
+            let cluster = self.state(ReadSource::Leader).await?;
             let used_ids = cluster
                 .replicas()
                 .map(|(id, _)| id)

@@ -7,9 +7,9 @@ use futures::{TryStreamExt, stream};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
+use super::events::ReadSource;
 use super::{Api, ResponseStream};
 use crate::backup::Backup;
-use crate::leader::{ClientRequest, Event};
 use crate::recovery::unix_ms;
 
 /// Small enough that sessions on the same thread never wait long for a part.
@@ -29,13 +29,12 @@ impl Backups for Api {
         let authority = self
             .authority()
             .filter(|_| caller != Principal::Unrestricted);
-        let event = match request.stale {
-            true => Event::StaleRead,
-            false => Event::Client,
+        let source = match request.stale {
+            true => ReadSource::Local,
+            false => ReadSource::Leader,
         };
-        let cluster = self.call_leader(|reply| event(ClientRequest::State { reply }));
         let backup = Backup {
-            cluster: cluster.await?,
+            cluster: self.state(source).await?,
             unix_ms: unix_ms(),
             authority: authority.cloned(),
         };

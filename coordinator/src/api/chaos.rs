@@ -3,7 +3,6 @@
 
 use convoy_proto::v1;
 use convoy_proto::v1::chaos_server::Chaos;
-use convoy_wire::redirect::Redirect;
 use tonic::{Request, Response, Status};
 
 use super::{Api, convert};
@@ -17,8 +16,7 @@ impl Chaos for Api {
         request: Request<v1::DisturbNodeRequest>,
     ) -> Result<Response<v1::DisturbReply>, Status> {
         if !self.directory.is_leader() {
-            let leader = self.directory.remote_leader_address();
-            return Err(Redirect { leader }.status());
+            return Err(self.redirect());
         }
         self.chaos.check_allowed().map_err(to_status)?;
         let v1::DisturbNodeRequest { node_id, fault } = request.into_inner();

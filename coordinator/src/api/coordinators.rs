@@ -8,12 +8,12 @@ use convoy_consensus::{
 };
 use convoy_proto::v1;
 use convoy_proto::v1::coordinators_server::Coordinators;
-use convoy_wire::redirect::Redirect;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use super::{Api, convert};
-use crate::leader::{ClusterInfo, CoordinatorRequest, Event, LeaderError, ReplaceProgress};
+use super::Api;
+use super::leader_calls::shutting_down;
+use crate::leader::{ClusterInfo, CoordinatorRequest, Event, ReplaceProgress};
 
 /// A leadership transfer completes within one election timeout, or not at all.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,12 +25,9 @@ impl Coordinators for Api {
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
         if !request.into_inner().any && !self.directory.is_leader() {
-            let leader = self.directory.remote_leader_address();
-            return Err(Redirect { leader }.status());
+            return Err(self.redirect());
         }
-        let info = self
-            .call_leader(|reply| Event::Coordinator(CoordinatorRequest::Info { reply }))
-            .await?;
+        let info = self.cluster_info().await?;
         let replica = self.replica_status().await?;
         Ok(Response::new(self.status_reply(&replica, &info)))
     }
@@ -136,8 +133,7 @@ impl Api {
 
     fn transfer_error(&self, reason: &ProposalError) -> Status {
         if matches!(reason, ProposalError::NotLeader { .. }) {
-            let leader = self.directory.remote_leader_address();
-            return Redirect { leader }.status();
+            return self.redirect();
         }
         Status::failed_precondition(reason.to_string())
     }
@@ -226,8 +222,4 @@ fn host_and_port(address: &str) -> Result<String, Status> {
                 Status::invalid_argument(error.to_string())
             })?;
     Ok(format!("{}:{}", address.host(), address.port()))
-}
-
-fn shutting_down() -> Status {
-    convert::status(&LeaderError::ShuttingDown)
 }

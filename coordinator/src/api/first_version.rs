@@ -6,11 +6,9 @@
 use std::time::Duration;
 
 use convoy_state_machine::version::ClusterVersion;
-use convoy_wire::redirect::Redirect;
 use tonic::Status;
 
 use super::Api;
-use crate::leader::{CoordinatorRequest, Event};
 
 const POLL_PERIOD: Duration = Duration::from_millis(25);
 
@@ -28,14 +26,11 @@ impl Api {
             if self.has_version.get().is_some() {
                 return Ok(());
             }
-            let info =
-                self.call_leader(|reply| Event::Coordinator(CoordinatorRequest::Info { reply }));
-            if info.await?.version > ClusterVersion::FIRST {
+            if self.cluster_info().await?.version > ClusterVersion::FIRST {
                 break;
             }
             if !self.directory.is_leader() {
-                let leader = self.directory.remote_leader_address();
-                return Err(Redirect { leader }.status());
+                return Err(self.redirect());
             }
             tokio::time::sleep(POLL_PERIOD).await;
         }

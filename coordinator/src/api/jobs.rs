@@ -115,16 +115,7 @@ impl Jobs for Api {
         } else {
             Some(convert::node_id(after)?)
         };
-        let limit = None;
-        let page = self
-            .call_leader(|reply| {
-                Event::Client(ClientRequest::ListNodes {
-                    after,
-                    limit,
-                    reply,
-                })
-            })
-            .await?;
+        let page = self.node_page(after, None, ReadSource::Leader).await?;
         Ok(Response::new(convert::nodes(page)))
     }
 

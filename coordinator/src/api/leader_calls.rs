@@ -2,12 +2,18 @@
 
 use std::sync::atomic::Ordering;
 
+use convoy_common::ids::NodeId;
+use convoy_state_machine::Cluster;
 use convoy_state_machine::command::Origin;
 use tokio::sync::oneshot;
 use tonic::Status;
 
+use super::events::ReadSource;
 use super::{Api, convert};
-use crate::leader::{ClientRequest, Event, LeaderError, Reply, SessionId, StateChange};
+use crate::leader::{
+    ClientRequest, ClusterInfo, CoordinatorRequest, Event, LeaderError, ListedNode, Page, Reply,
+    SessionId, StateChange,
+};
 
 impl Api {
     /// Builds an event with a reply channel, sends it to the leader loop and waits for the reply.
@@ -16,15 +22,48 @@ impl Api {
         event: impl FnOnce(Reply<T>) -> Event,
     ) -> Result<T, Status> {
         let (reply, response) = oneshot::channel();
-        let shutting_down = |()| convert::status(&LeaderError::ShuttingDown);
+
         self.events
             .send(event(Reply(reply)))
             .await
-            .map_err(|_| shutting_down(()))?;
+            .map_err(|_| shutting_down())?;
         response
             .await
-            .map_err(|_| shutting_down(()))?
+            .map_err(|_| shutting_down())?
             .map_err(|error| convert::status(&error))
+    }
+
+    /// The whole replicated state, which is cheap to clone.
+    pub(super) async fn state(&self, source: ReadSource) -> Result<Cluster, Status> {
+        self.call_leader(|reply| source.event(ClientRequest::State { reply }))
+            .await
+    }
+
+    /// Served from the local state, on followers too.
+    pub(super) async fn cluster_info(&self) -> Result<ClusterInfo, Status> {
+        self.call_leader(|reply| Event::Coordinator(CoordinatorRequest::Info { reply }))
+            .await
+    }
+
+    pub(super) async fn node_page(
+        &self,
+        after: Option<NodeId>,
+        limit: Option<usize>,
+        source: ReadSource,
+    ) -> Result<Page<ListedNode>, Status> {
+        self.call_leader(|reply| {
+            source.event(ClientRequest::ListNodes {
+                after,
+                limit,
+                reply,
+            })
+        })
+        .await
+    }
+
+    /// The error that redirects the caller to the leader.
+    pub(super) fn redirect(&self) -> Status {
+        convert::status(&LeaderError::not_leader(&self.directory))
     }
 
     /// Returns once the change is committed and applied.
@@ -47,4 +86,8 @@ impl Api {
     pub(super) fn next_session(&self) -> SessionId {
         SessionId(self.session_counter.fetch_add(1, Ordering::Relaxed))
     }
+}
+
+pub(super) fn shutting_down() -> Status {
+    convert::status(&LeaderError::ShuttingDown)
 }

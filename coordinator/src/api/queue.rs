@@ -7,8 +7,8 @@ use convoy_state_machine::Command;
 use convoy_state_machine::command::Origin;
 use tonic::{Request, Response, Status};
 
+use super::events::ReadSource;
 use super::{Api, callers, convert};
-use crate::leader::{ClientRequest, Event};
 
 impl Api {
     /// Zero `slots` removes the quota.
@@ -58,9 +58,7 @@ impl Queue for Api {
         &self,
         _: Request<v1::UsageRequest>,
     ) -> Result<Response<v1::UsageReply>, Status> {
-        let cluster = self
-            .call_leader(|reply| Event::Client(ClientRequest::State { reply }))
-            .await?;
+        let cluster = self.state(ReadSource::Leader).await?;
         Ok(Response::new(convert::usage(&cluster)))
     }
 }

@@ -92,7 +92,7 @@ pub(crate) enum LeaderError {
 
 impl LeaderError {
     /// A `NotLeader` error with the current leader's address, if known.
-    pub(super) fn not_leader(directory: &Directory) -> Self {
+    pub(crate) fn not_leader(directory: &Directory) -> Self {
         Self::NotLeader {
             leader: directory.remote_leader_address(),
         }

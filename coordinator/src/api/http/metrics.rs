@@ -25,7 +25,8 @@ use tonic::{Request, Status};
 
 use super::super::{Api, convert};
 use super::problem::ApiError;
-use crate::leader::{ClientRequest, CoordinatorRequest, Event, JobFilter, JobQuery, Page};
+use crate::api::events::ReadSource;
+use crate::leader::{ClientRequest, Event, JobFilter, JobQuery, Page};
 
 /// How long an ended job's evaluation is still exported. The last one comes just before the end,
 /// and a scrape could otherwise miss it.
@@ -106,16 +107,7 @@ async fn register_nodes(registry: &mut Registry, api: &Api) -> Result<(), ApiErr
     registry.register("node_warnings", help, warnings.clone());
     let mut after = None;
     loop {
-        let limit = None;
-        let page = api
-            .call_leader(|reply| {
-                Event::StaleRead(ClientRequest::ListNodes {
-                    after,
-                    limit,
-                    reply,
-                })
-            })
-            .await?;
+        let page = api.node_page(after, None, ReadSource::Local).await?;
         after = page.items.last().map(|last| last.view.id.clone());
         let (more, nodes) = (
             page.more,
@@ -215,9 +207,7 @@ fn has_ended_recently(job: &JobSummary) -> bool {
 
 /// The counts are in the replicated state, so they survive a change of leader.
 async fn register_ended_jobs(registry: &mut Registry, api: &Api) -> Result<(), Status> {
-    let info = api
-        .call_leader(|reply| Event::Coordinator(CoordinatorRequest::Info { reply }))
-        .await?;
+    let info = api.cluster_info().await?;
     let EndedJobCounts {
         finished,
         failed,

@@ -32,16 +32,8 @@ pub(super) async fn nodes(
     Checked(Query(params)): Checked<Query<NodeListParams>>,
 ) -> Result<Json<NodePage>, ApiError> {
     let after = params.after.map(convert::node_id).transpose()?;
-    let limit = params.limit;
-    let page = api
-        .call_leader(|reply| {
-            read_source(params.stale).event(ClientRequest::ListNodes {
-                after,
-                limit,
-                reply,
-            })
-        })
-        .await?;
+    let source = read_source(params.stale);
+    let page = api.node_page(after, params.limit, source).await?;
     Ok(Json(convert::nodes(page).into()))
 }
 

@@ -11,7 +11,6 @@ use super::super::{Api, convert};
 use super::commands::Requester;
 use super::extract::{Checked, Freshness, RawBody, read_source};
 use super::problem::{ApiError, Refusals};
-use crate::leader::ClientRequest;
 
 /// Omitted fields are left unchanged.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -52,9 +51,7 @@ pub(super) async fn usage(
     State(api): State<Api>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,
 ) -> Result<Json<Usage>, ApiError> {
-    let cluster = api
-        .call_leader(|reply| read_source(stale).event(ClientRequest::State { reply }))
-        .await?;
+    let cluster = api.state(read_source(stale)).await?;
     Ok(Json(convert::usage(&cluster).into()))
 }
 

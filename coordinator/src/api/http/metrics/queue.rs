@@ -6,15 +6,14 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::{Registry, Unit};
 use tonic::Status;
 
-use super::{Api, ClientRequest, Event, FloatGauge, IntGauge, Labels};
+use super::{Api, FloatGauge, IntGauge, Labels};
+use crate::api::events::ReadSource;
 
 /// Jobs further back in the queue get no time series, since there could be tens of thousands.
 const MAX_POSITION: u32 = 1_000;
 
 pub(super) async fn register_users(registry: &mut Registry, api: &Api) -> Result<(), Status> {
-    let cluster = api
-        .call_leader(|reply| Event::StaleRead(ClientRequest::State { reply }))
-        .await?;
+    let cluster = api.state(ReadSource::Local).await?;
     let users = usage(&cluster);
     let mut register = |name, help, value: fn(&Usage) -> u32| {
         let family = Family::<Labels, IntGauge>::default();
