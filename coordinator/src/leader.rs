@@ -188,14 +188,9 @@ impl<L: Log> Leader<L> {
         let LeaderParams {
             mut log,
             cluster,
-            directory,
-            introduction,
             timings,
-            shutdown_stops_agents,
-            is_ephemeral,
-            failure: fatal_error_handler,
-            newest_event,
             accounts,
+            ..
         } = params;
         log.publish_addresses(&cluster);
         accounts.send_replace(cluster.accounts().clone());
@@ -204,8 +199,8 @@ impl<L: Log> Leader<L> {
             applied: 0,
             proposals: Proposals::new(log),
             leadership: Leadership::default(),
-            coordinators: Coordinators::new(introduction),
-            sessions: Sessions::new(ms(timings.heartbeat_timeout), shutdown_stops_agents),
+            coordinators: Coordinators::new(params.introduction),
+            sessions: Sessions::new(ms(timings.heartbeat_timeout), params.shutdown_stops_agents),
             jobs: BTreeMap::new(),
             queue: Queue::default(),
             copies: Copies::default(),
@@ -213,13 +208,13 @@ impl<L: Log> Leader<L> {
             inputs: Inputs::default(),
             clients: Clients::default(),
             views: Views::default(),
-            newest_event,
+            newest_event: params.newest_event,
             accounts,
-            directory,
-            failure: fatal_error_handler,
+            directory: params.directory,
+            failure: params.failure,
             clock: LeaderClock::new(ms(timings.tick)),
             timings,
-            is_ephemeral,
+            is_ephemeral: params.is_ephemeral,
             needs_round: false,
             round: VecDeque::new(),
         }

@@ -47,18 +47,18 @@ pub(super) struct Clients {
 
 impl Clients {
     pub(super) fn begin_term(&mut self, term: u64) {
-        self.files.begin_term(term);
-        self.cleanups.begin_term(term);
-        self.faults.begin_term(term);
+        self.files.0.begin_term(term);
+        self.cleanups.0.begin_term(term);
+        self.faults.0.begin_term(term);
     }
 
     /// Fails all pending requests on loss of leadership. Agents may already have injected their
     /// faults.
     pub(super) fn end_term(&mut self, error: &LeaderError, outcome_unknown: &LeaderError) {
         self.reads.reject_all(error);
-        self.files.end_term(error);
-        self.cleanups.end_term(error);
-        self.faults.end_term(outcome_unknown);
+        self.files.0.reject_all(error);
+        self.cleanups.0.reject_all(error);
+        self.faults.0.reject_all(outcome_unknown);
     }
 
     /// Fails the requests whose agent disconnected or timed out.

@@ -3,8 +3,9 @@
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::ids::{JobId, NodeId, StepIndex, WorkerRef};
 use convoy_consensus::ProposalError;
+use convoy_state_machine::job::Job;
 use convoy_state_machine::time::Seconds;
-use convoy_state_machine::{Outcome, Rejection};
+use convoy_state_machine::{Cluster, Outcome, Rejection};
 
 use crate::replication::Directory;
 
@@ -119,6 +120,11 @@ impl LeaderError {
             | ProposalError::RemovesLeader { .. } => Self::MembershipChange(error.to_string()),
         }
     }
+}
+
+pub(super) fn find_job<'a>(cluster: &'a Cluster, id: &JobId) -> Result<&'a Job, LeaderError> {
+    let no_such_job = || LeaderError::NoSuchJob { job: id.clone() };
+    cluster.job(id).ok_or_else(no_such_job)
 }
 
 fn not_leader_message(leader: Option<&CoordinatorAddress>) -> String {

@@ -10,6 +10,7 @@ use convoy_state_machine::job::Job;
 use convoy_state_machine::view::{JobView, LiveState, job_view};
 use tokio::sync::watch;
 
+use super::error::find_job;
 use super::jobs::LiveJob;
 use super::{Leader, LeaderError};
 use crate::command_log::Log;
@@ -139,9 +140,7 @@ impl<L: Log> Leader<L> {
 
     /// Builds the job's view from this coordinator's local state. Also works on a follower.
     pub(super) fn local_view(&self, id: JobId) -> Result<NumberedView, LeaderError> {
-        let Some(job) = self.cluster.job(&id) else {
-            return Err(LeaderError::NoSuchJob { job: id });
-        };
+        let job = find_job(&self.cluster, &id)?;
         let view = self.with_live_state(job, |live| job_view(&self.cluster, job, live));
         Ok(NumberedView {
             term: 0,

@@ -9,7 +9,7 @@ use convoy_state_machine::node::NodeState;
 use convoy_state_machine::time::{MonotonicTime, Seconds};
 
 use crate::leader::sessions::{DirectiveSendError, SessionId, Sessions};
-use crate::leader::{AgentDirective, Reply};
+use crate::leader::{AgentDirective, LeaderError, Reply};
 
 /// The calls in flight. `S` describes a call's subject, and `T` is the type of its response.
 #[derive(Debug)]
@@ -120,9 +120,11 @@ impl<S, T> AgentCalls<S, T> {
         with_reasons.collect()
     }
 
-    pub(super) fn take_all(&mut self) -> impl Iterator<Item = AgentCall<S, T>> + use<S, T> {
-        let pending = std::mem::take(&mut self.pending).into_values();
-        pending.map(|(_, call)| call)
+    /// Fails all calls. Call on loss of leadership.
+    pub(super) fn reject_all(&mut self, error: &LeaderError) {
+        for (_, call) in std::mem::take(&mut self.pending).into_values() {
+            call.reply.send(Err(error.clone()));
+        }
     }
 }
 

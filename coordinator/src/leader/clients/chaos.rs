@@ -24,13 +24,9 @@ pub(crate) struct WireFault(pub(crate) Vec<u8>);
 
 /// Fault requests that await an agent's description of what it did.
 #[derive(Debug, Default)]
-pub(in crate::leader) struct FaultRequests(AgentCalls<(), String>);
+pub(in crate::leader) struct FaultRequests(pub(super) AgentCalls<(), String>);
 
 impl FaultRequests {
-    pub(super) fn begin_term(&mut self, term: u64) {
-        self.0.begin_term(term);
-    }
-
     /// Sends `fault` to the node's agent. `reply` is completed when the agent responds.
     pub(super) fn inject(
         &mut self,
@@ -83,13 +79,6 @@ impl FaultRequests {
             .take_expired(RESPONSE_TIMEOUT_MS, cluster, sessions, now);
         for (AgentCall { node, reply, .. }, reason) in expired {
             reply.send(Err(LeaderError::FaultOutcomeUnknown { node, reason }));
-        }
-    }
-
-    /// Fails the pending requests on loss of leadership. Their faults may still have been injected.
-    pub(super) fn end_term(&mut self, outcome_unknown: &LeaderError) {
-        for call in self.0.take_all() {
-            call.reply.send(Err(outcome_unknown.clone()));
         }
     }
 }

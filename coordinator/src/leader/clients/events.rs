@@ -8,6 +8,7 @@ use convoy_state_machine::curve::{Curve, CurvePoint};
 use convoy_state_machine::event::Event;
 
 use crate::command_log::Log;
+use crate::leader::error::find_job;
 use crate::leader::jobs::LiveJob;
 use crate::leader::{Leader, LeaderError};
 
@@ -83,9 +84,7 @@ impl<L: Log> Leader<L> {
 
     /// A job's curve, ordered by step. It is denser for the steps that this leader observed.
     pub(super) fn curve(&self, id: JobId) -> Result<Vec<CurvePoint>, LeaderError> {
-        let Some(job) = self.cluster.job(&id) else {
-            return Err(LeaderError::NoSuchJob { job: id });
-        };
+        let job = find_job(&self.cluster, &id)?;
         let empty = Curve::default();
         let live_curve = self.jobs.get(&id).map_or(&empty, LiveJob::curve);
         Ok(job.curve.continued_by(live_curve))

@@ -13,6 +13,7 @@ use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::view::{JobSummary, NodeView, job_summary, node_view};
 
 use crate::command_log::Log;
+use crate::leader::error::find_job;
 use crate::leader::jobs::LiveJob;
 use crate::leader::{Leader, LeaderError, WireLoad};
 
@@ -188,9 +189,7 @@ impl<L: Log> Leader<L> {
 
     /// The job's ledger for `convoy audit`, updated with progress that isn't committed yet.
     pub(super) fn ledger(&self, id: JobId) -> Result<JobLedger, LeaderError> {
-        let Some(job) = self.cluster.job(&id) else {
-            return Err(LeaderError::NoSuchJob { job: id });
-        };
+        let job = find_job(&self.cluster, &id)?;
         let mut ledger = job.ledger();
         if let Some(progress) = self.jobs.get(&id).and_then(LiveJob::progress) {
             ledger.skipped_steps.clone_from(&progress.skipped_steps);
@@ -203,14 +202,12 @@ impl<L: Log> Leader<L> {
     }
 
     pub(super) fn submitted_spec(&self, id: JobId) -> Result<SubmittedSpec, LeaderError> {
-        match self.cluster.job(&id) {
-            None => Err(LeaderError::NoSuchJob { job: id }),
-            Some(job) => Ok(SubmittedSpec {
-                json: Arc::clone(job.spec.json()),
-                workers: job.max_workers,
-                request: job.request.clone(),
-                owner: job.owner_name().cloned(),
-            }),
-        }
+        let job = find_job(&self.cluster, &id)?;
+        Ok(SubmittedSpec {
+            json: Arc::clone(job.spec.json()),
+            workers: job.max_workers,
+            request: job.request.clone(),
+            owner: job.owner_name().cloned(),
+        })
     }
 }

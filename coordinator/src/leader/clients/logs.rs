@@ -48,7 +48,7 @@ pub(crate) struct LogPart {
 
 /// The log and slice reads that await an agent's response.
 #[derive(Debug, Default)]
-pub(in crate::leader) struct FileReads(AgentCalls<ReadTarget, LogPart>);
+pub(in crate::leader) struct FileReads(pub(super) AgentCalls<ReadTarget, LogPart>);
 
 #[derive(Debug)]
 pub(super) enum ReadTarget {
@@ -131,10 +131,6 @@ impl ReadTarget {
 }
 
 impl FileReads {
-    pub(super) fn begin_term(&mut self, term: u64) {
-        self.0.begin_term(term);
-    }
-
     /// Sends the read to the agent of the worker's node. `reply` is completed when the agent
     /// responds.
     pub(super) fn read_log(
@@ -223,13 +219,6 @@ impl FileReads {
         for (call, reason) in expired {
             let error = call.subject.unreachable_error(call.node, reason);
             call.reply.send(Err(error));
-        }
-    }
-
-    /// Fails all reads on loss of leadership.
-    pub(super) fn end_term(&mut self, error: &LeaderError) {
-        for call in self.0.take_all() {
-            call.reply.send(Err(error.clone()));
         }
     }
 }

@@ -69,13 +69,9 @@ pub(crate) struct CleanDirective {
 
 /// The cleanup calls in flight. Each response is an encoded `CleanNodeReply`.
 #[derive(Debug, Default)]
-pub(in crate::leader) struct Cleanups(AgentCalls<(), Vec<u8>>);
+pub(in crate::leader) struct Cleanups(pub(super) AgentCalls<(), Vec<u8>>);
 
 impl Cleanups {
-    pub(super) fn begin_term(&mut self, term: u64) {
-        self.0.begin_term(term);
-    }
-
     /// Sends the cleanup to the node's agent. `reply` is completed when the agent responds.
     pub(super) fn clean(
         &mut self,
@@ -139,12 +135,6 @@ impl Cleanups {
             .take_expired(RESPONSE_TIMEOUT_MS, cluster, sessions, now)
         {
             call.reply.send(Err(LeaderError::CleanupFailed(reason)));
-        }
-    }
-
-    pub(super) fn end_term(&mut self, error: &LeaderError) {
-        for call in self.0.take_all() {
-            call.reply.send(Err(error.clone()));
         }
     }
 }

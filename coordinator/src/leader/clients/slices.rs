@@ -11,6 +11,7 @@ use convoy_state_machine::time::MonotonicTime;
 
 use super::agent_calls::AgentCall;
 use super::logs::{FileReads, ReadTarget};
+use crate::leader::error::find_job;
 use crate::leader::sessions::Sessions;
 use crate::leader::{AgentDirective, LeaderError, LogPart, Reply};
 
@@ -72,9 +73,7 @@ fn slice_file(query: SliceQuery, cluster: &Cluster) -> Result<SliceFile, LeaderE
         offset,
         node,
     } = query;
-    let Some(record) = cluster.job(&job) else {
-        return Err(LeaderError::NoSuchJob { job });
-    };
+    let record = find_job(cluster, &job)?;
     let checkpoints = record.checkpoints.iter();
     let checkpoint = checkpoints
         .rev()
@@ -108,9 +107,5 @@ fn folder_on(checkpoint: &Checkpoint, node: &NodeId) -> Option<String> {
     if checkpoint.holders.is_empty() {
         return Some(checkpoint.key.folder.clone());
     }
-    let node_owner = checkpoint
-        .holders
-        .iter()
-        .find(|candidate| candidate.node == *node);
-    node_owner.map(|node_owner| node_owner.folder.clone())
+    checkpoint.holder(node).map(|holder| holder.folder.clone())
 }

@@ -32,10 +32,7 @@ impl Copies {
         let ended_jobs = cluster.jobs().filter(|job| job.phase.is_over());
         let released =
             ended_jobs.flat_map(|job| job.released.iter().map(move |record| (job, record)));
-        let leftovers = released.filter(|(_, record)| {
-            let mut holders = record.holders.iter();
-            holders.any(|node_owner| node_owner.node == *node)
-        });
+        let leftovers = released.filter(|(_, record)| record.holder(node).is_some());
         let leftovers =
             leftovers.map(|(job, record)| (node.clone(), checkpoint_ref(job, record, node)));
         self.untracked.extend(leftovers);
@@ -61,14 +58,8 @@ impl CheckpointRef {
     }
 
     fn is_same(&self, other: &Self) -> bool {
-        let identity = |reference: &Self| {
-            (
-                reference.job.clone(),
-                reference.key.generation,
-                reference.key.step,
-            )
-        };
-        identity(self) == identity(other)
+        self.job == other.job
+            && (self.key.generation, self.key.step) == (other.key.generation, other.key.step)
     }
 }
 
@@ -79,14 +70,8 @@ fn is_recorded(node: &NodeId, target: &CheckpointRef, cluster: &Cluster) -> bool
     let released = job.filter(|job| !job.phase.is_over()).into_iter();
     let released = released.flat_map(|job| &job.released);
     let retained = job.into_iter().flat_map(|job| &job.checkpoints);
-    let mut record = retained.chain(released);
-    record.any(|record| {
-        target.refers_to(record)
-            && record
-                .holders
-                .iter()
-                .any(|node_owner| node_owner.node == *node)
-    })
+    let mut records = retained.chain(released);
+    records.any(|record| target.refers_to(record) && record.holder(node).is_some())
 }
 
 /// Whether the checkpoint must not be deleted. Always true if the job is unknown or belongs to

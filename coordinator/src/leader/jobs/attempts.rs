@@ -10,9 +10,8 @@ use convoy_state_machine::command::Formation;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::membership::{
     Candidate, FormationAttempt, FormationError, FormationInput, FormationStep, HistorySummary,
-    Rollback, WorkerState,
+    Rollback,
 };
-use convoy_state_machine::records::Digest;
 use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, CommandResult};
@@ -134,48 +133,19 @@ impl LiveJob {
         candidates.collect()
     }
 
-    /// Handles a worker's response to `Stop`.
-    pub(super) fn on_stopped(
+    /// Handles a worker's response to `Stop` or `Prepare`: `record` passes it to the current attempt,
+    /// whose next step is then performed.
+    pub(super) fn on_attempt_response(
         &mut self,
         cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         attempt: Attempt,
-        worker_state: WorkerState,
+        record: impl FnOnce(&mut FormationAttempt) -> Result<FormationStep, Box<FormationError>>,
     ) {
-        match &mut self.attempts.current {
-            None => self.on_unknown_attempt(cx, worker, attempt),
-            Some(formation_attempt) => {
-                let formation_step = formation_attempt.on_stopped(worker, attempt, worker_state);
-                self.advance_attempt(cx, attempt, formation_step);
-            }
-        }
-    }
-
-    /// Handles a worker's response to `Prepare`.
-    pub(super) fn on_ready(
-        &mut self,
-        cx: &mut JobContext<'_>,
-        worker: &WorkerRef,
-        attempt: Attempt,
-        state: Digest,
-    ) {
-        match &mut self.attempts.current {
-            None => self.on_unknown_attempt(cx, worker, attempt),
-            Some(formation_attempt) => {
-                let formation_step = formation_attempt.on_ready(worker, attempt, state);
-                self.advance_attempt(cx, attempt, formation_step);
-            }
-        }
-    }
-
-    /// Performs the attempt's next step after a worker's response.
-    fn advance_attempt(
-        &mut self,
-        cx: &mut JobContext<'_>,
-        attempt: Attempt,
-        formation_step: Result<FormationStep, Box<FormationError>>,
-    ) {
-        match formation_step {
+        let Some(current) = &mut self.attempts.current else {
+            return self.on_unknown_attempt(cx, worker, attempt);
+        };
+        match record(current) {
             Ok(FormationStep::Wait) => cx.invalidate_view(),
             Ok(FormationStep::Ignore(stale)) => tracing::info!(%stale, "answer not used"),
             Ok(FormationStep::Prepare(plan)) => {

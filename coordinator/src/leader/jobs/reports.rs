@@ -27,11 +27,17 @@ impl LiveJob {
                 cx.invalidate_view();
             }
             WorkerReport::Loading => cx.record_loading(worker),
-            WorkerReport::Stopped { attempt, state } => self.on_stopped(cx, worker, attempt, state),
+            WorkerReport::Stopped { attempt, state } => {
+                self.on_attempt_response(cx, worker, attempt, |current| {
+                    current.on_stopped(worker, attempt, state)
+                })
+            }
             WorkerReport::Ready {
                 attempt,
                 state_digest,
-            } => self.on_ready(cx, worker, attempt, state_digest),
+            } => self.on_attempt_response(cx, worker, attempt, |current| {
+                current.on_ready(worker, attempt, state_digest)
+            }),
             WorkerReport::Switch(report) => self.on_switch_report(cx, worker, report),
             WorkerReport::Loaded { dataset, numerics } => on_loaded(cx, worker, dataset, numerics),
             WorkerReport::StateHeld(held) => self.on_state_digest(cx, worker, held),

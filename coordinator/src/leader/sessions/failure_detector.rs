@@ -42,11 +42,7 @@ impl FailureDetector {
 
     /// Records a message from `peer`, and monitors it from now on.
     pub(super) fn mark_seen(&mut self, peer: Peer, now: MonotonicTime) {
-        let last_seen = LastSeen {
-            at: now,
-            grace_ms: 0,
-        };
-        self.last_seen.insert(peer, last_seen);
+        self.monitor_with_grace(peer, 0, now);
     }
 
     /// Starts monitoring a peer of the previous leader, with `grace_ms` of extra time to reconnect.
