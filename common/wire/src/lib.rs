@@ -30,6 +30,12 @@ pub struct MalformedMessage {
     description: String,
 }
 
+impl From<MalformedMessage> for tonic::Status {
+    fn from(error: MalformedMessage) -> Self {
+        Self::invalid_argument(error.to_string())
+    }
+}
+
 impl MalformedMessage {
     #[must_use]
     pub fn new(description: impl Into<String>) -> Self {
@@ -47,9 +53,7 @@ impl MalformedMessage {
 /// # Errors
 /// If the text is not a valid job id.
 pub fn parse_job_id(text: &str) -> Result<JobId, MalformedMessage> {
-    JobId::try_from(text.to_owned()).map_err(|error| MalformedMessage {
-        description: error.to_string(),
-    })
+    JobId::try_from(text.to_owned()).map_err(|error| MalformedMessage::new(error.to_string()))
 }
 
 #[must_use]
@@ -135,13 +139,9 @@ pub fn parse_epoch(wire: &v1::LedgerEpoch) -> EpochSums {
 /// Converts the breakdown of how a job's time was spent.
 #[must_use]
 pub fn time_account(account: &TimeAccount) -> v1::TimeAccount {
-    let TimeAccount {
-        began_unix_ms,
-        spent,
-        pace: reference_rate,
-    } = *account;
+    let (spent, reference_rate) = (account.spent, account.pace);
     v1::TimeAccount {
-        began_unix_ms,
+        began_unix_ms: account.began_unix_ms,
         steps_us: spent.steps_us,
         evaluation_us: spent.evaluation_us,
         checkpoints_us: spent.checkpoints_us,

@@ -9,7 +9,7 @@ use convoy_wire as common_wire;
 use convoy_wire::owner::{job_owner, parse_owner_or_derive};
 use tonic::Status;
 
-use super::incoming::{job_id, malformed};
+use super::incoming::job_id;
 use crate::leader::{
     AgentReport, CheckpointRef, CopyOutcome, CopyReport, CopySource, ExpectedCopy,
 };
@@ -64,7 +64,7 @@ fn parse_checkpoint_ref(checkpoint: v1::KeptCheckpoint) -> Result<CheckpointRef,
         spec_json: checkpoint.spec_json.into(),
         key: CheckpointKey {
             generation: Generation(checkpoint.generation),
-            attempt: common_wire::parse_attempt(checkpoint.attempt.as_ref()).map_err(malformed)?,
+            attempt: common_wire::parse_attempt(checkpoint.attempt.as_ref())?,
             step: StepIndex(checkpoint.step),
             epoch: EpochIndex(0),
             folder: String::new(),

@@ -7,12 +7,11 @@ use convoy_wire::exit::parse_exit_cause;
 use convoy_wire::parse_worker_ref;
 use tonic::Status;
 
-use super::incoming::malformed;
 use crate::leader::AgentReport;
 
 pub(super) fn parse_exited(wire: v1::WorkerExited) -> Result<AgentReport, Status> {
     Ok(AgentReport::Exited {
-        worker: parse_worker_ref(wire.worker.as_ref()).map_err(malformed)?,
+        worker: parse_worker_ref(wire.worker.as_ref())?,
         token: wire.owner_token.map(OwnerToken),
         exit_report: ExitReport {
             pid: wire.pid,

@@ -35,7 +35,11 @@ pub(super) fn malformed(error: impl std::error::Error) -> Status {
 }
 
 fn missing(field: &str) -> Status {
-    Status::invalid_argument(format!("malformed message: no {field}"))
+    common_wire::MalformedMessage::missing(field).into()
+}
+
+fn unknown_report() -> Status {
+    missing("report that this version knows")
 }
 
 pub(in crate::api) fn job_id(text: &str) -> Result<JobId, Status> {
@@ -46,24 +50,18 @@ pub(in crate::api) fn submission(
     caller: &Principal,
     request: v1::SubmitRequest,
 ) -> Result<Submission, Status> {
-    let v1::SubmitRequest {
-        client_id,
-        sequence,
-        spec_json,
-        workers,
-        request,
-    } = request;
-    let spec = callers::validate_spec(caller, JobSpec::from_json(&spec_json))?;
+    let spec = callers::validate_spec(caller, JobSpec::from_json(&request.spec_json))?;
+    let origin = callers::origin(caller, request.client_id, request.sequence);
     Ok(Submission {
-        origin: callers::origin(caller, client_id, sequence).ok_or_else(|| missing("client_id"))?,
+        origin: origin.ok_or_else(|| missing("client_id"))?,
         spec,
-        workers,
-        request: common_wire::scheduling::parse_request(request).map_err(malformed)?,
+        workers: request.workers,
+        request: common_wire::scheduling::parse_request(request.request).map_err(malformed)?,
     })
 }
 
 pub(in crate::api) fn node_id(text: String) -> Result<NodeId, Status> {
-    NodeId::try_from(text).map_err(|error| Status::invalid_argument(error.to_string()))
+    NodeId::try_from(text).map_err(malformed)
 }
 
 pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello, Status> {
@@ -101,51 +99,44 @@ fn withheld(message: v1::Withheld) -> Option<WithheldSlots> {
 }
 
 pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentReport, Status> {
-    Ok(
-        match message
-            .report
-            .ok_or_else(|| missing("report that this version knows"))?
-        {
-            FromAgent::Hello(_) => {
-                return Err(Status::invalid_argument("a second hello in one session"));
-            }
-            FromAgent::Heartbeat(heartbeat) => AgentReport::Heartbeat {
-                load: heartbeat.load.map(load::encode),
-                withheld: heartbeat.withheld.map(withheld),
-            },
-            FromAgent::WorkerStarted(v1::WorkerStarted {
-                worker,
-                pid,
-                log_path,
-                owner_token,
-            }) => AgentReport::Started {
-                token: owner_token.map(OwnerToken),
-                worker: common_wire::parse_worker_ref(worker.as_ref()).map_err(malformed)?,
-                pid,
-                log_path,
-            },
-            FromAgent::WorkerExited(exited) => super::exits::parse_exited(exited)?,
-            FromAgent::Leaving(v1::AgentLeaving { reason }) => AgentReport::Leaving { reason },
-            FromAgent::Disturbed(v1::Disturbed { request, outcome }) => {
-                AgentReport::FaultInjected {
-                    request,
-                    outcome: chaos::outcome(outcome.ok_or_else(|| missing("outcome of a fault"))?),
-                }
-            }
-            FromAgent::CheckpointFound(found) => recovery::parse_found(found)?,
-            FromAgent::Inputs(report) => inputs::report(report)?,
-            FromAgent::Cleaned(cleaned) => AgentReport::Cleaned {
-                request: cleaned.request,
-                reply: cleaned.failure.map_or(Ok(cleaned.reply), Err),
-            },
-            FromAgent::Copied(copied) => AgentReport::Copied(copies::parse_copied(copied)?),
-            FromAgent::CopiesVerified(verified) => copies::parse_verified(verified),
-            FromAgent::LogRead(v1::LogRead { request, outcome }) => AgentReport::LogRead {
-                request,
-                part: logs::outcome(outcome.ok_or_else(|| missing("outcome"))?)?,
-            },
+    Ok(match message.report.ok_or_else(unknown_report)? {
+        FromAgent::Hello(_) => {
+            return Err(Status::invalid_argument("a second hello in one session"));
+        }
+        FromAgent::Heartbeat(heartbeat) => AgentReport::Heartbeat {
+            load: heartbeat.load.map(load::encode),
+            withheld: heartbeat.withheld.map(withheld),
         },
-    )
+        FromAgent::WorkerStarted(v1::WorkerStarted {
+            worker,
+            pid,
+            log_path,
+            owner_token,
+        }) => AgentReport::Started {
+            token: owner_token.map(OwnerToken),
+            worker: common_wire::parse_worker_ref(worker.as_ref())?,
+            pid,
+            log_path,
+        },
+        FromAgent::WorkerExited(exited) => super::exits::parse_exited(exited)?,
+        FromAgent::Leaving(v1::AgentLeaving { reason }) => AgentReport::Leaving { reason },
+        FromAgent::Disturbed(v1::Disturbed { request, outcome }) => AgentReport::FaultInjected {
+            request,
+            outcome: chaos::outcome(outcome.ok_or_else(|| missing("outcome of a fault"))?),
+        },
+        FromAgent::CheckpointFound(found) => recovery::parse_found(found)?,
+        FromAgent::Inputs(report) => inputs::report(report)?,
+        FromAgent::Cleaned(cleaned) => AgentReport::Cleaned {
+            request: cleaned.request,
+            reply: cleaned.failure.map_or(Ok(cleaned.reply), Err),
+        },
+        FromAgent::Copied(copied) => AgentReport::Copied(copies::parse_copied(copied)?),
+        FromAgent::CopiesVerified(verified) => copies::parse_verified(verified),
+        FromAgent::LogRead(v1::LogRead { request, outcome }) => AgentReport::LogRead {
+            request,
+            part: logs::outcome(outcome.ok_or_else(|| missing("outcome"))?)?,
+        },
+    })
 }
 
 pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHello, Status> {
@@ -158,73 +149,67 @@ pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHe
         token_node: None,
         protocol_version: hello.protocol_version,
         build: hello.build,
-        worker: common_wire::parse_worker_ref(hello.worker.as_ref()).map_err(malformed)?,
+        worker: common_wire::parse_worker_ref(hello.worker.as_ref())?,
         pid: hello.pid,
         data_address: hello.data_address,
     })
 }
 
 pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerReport, Status> {
-    Ok(
-        match message
-            .report
-            .ok_or_else(|| missing("report that this version knows"))?
-        {
-            FromWorker::Hello(_) => {
-                return Err(Status::invalid_argument("a second hello in one session"));
-            }
-            FromWorker::Heartbeat(heartbeat) if heartbeat.is_loading => WorkerReport::Loading,
-            FromWorker::Heartbeat(heartbeat) => WorkerReport::Heartbeat {
-                write_errors: heartbeat
-                    .unwritten
-                    .map(|write_errors| write_errors.sentences),
-            },
-            FromWorker::Stopped(stopped) => WorkerReport::Stopped {
-                attempt: common_wire::parse_attempt(stopped.attempt.as_ref()).map_err(malformed)?,
-                state: worker_state(stopped)?,
-            },
-            FromWorker::Ready(ready) => WorkerReport::Ready {
-                attempt: common_wire::parse_attempt(ready.attempt.as_ref()).map_err(malformed)?,
-                state_digest: state_digest(ready.state_digest)?,
-            },
-            FromWorker::Broken(wire) => broken(wire)?,
-            FromWorker::Loaded(loaded) => numerics::loaded(loaded)?,
-            FromWorker::StateHeld(held) => numerics::state_held(held)?,
-            FromWorker::ShardComputed(computed) => numerics::shard_computed(computed)?,
-            FromWorker::RestoreFailed(failed) => WorkerReport::RestoreFailed {
-                attempt: common_wire::parse_attempt(failed.attempt.as_ref()).map_err(malformed)?,
-                step: StepIndex(failed.step),
-                reason: failed.reason,
-            },
-            FromWorker::Progress(wire) => WorkerReport::Progress(progress(wire)?),
-            FromWorker::Pulse(wire) => WorkerReport::Activity(activity(&wire)?),
-            FromWorker::Evaluated(evaluated) => WorkerReport::Evaluated {
-                generation: Generation(evaluated.generation),
-                evaluation: evaluation(evaluated.evaluation.ok_or_else(|| missing("evaluation"))?),
-                classes: evaluated.classes.into_iter().map(class_result).collect(),
-            },
-            FromWorker::SliceWritten(written) => slice_or_copy(written)?,
-            FromWorker::ManifestWritten(written) => WorkerReport::ManifestWritten {
-                generation: Generation(written.generation),
-                step: StepIndex(written.step),
-            },
-            FromWorker::CheckpointDeleted(deleted) => WorkerReport::CheckpointDeleted {
-                generation: Generation(deleted.generation),
-                step: StepIndex(deleted.step),
-            },
-            FromWorker::Trained(trained) => WorkerReport::Trained {
-                generation: Generation(trained.generation),
-                position: common_wire::parse_position(trained.position.as_ref())
-                    .map_err(malformed)?,
-            },
-            FromWorker::NextReady(ready) => WorkerReport::Switch(switch::next_ready(&ready)?),
-            FromWorker::Entered(entered) => WorkerReport::Switch(switch::entered(&entered)?),
-            FromWorker::Left(left) => WorkerReport::Switch(switch::left(&left)?),
-            FromWorker::Failed(failed) => WorkerReport::Failed {
-                reason: failed.reason,
-            },
+    Ok(match message.report.ok_or_else(unknown_report)? {
+        FromWorker::Hello(_) => {
+            return Err(Status::invalid_argument("a second hello in one session"));
+        }
+        FromWorker::Heartbeat(heartbeat) if heartbeat.is_loading => WorkerReport::Loading,
+        FromWorker::Heartbeat(heartbeat) => WorkerReport::Heartbeat {
+            write_errors: heartbeat
+                .unwritten
+                .map(|write_errors| write_errors.sentences),
         },
-    )
+        FromWorker::Stopped(stopped) => WorkerReport::Stopped {
+            attempt: common_wire::parse_attempt(stopped.attempt.as_ref())?,
+            state: worker_state(stopped)?,
+        },
+        FromWorker::Ready(ready) => WorkerReport::Ready {
+            attempt: common_wire::parse_attempt(ready.attempt.as_ref())?,
+            state_digest: state_digest(ready.state_digest)?,
+        },
+        FromWorker::Broken(wire) => broken(wire)?,
+        FromWorker::Loaded(loaded) => numerics::loaded(loaded)?,
+        FromWorker::StateHeld(held) => numerics::state_held(held)?,
+        FromWorker::ShardComputed(computed) => numerics::shard_computed(computed)?,
+        FromWorker::RestoreFailed(failed) => WorkerReport::RestoreFailed {
+            attempt: common_wire::parse_attempt(failed.attempt.as_ref())?,
+            step: StepIndex(failed.step),
+            reason: failed.reason,
+        },
+        FromWorker::Progress(wire) => WorkerReport::Progress(progress(wire)?),
+        FromWorker::Pulse(wire) => WorkerReport::Activity(activity(&wire)?),
+        FromWorker::Evaluated(evaluated) => WorkerReport::Evaluated {
+            generation: Generation(evaluated.generation),
+            evaluation: evaluation(evaluated.evaluation.ok_or_else(|| missing("evaluation"))?),
+            classes: evaluated.classes.into_iter().map(class_result).collect(),
+        },
+        FromWorker::SliceWritten(written) => slice_or_copy(written)?,
+        FromWorker::ManifestWritten(written) => WorkerReport::ManifestWritten {
+            generation: Generation(written.generation),
+            step: StepIndex(written.step),
+        },
+        FromWorker::CheckpointDeleted(deleted) => WorkerReport::CheckpointDeleted {
+            generation: Generation(deleted.generation),
+            step: StepIndex(deleted.step),
+        },
+        FromWorker::Trained(trained) => WorkerReport::Trained {
+            generation: Generation(trained.generation),
+            position: common_wire::parse_position(trained.position.as_ref())?,
+        },
+        FromWorker::NextReady(ready) => WorkerReport::Switch(switch::next_ready(&ready)?),
+        FromWorker::Entered(entered) => WorkerReport::Switch(switch::entered(&entered)?),
+        FromWorker::Left(left) => WorkerReport::Switch(switch::left(&left)?),
+        FromWorker::Failed(failed) => WorkerReport::Failed {
+            reason: failed.reason,
+        },
+    })
 }
 
 fn slice_or_copy(mut written: v1::SliceWritten) -> Result<WorkerReport, Status> {
@@ -242,7 +227,7 @@ fn slice_or_copy(mut written: v1::SliceWritten) -> Result<WorkerReport, Status> 
 
 fn worker_state(stopped: v1::Stopped) -> Result<WorkerState, Status> {
     Ok(WorkerState {
-        position: common_wire::parse_position(stopped.position.as_ref()).map_err(malformed)?,
+        position: common_wire::parse_position(stopped.position.as_ref())?,
         dataset: dataset(stopped.dataset)?,
         state_digest: state_digest(stopped.state_digest)?,
         generation_start: StepIndex(stopped.generation_start),
@@ -261,7 +246,7 @@ pub(super) fn dataset(wire: Option<v1::DatasetFingerprint>) -> Result<DatasetFin
 fn broken(broken: v1::CollectiveBroken) -> Result<WorkerReport, Status> {
     Ok(WorkerReport::Broken {
         generation: Generation(broken.generation),
-        attempt: common_wire::parse_attempt(broken.attempt.as_ref()).map_err(malformed)?,
+        attempt: common_wire::parse_attempt(broken.attempt.as_ref())?,
         reason: broken.reason,
         unreachable: broken.unreachable_ranks.into_iter().map(Rank).collect(),
     })
@@ -269,7 +254,7 @@ fn broken(broken: v1::CollectiveBroken) -> Result<WorkerReport, Status> {
 
 fn progress(wire: v1::Progress) -> Result<Progress, Status> {
     Ok(Progress {
-        position: common_wire::parse_position(wire.position.as_ref()).map_err(malformed)?,
+        position: common_wire::parse_position(wire.position.as_ref())?,
         epoch: EpochIndex(wire.epoch),
         epochs: wire.epochs,
         steps: wire.steps,
@@ -297,7 +282,7 @@ fn progress(wire: v1::Progress) -> Result<Progress, Status> {
 
 fn activity(wire: &v1::Pulse) -> Result<Activity, Status> {
     Ok(Activity {
-        position: common_wire::parse_position(wire.position.as_ref()).map_err(malformed)?,
+        position: common_wire::parse_position(wire.position.as_ref())?,
         waits_for_others: wire.waits_for_others,
         progress_count: wire.moves,
         reductions: wire.reductions,
@@ -340,7 +325,7 @@ fn slice_written(wire: v1::SliceWritten) -> Result<SliceWritten, Status> {
     let slice = wire.slice.ok_or_else(|| missing("slice"))?;
     let key = CheckpointKey {
         generation: Generation(wire.generation),
-        attempt: common_wire::parse_attempt(wire.attempt.as_ref()).map_err(malformed)?,
+        attempt: common_wire::parse_attempt(wire.attempt.as_ref())?,
         step: StepIndex(wire.step),
         epoch: EpochIndex(wire.epoch),
         folder: wire.folder,

@@ -5,11 +5,10 @@ use convoy_state_machine::view::InputView;
 use convoy_wire::inputs;
 use tonic::Status;
 
-use super::incoming::malformed;
 use crate::leader::AgentReport;
 
 pub(super) fn report(report: v1::InputReport) -> Result<AgentReport, Status> {
-    let report = inputs::parse_report(report).map_err(malformed)?;
+    let report = inputs::parse_report(report)?;
     Ok(AgentReport::Inputs(report))
 }
 

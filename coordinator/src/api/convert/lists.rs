@@ -111,15 +111,7 @@ fn job_summary(job: JobSummary) -> v1::JobSummary {
 }
 
 pub(in crate::api) fn node(listed: ListedNode) -> v1::NodeView {
-    let ListedNode {
-        view: node,
-        silent_ms,
-        load,
-        accepts_uploads,
-        warnings,
-        drain_waits_for,
-        would_lose,
-    } = listed;
+    let node = listed.view;
     v1::NodeView {
         node_id: node.id.to_string(),
         lost: node.lost,
@@ -137,13 +129,13 @@ pub(in crate::api) fn node(listed: ListedNode) -> v1::NodeView {
             slots: withheld.slots,
             reason: withheld.reason,
         }),
-        load: load.as_ref().and_then(load::decode),
-        silent_ms,
+        load: listed.load.as_ref().and_then(load::decode),
+        silent_ms: listed.silent_ms,
         is_drained: node.is_drained,
-        warnings,
-        drain_waits_for,
-        would_lose,
-        takes_uploads: accepts_uploads,
+        warnings: listed.warnings,
+        drain_waits_for: listed.drain_waits_for,
+        would_lose: listed.would_lose,
+        takes_uploads: listed.accepts_uploads,
     }
 }
 

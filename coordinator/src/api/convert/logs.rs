@@ -7,7 +7,6 @@ use convoy_proto::v1::read_log_request::From as WireFrom;
 use convoy_wire as common_wire;
 use tonic::Status;
 
-use super::incoming::malformed;
 use crate::leader::{LogPart, LogQuery, LogStart};
 
 pub(in crate::api) fn parse_query(request: v1::ReadLogRequest) -> Result<LogQuery, Status> {
@@ -22,7 +21,7 @@ pub(in crate::api) fn parse_query(request: v1::ReadLogRequest) -> Result<LogQuer
         }
     };
     Ok(LogQuery {
-        worker: common_wire::parse_worker_ref(request.worker.as_ref()).map_err(malformed)?,
+        worker: common_wire::parse_worker_ref(request.worker.as_ref())?,
         from,
     })
 }

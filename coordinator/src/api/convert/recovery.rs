@@ -6,7 +6,7 @@ use convoy_state_machine::records::{Checkpoint, CheckpointKey, Digest, Slice};
 use convoy_wire as common_wire;
 use tonic::Status;
 
-use super::incoming::{job_id, malformed};
+use super::incoming::job_id;
 use crate::leader::{AgentReport, CheckpointQuery};
 
 pub(super) fn query(query: &CheckpointQuery) -> v1::FindCheckpoint {
@@ -34,7 +34,7 @@ fn checkpoint(manifest: v1::Manifest) -> Result<Checkpoint, Status> {
     Ok(Checkpoint {
         key: CheckpointKey {
             generation: Generation(manifest.generation),
-            attempt: common_wire::parse_attempt(manifest.attempt.as_ref()).map_err(malformed)?,
+            attempt: common_wire::parse_attempt(manifest.attempt.as_ref())?,
             step: StepIndex(manifest.step),
             epoch: EpochIndex(manifest.epoch),
             folder: manifest.folder,
