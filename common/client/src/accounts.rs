@@ -75,14 +75,10 @@ impl AccountsClient {
 
     /// Applies an account change. `operation` completes "refused to ..." in error messages.
     pub async fn change(&self, operation: &'static str, change: Change) -> Result<(), ClientError> {
-        let call = |connection,
-                    Origin {
-                        client_id,
-                        sequence,
-                    }| {
+        let call = |connection, origin: Origin| {
             let request = v1::AccountChange {
-                client_id,
-                sequence,
+                client_id: origin.client_id,
+                sequence: origin.sequence,
                 change: Some(change.clone()),
             };
             async move { Stub::new(connection).change(request).await }

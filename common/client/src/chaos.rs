@@ -50,10 +50,8 @@ impl ChaosClient {
                 key: random_u64(),
             }),
         };
-        let inject = |connection| {
-            let request = request.clone();
-            async move { Stub::new(connection).disturb_node(request).await }
-        };
+        let inject =
+            |connection| async { Stub::new(connection).disturb_node(request.clone()).await };
         let operation = Operation::command("disturb the node");
         let (_, reply) = self.caller.call(operation, CALL_TIMEOUT, inject).await?;
         Ok(reply.done)

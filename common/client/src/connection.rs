@@ -97,12 +97,6 @@ fn classify_error(address: &CoordinatorAddress, error: ConnectError) -> AttemptE
 
 fn is_connection_refused(error: &(dyn Error + 'static)) -> bool {
     let matches_kind = |cause: &io::Error| cause.kind() == io::ErrorKind::ConnectionRefused;
-    let mut next = Some(error);
-    while let Some(cause) = next {
-        if cause.downcast_ref().is_some_and(matches_kind) {
-            return true;
-        }
-        next = cause.source();
-    }
-    false
+    let mut causes = std::iter::successors(Some(error), |&cause| cause.source());
+    causes.any(|cause| cause.downcast_ref().is_some_and(matches_kind))
 }

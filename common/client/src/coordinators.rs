@@ -70,10 +70,7 @@ impl CoordinatorsClient {
             id,
             address: address.to_string(),
         };
-        let add = |connection| {
-            let request = request.clone();
-            async move { Stub::new(connection).add(request).await }
-        };
+        let add = |connection| async { Stub::new(connection).add(request.clone()).await };
         self.caller
             .query("add a coordinator", CALL_TIMEOUT, add)
             .await?;
@@ -110,10 +107,7 @@ impl CoordinatorsClient {
             new_id,
             address: address.to_string(),
         };
-        let replace = |connection| {
-            let request = request.clone();
-            async move { Stub::new(connection).replace(request).await }
-        };
+        let replace = |connection| async { Stub::new(connection).replace(request.clone()).await };
         let reply = self
             .caller
             .query("replace a coordinator", CALL_TIMEOUT, replace)

@@ -78,14 +78,18 @@ impl Endpoints {
         match list.len() {
             0 => Err(InvalidEndpoints::None),
             count if count > MAX_COORDINATORS => Err(InvalidEndpoints::TooMany { count }),
-            _ => Ok(Self {
-                list: list.into(),
-                credentials: Credentials::default(),
-                forwarding: None,
-                relay: None,
-                fail_fast: false,
-                state: Arc::default(),
-            }),
+            _ => Ok(Self::from_list(list.into())),
+        }
+    }
+
+    fn from_list(list: Arc<[CoordinatorAddress]>) -> Self {
+        Self {
+            list,
+            credentials: Credentials::default(),
+            forwarding: None,
+            relay: None,
+            fail_fast: false,
+            state: Arc::default(),
         }
     }
 
@@ -290,14 +294,7 @@ impl Endpoints {
 
 impl From<CoordinatorAddress> for Endpoints {
     fn from(address: CoordinatorAddress) -> Self {
-        Self {
-            list: [address].into(),
-            credentials: Credentials::default(),
-            forwarding: None,
-            relay: None,
-            fail_fast: false,
-            state: Arc::default(),
-        }
+        Self::from_list([address].into())
     }
 }
 

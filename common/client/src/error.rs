@@ -149,13 +149,7 @@ impl ClientError {
     /// Whether the leader responded with `NotFound`.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
-        match self {
-            Self::Rejected { code, .. } => *code == Code::NotFound,
-            Self::Unreachable(_)
-            | Self::ConnectionLost { .. }
-            | Self::Untrusted { .. }
-            | Self::Malformed { .. } => false,
-        }
+        matches!(self, Self::Rejected { code, .. } if *code == Code::NotFound)
     }
 
     /// Whether one end does not accept the credentials of the other.

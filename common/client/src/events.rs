@@ -94,10 +94,7 @@ impl EventReader {
             newest: self.newest.is_some(),
             ..Default::default()
         };
-        let call = |connection| {
-            let request = request.clone();
-            async move { stub(connection).events(request).await }
-        };
+        let call = |connection| async { stub(connection).events(request.clone()).await };
         let jobs = &self.jobs;
         let reply = jobs.caller.query("list the events", timeout, call).await?;
         Ok(self.advance(reply))

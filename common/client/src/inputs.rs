@@ -286,14 +286,11 @@ impl RemoteStore {
         });
         let mut stub = self.stub.clone();
         let written = stub.write(tokio_stream::once(first).chain(rest));
-        let missing_files = tokio::select! {
-            missing_files = written => missing_files?.into_inner(),
+        let wanted = tokio::select! {
+            wanted = written => wanted?.into_inner(),
             () = wait_for_stall(progress) => return Err(stall_error()),
         };
-        Ok(MissingFiles::from_bitmap(
-            &missing_files.bitmap,
-            &missing_files.offsets,
-        ))
+        Ok(MissingFiles::from_bitmap(&wanted.bitmap, &wanted.offsets))
     }
 
     /// Downloads the `wanted` files into `claim`, skipping any that the node lacks.

@@ -182,14 +182,9 @@ impl JobsClient {
     /// # Errors
     /// If there is no such job, or the leader can't be found.
     pub async fn describe(&self, job: &JobId) -> Result<v1::JobView, ClientError> {
-        let describe = |connection| {
-            let job_id = job.to_string();
-            async move {
-                stub(connection)
-                    .describe(v1::DescribeRequest { job_id })
-                    .await
-            }
-        };
+        let job_id = job.to_string();
+        let request = v1::DescribeRequest { job_id };
+        let describe = |connection| async { stub(connection).describe(request.clone()).await };
         self.caller
             .query("describe the job", CALL_TIMEOUT, describe)
             .await
@@ -200,10 +195,9 @@ impl JobsClient {
     /// # Errors
     /// If there is no such job, or the leader can't be found.
     pub async fn ledger(&self, job: &JobId) -> Result<v1::LedgerReply, ClientError> {
-        let ledger = |connection| {
-            let job_id = job.to_string();
-            async move { stub(connection).ledger(v1::LedgerRequest { job_id }).await }
-        };
+        let job_id = job.to_string();
+        let request = v1::LedgerRequest { job_id };
+        let ledger = |connection| async { stub(connection).ledger(request.clone()).await };
         self.caller
             .query("read the job's ledger", CALL_TIMEOUT, ledger)
             .await
@@ -246,10 +240,7 @@ impl JobsClient {
             let request = v1::ListNodesRequest {
                 after_node_id: after.unwrap_or_default(),
             };
-            let list = |connection| {
-                let request = request.clone();
-                async move { stub(connection).list_nodes(request).await }
-            };
+            let list = |connection| async { stub(connection).list_nodes(request.clone()).await };
             let page = self
                 .caller
                 .query("list the nodes", CALL_TIMEOUT, list)
@@ -289,14 +280,9 @@ impl JobsClient {
     /// # Errors
     /// If there is no such job, or the leader can't be found.
     pub async fn spec(&self, job: &JobId) -> Result<v1::JobSpecReply, ClientError> {
-        let spec = |connection| {
-            let job_id = job.to_string();
-            async move {
-                stub(connection)
-                    .job_spec(v1::JobSpecRequest { job_id })
-                    .await
-            }
-        };
+        let job_id = job.to_string();
+        let request = v1::JobSpecRequest { job_id };
+        let spec = |connection| async { stub(connection).job_spec(request.clone()).await };
         self.caller
             .query("show the job's spec", CALL_TIMEOUT, spec)
             .await

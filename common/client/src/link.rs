@@ -85,16 +85,10 @@ impl<S: Side> Link<S> {
     /// Closes the link gracefully: flushes queued reports and gives the coordinator two seconds to
     /// read them. Unread events are dropped.
     pub async fn close(self) {
-        let Self {
-            events,
-            close,
-            task,
-            hello: _,
-        } = self;
         // Drop the receiver first, so that the task can't block on a full queue.
-        drop(events);
-        let _ = close.send(());
-        if let Err(error) = task.await {
+        drop(self.events);
+        let _ = self.close.send(());
+        if let Err(error) = self.task.await {
             tracing::error!(%error, "the task that held the session failed");
         }
     }

@@ -35,10 +35,7 @@ impl JobsClient {
             worker: Some(worker_ref(worker)),
             from: Some(from),
         };
-        let read = |connection| {
-            let request = request.clone();
-            async move { stub(connection).read_log(request).await }
-        };
+        let read = |connection| async { stub(connection).read_log(request.clone()).await };
         self.caller.query("show the log", CALL_TIMEOUT, read).await
     }
 }

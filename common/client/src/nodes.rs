@@ -25,14 +25,10 @@ impl NodesClient {
     /// # Errors
     /// If there is no such node, or the leader can't be found.
     pub async fn describe(&self, node: &NodeId) -> Result<v1::NodeView, ClientError> {
-        let describe = |connection| {
-            let node_id = node.to_string();
-            async move {
-                Stub::new(connection)
-                    .describe_node(v1::DescribeNodeRequest { node_id })
-                    .await
-            }
-        };
+        let node_id = node.to_string();
+        let request = v1::DescribeNodeRequest { node_id };
+        let describe =
+            |connection| async { Stub::new(connection).describe_node(request.clone()).await };
         self.caller
             .query("describe the node", CALL_TIMEOUT, describe)
             .await

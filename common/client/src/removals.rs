@@ -53,10 +53,7 @@ impl RemovalsClient {
         &self,
         request: &v1::CleanNodeRequest,
     ) -> Result<v1::CleanNodeReply, ClientError> {
-        let clean = |connection| {
-            let request = request.clone();
-            async move { Stub::new(connection).clean_node(request).await }
-        };
+        let clean = |connection| async { Stub::new(connection).clean_node(request.clone()).await };
         self.caller
             .query("clean the node", CLEAN_TIMEOUT, clean)
             .await

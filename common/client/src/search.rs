@@ -128,6 +128,7 @@ impl LeaderSearch {
 
     pub(crate) fn on_failure(&mut self, address: &CoordinatorAddress, reason: RetryReason) {
         self.any_may_listen |= !matches!(reason, RetryReason::NotListening { .. });
+        self.leader_hint.take_if(|hint| hint == address);
         let text = match reason {
             RetryReason::Follower { leader } => {
                 self.has_follower = true;
@@ -141,15 +142,9 @@ impl LeaderSearch {
                 }
             }
             RetryReason::NotListening { message } | RetryReason::ConnectionLost { message } => {
-                self.leader_hint
-                    .take_if(|leader_hint| leader_hint == address);
                 message
             }
-            RetryReason::TimedOut => {
-                self.leader_hint
-                    .take_if(|leader_hint| leader_hint == address);
-                "no answer in time".to_owned()
-            }
+            RetryReason::TimedOut => "no answer in time".to_owned(),
         };
         self.failures.record(address, text);
     }

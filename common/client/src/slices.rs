@@ -37,10 +37,7 @@ impl JobsClient {
             offset,
             node_id: slice.node.to_string(),
         };
-        let read = |connection| {
-            let request = request.clone();
-            async move { stub(connection).read_slice(request).await }
-        };
+        let read = |connection| async { stub(connection).read_slice(request.clone()).await };
         let part = self.caller.query("read the checkpoint", CALL_TIMEOUT, read);
         Ok(part.await?.bytes)
     }

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::ids::JobId;
-use convoy_common::limits::MAX_MESSAGE_BYTES;
 use convoy_proto::v1;
-use convoy_proto::v1::jobs_client::JobsClient;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tonic::Streaming;
@@ -16,6 +14,7 @@ use crate::backoff::retry_delay;
 use crate::caller::Caller;
 use crate::error::ClientError;
 use crate::find::Operation;
+use crate::jobs::stub;
 use crate::random::random_u64;
 
 const OPERATION: &str = "watch the job";
@@ -97,15 +96,7 @@ impl Watcher {
             term: self.last_version.term,
             revision: self.last_version.revision,
         };
-        let watch = |connection| {
-            let request = request.clone();
-            async move {
-                JobsClient::new(connection)
-                    .max_decoding_message_size(MAX_MESSAGE_BYTES)
-                    .watch(request)
-                    .await
-            }
-        };
+        let watch = |connection| async { stub(connection).watch(request.clone()).await };
         self.caller
             .call(Operation::query(OPERATION), timeout, watch)
             .await
