@@ -18,8 +18,11 @@ pub use status::{StagingStatus, StagingView};
 
 /// The kinds of input, in staging order. The network comes first because reading the data depends
 /// on it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum InputKind {
     /// `model.file`.
     Network,
@@ -32,16 +35,6 @@ pub enum InputKind {
 impl InputKind {
     /// All kinds, in staging order.
     pub const ALL: [Self; 3] = [Self::Network, Self::Weights, Self::Data];
-}
-
-impl fmt::Display for InputKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Network => "network",
-            Self::Weights => "weights",
-            Self::Data => "data",
-        })
-    }
 }
 
 /// The BLAKE3 hash of a file. An input is named by the digest of its file list.

@@ -164,8 +164,11 @@ pub struct Review {
 }
 
 /// The unit of a [`Review`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "snake_case")]
 pub enum ReviewUnit {
     #[default]
     Images,
@@ -178,12 +181,7 @@ impl ReviewUnit {
     /// The unit's plural name.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Images => "images",
-            Self::Labels => "labels",
-            Self::Pixels => "pixels",
-            Self::Boxes => "boxes",
-        }
+        self.into()
     }
 }
 

@@ -7,7 +7,8 @@ use crate::address::CoordinatorAddress;
 use crate::ids::NodeId;
 
 /// A string's `format` in the JSON schema.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString)]
+#[strum(serialize_all = "kebab-case")]
 pub(crate) enum StringFormat {
     /// An IPv4 or IPv6 address.
     Ip,
@@ -20,16 +21,6 @@ pub(crate) enum StringFormat {
 }
 
 impl StringFormat {
-    pub(super) fn from_name(name: &str) -> Option<Self> {
-        match name {
-            "ip" => Some(Self::Ip),
-            "socket-address" => Some(Self::SocketAddress),
-            "coordinator-address" => Some(Self::CoordinatorAddress),
-            "node-id" => Some(Self::NodeId),
-            _ => None,
-        }
-    }
-
     /// Describes the format in error messages.
     pub(super) fn description(self) -> &'static str {
         match self {
@@ -43,20 +34,17 @@ impl StringFormat {
     /// # Errors
     /// Why `text` does not match the format.
     pub(super) fn check(self, text: &str) -> Result<(), String> {
-        let message = |error: &dyn std::fmt::Display| error.to_string();
+        fn outcome<T, E: ToString>(parsed: Result<T, E>) -> Result<(), String> {
+            parsed.map(drop).map_err(|error| error.to_string())
+        }
         match self {
-            Self::Ip => text.parse::<IpAddr>().map(drop).map_err(|e| message(&e)),
-            Self::SocketAddress => text
-                .parse::<SocketAddr>()
-                .map(drop)
-                .map_err(|e| message(&e)),
+            Self::Ip => outcome(text.parse::<IpAddr>()),
+            Self::SocketAddress => outcome(text.parse::<SocketAddr>()),
             Self::CoordinatorAddress => text
                 .parse::<CoordinatorAddress>()
                 .map(drop)
                 .map_err(|error| error.reason.to_owned()),
-            Self::NodeId => NodeId::try_from(text.to_owned())
-                .map(drop)
-                .map_err(|e| message(&e)),
+            Self::NodeId => outcome(NodeId::try_from(text.to_owned())),
         }
     }
 }

@@ -76,7 +76,7 @@ impl Shape {
             Some("string") => schema
                 .get("format")
                 .and_then(Value::as_str)
-                .and_then(StringFormat::from_name)
+                .and_then(|name| name.parse().ok())
                 .map_or(Self::Text, Self::Formatted),
             Some("integer") => {
                 let (min, max) = format_bounds(schema);

@@ -1,7 +1,5 @@
 //! One fault in a `convoy chaos` scenario: its trigger, action, target and duration.
 
-use std::fmt;
-
 use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -73,8 +71,9 @@ pub struct FaultSpec {
 }
 
 /// The kind of fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Action {
     /// SIGKILL: to a worker's process, to a coordinator, or to a node's agent, whose workers die
     /// with it.
@@ -140,24 +139,6 @@ pub enum Links {
     Workers,
     /// To the coordinators.
     Coordinators,
-}
-
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Kill => "kill",
-            Self::Pause => "pause",
-            Self::Resume => "resume",
-            Self::Partition => "partition",
-            Self::Slow => "slow",
-            Self::DamageCheckpoint => "damage_checkpoint",
-            Self::FillDisk => "fill_disk",
-            Self::Drain => "drain",
-            Self::Add => "add",
-            Self::UrgentJob => "urgent_job",
-            Self::ReplaceDisk => "replace_disk",
-        })
-    }
 }
 
 impl Target {

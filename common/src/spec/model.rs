@@ -4,7 +4,6 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use garde::Validate;
@@ -213,8 +212,20 @@ pub struct ImagesTooSmall {
 }
 
 /// The built-in networks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::Display,
+    strum::IntoStaticStr,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum ModelName {
     /// Two convolutions with BatchNorm, two linear layers.
     SmallCnn,
@@ -243,14 +254,7 @@ impl ModelName {
     /// The name used in a spec.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::SmallCnn => "small_cnn",
-            Self::Resnet18 => "resnet18",
-            Self::Resnet34 => "resnet34",
-            Self::Resnet50 => "resnet50",
-            Self::Resnet101 => "resnet101",
-            Self::Resnet152 => "resnet152",
-        }
+        self.into()
     }
 
     /// The shortest side of an image, in pixels, that the network can take.
@@ -266,12 +270,6 @@ impl ModelName {
             | Self::Resnet101
             | Self::Resnet152 => 1,
         }
-    }
-}
-
-impl fmt::Display for ModelName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

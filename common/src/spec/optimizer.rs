@@ -138,8 +138,9 @@ impl OptimizerSpec {
 }
 
 /// The supported optimizers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "lowercase")]
 pub enum OptimizerName {
     /// Stochastic gradient descent as PyTorch's `torch.optim.SGD`.
     Sgd,

@@ -7,6 +7,8 @@ mod schedule;
 mod task;
 mod training;
 
+use std::fmt::Display;
+
 use super::{Freeze, JobSpec, ModelName, Stem};
 use crate::document::{Finding, KeyPath, quoted};
 use crate::limits::MAX_ENV_VARIABLE_BYTES;
@@ -52,6 +54,21 @@ pub(super) fn check_rules(spec: &JobSpec) -> Vec<Finding> {
 
 fn path(text: &str) -> KeyPath {
     KeyPath::parse(text)
+}
+
+/// Reports `key` of `table` if it is set but the table's `name` is not `required`.
+fn check_only_for<N: Display + PartialEq>(
+    table: &str,
+    key: &str,
+    is_set: bool,
+    name: N,
+    required: N,
+) -> Option<Finding> {
+    (is_set && name != required).then(|| {
+        let reason = format!("is for \"{required}\", but {table}.name is \"{name}\"");
+        let note = format!("remove the key, or use \"{required}\"");
+        Finding::value(path(table).key(key), reason).note(note)
+    })
 }
 
 /// Requires exactly one of `model.name` and `model.file`, and rejects built-in settings on a custom

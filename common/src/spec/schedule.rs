@@ -52,8 +52,9 @@ impl ScheduleSpec {
 }
 
 /// The supported schedules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum ScheduleName {
     /// Linear warm-up, then a half cosine.
     Cosine,

@@ -173,21 +173,12 @@ impl BestIs {
     }
 }
 
-impl LossName {
-    /// The name used in a spec.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::CrossEntropy => "cross_entropy",
-            Self::Focal => "focal",
-            Self::GeneralizedCrossEntropy => "generalized_cross_entropy",
-        }
-    }
-}
-
 /// The training loss.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum LossName {
     /// `torch.nn.CrossEntropyLoss`.
     #[default]

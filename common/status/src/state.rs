@@ -1,14 +1,13 @@
 //! The lifecycle state of a job, as shown in the status API.
 
-use std::fmt;
-
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The lifecycle state of a job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, strum::Display)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum JobState {
     /// A value from a newer version.
     Unknown,
@@ -50,20 +49,5 @@ impl From<v1::JobState> for JobState {
             v1::JobState::Cancelled => Self::Cancelled,
             v1::JobState::Paused => Self::Paused,
         }
-    }
-}
-
-impl fmt::Display for JobState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Unknown => "unknown",
-            Self::Waiting => "waiting",
-            Self::Forming => "forming",
-            Self::Training => "training",
-            Self::Finished => "finished",
-            Self::Failed => "failed",
-            Self::Cancelled => "cancelled",
-            Self::Paused => "paused",
-        })
     }
 }

@@ -5,8 +5,20 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 /// How the files of a dataset are laid out.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::IntoStaticStr,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum DataFormat {
     /// IDX files as used by MNIST, plain or `.gz`, optionally with a channel dimension.
     #[default]
@@ -25,12 +37,7 @@ impl DataFormat {
     /// The name used in a spec.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Idx => "idx",
-            Self::Cifar10 => "cifar10",
-            Self::Cifar100 => "cifar100",
-            Self::Images => "images",
-        }
+        self.into()
     }
 
     pub(super) fn required_keys(self) -> &'static [&'static str] {

@@ -1,7 +1,6 @@
 //! The job spec's `model.task` (classification, detection or segmentation) and the defaults of
 //! task-specific keys.
 
-use std::fmt;
 use std::str::FromStr;
 
 use schemars::JsonSchema;
@@ -21,8 +20,21 @@ const DEFAULT_MAX_BOXES: u32 = 100;
 const WHITE: u16 = 255;
 
 /// What a built-in network learns.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::Display,
+    strum::IntoStaticStr,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum TaskName {
     /// One class for each image.
     #[default]
@@ -46,12 +58,7 @@ impl TaskName {
     /// The name used in a spec.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Classification => "classification",
-            Self::MultiLabel => "multi_label",
-            Self::Detection => "detection",
-            Self::Segmentation => "segmentation",
-        }
+        self.into()
     }
 
     /// Whether the task predicts at every image position, from several feature maps.
@@ -61,12 +68,6 @@ impl TaskName {
             Self::Classification | Self::MultiLabel => false,
             Self::Detection | Self::Segmentation => true,
         }
-    }
-}
-
-impl fmt::Display for TaskName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

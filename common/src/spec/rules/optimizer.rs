@@ -2,7 +2,7 @@
 
 use super::super::optimizer::MAX_BETA;
 use super::super::{OptimizerName, OptimizerSpec};
-use super::path;
+use super::{check_only_for, path};
 use crate::document::Finding;
 
 pub(super) fn check(spec: &OptimizerSpec) -> Vec<Finding> {
@@ -10,17 +10,19 @@ pub(super) fn check(spec: &OptimizerSpec) -> Vec<Finding> {
     findings.extend(check_betas(spec));
     findings.extend(check_momentum(spec));
     findings.extend(check_nesterov(spec));
+    let only_for =
+        |key, is_set, required| check_only_for("optimizer", key, is_set, spec.name, required);
     let (sgd, adamw, lars) = (
         OptimizerName::Sgd,
         OptimizerName::AdamW,
         OptimizerName::Lars,
     );
-    findings.extend(check_only_for(spec, "betas", spec.betas.is_some(), adamw));
-    findings.extend(check_only_for(spec, "eps", spec.eps.is_some(), adamw));
+    findings.extend(only_for("betas", spec.betas.is_some(), adamw));
+    findings.extend(only_for("eps", spec.eps.is_some(), adamw));
     let has_trust = spec.trust_coefficient.is_some();
-    findings.extend(check_only_for(spec, "trust_coefficient", has_trust, lars));
+    findings.extend(only_for("trust_coefficient", has_trust, lars));
     let uses_nesterov = spec.nesterov && spec.momentum > 0.0;
-    findings.extend(check_only_for(spec, "nesterov", uses_nesterov, sgd));
+    findings.extend(only_for("nesterov", uses_nesterov, sgd));
     findings
 }
 
@@ -62,32 +64,4 @@ fn check_nesterov(spec: &OptimizerSpec) -> Option<Finding> {
         };
         Finding::value(path("optimizer.nesterov"), reason).note(note)
     })
-}
-
-/// Reports `key` if it is set but the optimizer is not `required`.
-fn check_only_for(
-    spec: &OptimizerSpec,
-    key: &str,
-    is_set: bool,
-    required: OptimizerName,
-) -> Option<Finding> {
-    (is_set && spec.name != required).then(|| {
-        let reason = format!(
-            "is for \"{}\", but optimizer.name is \"{}\"",
-            spec_name(required),
-            spec_name(spec.name)
-        );
-        Finding::value(path(&format!("optimizer.{key}")), reason).note(format!(
-            "remove the key, or use \"{}\"",
-            spec_name(required)
-        ))
-    })
-}
-
-fn spec_name(name: OptimizerName) -> &'static str {
-    match name {
-        OptimizerName::Sgd => "sgd",
-        OptimizerName::AdamW => "adamw",
-        OptimizerName::Lars => "lars",
-    }
 }

@@ -1,7 +1,7 @@
 //! Cross-field validation of a job spec's `[schedule]`, also against the number of epochs.
 
 use super::super::{JobSpec, ScheduleName};
-use super::path;
+use super::{check_only_for, path};
 use crate::document::Finding;
 
 pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
@@ -9,22 +9,14 @@ pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
     findings.extend(check_warmup(spec));
     findings.extend(check_milestones(spec));
     let schedule = &spec.schedule;
+    let only_for =
+        |key, is_set, required| check_only_for("schedule", key, is_set, schedule.name, required);
     let (cosine, step) = (ScheduleName::Cosine, ScheduleName::Step);
     let has_final_factor = schedule.final_factor > 0.0;
-    findings.extend(check_only_for(
-        spec,
-        "final_factor",
-        has_final_factor,
-        cosine,
-    ));
+    findings.extend(only_for("final_factor", has_final_factor, cosine));
     let has_milestones = !schedule.milestones.is_empty();
-    findings.extend(check_only_for(spec, "milestones", has_milestones, step));
-    findings.extend(check_only_for(
-        spec,
-        "gamma",
-        schedule.gamma.is_some(),
-        step,
-    ));
+    findings.extend(only_for("milestones", has_milestones, step));
+    findings.extend(only_for("gamma", schedule.gamma.is_some(), step));
     findings
 }
 
@@ -76,34 +68,4 @@ fn check_milestones(spec: &JobSpec) -> Option<Finding> {
         );
         Finding::value(key_path(), reason)
     })
-}
-
-/// Reports `key` if it is set but the schedule is not `required`.
-fn check_only_for(
-    spec: &JobSpec,
-    key: &str,
-    is_set: bool,
-    required: ScheduleName,
-) -> Option<Finding> {
-    let name = spec.schedule.name;
-    (is_set && name != required).then(|| {
-        let reason = format!(
-            "is for \"{}\", but schedule.name is \"{}\"",
-            spec_name(required),
-            spec_name(name)
-        );
-        Finding::value(path(&format!("schedule.{key}")), reason).note(format!(
-            "remove the key, or use \"{}\"",
-            spec_name(required)
-        ))
-    })
-}
-
-fn spec_name(name: ScheduleName) -> &'static str {
-    match name {
-        ScheduleName::Cosine => "cosine",
-        ScheduleName::Step => "step",
-        ScheduleName::OneCycle => "one_cycle",
-        ScheduleName::Constant => "constant",
-    }
 }

@@ -68,7 +68,7 @@ fn check_only_for(
     required: LossName,
 ) -> Option<Finding> {
     (is_set && spec.loss != required).then(|| {
-        let reason = format!("goes with training.loss = \"{}\" only", required.name());
+        let reason = format!("goes with training.loss = \"{required}\" only");
         Finding::value(path("training").key(key), reason).note("leave the key out, or set the loss")
     })
 }

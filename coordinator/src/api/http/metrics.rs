@@ -114,16 +114,8 @@ async fn register_nodes(registry: &mut Registry, api: &Api) -> Result<(), ApiErr
             convoy_status::NodePage::from(convert::nodes(page)).nodes,
         );
         for node in nodes {
-            let state = match node.state {
-                NodeState::Alive => "alive",
-                NodeState::Unusable => "unusable",
-                NodeState::Drains => "drains",
-                NodeState::Drained => "drained",
-                NodeState::Lost => "lost",
-                NodeState::Revoked => "revoked",
-            };
             by_state
-                .get_or_create(&vec![("state", state.to_owned())])
+                .get_or_create(&vec![("state", node.state.to_string())])
                 .inc();
             warnings.inc_by(node.warnings.len() as i64);
             if !matches!(node.state, NodeState::Lost | NodeState::Revoked) {
