@@ -88,21 +88,13 @@ impl TimeSpent {
     }
 
     fn parts(&self) -> [u64; 6] {
-        let Self {
-            steps_us,
-            evaluation_us,
-            checkpoints_us,
-            recovery_us,
-            waiting_us,
-            rework_us,
-        } = *self;
         [
-            steps_us,
-            evaluation_us,
-            checkpoints_us,
-            recovery_us,
-            waiting_us,
-            rework_us,
+            self.steps_us,
+            self.evaluation_us,
+            self.checkpoints_us,
+            self.recovery_us,
+            self.waiting_us,
+            self.rework_us,
         ]
     }
 

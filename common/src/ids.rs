@@ -133,7 +133,7 @@ text_id! {
     UserName, "user name"
 }
 
-fn is_id(text: &str) -> bool {
+pub(crate) fn is_id(text: &str) -> bool {
     let bytes = text.as_bytes();
     bytes.len() <= MAX_ID_BYTES
         && bytes.first().is_some_and(u8::is_ascii_alphanumeric)

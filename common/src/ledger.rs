@@ -109,7 +109,7 @@ pub struct Contribution {
 }
 
 /// What an audit found.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Audit {
     pub steps_per_epoch: u64,
     /// Epochs whose sums match the dataset.
@@ -156,14 +156,8 @@ impl Ledger {
         let chain = self.chain();
         let mut audit = Audit {
             steps_per_epoch: plan.steps(),
-            proven_epochs: 0,
-            proven_samples: 0,
-            history: Vec::new(),
             abandoned: self.abandoned(&chain),
-            rework_steps: 0,
-            restores: 0,
-            findings: Vec::new(),
-            lost_epochs: 0,
+            ..Audit::default()
         };
         if let Some(fork) = self
             .fork

@@ -85,10 +85,7 @@ pub fn replace(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), FileError> {
-    match Target::resolve(path)? {
-        Target::Stream(stream) => write_to_stream(stream, path, write),
-        Target::File(path) => replace_file(&path, pending::MODE, write),
-    }
+    replace_with_mode(path, pending::MODE, write)
 }
 
 /// As [`replace`], for secrets: the file has mode 0600 before anything is written to it.
@@ -99,17 +96,18 @@ pub fn replace_private(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), FileError> {
-    match Target::resolve(path)? {
-        Target::Stream(stream) => write_to_stream(stream, path, write),
-        Target::File(path) => replace_file(&path, pending::PRIVATE_MODE, write),
-    }
+    replace_with_mode(path, pending::PRIVATE_MODE, write)
 }
 
-fn replace_file(
+fn replace_with_mode(
     path: &Path,
     mode: rustix::fs::Mode,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), FileError> {
+    let path = &match Target::resolve(path)? {
+        Target::Stream(stream) => return write_to_stream(stream, path, write),
+        Target::File(resolved) => resolved,
+    };
     let folder = Folder::open_parent(path)?;
     let mut file = PendingFile::with_permissions(&folder, path, mode)?;
     write_and_sync(&mut file, path, write)?;

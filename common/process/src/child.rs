@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{
@@ -105,16 +105,9 @@ impl Child {
     /// Blocks until the process exits or `timeout` expires.
     #[must_use]
     pub fn wait_timeout(&self, timeout: Duration) -> Option<ExitDescription> {
-        let started = Instant::now();
-        let mut exit = self.lock();
-        while exit.is_none() {
-            let remaining = timeout.checked_sub(started.elapsed())?;
-            (exit, _) = self
-                .shared
-                .exited
-                .wait_timeout(exit, remaining)
-                .unwrap_or_else(PoisonError::into_inner);
-        }
+        let exited = &self.shared.exited;
+        let waited = exited.wait_timeout_while(self.lock(), timeout, |exit| exit.is_none());
+        let (exit, _) = waited.unwrap_or_else(PoisonError::into_inner);
         exit.clone()
     }
 

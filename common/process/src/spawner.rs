@@ -30,17 +30,10 @@ pub enum SpawnError {
     },
 }
 
-#[derive(Clone, Copy)]
-enum StdinMode {
-    Null,
-    FromCommand,
-}
-
 type OnExit = Box<dyn FnOnce(&ExitDescription) + Send>;
 
 struct Request {
     command: Command,
-    input: StdinMode,
     on_exit: OnExit,
     reply: mpsc::SyncSender<Result<Child, SpawnError>>,
 }
@@ -84,10 +77,11 @@ impl Spawner {
     /// If the program can't be run; `on_exit` is not called then.
     pub fn spawn(
         &self,
-        command: Command,
+        mut command: Command,
         on_exit: impl FnOnce(&ExitDescription) + Send + 'static,
     ) -> Result<Child, SpawnError> {
-        self.request(command, StdinMode::Null, Box::new(on_exit))
+        command.stdin(Stdio::null());
+        self.spawn_with_input(command, on_exit)
     }
 
     /// Like [`Spawner::spawn`], but keeps the stdin configured on `command`, such as a pipe.
@@ -99,21 +93,11 @@ impl Spawner {
         command: Command,
         on_exit: impl FnOnce(&ExitDescription) + Send + 'static,
     ) -> Result<Child, SpawnError> {
-        self.request(command, StdinMode::FromCommand, Box::new(on_exit))
-    }
-
-    fn request(
-        &self,
-        command: Command,
-        stdin_mode: StdinMode,
-        on_exit: OnExit,
-    ) -> Result<Child, SpawnError> {
         let program = PathBuf::from(command.get_program());
         let (reply, reply_receiver) = mpsc::sync_channel(1);
         let request = Request {
             command,
-            input: stdin_mode,
-            on_exit,
+            on_exit: Box::new(on_exit),
             reply,
         };
         let spawner_gone = || SpawnError::Program {
@@ -130,33 +114,18 @@ impl Spawner {
 }
 
 fn serve(requests: &mpsc::Receiver<Request>) {
-    while let Ok(Request {
-        command,
-        input: stdin_mode,
-        on_exit,
-        reply,
-    }) = requests.recv()
-    {
+    for request in requests {
         // The child is reaped even if the caller is gone.
-        let _ = reply.send(start(command, stdin_mode, on_exit));
+        let _ = request.reply.send(start(request.command, request.on_exit));
     }
 }
 
-fn start(
-    mut command: Command,
-    stdin_mode: StdinMode,
-    on_exit: OnExit,
-) -> Result<Child, SpawnError> {
+fn start(mut command: Command, on_exit: OnExit) -> Result<Child, SpawnError> {
     command
         .arg(PARENT_PID_FLAG)
         .arg(std::process::id().to_string())
         .process_group(0);
-    match stdin_mode {
-        StdinMode::Null => {
-            command.stdin(Stdio::null());
-        }
-        StdinMode::FromCommand => {}
-    }
+
     // Start the waiter first, so that a child never exists without one.
     let (child_sender, child_receiver) = mpsc::sync_channel::<(Child, std::process::Child)>(1);
     thread::Builder::new()

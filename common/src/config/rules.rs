@@ -197,10 +197,6 @@ pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Vec<Finding> {
 }
 
 /// garde validator for a cluster name.
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "the signature is garde's"
-)]
 pub(super) fn cluster_name(name: &str, (): &()) -> garde::Result {
     const MAX_NAME_BYTES: usize = 64;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');

@@ -54,10 +54,6 @@ fn join_lexically(folder: &Path, path: &Path) -> PathBuf {
 }
 
 /// garde validator for a path.
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "the signature is garde's"
-)]
 pub(crate) fn file_path(path: &Path, (): &()) -> garde::Result {
     if path.as_os_str().is_empty() {
         return Err(garde::Error::new("must not be empty"));

@@ -55,16 +55,13 @@ impl DocumentErrors {
 
     /// A single error without a key or location.
     pub(crate) fn whole_file(file_name: &str, reason: String) -> Self {
-        Self::new(
-            file_name,
-            vec![Problem {
-                path: String::new(),
-                reason,
-                note: None,
-                location: None,
-            }],
-            0,
-        )
+        let problem = Problem {
+            path: String::new(),
+            reason,
+            note: None,
+            location: None,
+        };
+        Self::new(file_name, vec![problem], 0)
     }
 
     /// The problems in the order of the file, at most [`crate::limits::MAX_SPEC_PROBLEMS`].
@@ -88,13 +85,13 @@ impl SourceLocation {
 
     /// Locates the byte range `span` in `source`.
     pub(super) fn from_span(source: &str, span: Range<usize>) -> Self {
-        let start = floor_boundary(source, span.start);
+        let start = source.floor_char_boundary(span.start);
         let line_start = source[..start].rfind('\n').map_or(0, |newline| newline + 1);
         let line_end = source[start..]
             .find('\n')
             .map_or(source.len(), |newline| start + newline);
         let before = source[line_start..start].chars().count();
-        let end = floor_boundary(source, span.end).clamp(start, line_end);
+        let end = source.floor_char_boundary(span.end).clamp(start, line_end);
         let text = source[line_start..line_end].trim_end_matches('\r');
         let (excerpt, excerpt_column) = excerpt(text, before);
         let max_width = excerpt.chars().count().saturating_sub(excerpt_column);
@@ -129,14 +126,6 @@ fn excerpt(line: &str, column: usize) -> (String, usize) {
             .collect(),
         column - skipped,
     )
-}
-
-fn floor_boundary(source: &str, index: usize) -> usize {
-    let index = index.min(source.len());
-    (0..=index)
-        .rev()
-        .find(|offset| source.is_char_boundary(*offset))
-        .unwrap_or(0)
 }
 
 impl fmt::Display for DocumentErrors {

@@ -260,10 +260,6 @@ fn check_coordinator_fault(
 }
 
 /// garde validator for a SHA-256 in hexadecimal.
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "the signature is garde's"
-)]
 pub(super) fn sha256(text: &str, (): &()) -> garde::Result {
     let is_digest = text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     match is_digest {

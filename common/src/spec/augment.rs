@@ -195,10 +195,6 @@ pub(super) fn with_preset<'de, D: Deserializer<'de>>(
     serde_json::from_value(keys).map_err(D::Error::custom)
 }
 
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "the signature is serde's"
-)]
 fn is_zero(value: &f64) -> bool {
     *value == 0.0
 }
@@ -251,10 +247,6 @@ fn validate_color_jitter(values: &[f64; 4], (): &()) -> garde::Result {
 /// With a smaller alpha, the mixing weights are almost always 0 or 1.
 const MIN_MIX_ALPHA: f64 = 0.05;
 
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "the signature is garde's"
-)]
 fn validate_mix_alpha(value: &f64, (): &()) -> garde::Result {
     if *value == 0.0 || (MIN_MIX_ALPHA..=1.0).contains(value) {
         return Ok(());

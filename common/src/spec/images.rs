@@ -29,7 +29,7 @@ pub fn is_remote(path: &Path) -> bool {
 }
 
 /// The keys of `[data]` that go with `format = "images"`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ImagesSpec {
     /// The folder, archive or URL that all other paths are relative to.
     pub root: Option<PathBuf>,
@@ -109,22 +109,9 @@ impl ImagesSpec {
     #[must_use]
     pub fn new(train: PathBuf, test: Option<PathBuf>) -> Self {
         Self {
-            root: None,
-            layout: None,
             train,
             test,
-            test_share: None,
-            validation: None,
-            validation_share: None,
-            image_size: None,
-            resize: None,
-            letterbox: false,
-            interpolation: Interpolation::default(),
-            on_broken: OnBroken::default(),
-            folders: Box::default(),
-            labels: Box::default(),
-            pixels: Box::default(),
-            masks: Box::default(),
+            ..Self::default()
         }
     }
 

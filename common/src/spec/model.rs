@@ -18,7 +18,7 @@ use crate::limits::MAX_CLASSES;
 pub use task::{MAX_BOXES, MIN_INPUT_SIDE_PX, TaskName};
 
 /// The network.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct ModelSpec {
     /// A built-in network. For a custom network, set `file` instead.
@@ -97,18 +97,8 @@ impl ModelSpec {
     pub fn new(name: ModelName, classes: u32) -> Self {
         Self {
             name: Some(name),
-            file: None,
-            task: TaskName::default(),
             classes: Some(classes),
-            input_shape: None,
-            max_boxes: None,
-            ignore_index: None,
-            stem: Stem::default(),
-            dropout: 0.0,
-            init: None,
-            freeze: Freeze::default(),
-            freeze_epochs: None,
-            freeze_batch_norm: false,
+            ..Self::default()
         }
     }
 
@@ -116,9 +106,9 @@ impl ModelSpec {
     #[must_use]
     pub fn from_file(file: PathBuf, classes: u32) -> Self {
         Self {
-            name: None,
             file: Some(file),
-            ..Self::new(ModelName::SmallCnn, classes)
+            classes: Some(classes),
+            ..Self::default()
         }
     }
 

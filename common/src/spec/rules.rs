@@ -11,6 +11,7 @@ use std::fmt::Display;
 
 use super::{Freeze, JobSpec, ModelName, Stem};
 use crate::document::{Finding, KeyPath, quoted};
+use crate::ids::is_id;
 use crate::limits::MAX_ENV_VARIABLE_BYTES;
 use crate::partition::MIN_SHARD_SAMPLES;
 use crate::redaction::MASK;
@@ -100,24 +101,13 @@ fn check_network_source(spec: &JobSpec) -> Option<Finding> {
 }
 
 fn check_stem(spec: &JobSpec) -> Option<Finding> {
-    match (spec.model.name?, spec.model.stem) {
-        (ModelName::SmallCnn, Stem::Cifar) => Some(
-            Finding::value(
-                path("model.stem"),
-                "model.name small_cnn has no stem to choose",
-            )
-            .note("leave model.stem out, or take a ResNet, such as model.name = \"resnet18\""),
-        ),
-        (ModelName::SmallCnn, Stem::Imagenet) => None,
-        (
-            ModelName::Resnet18
-            | ModelName::Resnet34
-            | ModelName::Resnet50
-            | ModelName::Resnet101
-            | ModelName::Resnet152,
-            Stem::Imagenet | Stem::Cifar,
-        ) => None,
-    }
+    (spec.model.name? == ModelName::SmallCnn && spec.model.stem == Stem::Cifar).then(|| {
+        Finding::value(
+            path("model.stem"),
+            "model.name small_cnn has no stem to choose",
+        )
+        .note("leave model.stem out, or take a ResNet, such as model.name = \"resnet18\"")
+    })
 }
 
 fn check_freeze_epochs(spec: &JobSpec) -> Option<Finding> {
@@ -287,20 +277,9 @@ fn check_env_variable(name: &str, value: &str) -> Option<Finding> {
 }
 
 /// garde validator for [`JobSpec::name`], which must be a valid job id once a number is appended.
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "the signature is garde's"
-)]
 pub(super) fn job_name(name: &str, (): &()) -> garde::Result {
     const MAX_NAME_BYTES: usize = 64;
-    let has_valid_start = name
-        .bytes()
-        .next()
-        .is_some_and(|b| b.is_ascii_alphanumeric());
-    let has_valid_chars = name
-        .bytes()
-        .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
-    if has_valid_start && has_valid_chars && name.len() <= MAX_NAME_BYTES {
+    if is_id(name) && name.len() <= MAX_NAME_BYTES {
         return Ok(());
     }
     let reason =

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 const DEFAULT_GAMMA: f64 = 0.1;
 
 /// How the learning rate changes: linear warm-up, then one of several curves.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct ScheduleSpec {
     /// The shape of the schedule.
@@ -31,18 +31,6 @@ pub struct ScheduleSpec {
     pub gamma: Option<f64>,
 }
 
-impl Default for ScheduleSpec {
-    fn default() -> Self {
-        Self {
-            name: ScheduleName::Cosine,
-            warmup_epochs: 0.0,
-            final_factor: 0.0,
-            milestones: Vec::new(),
-            gamma: None,
-        }
-    }
-}
-
 impl ScheduleSpec {
     /// The factor at each milestone.
     #[must_use]
@@ -52,11 +40,14 @@ impl ScheduleSpec {
 }
 
 /// The supported schedules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display,
+)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum ScheduleName {
     /// Linear warm-up, then a half cosine.
+    #[default]
     Cosine,
     /// Linear warm-up, then a factor at each milestone, as PyTorch's `MultiStepLR`.
     Step,
