@@ -20,7 +20,10 @@ use crate::leader::Event;
 use crate::replication::Directory;
 
 /// The exporter's access to the cluster's events and to the current leader.
-#[cfg_attr(not(feature = "otlp"), expect(dead_code, reason = "nobody sends any"))]
+#[cfg_attr(
+    not(feature = "otlp"),
+    expect(dead_code, reason = "this build exports no spans")
+)]
 pub(crate) struct TraceSource {
     /// The cluster id, which distinguishes jobs with equal ids in different clusters.
     pub(crate) cluster: u64,

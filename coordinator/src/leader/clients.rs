@@ -200,12 +200,9 @@ impl<L: Log> Leader<L> {
                 let faults = &mut self.clients.faults;
                 faults.inject(node, fault, reply, &self.cluster, &self.sessions, now);
             }
-            ClientRequest::Clean {
-                cleanup: query,
-                reply,
-            } => {
+            ClientRequest::Clean { cleanup, reply } => {
                 let cleanups = &mut self.clients.cleanups;
-                cleanups.clean(query, reply, &self.cluster, &self.sessions, now);
+                cleanups.clean(cleanup, reply, &self.cluster, &self.sessions, now);
             }
             ClientRequest::ListJobs { query, reply } => reply.send(Ok(self.list_jobs(query))),
             ClientRequest::State { reply } => reply.send(Ok(self.cluster.clone())),

@@ -103,12 +103,11 @@ impl Copies {
         now: MonotonicTime,
     ) {
         let mut orphans = job.orphaned_copies();
-        let orphan =
-            orphans.find(|(_, node_owner)| self.is_available(&node_owner.node, cluster, sessions));
-        if let Some((checkpoint, node_owner)) = orphan {
-            let target = checkpoint_ref(job, checkpoint, &node_owner.node);
+        let orphan = orphans.find(|(_, holder)| self.is_available(&holder.node, cluster, sessions));
+        if let Some((checkpoint, holder)) = orphan {
+            let target = checkpoint_ref(job, checkpoint, &holder.node);
             let directive = AgentDirective::DeleteCopy(target.clone());
-            return self.send_order(&node_owner.node, target, Vec::new(), directive, sessions);
+            return self.send_order(&holder.node, target, Vec::new(), directive, sessions);
         }
         self.repair(job, shortfalls(cluster, job), cluster, sessions, now);
     }
@@ -171,12 +170,12 @@ impl Copies {
             return;
         };
         let target = checkpoint_ref(job, shortfall.checkpoint, node);
-        let from = shortfall.sources().filter_map(|node_owner| {
-            let offer = &cluster.node(&node_owner.node)?.offer;
+        let from = shortfall.sources().filter_map(|holder| {
+            let offer = &cluster.node(&holder.node)?.offer;
             Some(CopySource {
-                node: node_owner.node.clone(),
+                node: holder.node.clone(),
                 address: offer.copies_address.clone(),
-                folder: node_owner.folder.clone(),
+                folder: holder.folder.clone(),
             })
         });
         let from: Vec<CopySource> = from.collect();
@@ -217,7 +216,7 @@ impl Copies {
     /// Whether an agent is about to delete copies of this job.
     pub(super) fn is_deleting(&self, job: &Job, cluster: &Cluster, sessions: &Sessions) -> bool {
         job.orphaned_copies()
-            .any(|(_, node_owner)| self.is_available(&node_owner.node, cluster, sessions))
+            .any(|(_, holder)| self.is_available(&holder.node, cluster, sessions))
     }
 
     fn send_order(

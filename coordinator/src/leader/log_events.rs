@@ -16,7 +16,7 @@ use crate::command_log::{Log, LogEvent, ProposalId};
 struct CommandEffects {
     job: Option<JobId>,
     node: Option<NodeId>,
-    reach: CommandImpact,
+    impact: CommandImpact,
     changes_members: bool,
     changes_accounts: bool,
     is_upgrade: bool,
@@ -49,7 +49,7 @@ impl CommandEffects {
         Self {
             job: command.job().cloned(),
             node: command.node().cloned(),
-            reach: command.impact(),
+            impact: command.impact(),
             changes_members: matches!(
                 command,
                 Command::SetCoordinator { .. } | Command::RemoveCoordinator { .. }
@@ -165,7 +165,7 @@ impl<L: Log> Leader<L> {
         let job = effects
             .job
             .as_ref()
-            .filter(|_| effects.reach == CommandImpact::Decisions);
+            .filter(|_| effects.impact == CommandImpact::Decisions);
         let Some(id) = job else {
             return;
         };
@@ -192,7 +192,7 @@ impl<L: Log> Leader<L> {
         if let Some(job) = job {
             self.views.mark_changed(job);
         }
-        self.needs_round |= effects.reach == CommandImpact::Decisions;
+        self.needs_round |= effects.impact == CommandImpact::Decisions;
         if let Ok(Outcome::Submitted(job)) = result {
             self.views.mark_changed(job);
             if self.views.prune(&self.cluster) {

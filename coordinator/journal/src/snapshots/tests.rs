@@ -1,3 +1,5 @@
+//! Tests of writing and reading snapshot files.
+
 use std::io::{Read, Write};
 
 use super::*;

@@ -14,7 +14,7 @@ use tonic::Request;
 use super::super::Api;
 use super::super::events::ReadSource;
 use super::extract::{Checked, Freshness, read_source};
-use super::problem::{ApiError, Refusals};
+use super::problem::{ApiError, ErrorResponses};
 
 /// The leader loop counts as stalled if it doesn't respond within this time.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,7 +26,7 @@ const MAX_APPLY_LAG: u64 = 10_000;
 /// Get the status of the coordinators
 ///
 /// Only the leader knows the replication progress of the others.
-#[utoipa::path(get, path = "/v1/cluster", tag = "cluster", params(Freshness), responses((status = 200, body = Cluster), Refusals))]
+#[utoipa::path(get, path = "/v1/cluster", tag = "cluster", params(Freshness), responses((status = 200, body = Cluster), ErrorResponses))]
 pub(super) async fn cluster(
     State(api): State<Api>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,

@@ -19,7 +19,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::super::{Api, callers, convert};
 use super::extract::{Checked, JsonBody, RawBody};
 use super::forward::IDEMPOTENCY_KEY;
-use super::problem::{ApiError, Refusals};
+use super::problem::{ApiError, ErrorResponses};
 use crate::leader::{ClientRequest, Event, StateChange, Submission};
 
 /// A job to train.
@@ -77,7 +77,7 @@ pub(super) struct NewId {
     post, path = "/v1/jobs", tag = "jobs",
     params(TomlJob, ("Idempotency-Key" = Option<String>, Header, description = "Names this submission")),
     request_body(content((NewJob = "application/json"), (String = "application/toml"))),
-    responses((status = 201, body = NewId), Refusals)
+    responses((status = 201, body = NewId), ErrorResponses)
 )]
 pub(super) async fn submit(
     State(api): State<Api>,
@@ -154,7 +154,7 @@ pub(super) struct Why {
 }
 
 /// Cancel a job
-#[utoipa::path(post, path = "/v1/jobs/{job}/cancel", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), Refusals))]
+#[utoipa::path(post, path = "/v1/jobs/{job}/cancel", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), ErrorResponses))]
 pub(super) async fn cancel(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
@@ -168,7 +168,7 @@ pub(super) async fn cancel(
 /// Pause a job
 ///
 /// The job's workers save its state and exit, which frees their slots.
-#[utoipa::path(post, path = "/v1/jobs/{job}/pause", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), Refusals))]
+#[utoipa::path(post, path = "/v1/jobs/{job}/pause", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), ErrorResponses))]
 pub(super) async fn pause(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
@@ -188,7 +188,7 @@ pub(super) struct Resumption {
 }
 
 /// Resume a paused, cancelled or failed job
-#[utoipa::path(post, path = "/v1/jobs/{job}/resume", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Resumption>, responses((status = 204), Refusals))]
+#[utoipa::path(post, path = "/v1/jobs/{job}/resume", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Resumption>, responses((status = 204), ErrorResponses))]
 pub(super) async fn resume(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
@@ -209,7 +209,7 @@ async fn change_state(
 }
 
 /// Drain a node: move its workers away without losing a step, and schedule no new ones
-#[utoipa::path(post, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), Refusals))]
+#[utoipa::path(post, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), ErrorResponses))]
 pub(super) async fn drain(
     State(api): State<Api>,
     Checked(Path(node)): Checked<Path<String>>,
@@ -221,7 +221,7 @@ pub(super) async fn drain(
 }
 
 /// Let a drained node accept workers again
-#[utoipa::path(delete, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node" = String, Path, description = "Its id")), responses((status = 204), Refusals))]
+#[utoipa::path(delete, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node" = String, Path, description = "Its id")), responses((status = 204), ErrorResponses))]
 pub(super) async fn undrain(
     State(api): State<Api>,
     Checked(Path(node)): Checked<Path<String>>,
@@ -243,7 +243,7 @@ pub(super) struct RemovalOptions {
 ///
 /// Rejected while the node's agent is still alive, its workers may still belong to jobs, or it has
 /// the only copy of a checkpoint.
-#[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes", params(("node" = String, Path, description = "Its id"), RemovalOptions), responses((status = 204), Refusals))]
+#[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes", params(("node" = String, Path, description = "Its id"), RemovalOptions), responses((status = 204), ErrorResponses))]
 pub(super) async fn remove_node(
     State(api): State<Api>,
     Checked(Query(options)): Checked<Query<RemovalOptions>>,

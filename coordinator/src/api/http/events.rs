@@ -24,7 +24,7 @@ use super::super::events::ReadSource;
 use super::super::{Api, convert};
 use super::extract::{Checked, Stale, read_source};
 use super::forward::EVENT_STREAM;
-use super::problem::{ApiError, Refusals};
+use super::problem::{ApiError, ErrorResponses};
 use crate::leader::{ClientRequest, Event as LeaderEvent, NumberedView};
 
 /// The limit on open streams and long polls per coordinator. Each is a mostly idle connection.
@@ -66,7 +66,7 @@ pub(super) struct EventParams {
 ///
 /// With `Accept: text/event-stream`, new events are streamed as they happen. `id` is the event
 /// number, so `Last-Event-ID` resumes a stream at any coordinator.
-#[utoipa::path(get, path = "/v1/events", tag = "cluster", params(EventParams), responses((status = 200, body = EventPage), Refusals))]
+#[utoipa::path(get, path = "/v1/events", tag = "cluster", params(EventParams), responses((status = 200, body = EventPage), ErrorResponses))]
 pub(super) async fn events(
     State(api): State<Api>,
     Checked(Query(query)): Checked<Query<EventParams>>,
@@ -80,7 +80,7 @@ pub(super) async fn events(
 }
 
 /// List a job's events, oldest first
-#[utoipa::path(get, path = "/v1/jobs/{job}/events", tag = "jobs", params(("job" = String, Path, description = "Its id"), EventParams), responses((status = 200, body = EventPage), Refusals))]
+#[utoipa::path(get, path = "/v1/jobs/{job}/events", tag = "jobs", params(("job" = String, Path, description = "Its id"), EventParams), responses((status = 200, body = EventPage), ErrorResponses))]
 pub(super) async fn job_events(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
@@ -180,7 +180,7 @@ impl EventStream {
 ///
 /// A `text/event-stream` in which `event` is `job` and `data` is the whole job. The stream ends
 /// when the leader changes; browsers reconnect automatically.
-#[utoipa::path(get, path = "/v1/jobs/{job}/live", tag = "jobs", params(("job" = String, Path, description = "Its id")), responses((status = 200, body = Job, content_type = "text/event-stream"), Refusals))]
+#[utoipa::path(get, path = "/v1/jobs/{job}/live", tag = "jobs", params(("job" = String, Path, description = "Its id")), responses((status = 200, body = Job, content_type = "text/event-stream"), ErrorResponses))]
 pub(super) async fn live(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,

@@ -22,7 +22,7 @@ use super::super::events::MAX_POLL_WAIT;
 use super::super::{Api, callers, convert};
 use super::events::acquire_stream_permit;
 use super::extract::{Checked, Freshness, Stale, read_source};
-use super::problem::{ApiError, Refusals};
+use super::problem::{ApiError, ErrorResponses};
 use crate::leader::{ClientRequest, Event, JobFilter, JobQuery, NumberedView};
 
 /// Filters and paging for jobs.
@@ -67,7 +67,7 @@ enum Order {
 }
 
 /// List jobs in submission order, each with the reason for its state
-#[utoipa::path(get, path = "/v1/jobs", tag = "jobs", params(JobListParams), responses((status = 200, body = JobPage), Refusals))]
+#[utoipa::path(get, path = "/v1/jobs", tag = "jobs", params(JobListParams), responses((status = 200, body = JobPage), ErrorResponses))]
 pub(super) async fn jobs(
     State(api): State<Api>,
     Checked(Query(params)): Checked<Query<JobListParams>>,
@@ -116,7 +116,7 @@ pub(super) struct JobParams {
 }
 
 /// Get the full status of a job
-#[utoipa::path(get, path = "/v1/jobs/{job}", tag = "jobs", params(("job" = String, Path, description = "Its id"), JobParams), responses((status = 200, body = Job), Refusals))]
+#[utoipa::path(get, path = "/v1/jobs/{job}", tag = "jobs", params(("job" = String, Path, description = "Its id"), JobParams), responses((status = 200, body = Job), ErrorResponses))]
 pub(super) async fn job(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
@@ -156,7 +156,7 @@ async fn fetch_job(api: &Api, job: &str, stale: Option<Stale>) -> Result<Job, Ap
 }
 
 /// Get a job's loss, accuracy, learning rate and throughput over time
-#[utoipa::path(get, path = "/v1/jobs/{job}/curve", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Curve), Refusals))]
+#[utoipa::path(get, path = "/v1/jobs/{job}/curve", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Curve), ErrorResponses))]
 pub(super) async fn curve(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
@@ -194,7 +194,7 @@ async fn learning_rate_schedule(
 }
 
 /// Get the steps that each generation contributed and the totals of each epoch
-#[utoipa::path(get, path = "/v1/jobs/{job}/history", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = History), Refusals))]
+#[utoipa::path(get, path = "/v1/jobs/{job}/history", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = History), ErrorResponses))]
 pub(super) async fn history(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
@@ -235,7 +235,7 @@ pub(super) struct Submitted {
 }
 
 /// Get a job as it was submitted, in order to resubmit it
-#[utoipa::path(get, path = "/v1/jobs/{job}/spec", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Submitted), Refusals))]
+#[utoipa::path(get, path = "/v1/jobs/{job}/spec", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Submitted), ErrorResponses))]
 pub(super) async fn spec(
     State(api): State<Api>,
     extensions: Extensions,
@@ -275,7 +275,7 @@ pub(super) struct Checkpoints {
 }
 
 /// List a job's retained checkpoints and their locations
-#[utoipa::path(get, path = "/v1/jobs/{job}/checkpoints", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Checkpoints), Refusals))]
+#[utoipa::path(get, path = "/v1/jobs/{job}/checkpoints", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Checkpoints), ErrorResponses))]
 pub(super) async fn checkpoints(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
@@ -304,7 +304,7 @@ pub(super) struct LogParams {
 #[utoipa::path(
     get, path = "/v1/jobs/{job}/logs/{worker}", tag = "jobs",
     params(("job" = String, Path, description = "Its id"), ("worker" = u32, Path, description = "Number of the worker"), LogParams),
-    responses((status = 200, body = LogPart), Refusals)
+    responses((status = 200, body = LogPart), ErrorResponses)
 )]
 pub(super) async fn log(
     State(api): State<Api>,

@@ -8,7 +8,7 @@ use utoipa::IntoParams;
 
 use super::super::{Api, convert};
 use super::extract::{Checked, Freshness, Stale, read_source};
-use super::problem::{ApiError, Refusals};
+use super::problem::{ApiError, ErrorResponses};
 use crate::leader::ClientRequest;
 
 /// Paging for nodes.
@@ -26,7 +26,7 @@ pub(super) struct NodeListParams {
 }
 
 /// List nodes by id, with their workers
-#[utoipa::path(get, path = "/v1/nodes", tag = "nodes", params(NodeListParams), responses((status = 200, body = NodePage), Refusals))]
+#[utoipa::path(get, path = "/v1/nodes", tag = "nodes", params(NodeListParams), responses((status = 200, body = NodePage), ErrorResponses))]
 pub(super) async fn nodes(
     State(api): State<Api>,
     Checked(Query(params)): Checked<Query<NodeListParams>>,
@@ -38,7 +38,7 @@ pub(super) async fn nodes(
 }
 
 /// Get a node
-#[utoipa::path(get, path = "/v1/nodes/{node}", tag = "nodes", params(("node" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Node), Refusals))]
+#[utoipa::path(get, path = "/v1/nodes/{node}", tag = "nodes", params(("node" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Node), ErrorResponses))]
 pub(super) async fn node(
     State(api): State<Api>,
     Checked(Path(node)): Checked<Path<String>>,

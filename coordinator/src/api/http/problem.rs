@@ -23,36 +23,36 @@ pub(super) const MOVED: &str = "convoy-moved";
 
 /// The error responses, for the OpenAPI document.
 #[derive(IntoResponses)]
-#[expect(dead_code, reason = "describes answers, and is none")]
-pub(super) enum Refusals {
+#[expect(dead_code, reason = "only describes responses in the OpenAPI document")]
+pub(super) enum ErrorResponses {
     /// The request is invalid
     #[response(status = 400, content_type = "application/problem+json")]
-    Invalid(Problem),
+    BadRequest(Problem),
     /// The token is missing or invalid
     #[response(status = 401, content_type = "application/problem+json")]
-    Stranger(Problem),
+    Unauthorized(Problem),
     /// The token lacks permission, or the request comes from another site's page
     #[response(status = 403, content_type = "application/problem+json")]
     Forbidden(Problem),
     /// The resource doesn't exist
     #[response(status = 404, content_type = "application/problem+json")]
-    Unknown(Problem),
+    NotFound(Problem),
     /// Not possible in the current state
     #[response(status = 409, content_type = "application/problem+json")]
     Conflict(Problem),
     /// The body is too large
     #[response(status = 413, content_type = "application/problem+json")]
-    TooLong(Problem),
+    PayloadTooLarge(Problem),
     /// The body's media type is not supported
     #[response(status = 415, content_type = "application/problem+json")]
-    OtherKind(Problem),
+    UnsupportedMediaType(Problem),
     /// Too many requests at once
     #[response(status = 429, content_type = "application/problem+json")]
-    Busy(Problem),
+    TooManyRequests(Problem),
     /// An election is in progress, or the node is temporarily unavailable. Retry after
     /// `Retry-After`
     #[response(status = 503, content_type = "application/problem+json")]
-    NotNow(Problem),
+    ServiceUnavailable(Problem),
 }
 
 impl ApiError {

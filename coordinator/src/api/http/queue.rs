@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use super::super::{Api, convert};
 use super::commands::Requester;
 use super::extract::{Checked, Freshness, RawBody, read_source};
-use super::problem::{ApiError, Refusals};
+use super::problem::{ApiError, ErrorResponses};
 
 /// Omitted fields are left unchanged.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -27,7 +27,7 @@ pub(super) struct JobChange {
 }
 
 /// Change the size or the priority of a job
-#[utoipa::path(post, path = "/v1/jobs/{job}/scheduling", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = JobChange, responses((status = 204), Refusals))]
+#[utoipa::path(post, path = "/v1/jobs/{job}/scheduling", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = JobChange, responses((status = 204), ErrorResponses))]
 pub(super) async fn change(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
@@ -46,7 +46,7 @@ pub(super) async fn change(
 }
 
 /// Get the slots that each user holds and is waiting for
-#[utoipa::path(get, path = "/v1/usage", tag = "cluster", params(Freshness), responses((status = 200, body = Usage), Refusals))]
+#[utoipa::path(get, path = "/v1/usage", tag = "cluster", params(Freshness), responses((status = 200, body = Usage), ErrorResponses))]
 pub(super) async fn usage(
     State(api): State<Api>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,
@@ -64,7 +64,7 @@ pub(super) struct Quota {
 }
 
 /// Set the quota of a user
-#[utoipa::path(post, path = "/v1/quotas/{user}", tag = "cluster", params(("user" = String, Path, description = "Their name")), request_body = Quota, responses((status = 204), Refusals))]
+#[utoipa::path(post, path = "/v1/quotas/{user}", tag = "cluster", params(("user" = String, Path, description = "Their name")), request_body = Quota, responses((status = 204), ErrorResponses))]
 pub(super) async fn set_quota(
     State(api): State<Api>,
     Checked(Path(user)): Checked<Path<String>>,

@@ -115,13 +115,13 @@ impl<T> Page<T> {
 
 impl<L: Log> Leader<L> {
     /// Lists jobs in submission order or its reverse.
-    pub(super) fn list_jobs(&self, wanted: JobQuery) -> Page<JobSummary> {
+    pub(super) fn list_jobs(&self, query: JobQuery) -> Page<JobSummary> {
         let JobQuery {
             filter,
             after,
             limit,
             newest_first,
-        } = wanted;
+        } = query;
         let first = after.map_or(0, |after| after.saturating_add(1));
         let jobs: Box<dyn Iterator<Item = &Job>> = if newest_first {
             Box::new(self.cluster.jobs_before(after.unwrap_or(u64::MAX)))
@@ -131,10 +131,10 @@ impl<L: Log> Leader<L> {
         } else {
             Box::new(self.cluster.jobs_from(first))
         };
-        let wanted = jobs.filter(|job| filter.matches(job));
+        let matching = jobs.filter(|job| filter.matches(job));
         let summarize =
             |job: &Job| self.with_live_state(job, |live| job_summary(&self.cluster, job, live));
-        Page::from_items(limit, wanted.map(summarize))
+        Page::from_items(limit, matching.map(summarize))
     }
 
     pub(super) fn listed_node(&self, id: NodeId) -> Result<ListedNode, LeaderError> {

@@ -73,7 +73,7 @@ impl Inventory {
             .iter()
             .chain(lost)
             .flat_map(|checkpoint| &checkpoint.holders);
-        let nodes = BTreeSet::from_iter(holders.map(|node_owner| &node_owner.node));
+        let nodes = BTreeSet::from_iter(holders.map(|holder| &holder.node));
         for node in &nodes {
             self.nodes
                 .entry((*node).clone())
@@ -270,27 +270,27 @@ fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> 
         .map(|lost| (&lost.checkpoint, true));
     let all = lost.chain(retained.map(|retained| (retained, false)));
     all.filter_map(|(checkpoint, is_lost)| {
-        let node_owner = checkpoint.holder(node)?;
+        let holder = checkpoint.holder(node)?;
         let write_manifest = checkpoint.manifest_written
-            && !node_owner.manifest_written
+            && !holder.manifest_written
             && (is_lost || !job.has_writer_on(node));
         let mut checkpoint = checkpoint.clone();
-        checkpoint.key.folder.clone_from(&node_owner.folder);
-        checkpoint.manifest_written = node_owner.manifest_written;
+        checkpoint.key.folder.clone_from(&holder.folder);
+        checkpoint.manifest_written = holder.manifest_written;
         Some(ExpectedCopy {
             target: super::checkpoint_ref(job, &checkpoint, node),
             checkpoint,
             rehash,
             write_manifest,
             is_lost,
-            is_shared: node_owner.is_shared,
+            is_shared: holder.is_shared,
         })
     })
     .collect()
 }
 
 impl ExpectedCopy {
-    /// None if the state is right about this copy. `problem` is empty for an intact one.
+    /// `None` if the state is right about this copy. `problem` is empty for an intact one.
     fn correction(self, agent: AgentRef, problem: String) -> Option<Command> {
         let (job, (generation, step)) = (self.target.job, self.checkpoint.id());
         match (self.is_lost, problem.is_empty()) {

@@ -23,7 +23,7 @@ impl<L: Log> Leader<L> {
             "a checkpoint"
         };
         let copies = match worst.holders().next() {
-            Some(node_owner) => format!("has only one copy, on node {}", node_owner.node),
+            Some(holder) => format!("has only one copy, on node {}", holder.node),
             None => {
                 let nodes = worst
                     .checkpoint
@@ -46,10 +46,7 @@ impl<L: Log> Leader<L> {
             .shortfalls_on(node)
             .filter(|(job, shortfall)| self.is_at_risk(job, shortfall));
         for (job, shortfall) in at_risk.take(MAX_COUNTED_CHECKPOINTS) {
-            match shortfall
-                .holders()
-                .any(|node_owner| node_owner.node != *node)
-            {
+            match shortfall.holders().any(|holder| holder.node != *node) {
                 true => once_elsewhere.push(&job.id, shortfall.checkpoint),
                 false => only_here.push(&job.id, shortfall.checkpoint),
             }

@@ -92,13 +92,13 @@ impl Attempts {
 impl LiveJob {
     pub(super) fn start_attempt(&mut self, cx: &mut JobContext<'_>, workers: &[WorkerRef]) {
         let attempt = cx.leadership.next_attempt();
-        let formation_input = basis(cx.job, self.candidates(cx, workers));
+        let input = formation_input(cx.job, self.candidates(cx, workers));
         self.switch.drop_plan();
         let attempts = &mut self.attempts;
         attempts.all_attached_once = true;
         // A flapping worker causes one attempt after another, so they all share one deadline.
         let since = *attempts.since.get_or_insert(cx.now);
-        attempts.current = Some(FormationAttempt::new(attempt, formation_input, since));
+        attempts.current = Some(FormationAttempt::new(attempt, input, since));
         // Whatever the outcome, the previous generation can't continue.
         self.recovery
             .mark_broken(format!("its members were stopped for attempt {attempt}"));
@@ -235,7 +235,7 @@ fn commit(cx: &mut JobContext<'_>, formation: Formation) {
     }
 }
 
-fn basis(job: &Job, candidates: BTreeMap<WorkerId, Candidate>) -> FormationInput {
+fn formation_input(job: &Job, candidates: BTreeMap<WorkerId, Candidate>) -> FormationInput {
     FormationInput {
         job: job.id.clone(),
         current: job.current_generation(),

@@ -71,12 +71,7 @@ impl LiveJob {
             && (!is_verified || is_state_unreachable(job))
         {
             self.failed_restore = Some(FailedRestore { attempt, step });
-            let nodes = Vec::from_iter(
-                checkpoint
-                    .holders
-                    .iter()
-                    .map(|node_owner| node_owner.node.clone()),
-            );
+            let nodes = Vec::from_iter(checkpoint.holders.iter().map(|holder| holder.node.clone()));
             cx.copies.inventory.mark_suspect(&job.id, &nodes);
             cx.copies.inventory.verify_again(&nodes);
             return self.attempts.end();

@@ -159,14 +159,14 @@ impl LiveJob {
     ) {
         let SliceWritten { key, report } = written;
         let step = key.step;
-        let Some(own) = rank_of(cx, worker, key.generation) else {
+        let Some(rank) = rank_of(cx, worker, key.generation) else {
             tracing::info!(%worker, generation = %key.generation, "slice is not used: no such member of this generation is known");
             return;
         };
         let reported_rank = report.slice.rank;
-        if own != reported_rank {
+        if rank != reported_rank {
             let text =
-                format!("{worker} reported a slice of rank {reported_rank}, its rank is {own}");
+                format!("{worker} reported a slice of rank {reported_rank}, its rank is {rank}");
             return self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
         cx.ensure_started(worker, key.generation);
@@ -176,8 +176,12 @@ impl LiveJob {
             return;
         };
         if let Command::CommitCheckpoint { key, slices, .. } = &command {
-            let own = |member: &Member| slices.iter().find(|own| own.slice.rank == member.rank);
-            let weights = |member: &Member| Some(&own(member)?.weights_sha256);
+            let report_of = |member: &Member| {
+                slices
+                    .iter()
+                    .find(|report| report.slice.rank == member.rank)
+            };
+            let weights = |member: &Member| Some(&report_of(member)?.weights_sha256);
             if self.handle_weights_mismatch(cx, key, weights) {
                 return;
             }

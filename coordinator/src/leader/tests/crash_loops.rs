@@ -19,7 +19,7 @@ fn kill_repeatedly(fleet: &mut Fleet, cause: ExitCause, times: u32, pause_s: u64
 fn third_oom_fails_the_job_with_a_hint_and_resume_resets_the_count() {
     let mut fleet = Fleet::training(numerics_class(1), false);
     kill_repeatedly(&mut fleet, OOM, 3, 1);
-    fleet.scene.assert_failed_with(&[
+    fleet.fixture.assert_failed_with(&[
         "ran out of memory 3 times without new progress after step 4",
         "worker 0 on node old",
         "raise the memory limit",
@@ -41,7 +41,7 @@ fn kills_without_progress_fail_the_job_after_a_minute() {
         "SIGKILL",
         "every_steps",
     ];
-    fleet.scene.assert_failed_with(&expected);
+    fleet.fixture.assert_failed_with(&expected);
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn stranded(old: NumericsClass, new: NumericsClass, same_hardware: bool) -> Flee
 fn assert_moved_to_new_node(fleet: &Fleet) {
     assert_eq!(fleet.training_node(), Some("new"));
     assert_eq!(fleet.job().comparable_until(), Some(StepIndex(4)));
-    let events = fleet.scene.leader.cluster.events().after(0);
+    let events = fleet.fixture.leader.cluster.events().after(0);
     let moves = events.filter(|(_, event)| event.kind == EventKind::JobMoved);
     let steps: Vec<_> = moves.map(|(_, event)| event.subject.step).collect();
     assert_eq!(steps, [Some(StepIndex(4))]);
@@ -39,7 +39,7 @@ fn job_moves_automatically_after_ten_minutes_without_its_kind() {
     let mut fleet = stranded(numerics_class(1), numerics_class(2), false);
     fleet.advance_s(585);
     assert_eq!(fleet.job().state(), PhaseName::Waiting);
-    let reason = fleet.scene.reason();
+    let reason = fleet.fixture.reason();
     assert!(reason.contains("`convoy resume talk-1`"), "{reason}");
     fleet.advance_s(15);
     assert_moved_to_new_node(&fleet);
@@ -96,7 +96,7 @@ fn same_hardware_job_waits_for_a_node_of_its_kind() {
     let mut fleet = stranded(numerics_class(1), numerics_class(2), true);
     fleet.resume(false);
     fleet.advance_s(700);
-    let reason = fleet.scene.reason();
+    let reason = fleet.fixture.reason();
     assert!(reason.contains("elastic.same_hardware"), "{reason}");
     fleet.lose_node("new");
     fleet.start_node("new", numerics_class(1));

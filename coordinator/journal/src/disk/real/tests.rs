@@ -1,3 +1,5 @@
+//! Tests of the disk that is backed by real files.
+
 use std::path::Path;
 
 use super::*;

@@ -1,3 +1,5 @@
+//! Tests of the simulated disk.
+
 use super::*;
 
 const SEEDS: u64 = 200;

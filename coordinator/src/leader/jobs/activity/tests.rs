@@ -1,3 +1,5 @@
+//! Tests of the tracker of workers' activity.
+
 use convoy_common::ids::{Incarnation, JobId, Phase, Rank, ShardIndex, StepIndex};
 
 use super::*;
