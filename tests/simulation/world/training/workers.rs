@@ -305,7 +305,7 @@ impl World {
 
     pub(crate) fn on_progress_tick(&mut self, process: u64) {
         self.report_progress(process);
-        self.report_pulse(process);
+        self.report_activity(process);
         let event = ProcessEvent::ProgressTick;
         self.schedule(PROGRESS_US, Event::Process { process, event });
     }
@@ -330,7 +330,7 @@ impl World {
     }
 
     /// Reports the worker's position and activity, if it is training.
-    fn report_pulse(&mut self, process: u64) {
+    fn report_activity(&mut self, process: u64) {
         let has_stragglers = self.plan.has_stragglers;
         let worker = self.workers.get_mut(&process);
         let Some(worker) = worker.filter(|worker| worker.replica.is_training) else {
