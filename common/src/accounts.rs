@@ -135,7 +135,7 @@ pub enum AccountChange {
     },
 }
 
-/// Why a change was refused.
+/// Why a change was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum AccountError {
     #[error("user {name} exists: for a new token or role, run `convoy user revoke {name}` first")]

@@ -125,7 +125,7 @@ text_id! {
     JobId, "job id"
 }
 text_id! {
-    /// A machine.
+    /// The name of a host that runs an agent.
     NodeId, "node id"
 }
 text_id! {

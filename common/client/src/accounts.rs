@@ -154,13 +154,13 @@ impl AccountsClient {
         self.query("renew the certificate", renew).await
     }
 
-    async fn query<T, Answer>(
+    async fn query<T, Fut>(
         &self,
         operation: &'static str,
-        call: impl Fn(Stub<Connection>) -> Answer,
+        call: impl Fn(Stub<Connection>) -> Fut,
     ) -> Result<T, ClientError>
     where
-        Answer: Future<Output = Result<Response<T>, Status>>,
+        Fut: Future<Output = Result<Response<T>, Status>>,
     {
         self.caller
             .query(operation, CALL_TIMEOUT, |connection| {

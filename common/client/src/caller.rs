@@ -94,14 +94,14 @@ impl Caller {
     ///
     /// # Errors
     /// If the leader rejects the request or can't be found.
-    pub async fn query<T, Answer>(
+    pub async fn query<T, Fut>(
         &self,
         description: &'static str,
         timeout: Duration,
-        request: impl Fn(Connection) -> Answer,
+        request: impl Fn(Connection) -> Fut,
     ) -> Result<T, ClientError>
     where
-        Answer: Future<Output = Result<Response<T>, Status>>,
+        Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let result = self
             .call(Operation::query(description), timeout, request)
@@ -115,14 +115,14 @@ impl Caller {
     /// # Errors
     /// As [`Caller::query`]. If the leader can't be found, or rejects the command for an unrelated
     /// reason, an earlier attempt may still have been applied; the error mentions this.
-    pub async fn command<T, Answer>(
+    pub async fn command<T, Fut>(
         &self,
         description: &'static str,
         timeout: Duration,
-        request: impl Fn(Connection, Origin) -> Answer,
+        request: impl Fn(Connection, Origin) -> Fut,
     ) -> Result<T, ClientError>
     where
-        Answer: Future<Output = Result<Response<T>, Status>>,
+        Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let result = self
             .command_with_address(description, timeout, request)
@@ -130,14 +130,14 @@ impl Caller {
         result.map(|(_, response)| response)
     }
 
-    pub(crate) async fn command_with_address<T, Answer>(
+    pub(crate) async fn command_with_address<T, Fut>(
         &self,
         description: &'static str,
         timeout: Duration,
-        request: impl Fn(Connection, Origin) -> Answer,
+        request: impl Fn(Connection, Origin) -> Fut,
     ) -> Result<(CoordinatorAddress, T), ClientError>
     where
-        Answer: Future<Output = Result<Response<T>, Status>>,
+        Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let mut sequence = self.client.sequence.lock().await;
         *sequence += 1;
@@ -150,14 +150,14 @@ impl Caller {
             .await
     }
 
-    pub(crate) async fn call<T, Answer>(
+    pub(crate) async fn call<T, Fut>(
         &self,
         operation: Operation,
         timeout: Duration,
-        request: impl Fn(Connection) -> Answer,
+        request: impl Fn(Connection) -> Fut,
     ) -> Result<(CoordinatorAddress, T), ClientError>
     where
-        Answer: Future<Output = Result<Response<T>, Status>>,
+        Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let request = &request;
         try_until_leader(&self.endpoints, operation, timeout, |address| async move {

@@ -66,7 +66,7 @@ impl EventReader {
     /// Returns the events available now, possibly none. Cancel safe.
     ///
     /// # Errors
-    /// If the leader refuses, or can't be found.
+    /// If the leader rejects the request, or can't be found.
     pub async fn read(&mut self) -> Result<EventBatch, ClientError> {
         self.fetch(0, CALL_TIMEOUT).await
     }
@@ -74,7 +74,7 @@ impl EventReader {
     /// Waits for the next events. Cancel safe.
     ///
     /// # Errors
-    /// If the leader refuses, or none was found for a minute.
+    /// If the leader rejects the request, or none was found for a minute.
     pub async fn next(&mut self) -> Result<EventBatch, ClientError> {
         loop {
             let batch = self.fetch(LONG_POLL_MS, FOLLOW_TIMEOUT).await?;

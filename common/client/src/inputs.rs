@@ -265,7 +265,7 @@ impl RemoteStore {
         Ok(MissingFiles::from_bitmap(&wanted.bitmap, &wanted.offsets))
     }
 
-    /// Sends the `wanted` files. Returns what the node still lacks.
+    /// Sends `missing_files`. Returns what the node still lacks.
     ///
     /// # Errors
     /// If the transfer is interrupted. Data already received is kept.
@@ -293,7 +293,7 @@ impl RemoteStore {
         Ok(MissingFiles::from_bitmap(&wanted.bitmap, &wanted.offsets))
     }
 
-    /// Downloads the `wanted` files into `claim`, skipping any that the node lacks.
+    /// Downloads `missing_files` into `claim`, skipping any that the node lacks.
     ///
     /// # Errors
     /// If the transfer is interrupted. Data already received is kept.

@@ -1,3 +1,5 @@
+//! Tests of atomic file writes.
+
 use std::fs;
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;

@@ -102,7 +102,7 @@ impl MissingFiles {
 }
 
 impl PinnedFiles {
-    /// Reads the `wanted` files into batches until `send` returns false. Skips files that are
+    /// Reads `missing_files` into batches until `send` returns false. Skips files that are
     /// missing or have the wrong length. The receiver verifies digests.
     pub fn send(&self, missing_files: &MissingFiles, mut send: impl FnMut(Batch) -> bool) {
         let mut batch = Batch::default();
@@ -156,7 +156,7 @@ impl PinnedFiles {
 }
 
 impl ObjectWriter<'_> {
-    /// Stores the `wanted` entries of `list` from `batches`. Files that fail verification are
+    /// Stores the `missing_files` of `list` from `batches`. Files that fail verification are
     /// dropped, so the next [`Claim::reserve`](crate::Claim::reserve) reports them as missing
     /// again.
     ///

@@ -1,3 +1,5 @@
+//! Tests of the input store and of transfers between stores.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,3 +1,5 @@
+//! Tests of the configuration files and their validation.
+
 use std::path::Path;
 
 use super::*;

@@ -1,3 +1,5 @@
+//! Tests of the restrictions on members' job specs.
+
 use super::*;
 
 fn check(name: &str, value: &str) -> Result<(), MemberSpecError> {

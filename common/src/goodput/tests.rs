@@ -1,3 +1,5 @@
+//! Tests of the accounting of a job's wall time.
+
 use super::*;
 
 const START_UNIX_MS: u64 = 1_000_000;

@@ -1,3 +1,5 @@
+//! Tests of ids: validation, order and serialization.
+
 use proptest::prelude::*;
 
 use super::*;

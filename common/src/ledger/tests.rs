@@ -1,3 +1,5 @@
+//! Tests of the audit of a job's ledger.
+
 use super::*;
 use crate::order::sample_hash;
 

@@ -1,3 +1,5 @@
+//! Tests of the order of samples in an epoch.
+
 use proptest::prelude::*;
 
 use super::*;

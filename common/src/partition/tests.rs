@@ -1,3 +1,5 @@
+//! Tests of splitting epochs into steps and data shards.
+
 use proptest::prelude::*;
 
 use super::*;

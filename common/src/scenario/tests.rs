@@ -1,3 +1,5 @@
+//! Tests of chaos scenario files and their validation.
+
 use std::path::Path;
 
 use super::*;

@@ -1,3 +1,5 @@
+//! Tests of the learning-rate schedules.
+
 use proptest::prelude::*;
 
 use super::*;

@@ -1,3 +1,5 @@
+//! Tests of parsing and validating job specs.
+
 mod checkpoints;
 mod files;
 mod logging;

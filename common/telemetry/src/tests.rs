@@ -1,3 +1,5 @@
+//! Tests of the logging set-up.
+
 use std::io;
 use std::sync::{Arc, Mutex};
 

@@ -35,7 +35,7 @@ pub fn run_on_thread<T: Send + 'static>(
     }
 }
 
-/// Streams the `wanted` files from disk, with backpressure.
+/// Streams `missing_files` from disk, with backpressure.
 pub fn stream_batches(
     files: Arc<PinnedFiles>,
     missing_files: MissingFiles,
@@ -59,7 +59,7 @@ pub fn stream_batches(
     ReceiverStream::new(batches)
 }
 
-/// Writes incoming batches of the `wanted` files into `claim`.
+/// Writes incoming batches of `missing_files` into `claim`.
 ///
 /// # Errors
 /// If the stream breaks or a write fails. Data already received is kept.

@@ -213,11 +213,15 @@ impl Claim {
         let folder = self.store.path(VIEWS, &self.id);
         let prefix = PathBuf::from_iter(prefix.components());
         for (_, entry) in list.entries() {
-            let is_plain = |name: &&Path| {
+            let has_only_normal_components = |name: &&Path| {
                 name.components()
                     .all(|part| matches!(part, Component::Normal(_)))
             };
-            let name = entry.name.strip_prefix(&prefix).ok().filter(is_plain);
+            let name = entry
+                .name
+                .strip_prefix(&prefix)
+                .ok()
+                .filter(has_only_normal_components);
             let (Some(name), Some(content)) = (name, entry.kind.content()) else {
                 continue;
             };

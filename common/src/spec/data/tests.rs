@@ -1,3 +1,5 @@
+//! Tests of the job spec's `[data]` table.
+
 use std::path::Path;
 
 use serde_json::{Map, Value, json};

@@ -1,3 +1,5 @@
+//! Tests of the job spec's `[model]` table.
+
 use std::path::Path;
 
 use super::super::JobSpec;
