@@ -22,7 +22,6 @@ impl Api {
         event: impl FnOnce(Reply<T>) -> Event,
     ) -> Result<T, Status> {
         let (reply, response) = oneshot::channel();
-
         self.events
             .send(event(Reply(reply)))
             .await

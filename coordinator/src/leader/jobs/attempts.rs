@@ -133,8 +133,8 @@ impl LiveJob {
         candidates.collect()
     }
 
-    /// Handles a worker's response to `Stop` or `Prepare`: `record` passes it to the current attempt,
-    /// whose next step is then performed.
+    /// Handles a worker's response to `Stop` or `Prepare`: `record` passes it to the current
+    /// attempt, whose next step is then performed.
     pub(super) fn on_attempt_response(
         &mut self,
         cx: &mut JobContext<'_>,
