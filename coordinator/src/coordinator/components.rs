@@ -52,7 +52,8 @@ impl Components {
         if let Some(identity) = settings.access.identity() {
             tokio::spawn(settings.certificates.clone().renew(identity.clone()));
         }
-        let mut components = Self::assemble(settings).await?;
+        let (listener, address, acceptor) = listen(&settings).await?;
+        let mut components = Self::assemble(settings, listener, address, acceptor)?;
         tracing::info!(address = %components.address, "coordinator listens");
         components.traces = collector.and_then(|collector| {
             let source = TraceSource {
@@ -66,8 +67,12 @@ impl Components {
         Ok(components)
     }
 
-    async fn assemble(settings: CoordinatorSettings) -> Result<Self, StartError> {
-        let (listener, address, acceptor) = listen(&settings).await?;
+    fn assemble(
+        settings: CoordinatorSettings,
+        listener: TcpListener,
+        address: SocketAddr,
+        acceptor: Acceptor,
+    ) -> Result<Self, StartError> {
         let (events, inbox) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let (stopping, stopping_rx) = watch::channel(false);
         let (newest_event, newest_event_rx) = watch::channel(0);

@@ -39,6 +39,18 @@ fn job_ids(workers: &[v1::WorkerRef]) -> Vec<&str> {
         .collect()
 }
 
+/// The node, slot and job of each slot in use.
+fn used_slots(nodes: &[v1::NodeView]) -> Vec<(&str, u32, String)> {
+    let mut slots = Vec::new();
+    for node in nodes {
+        for used in &node.used {
+            let job = used.worker.clone().unwrap().job_id;
+            slots.push((node.node_id.as_str(), used.slot, job));
+        }
+    }
+    slots
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_run_concurrently_on_separate_slots_and_the_rest_wait_in_order() {
     let (coordinator, address, _folder) = start().await;
@@ -85,19 +97,8 @@ async fn jobs_run_concurrently_on_separate_slots_and_the_rest_wait_in_order() {
     );
 
     let nodes = jobs.list_nodes().await.unwrap();
-    let used_slots = nodes.iter().flat_map(|node| {
-        let slots = node.used.iter();
-        slots.map(|used| {
-            (
-                node.node_id.as_str(),
-                used.slot,
-                used.worker.clone().unwrap().job_id,
-            )
-        })
-    });
-    let used_slots: Vec<(&str, u32, String)> = used_slots.collect();
     assert_eq!(
-        used_slots,
+        used_slots(&nodes),
         [
             ("n1", 0, "talk-1".to_owned()),
             ("n1", 1, "talk-1".to_owned()),

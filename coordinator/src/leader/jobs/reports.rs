@@ -1,6 +1,6 @@
 //! Dispatches a worker's reports to the components of its [`LiveJob`].
 
-use convoy_common::ids::{Generation, WorkerRef};
+use convoy_common::ids::{Generation, StepIndex, WorkerRef};
 use convoy_state_machine::cause::Cause;
 use convoy_state_machine::membership::FormationError;
 use convoy_state_machine::numerics::NumericsClass;
@@ -19,13 +19,7 @@ impl LiveJob {
         report: WorkerReport,
     ) {
         match report {
-            WorkerReport::Heartbeat { write_errors: None } => {}
-            WorkerReport::Heartbeat {
-                write_errors: Some(messages),
-            } => {
-                self.ending.set_write_errors(worker, messages, cx.now);
-                cx.invalidate_view();
-            }
+            WorkerReport::Heartbeat { write_errors } => self.on_heartbeat(cx, worker, write_errors),
             WorkerReport::Loading => cx.record_loading(worker),
             WorkerReport::Stopped { attempt, state } => {
                 self.on_attempt_response(cx, worker, attempt, |current| {
@@ -71,18 +65,25 @@ impl LiveJob {
                 });
             }
             WorkerReport::CheckpointDeleted { generation, step } => {
-                let worker = worker.clone();
-                cx.propose(Command::CheckpointDeleted {
-                    worker,
-                    generation,
-                    step,
-                });
+                on_checkpoint_deleted(cx, worker, generation, step);
             }
             WorkerReport::Trained {
                 generation,
                 position,
             } => self.on_trained(cx, worker, generation, position),
             WorkerReport::Failed { reason } => self.on_worker_failed(cx, worker, reason),
+        }
+    }
+
+    fn on_heartbeat(
+        &mut self,
+        cx: &mut JobContext<'_>,
+        worker: &WorkerRef,
+        write_errors: Option<Vec<String>>,
+    ) {
+        if let Some(messages) = write_errors {
+            self.ending.set_write_errors(worker, messages, cx.now);
+            cx.invalidate_view();
         }
     }
 
@@ -168,4 +169,17 @@ fn on_loaded(
         session.has_loaded = true;
     }
     cx.request_round();
+}
+
+fn on_checkpoint_deleted(
+    cx: &mut JobContext<'_>,
+    worker: &WorkerRef,
+    generation: Generation,
+    step: StepIndex,
+) {
+    cx.propose(Command::CheckpointDeleted {
+        worker: worker.clone(),
+        generation,
+        step,
+    });
 }
