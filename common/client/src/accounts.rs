@@ -75,14 +75,10 @@ impl AccountsClient {
 
     /// Applies an account change. `operation` completes "refused to ..." in error messages.
     pub async fn change(&self, operation: &'static str, change: Change) -> Result<(), ClientError> {
-        let call = |connection,
-                    Origin {
-                        client_id,
-                        sequence,
-                    }| {
+        let call = |connection, origin: Origin| {
             let request = v1::AccountChange {
-                client_id,
-                sequence,
+                client_id: origin.client_id,
+                sequence: origin.sequence,
                 change: Some(change.clone()),
             };
             async move { Stub::new(connection).change(request).await }
@@ -158,13 +154,13 @@ impl AccountsClient {
         self.query("renew the certificate", renew).await
     }
 
-    async fn query<T, Answer>(
+    async fn query<T, Fut>(
         &self,
         operation: &'static str,
-        call: impl Fn(Stub<Connection>) -> Answer,
+        call: impl Fn(Stub<Connection>) -> Fut,
     ) -> Result<T, ClientError>
     where
-        Answer: Future<Output = Result<Response<T>, Status>>,
+        Fut: Future<Output = Result<Response<T>, Status>>,
     {
         self.caller
             .query(operation, CALL_TIMEOUT, |connection| {

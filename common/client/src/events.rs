@@ -66,7 +66,7 @@ impl EventReader {
     /// Returns the events available now, possibly none. Cancel safe.
     ///
     /// # Errors
-    /// If the leader refuses, or can't be found.
+    /// If the leader rejects the request, or can't be found.
     pub async fn read(&mut self) -> Result<EventBatch, ClientError> {
         self.fetch(0, CALL_TIMEOUT).await
     }
@@ -74,7 +74,7 @@ impl EventReader {
     /// Waits for the next events. Cancel safe.
     ///
     /// # Errors
-    /// If the leader refuses, or none was found for a minute.
+    /// If the leader rejects the request, or none was found for a minute.
     pub async fn next(&mut self) -> Result<EventBatch, ClientError> {
         loop {
             let batch = self.fetch(LONG_POLL_MS, FOLLOW_TIMEOUT).await?;
@@ -94,10 +94,7 @@ impl EventReader {
             newest: self.newest.is_some(),
             ..Default::default()
         };
-        let call = |connection| {
-            let request = request.clone();
-            async move { stub(connection).events(request).await }
-        };
+        let call = |connection| async { stub(connection).events(request.clone()).await };
         let jobs = &self.jobs;
         let reply = jobs.caller.query("list the events", timeout, call).await?;
         Ok(self.advance(reply))

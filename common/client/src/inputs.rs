@@ -265,7 +265,7 @@ impl RemoteStore {
         Ok(MissingFiles::from_bitmap(&wanted.bitmap, &wanted.offsets))
     }
 
-    /// Sends the `wanted` files. Returns what the node still lacks.
+    /// Sends `missing_files`. Returns what the node still lacks.
     ///
     /// # Errors
     /// If the transfer is interrupted. Data already received is kept.
@@ -286,17 +286,14 @@ impl RemoteStore {
         });
         let mut stub = self.stub.clone();
         let written = stub.write(tokio_stream::once(first).chain(rest));
-        let missing_files = tokio::select! {
-            missing_files = written => missing_files?.into_inner(),
+        let wanted = tokio::select! {
+            wanted = written => wanted?.into_inner(),
             () = wait_for_stall(progress) => return Err(stall_error()),
         };
-        Ok(MissingFiles::from_bitmap(
-            &missing_files.bitmap,
-            &missing_files.offsets,
-        ))
+        Ok(MissingFiles::from_bitmap(&wanted.bitmap, &wanted.offsets))
     }
 
-    /// Downloads the `wanted` files into `claim`, skipping any that the node lacks.
+    /// Downloads `missing_files` into `claim`, skipping any that the node lacks.
     ///
     /// # Errors
     /// If the transfer is interrupted. Data already received is kept.

@@ -4,7 +4,6 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use garde::Validate;
@@ -19,7 +18,7 @@ use crate::limits::MAX_CLASSES;
 pub use task::{MAX_BOXES, MIN_INPUT_SIDE_PX, TaskName};
 
 /// The network.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct ModelSpec {
     /// A built-in network. For a custom network, set `file` instead.
@@ -98,18 +97,8 @@ impl ModelSpec {
     pub fn new(name: ModelName, classes: u32) -> Self {
         Self {
             name: Some(name),
-            file: None,
-            task: TaskName::default(),
             classes: Some(classes),
-            input_shape: None,
-            max_boxes: None,
-            ignore_index: None,
-            stem: Stem::default(),
-            dropout: 0.0,
-            init: None,
-            freeze: Freeze::default(),
-            freeze_epochs: None,
-            freeze_batch_norm: false,
+            ..Self::default()
         }
     }
 
@@ -117,9 +106,9 @@ impl ModelSpec {
     #[must_use]
     pub fn from_file(file: PathBuf, classes: u32) -> Self {
         Self {
-            name: None,
             file: Some(file),
-            ..Self::new(ModelName::SmallCnn, classes)
+            classes: Some(classes),
+            ..Self::default()
         }
     }
 
@@ -213,8 +202,20 @@ pub struct ImagesTooSmall {
 }
 
 /// The built-in networks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::Display,
+    strum::IntoStaticStr,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum ModelName {
     /// Two convolutions with BatchNorm, two linear layers.
     SmallCnn,
@@ -243,14 +244,7 @@ impl ModelName {
     /// The name used in a spec.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::SmallCnn => "small_cnn",
-            Self::Resnet18 => "resnet18",
-            Self::Resnet34 => "resnet34",
-            Self::Resnet50 => "resnet50",
-            Self::Resnet101 => "resnet101",
-            Self::Resnet152 => "resnet152",
-        }
+        self.into()
     }
 
     /// The shortest side of an image, in pixels, that the network can take.
@@ -266,12 +260,6 @@ impl ModelName {
             | Self::Resnet101
             | Self::Resnet152 => 1,
         }
-    }
-}
-
-impl fmt::Display for ModelName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

@@ -10,11 +10,11 @@ use convoy_common::limits::MAX_LIFETIME_S;
 use convoy_proto::v1;
 use convoy_proto::v1::accounts_server::Accounts;
 use convoy_proto::v1::join_reply::Credentials;
-use convoy_state_machine::command::Origin;
+use convoy_state_machine::Command;
 use tonic::{Code, Request, Response, Status};
 
+use super::events::ReadSource;
 use super::{Api, callers, convert};
-use crate::leader::{ClientRequest, Event};
 
 /// An attempt to reserve a coordinator id fails only if another host joins at the same time.
 const MAX_RESERVE_ATTEMPTS: u32 = 32;
@@ -45,9 +45,7 @@ impl Accounts for Api {
         &self,
         _: Request<v1::ListUsersRequest>,
     ) -> Result<Response<v1::ListUsersReply>, Status> {
-        let cluster = self
-            .call_leader(|reply| Event::Client(ClientRequest::State { reply }))
-            .await?;
+        let cluster = self.state(ReadSource::Leader).await?;
         Ok(Response::new(convert::users(cluster.accounts())))
     }
 
@@ -58,11 +56,9 @@ impl Accounts for Api {
         let (caller, request) = self.split_request(request)?;
         let change = convert::account_change(request.change, unix_seconds())?;
         self.await_first_version().await?;
-        self.change_accounts(
-            change,
-            callers::origin(&caller, request.client_id, request.sequence),
-        )
-        .await?;
+        let origin = callers::origin(&caller, request.client_id, request.sequence);
+        self.change_state(Command::ChangeAccounts(change), origin)
+            .await?;
         Ok(Response::new(v1::AccountChanged {}))
     }
 
@@ -73,9 +69,7 @@ impl Accounts for Api {
         let departed = self.replica_status().await?.departed;
         let mut attempts = 0;
         loop {
-            let cluster = self
-                .call_leader(|reply| Event::Client(ClientRequest::State { reply }))
-                .await?;
+            let cluster = self.state(ReadSource::Leader).await?;
             let used_ids = cluster
                 .replicas()
                 .map(|(id, _)| id)
@@ -83,10 +77,8 @@ impl Accounts for Api {
             let highest_id = used_ids.fold(cluster.accounts().newest_coordinator(), ReplicaId::max);
             let id = highest_id.max(self.directory.own_id()).next();
             attempts += 1;
-            match self
-                .change_accounts(AccountChange::ReserveCoordinator { id }, None)
-                .await
-            {
+            let command = Command::ChangeAccounts(AccountChange::ReserveCoordinator { id });
+            match self.change_state(command, None).await {
                 Err(status)
                     if status.code() == Code::FailedPrecondition
                         && attempts < MAX_RESERVE_ATTEMPTS => {}
@@ -220,21 +212,5 @@ impl Api {
         let members = addresses.filter(|(id, _)| !departed.contains(id));
         let members = members.map(|(id, address)| (id.0, address.to_string()));
         Ok(members.collect())
-    }
-
-    async fn change_accounts(
-        &self,
-        change: AccountChange,
-        origin: Option<Origin>,
-    ) -> Result<(), Status> {
-        let change = Box::new(change);
-        self.call_leader(|reply| {
-            Event::Client(ClientRequest::ChangeAccounts {
-                change,
-                origin,
-                reply,
-            })
-        })
-        .await
     }
 }

@@ -3,11 +3,12 @@
 use convoy_common::ids::UserName;
 use convoy_proto::v1;
 use convoy_proto::v1::queue_server::Queue;
+use convoy_state_machine::Command;
 use convoy_state_machine::command::Origin;
 use tonic::{Request, Response, Status};
 
+use super::events::ReadSource;
 use super::{Api, callers, convert};
-use crate::leader::{ClientRequest, Event};
 
 impl Api {
     /// Zero `slots` removes the quota.
@@ -19,15 +20,8 @@ impl Api {
     ) -> Result<(), Status> {
         let user = UserName::try_from(user)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        self.call_leader(|reply| {
-            Event::Client(ClientRequest::SetQuota {
-                user,
-                slots,
-                origin,
-                reply,
-            })
-        })
-        .await
+        self.change_state(Command::SetQuota { user, slots }, origin)
+            .await
     }
 }
 
@@ -39,12 +33,13 @@ impl Queue for Api {
     ) -> Result<Response<v1::ChangeJobReply>, Status> {
         let (caller, request) = self.split_request(request)?;
         let change = convert::job_change(
+            &request.job_id,
             request.workers,
             request.min_workers,
             request.priority.as_deref(),
         )?;
         let origin = callers::origin(&caller, request.client_id, request.sequence);
-        self.control_job(&request.job_id, change, origin).await?;
+        self.change_state(change, origin).await?;
         Ok(Response::new(v1::ChangeJobReply {}))
     }
 
@@ -63,9 +58,7 @@ impl Queue for Api {
         &self,
         _: Request<v1::UsageRequest>,
     ) -> Result<Response<v1::UsageReply>, Status> {
-        let cluster = self
-            .call_leader(|reply| Event::Client(ClientRequest::State { reply }))
-            .await?;
+        let cluster = self.state(ReadSource::Leader).await?;
         Ok(Response::new(convert::usage(&cluster)))
     }
 }

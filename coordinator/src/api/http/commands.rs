@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use convoy_access::gate::Principal;
 use convoy_common::scheduling::{JobRequest, Priority};
 use convoy_common::spec::JobSpec;
+use convoy_state_machine::Command;
 use convoy_state_machine::command::Origin;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -18,8 +19,8 @@ use utoipa::{IntoParams, ToSchema};
 use super::super::{Api, callers, convert};
 use super::extract::{Checked, JsonBody, RawBody};
 use super::forward::IDEMPOTENCY_KEY;
-use super::problem::{ApiError, Refusals};
-use crate::leader::{ClientRequest, Event, JobAction, Submission};
+use super::problem::{ApiError, ErrorResponses};
+use crate::leader::{ClientRequest, Event, StateChange, Submission};
 
 /// A job to train.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -76,7 +77,7 @@ pub(super) struct NewId {
     post, path = "/v1/jobs", tag = "jobs",
     params(TomlJob, ("Idempotency-Key" = Option<String>, Header, description = "Names this submission")),
     request_body(content((NewJob = "application/json"), (String = "application/toml"))),
-    responses((status = 201, body = NewId), Refusals)
+    responses((status = 201, body = NewId), ErrorResponses)
 )]
 pub(super) async fn submit(
     State(api): State<Api>,
@@ -153,27 +154,29 @@ pub(super) struct Why {
 }
 
 /// Cancel a job
-#[utoipa::path(post, path = "/v1/jobs/{job}/cancel", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), Refusals))]
+#[utoipa::path(post, path = "/v1/jobs/{job}/cancel", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), ErrorResponses))]
 pub(super) async fn cancel(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
     requester: Requester,
     JsonBody(Why { reason }): JsonBody<Why>,
 ) -> Result<StatusCode, ApiError> {
-    control_job(&api, &job, JobAction::Cancel { reason }, requester).await
+    let job = convert::job_id(&job)?;
+    change_state(&api, Command::CancelJob { job, reason }, requester).await
 }
 
 /// Pause a job
 ///
 /// The job's workers save its state and exit, which frees their slots.
-#[utoipa::path(post, path = "/v1/jobs/{job}/pause", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), Refusals))]
+#[utoipa::path(post, path = "/v1/jobs/{job}/pause", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), ErrorResponses))]
 pub(super) async fn pause(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
     requester: Requester,
     JsonBody(Why { reason }): JsonBody<Why>,
 ) -> Result<StatusCode, ApiError> {
-    control_job(&api, &job, JobAction::Pause { reason }, requester).await
+    let job = convert::job_id(&job)?;
+    change_state(&api, Command::PauseJob { job, reason }, requester).await
 }
 
 /// Where a job resumes.
@@ -185,45 +188,47 @@ pub(super) struct Resumption {
 }
 
 /// Resume a paused, cancelled or failed job
-#[utoipa::path(post, path = "/v1/jobs/{job}/resume", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Resumption>, responses((status = 204), Refusals))]
+#[utoipa::path(post, path = "/v1/jobs/{job}/resume", tag = "jobs", params(("job" = String, Path, description = "Its id")), request_body = Option<Resumption>, responses((status = 204), ErrorResponses))]
 pub(super) async fn resume(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
     requester: Requester,
     JsonBody(Resumption { from_start }): JsonBody<Resumption>,
 ) -> Result<StatusCode, ApiError> {
-    control_job(&api, &job, JobAction::Resume { from_start }, requester).await
+    let job = convert::job_id(&job)?;
+    change_state(&api, StateChange::ResumeJob { job, from_start }, requester).await
 }
 
-async fn control_job(
+async fn change_state(
     api: &Api,
-    job: &str,
-    action: JobAction,
+    change: impl Into<StateChange>,
     requester: Requester,
 ) -> Result<StatusCode, ApiError> {
-    api.control_job(job, action, Some(requester.origin)).await?;
+    api.change_state(change, Some(requester.origin)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Drain a node: move its workers away without losing a step, and schedule no new ones
-#[utoipa::path(post, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), Refusals))]
+#[utoipa::path(post, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node" = String, Path, description = "Its id")), request_body = Option<Why>, responses((status = 204), ErrorResponses))]
 pub(super) async fn drain(
     State(api): State<Api>,
     Checked(Path(node)): Checked<Path<String>>,
     requester: Requester,
     JsonBody(Why { reason }): JsonBody<Why>,
 ) -> Result<StatusCode, ApiError> {
-    set_drain(&api, node, Some(reason), requester).await
+    let (node, reason) = (convert::node_id(node)?, Some(reason));
+    change_state(&api, Command::DrainNode { node, reason }, requester).await
 }
 
 /// Let a drained node accept workers again
-#[utoipa::path(delete, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node" = String, Path, description = "Its id")), responses((status = 204), Refusals))]
+#[utoipa::path(delete, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node" = String, Path, description = "Its id")), responses((status = 204), ErrorResponses))]
 pub(super) async fn undrain(
     State(api): State<Api>,
     Checked(Path(node)): Checked<Path<String>>,
     requester: Requester,
 ) -> Result<StatusCode, ApiError> {
-    set_drain(&api, node, None, requester).await
+    let node = convert::node_id(node)?;
+    change_state(&api, Command::DrainNode { node, reason: None }, requester).await
 }
 
 /// Options for removing a node.
@@ -238,34 +243,15 @@ pub(super) struct RemovalOptions {
 ///
 /// Rejected while the node's agent is still alive, its workers may still belong to jobs, or it has
 /// the only copy of a checkpoint.
-#[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes", params(("node" = String, Path, description = "Its id"), RemovalOptions), responses((status = 204), Refusals))]
+#[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes", params(("node" = String, Path, description = "Its id"), RemovalOptions), responses((status = 204), ErrorResponses))]
 pub(super) async fn remove_node(
     State(api): State<Api>,
     Checked(Query(options)): Checked<Query<RemovalOptions>>,
     Checked(Path(node)): Checked<Path<String>>,
     requester: Requester,
 ) -> Result<StatusCode, ApiError> {
-    let (node, origin) = (convert::node_id(node)?, Some(requester.origin));
-    api.call_leader(|reply| {
-        Event::Client(ClientRequest::RemoveNode {
-            node,
-            force: options.force.unwrap_or(false),
-            origin,
-            reply,
-        })
-    })
-    .await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-async fn set_drain(
-    api: &Api,
-    node: String,
-    reason: Option<String>,
-    requester: Requester,
-) -> Result<StatusCode, ApiError> {
-    api.drain(node, reason, Some(requester.origin)).await?;
-    Ok(StatusCode::NO_CONTENT)
+    let (node, force) = (convert::node_id(node)?, options.force.unwrap_or(false));
+    change_state(&api, StateChange::RemoveNode { node, force }, requester).await
 }
 
 /// The caller of a mutating request, and the origin by which retries are deduplicated.

@@ -8,7 +8,7 @@ use utoipa::IntoParams;
 
 use super::super::{Api, convert};
 use super::extract::{Checked, Freshness, Stale, read_source};
-use super::problem::{ApiError, Refusals};
+use super::problem::{ApiError, ErrorResponses};
 use crate::leader::ClientRequest;
 
 /// Paging for nodes.
@@ -26,27 +26,19 @@ pub(super) struct NodeListParams {
 }
 
 /// List nodes by id, with their workers
-#[utoipa::path(get, path = "/v1/nodes", tag = "nodes", params(NodeListParams), responses((status = 200, body = NodePage), Refusals))]
+#[utoipa::path(get, path = "/v1/nodes", tag = "nodes", params(NodeListParams), responses((status = 200, body = NodePage), ErrorResponses))]
 pub(super) async fn nodes(
     State(api): State<Api>,
     Checked(Query(params)): Checked<Query<NodeListParams>>,
 ) -> Result<Json<NodePage>, ApiError> {
     let after = params.after.map(convert::node_id).transpose()?;
-    let limit = params.limit;
-    let page = api
-        .call_leader(|reply| {
-            read_source(params.stale).event(ClientRequest::ListNodes {
-                after,
-                limit,
-                reply,
-            })
-        })
-        .await?;
+    let source = read_source(params.stale);
+    let page = api.node_page(after, params.limit, source).await?;
     Ok(Json(convert::nodes(page).into()))
 }
 
 /// Get a node
-#[utoipa::path(get, path = "/v1/nodes/{node}", tag = "nodes", params(("node" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Node), Refusals))]
+#[utoipa::path(get, path = "/v1/nodes/{node}", tag = "nodes", params(("node" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Node), ErrorResponses))]
 pub(super) async fn node(
     State(api): State<Api>,
     Checked(Path(node)): Checked<Path<String>>,

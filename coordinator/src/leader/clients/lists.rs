@@ -13,6 +13,7 @@ use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::view::{JobSummary, NodeView, job_summary, node_view};
 
 use crate::command_log::Log;
+use crate::leader::error::find_job;
 use crate::leader::jobs::LiveJob;
 use crate::leader::{Leader, LeaderError, WireLoad};
 
@@ -114,13 +115,13 @@ impl<T> Page<T> {
 
 impl<L: Log> Leader<L> {
     /// Lists jobs in submission order or its reverse.
-    pub(super) fn list_jobs(&self, wanted: JobQuery) -> Page<JobSummary> {
+    pub(super) fn list_jobs(&self, query: JobQuery) -> Page<JobSummary> {
         let JobQuery {
             filter,
             after,
             limit,
             newest_first,
-        } = wanted;
+        } = query;
         let first = after.map_or(0, |after| after.saturating_add(1));
         let jobs: Box<dyn Iterator<Item = &Job>> = if newest_first {
             Box::new(self.cluster.jobs_before(after.unwrap_or(u64::MAX)))
@@ -130,10 +131,10 @@ impl<L: Log> Leader<L> {
         } else {
             Box::new(self.cluster.jobs_from(first))
         };
-        let wanted = jobs.filter(|job| filter.matches(job));
+        let matching = jobs.filter(|job| filter.matches(job));
         let summarize =
             |job: &Job| self.with_live_state(job, |live| job_summary(&self.cluster, job, live));
-        Page::from_items(limit, wanted.map(summarize))
+        Page::from_items(limit, matching.map(summarize))
     }
 
     pub(super) fn listed_node(&self, id: NodeId) -> Result<ListedNode, LeaderError> {
@@ -188,9 +189,7 @@ impl<L: Log> Leader<L> {
 
     /// The job's ledger for `convoy audit`, updated with progress that isn't committed yet.
     pub(super) fn ledger(&self, id: JobId) -> Result<JobLedger, LeaderError> {
-        let Some(job) = self.cluster.job(&id) else {
-            return Err(LeaderError::NoSuchJob { job: id });
-        };
+        let job = find_job(&self.cluster, &id)?;
         let mut ledger = job.ledger();
         if let Some(progress) = self.jobs.get(&id).and_then(LiveJob::progress) {
             ledger.skipped_steps.clone_from(&progress.skipped_steps);
@@ -203,14 +202,12 @@ impl<L: Log> Leader<L> {
     }
 
     pub(super) fn submitted_spec(&self, id: JobId) -> Result<SubmittedSpec, LeaderError> {
-        match self.cluster.job(&id) {
-            None => Err(LeaderError::NoSuchJob { job: id }),
-            Some(job) => Ok(SubmittedSpec {
-                json: Arc::clone(job.spec.json()),
-                workers: job.max_workers,
-                request: job.request.clone(),
-                owner: job.owner_name().cloned(),
-            }),
-        }
+        let job = find_job(&self.cluster, &id)?;
+        Ok(SubmittedSpec {
+            json: Arc::clone(job.spec.json()),
+            workers: job.max_workers,
+            request: job.request.clone(),
+            owner: job.owner_name().cloned(),
+        })
     }
 }

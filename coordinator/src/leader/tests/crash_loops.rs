@@ -3,7 +3,6 @@
 use convoy_common::exit::{ExitCause, MemoryLimit};
 
 use super::fixture::{Fleet, numerics_class};
-use crate::leader::JobAction;
 
 const OOM: ExitCause = ExitCause::OutOfMemory(MemoryLimit::Kernel);
 
@@ -20,12 +19,12 @@ fn kill_repeatedly(fleet: &mut Fleet, cause: ExitCause, times: u32, pause_s: u64
 fn third_oom_fails_the_job_with_a_hint_and_resume_resets_the_count() {
     let mut fleet = Fleet::training(numerics_class(1), false);
     kill_repeatedly(&mut fleet, OOM, 3, 1);
-    fleet.scene.assert_failed_with(&[
+    fleet.fixture.assert_failed_with(&[
         "ran out of memory 3 times without new progress after step 4",
         "worker 0 on node old",
         "raise the memory limit",
     ]);
-    fleet.send_order(JobAction::Resume { from_start: false });
+    fleet.resume(false);
     fleet.advance_s(1);
     kill_repeatedly(&mut fleet, OOM, 2, 1);
     assert_eq!(fleet.training_node(), Some("old"));
@@ -42,7 +41,7 @@ fn kills_without_progress_fail_the_job_after_a_minute() {
         "SIGKILL",
         "every_steps",
     ];
-    fleet.scene.assert_failed_with(&expected);
+    fleet.fixture.assert_failed_with(&expected);
 }
 
 #[test]
