@@ -25,10 +25,10 @@ pub(crate) use access::{
     DEFAULT_PORT, DashboardArguments, LoginArguments, TokenArguments, UserArguments, UserCommand,
 };
 pub(crate) use checkpoint::{
-    CheckpointChoice, CheckpointCommand, ExportArguments, FetchArguments, LsArguments,
-    ShowArguments,
+    CheckpointCommand, ExportArguments, FetchArguments, LsArguments, ShowArguments,
 };
 pub(crate) use cluster::{ClusterArguments, ClusterCommand, ClusterRequest, JOIN_TOKEN_HOURS};
+pub(crate) use convoy_cli::arguments::DEFAULT_WORK_DIR;
 pub(crate) use data::{
     CheckArguments, DataCommand, PackArguments, ReadingArguments, ShowDataArguments, SplitName,
 };
@@ -41,15 +41,13 @@ pub(crate) use jobs::{
 pub(crate) use kubernetes::{AgentPod, CoordinatorPod, KubernetesCommand};
 pub(crate) use machine::{DemoArguments, DoctorArguments, SetupArguments};
 pub(crate) use models::{
-    EvaluateArguments, ExportModelArguments, ModelArgument, ModelCommand, NetworkArguments,
-    NewArguments, PredictArguments, PredictionFormat, ResultFormat,
+    EvaluateArguments, ExportModelArguments, ModelCommand, NetworkArguments, NewArguments,
+    PredictArguments, PredictionFormat, ResultFormat,
 };
 pub(crate) use queue::{PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments};
 pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};
 pub(crate) use runs::{ForkArguments, RunArguments, RunsArguments};
 pub(crate) use sweep::SweepArguments;
-
-pub(crate) const DEFAULT_WORK_DIR: &str = ".convoy";
 
 const AFTER_HELP: &str = "\
 First steps:
@@ -193,7 +191,7 @@ pub(crate) struct ValidateArguments {
     #[arg(long)]
     pub(crate) gpus: bool,
     /// Memory of one device, in GB; with --gpus, defaults to that of this machine's first GPU.
-    #[arg(long, value_name = "GB", value_parser = crate::commands::parse_gigabytes, conflicts_with = "no_data")]
+    #[arg(long, value_name = "GB", value_parser = parse_gigabytes, conflicts_with = "no_data")]
     pub(crate) device_memory: Option<u64>,
     /// Skip the checks of the data files and model.init, and the memory estimate.
     #[arg(long)]
@@ -201,6 +199,16 @@ pub(crate) struct ValidateArguments {
     /// The --work-dir of `convoy run`, where the data's hashes are cached.
     #[arg(long, default_value = DEFAULT_WORK_DIR)]
     pub(crate) work_dir: PathBuf,
+}
+
+/// Parses a number of gigabytes and returns bytes.
+fn parse_gigabytes(text: &str) -> Result<u64, String> {
+    let gigabytes = text
+        .parse::<f64>()
+        .ok()
+        .filter(|number| (1e-6..=1e6).contains(number));
+    let bytes = gigabytes.map(|gigabytes| (gigabytes * 1e9) as u64);
+    bytes.ok_or_else(|| "write a number of gigabytes, such as 24 or 0.5".to_owned())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -10,19 +10,31 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use clap::Args;
 use convoy_checkpoint::{
     ExportReport, MANIFEST_FILE, Manifest, Overwrite, StoredCheckpoint, checkpoint_folder,
     export_stored, find_manifest, read_manifest,
 };
+use convoy_cli::block_on;
 use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::{count, grouped};
 use convoy_common::ids::{JobId, StepIndex};
 
-use crate::arguments::CheckpointChoice;
-use crate::commands::block_on;
 use crate::job_locator::{JobLocator, LocatedJob};
 
-pub(crate) use model_file::{ModelFile, resolve_init};
+pub(crate) use model_file::{ModelArgument, ModelFile, resolve_init};
+
+/// Selects one of a job's checkpoints.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct CheckpointChoice {
+    /// Step of the checkpoint, as `convoy checkpoint ls` prints it; the newest one by default.
+    #[arg(long)]
+    pub(crate) step: Option<u64>,
+    /// Use the best checkpoint, by accuracy or by `training.best_by`. If it was not kept
+    /// (`checkpoints.keep_best`), use the best remaining one, with a warning.
+    #[arg(long, conflicts_with = "step")]
+    pub(crate) best: bool,
+}
 
 /// A checkpoint whose slices (one file per rank) have been read and verified.
 pub(crate) struct Checkpoint {

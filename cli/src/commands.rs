@@ -1,4 +1,4 @@
-//! The subcommands of `convoy` other than `run`.
+//! The subcommands of `convoy`.
 
 mod access;
 mod audit;
@@ -28,13 +28,13 @@ mod logs;
 mod model;
 mod new;
 mod nodes;
-mod not_found;
 mod pause;
 mod predict;
 mod ps;
 mod queue;
 mod remove;
 mod resubmit;
+mod run;
 mod runs;
 mod setup;
 mod show_data;
@@ -43,13 +43,10 @@ mod submit;
 mod sweep;
 mod users;
 
-use std::future::Future;
+use convoy_cli::block_on;
 
-use anyhow::Context;
-
-pub(crate) use access::{dashboard, open_in_browser, token};
-pub(crate) use audit::{audit, final_verdict};
-pub(crate) use backup::download_backup;
+pub(crate) use access::{dashboard, token};
+pub(crate) use audit::audit;
 pub(crate) use bench::bench;
 pub(crate) use cancel::cancel;
 pub(crate) use checkpoint::{export, ls, show};
@@ -66,36 +63,27 @@ pub(crate) use export::export_model;
 pub(crate) use fetch::fetch;
 pub(crate) use forget::forget;
 pub(crate) use fork::fork;
-pub(crate) use host::{add_coordinator, default_address, host_name, join};
+pub(crate) use host::join;
 pub(crate) use kubernetes::kubernetes;
 pub(crate) use login::login;
 pub(crate) use logs::logs;
 pub(crate) use model::export_network;
 pub(crate) use new::new;
 pub(crate) use nodes::nodes;
-pub(crate) use not_found::explain_job_error;
 pub(crate) use pause::{pause, resume};
 pub(crate) use predict::predict;
 pub(crate) use ps::ps;
 pub(crate) use queue::{priority, quota, scale};
 pub(crate) use remove::{prune, rm};
 pub(crate) use resubmit::resubmit;
+pub(crate) use run::run;
 pub(crate) use runs::runs;
 pub(crate) use setup::setup;
 pub(crate) use show_data::show_data;
-pub(crate) use spec::{parse_gigabytes, schema, validate};
+pub(crate) use spec::{schema, validate};
 pub(crate) use submit::submit;
-pub(crate) use sweep::{Axis, MAX_TRIALS, sweep};
+pub(crate) use sweep::sweep;
 pub(crate) use users::user;
-
-/// Runs `future` on a new single-threaded runtime.
-pub(crate) fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the runtime")?;
-    runtime.block_on(future)
-}
 
 /// Prints the warnings of a job or a node.
 fn print_warnings(warnings: &[String]) {

@@ -3,16 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use convoy_cli::arguments::ClusterFlags;
+use convoy_cli::arguments::{ClusterFlags, DEFAULT_WORK_DIR};
 use convoy_client::{ClientError, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
+use convoy_launch::archive::{self, Archive};
 use convoy_output::eprint_line;
 use convoy_proto::v1;
 
-use crate::archive::{self, Archive};
-use crate::arguments::DEFAULT_WORK_DIR;
-use crate::commands::explain_job_error;
+use crate::not_found::explain_job_error;
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct JobLocator {

@@ -1,20 +1,16 @@
 //! The `convoy` command: parses the arguments and dispatches to a subcommand.
 //!
-//! **Boundary:** user interface only. `convoy run` starts its own coordinator and agent, and then
-//! acts as an ordinary client. This crate does no training or scheduling.
+//! **Boundary:** user interface only. This crate does no training or scheduling.
 
-mod allocation;
-mod archive;
 mod arguments;
 mod checkpoints;
-mod checks;
 mod commands;
 mod differences;
 mod job_locator;
-mod run;
+mod not_found;
+mod search_space;
 mod shards;
 mod spec_source;
-mod starting_weights;
 mod top;
 mod version;
 
@@ -40,7 +36,7 @@ fn main() -> ExitCode {
 fn dispatch(command: &Command) -> anyhow::Result<ExitCode> {
     convoy_process::check_timeouts()?;
     match command {
-        Command::Run(arguments) => run::run(arguments),
+        Command::Run(arguments) => commands::run(arguments),
         Command::Runs(arguments) => commands::runs(arguments),
         Command::Export(arguments) => commands::export_model(arguments),
         Command::Fork(arguments) => commands::fork(arguments),

@@ -29,7 +29,7 @@ async fn job_not_found(jobs: &JobsClient, job: &JobId) -> anyhow::Error {
 }
 
 /// Like [`explain_job_error`], for a node.
-pub(super) async fn explain_node_error(
+pub(crate) async fn explain_node_error(
     jobs: &JobsClient,
     node: &NodeId,
     error: ClientError,

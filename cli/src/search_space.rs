@@ -119,7 +119,7 @@ impl Axis {
 }
 
 /// Returns the settings of each trial: the full grid, or up to `draws` distinct random samples.
-pub(super) fn trials(
+pub(crate) fn trials(
     axes: &[Axis],
     draws: Option<u32>,
     seed: u64,

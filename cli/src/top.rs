@@ -15,6 +15,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use convoy_cli::block_on;
 use convoy_cli::display::colour;
 use convoy_cli::failure::UsageError;
 use convoy_cli::timestamps::now_unix_ms;
@@ -26,7 +27,6 @@ use ratatui::DefaultTerminal;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::arguments::TopArguments;
-use crate::commands::block_on;
 use state::{Action, TopState};
 use updates::Updater;
 

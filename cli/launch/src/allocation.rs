@@ -6,24 +6,30 @@
 //! to three start a coordinator. The first of these, the *founder*, creates the cluster and adds
 //! the others.
 //!
+//! A *local run* (`convoy run --workers N`) is an allocation of one node that skips the rendezvous.
+//!
 //! **Invariant:** once the roster exists no node is special, so the cluster needs only a majority
 //! of its coordinators.
 
+mod agent;
 mod channel;
 mod gpus;
 mod launch;
+mod log_tail;
 mod node;
 mod placement;
 mod rendezvous;
 mod replicas;
+mod resources;
 mod roster;
 mod slurm;
 
-pub(crate) use launch::{LaunchConfig, LaunchFlags};
-pub(crate) use node::{AllocationNode, NodePaths};
-pub(crate) use rendezvous::{
+pub use agent::LocalAgent;
+pub use launch::{LaunchConfig, LaunchFlags};
+pub use node::{AllocationNode, NodePaths};
+pub use rendezvous::{
     Admission, JoinProposal, RendezvousOutcome, collect_findings, join_rendezvous,
 };
-pub(crate) use replicas::ReplicaFolders;
+pub use replicas::ReplicaFolders;
 pub(crate) use roster::RunHistory;
-pub(crate) use slurm::SlurmStep;
+pub use slurm::SlurmStep;

@@ -7,28 +7,26 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use convoy_access::tokens::{KeyTokens, Scope};
 use convoy_access::{Access, ClusterKey};
 use convoy_cleanup::names::{SPEC_FOLDER_FILE, STATE_FILE};
-use convoy_client::{CoordinatorAddress, Endpoints, JobsClient};
+use convoy_client::{BackupDownload, Caller, CoordinatorAddress, Endpoints, JobsClient};
 use convoy_common::ids::JobId;
-use convoy_coordinator::backup::Backup;
+use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES};
 use convoy_coordinator::recovery::archive_runs;
 use convoy_coordinator::{Coordinator, CoordinatorSettings};
 use convoy_files::FileError;
 use convoy_output::eprint_line;
 use tempfile::TempDir;
 
-use crate::commands::download_backup;
-
 /// For requests to an in-process coordinator.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A coordinator that serves a temporary copy of archived runs, so requests never modify their
 /// files.
-pub(crate) struct Archive {
-    pub(crate) jobs: JobsClient,
+pub struct Archive {
+    pub jobs: JobsClient,
     address: CoordinatorAddress,
     /// A fresh key, because specs may contain secrets and other users can reach loopback.
     key: ClusterKey,
@@ -38,7 +36,7 @@ pub(crate) struct Archive {
 
 impl Archive {
     /// Opens all runs in `work_dir`, skipping unreadable ones with a warning.
-    pub(crate) async fn open(work_dir: &Path) -> anyhow::Result<Self> {
+    pub async fn open(work_dir: &Path) -> anyhow::Result<Self> {
         let readable = list(work_dir)?.into_iter().filter_map(|job| {
             let warn = |error: &anyhow::Error| eprint_line(format_args!("warning: {error:#}"));
             read(work_dir, &job).inspect_err(warn).ok()
@@ -47,8 +45,8 @@ impl Archive {
     }
 
     /// Opens a single run.
-    pub(crate) async fn open_run(work_dir: &Path, job: &JobId) -> anyhow::Result<Self> {
-        anyhow::ensure!(
+    pub async fn open_run(work_dir: &Path, job: &JobId) -> anyhow::Result<Self> {
+        ensure!(
             contains(work_dir, job),
             "{} has no run {job} that has ended; `convoy runs` lists them",
             work_dir.display()
@@ -78,12 +76,12 @@ impl Archive {
     }
 
     /// The URL grants read access until the Unix time `expires_s`.
-    pub(crate) fn dashboard_url(&self, expires_s: u64) -> String {
+    pub fn dashboard_url(&self, expires_s: u64) -> String {
         let token = KeyTokens::new(&self.key).issue(Scope::Read, expires_s);
         format!("{}/jobs?token={token}", self.address)
     }
 
-    pub(crate) async fn close(self) {
+    pub async fn close(self) {
         self.coordinator.shutdown().await;
     }
 }
@@ -107,6 +105,20 @@ pub(crate) async fn save(
     Ok(())
 }
 
+/// Returns the unverified bytes of a backup.
+pub async fn download_backup(caller: &Caller, stale: bool) -> anyhow::Result<Vec<u8>> {
+    let mut download = BackupDownload::start(caller, stale).await?;
+    let mut bytes = Vec::new();
+    while let Some(part) = download.next().await? {
+        bytes.extend(part);
+        ensure!(
+            bytes.len() as u64 <= MAX_BACKUP_BYTES,
+            "the coordinator sent more than the {MAX_BACKUP_BYTES} bytes that a backup may have"
+        );
+    }
+    Ok(bytes)
+}
+
 /// Removes a run's archived state, which becomes stale when the run resumes.
 pub(crate) fn remove(work_dir: &Path, job: &JobId) {
     // Ignore errors: a killed run has no file, and a leftover is replaced when the run ends.
@@ -114,12 +126,12 @@ pub(crate) fn remove(work_dir: &Path, job: &JobId) {
 }
 
 /// Whether `job` is archived in `work_dir`.
-pub(crate) fn contains(work_dir: &Path, job: &JobId) -> bool {
+pub fn contains(work_dir: &Path, job: &JobId) -> bool {
     work_dir.join(job.as_str()).join(STATE_FILE).is_file()
 }
 
 /// Lists the runs archived in `work_dir`.
-pub(crate) fn list(work_dir: &Path) -> Result<Vec<JobId>, FileError> {
+pub fn list(work_dir: &Path) -> Result<Vec<JobId>, FileError> {
     if !work_dir.exists() {
         return Ok(Vec::new());
     }
@@ -132,7 +144,7 @@ pub(crate) fn list(work_dir: &Path) -> Result<Vec<JobId>, FileError> {
 
 /// The base folder for relative paths in a run's spec, even if it was moved together with
 /// `work_dir`.
-pub(crate) fn spec_folder(work_dir: &Path, job: &JobId) -> Result<PathBuf, FileError> {
+pub fn spec_folder(work_dir: &Path, job: &JobId) -> Result<PathBuf, FileError> {
     let file = work_dir.join(job.as_str()).join(SPEC_FOLDER_FILE);
     let path = fs::read(&file).map_err(|error| FileError::new("read", &file, error))?;
     let folder = work_dir.join(OsString::from_vec(path));

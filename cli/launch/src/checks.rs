@@ -1,6 +1,6 @@
 //! Quick checks of a node. `convoy doctor` prints all findings, and `convoy run` the warnings.
 
-pub(crate) mod driver;
+pub mod driver;
 mod finding;
 
 use std::io;
@@ -12,7 +12,8 @@ use convoy_cli::formatting::{count, size};
 use convoy_process::nccl;
 use nvml_wrapper::Nvml;
 
-pub(crate) use finding::{Finding, Severity, merge};
+pub(crate) use finding::merge;
+pub use finding::{Finding, Severity};
 
 /// Space for a few checkpoints of a ResNet-50.
 const LOW_SPACE_BYTES: u64 = 1_000_000_000;
@@ -22,7 +23,7 @@ const MIN_CPUS_PER_GPU: u32 = 3;
 const MIN_BYTES_PER_GPU: u64 = 6_000_000_000;
 
 /// Runs the checks that need no information from other tasks of the allocation.
-pub(crate) fn node(work_dir: &Path, on_gpus: bool) -> Vec<Finding> {
+pub fn node(work_dir: &Path, on_gpus: bool) -> Vec<Finding> {
     let mut findings = Vec::from_iter(free_space(work_dir));
     findings.extend(locks(work_dir));
     if on_gpus {
@@ -56,7 +57,7 @@ pub(crate) fn locks(work_dir: &Path) -> Option<Finding> {
     })
 }
 
-pub(crate) fn free_space(folder: &Path) -> Option<Finding> {
+pub fn free_space(folder: &Path) -> Option<Finding> {
     let bytes = convoy_files::free_bytes(folder)?;
     let message = format!("{} free in {}", size(bytes), folder.display());
     let finding = Finding::new("space", message);
@@ -87,9 +88,7 @@ pub(crate) fn slot(cpus: u32, bytes: u64, on_gpus: bool) -> [Finding; 2] {
 }
 
 /// Runs a check on a detached thread, so that the caller can time out if it hangs.
-pub(crate) fn spawn<T: Send + 'static>(
-    check: impl FnOnce() -> T + Send + 'static,
-) -> mpsc::Receiver<T> {
+pub fn spawn<T: Send + 'static>(check: impl FnOnce() -> T + Send + 'static) -> mpsc::Receiver<T> {
     let (sender, result) = mpsc::channel();
     thread::spawn(move || sender.send(check()));
     result

@@ -1,169 +1,116 @@
-//! `convoy run`: runs one job with a coordinator, an agent and workers on this machine.
+//! `convoy run`: trains one job on an allocation, which may be just this machine.
 //!
-//! The coordinator keeps its log in the job's folder until the job is finished or cancelled. If the
-//! process exits earlier, or the job fails after training started, the log stays and `--resume`
-//! reopens it (with the same Convoy version). A finished run replaces the log with a summary
-//! ([`finished`]). An interrupted run first drains its node, so that the workers save their state.
+//! The coordinators keep their logs in the job's folder until the job is finished or cancelled. If
+//! the process exits earlier, or the job fails after training started, the logs stay and `--resume`
+//! continues from them (with the same Convoy version). A finished run replaces them with a summary
+//! (`finished`). An interrupted run first lets the workers save their state.
 //!
-//! Under `srun` or with `--nnodes`, this machine is one node of an *allocation* ([`multi_node`]).
+//! `admission` checks the run and gives it a job number; `lifecycle` does everything after that.
 
-mod agent;
+mod admission;
 mod data_digest;
+mod description;
 mod finished;
 mod follow;
 mod job_number;
 mod leftover;
-mod log_tail;
-mod multi_node;
+mod lifecycle;
+mod options;
 mod origin;
 mod preflight;
 mod report;
 mod run_result;
-mod single_node;
+mod submission;
 mod worker_host;
 
-pub(crate) use agent::{AgentCommand, AgentPeers, LocalAgent, VISIBLE_GPUS};
-pub(crate) use data_digest::hash_local_data;
-pub(crate) use finished::best_step;
-pub(crate) use follow::JobFollower;
-pub(crate) use job_number::find_running;
-pub(crate) use report::report_result;
-pub(crate) use worker_host::WorkerHost;
-
+use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Context;
 use convoy_cli::display::Screen;
 use convoy_cli::failure::UsageError;
-use convoy_cli::{result_file, summary};
+use convoy_cli::{Interrupts, block_on, result_file, summary};
+use convoy_client::JobsClient;
+use convoy_common::ids::JobId;
 use convoy_output::eprint_line;
-use convoy_process::{cpus_per_slot, memory_limit_bytes};
-use convoy_telemetry::LogTarget;
-use tokio::runtime::Runtime;
 
-use self::preflight::PreparedRun;
-use self::single_node::NeverStartedError;
+pub use data_digest::hash_local_data;
+pub use description::ShardWarning;
+pub use finished::best_step;
+pub use job_number::find_running;
+pub use options::RunOptions;
+pub use preflight::SpecFile;
+
+use self::follow::JobFollower;
+use self::report::Reporter;
+use self::worker_host::WorkerHost;
 use crate::allocation::{LaunchConfig, LaunchFlags, SlurmStep};
-use crate::arguments::RunArguments;
-use crate::checks::{self, Finding, Severity};
 
-/// The coordinator's log file in the work folder. The agent and workers log to the job's folder.
-const COORDINATOR_LOG: &str = "coordinator.log";
-
-enum Mode {
-    SingleNode { workers: u32 },
-    Allocation(Box<LaunchConfig>),
-}
-
-/// Runs the job until it finishes, fails or is interrupted.
-pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
-    let started = Instant::now();
-    let summary = arguments.summary.as_deref();
-    let mode = select_mode(arguments)?;
-    let is_secondary = matches!(&mode, Mode::Allocation(launch) if launch.is_secondary_task());
-    if let Some(file) = summary.filter(|_| !is_secondary) {
+/// Runs the job until it finishes, fails or is interrupted. An error of `read_spec` is reported
+/// like any other failed check: in the `--summary` file, and once for all tasks of a Slurm step.
+pub fn run(
+    options: &RunOptions,
+    read_spec: impl FnOnce() -> anyhow::Result<SpecFile>,
+    shard_warning: ShardWarning,
+) -> anyhow::Result<ExitCode> {
+    let reporter = Reporter {
+        summary_file: options.summary.as_deref(),
+        started: Instant::now(),
+    };
+    let flags = LaunchFlags {
+        rendezvous: &options.rendezvous,
+        gpus: options.gpus,
+        cluster_key: options.cluster_key.as_deref(),
+        insecure: options.insecure,
+        port: options.listen.port(),
+        work_dir: &options.work_dir,
+    };
+    let mut launch = launch_config(options, &flags)?;
+    let is_secondary = launch.is_secondary_task();
+    let startup_reporter = reporter.with_summary_file_if(!is_secondary);
+    if let Some(file) = startup_reporter.summary_file {
         result_file::check("--summary", file)?;
         summary::remove_stale_summary(file)?;
     }
-    let finished = if arguments.resume_or_start {
-        finished::newest_summary(arguments)
-    } else if matches!(mode, Mode::Allocation(_)) {
-        Ok(finished::summary_before_requeue(arguments))
-    } else {
-        Ok(None)
-    };
-    let preparation = match (finished, mode) {
-        (Ok(Some(_)), _) if is_secondary => return Ok(ExitCode::SUCCESS),
-        (Ok(Some(finished)), _) => return report::already_finished(&finished, summary),
-        (Ok(None), Mode::SingleNode { workers }) => prepare(arguments, workers),
-        (Err(error), Mode::SingleNode { .. }) => Err(error),
-        (prepared, Mode::Allocation(launch)) => {
-            let node = multi_node::run(arguments, *launch, prepared.map(drop), started);
-            return build_runtime()?.block_on(node);
+    let spec_file = read_spec();
+    let (mut local_workers, mut earlier_summary) = (options.workers, Ok(None));
+    if let Ok(file) = &spec_file {
+        if let Some(workers) = options.workers {
+            launch.slots = Some(workers * file.spec.training.gpus_per_worker());
         }
-    };
-    let (mut prepared, runtime) = match preparation {
-        Ok(preparation) => preparation,
-        Err(error) => {
-            report::write_startup_failure(&error, summary, started.elapsed());
-            return Err(error);
+        // The logs of a run that had a rendezvous can only be continued through another one.
+        local_workers = local_workers.filter(|_| !origin::resumes_launch(options, &file.spec));
+        if options.resume_or_start {
+            earlier_summary = finished::newest_summary(file, &options.work_dir);
+        } else if local_workers.is_none() {
+            earlier_summary = Ok(finished::summary_before_requeue(file, &options.work_dir));
         }
+    }
+    let spec_file = match earlier_summary {
+        Ok(Some(_)) if is_secondary => return Ok(ExitCode::SUCCESS),
+        Ok(Some(summary)) => return reporter.already_finished(&summary),
+        Ok(None) => spec_file,
+        Err(error) => Err(error),
     };
-    let mut screen = Screen::new(arguments.plain, prepared.setup.folder.clone(), started);
-    for line in preflight::summary(&prepared) {
-        screen.print_line(&line);
-    }
-    let mut result = runtime.block_on(single_node::run_job(&prepared, &mut screen, started));
-    if let Err(error) = &result
-        && error.is::<NeverStartedError>()
-        && prepared.may_start_over
-    {
-        let job = prepared.job();
-        screen.print_line(&format!(
-            "the run of job {job} ended before it began to train: starts over"
-        ));
-        result = prepared
-            .start_over()
-            .and_then(|()| runtime.block_on(single_node::run_job(&prepared, &mut screen, started)));
-    }
-    screen.close();
-    report::finish(&prepared, result, summary, started.elapsed())
+    block_on(async {
+        let admitted = match local_workers {
+            Some(workers) => {
+                admission::local(options, launch, spec_file, workers).map(ControlFlow::Continue)
+            }
+            None => admission::by_rendezvous(options, launch, spec_file).await,
+        };
+        match admitted.map_err(|error| startup_reporter.failure(None, error))? {
+            ControlFlow::Continue(run) => lifecycle::run(run, reporter, shard_warning).await,
+            ControlFlow::Break(code) => Ok(code),
+        }
+    })
 }
 
-/// Runs all checks that need no coordinator, and initializes logging.
-fn prepare(arguments: &RunArguments, workers: u32) -> anyhow::Result<(PreparedRun, Runtime)> {
-    require_locks(arguments)?;
-    let prepared = preflight::check(arguments, workers)?;
-    let slots = workers * prepared.setup.spec.training.gpus_per_worker();
-    let bytes = memory_limit_bytes() / u64::from(slots);
-    let mut findings = checks::node(&prepared.setup.work_dir, arguments.gpus);
-    findings.extend(checks::slot(cpus_per_slot(slots), bytes, arguments.gpus));
-    findings.iter().for_each(Finding::warn);
-    convoy_telemetry::init(
-        &LogTarget::File(prepared.setup.work_dir.join(COORDINATOR_LOG)),
-        convoy_coordinator::LOG_FILTER,
-    )?;
-    Ok((prepared, build_runtime()?))
-}
-
-/// A coordinator needs file locks, so check for them before spending time on the data.
-fn require_locks(arguments: &RunArguments) -> anyhow::Result<()> {
-    match checks::locks(&arguments.work_dir).filter(|locks| locks.severity == Severity::Problem) {
-        Some(Finding { message, hint, .. }) => anyhow::bail!("{message}; {hint}"),
-        None => Ok(()),
-    }
-}
-
-/// One thread suffices, since the coordinator runs on its own.
-fn build_runtime() -> anyhow::Result<Runtime> {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder
-        .enable_all()
-        .build()
-        .context("cannot start the runtime")
-}
-
-/// Returns 1 for an invalid spec; the error is reported later.
-fn slots_per_worker(arguments: &RunArguments) -> u32 {
-    let spec = arguments.spec.read(&arguments.job_location());
-    spec.map_or(1, |spec| spec.training.gpus_per_worker())
-}
-
-fn select_mode(arguments: &RunArguments) -> anyhow::Result<Mode> {
-    let flags = LaunchFlags {
-        rendezvous: &arguments.rendezvous,
-        gpus: arguments.gpus,
-        cluster_key: arguments.cluster_key.as_deref(),
-        insecure: arguments.insecure,
-        port: arguments.listen.port(),
-        work_dir: &arguments.work_dir,
-    };
-    let Some(workers) = arguments.workers else {
-        let launch = LaunchConfig::detect(&flags)?.ok_or_else(|| {
-            UsageError("add --workers N to train on this machine; on several, start this command with srun, or add --nnodes".to_owned())
-        })?;
-        return Ok(Mode::Allocation(Box::new(launch)));
+fn launch_config(options: &RunOptions, flags: &LaunchFlags<'_>) -> anyhow::Result<LaunchConfig> {
+    let Some(workers) = options.workers else {
+        let hint = "add --workers N to train on this machine; on several, start this command with srun, or add --nnodes";
+        return LaunchConfig::detect(flags)?.ok_or_else(|| UsageError(hint.to_owned()).into());
     };
     if let Some(step) = SlurmStep::from_env().filter(|step| step.task == 0 && step.tasks > 1) {
         eprint_line(format_args!(
@@ -171,11 +118,27 @@ fn select_mode(arguments: &RunArguments) -> anyhow::Result<Mode> {
             step.tasks
         ));
     }
-    Ok(match origin::resumes_allocation(arguments) {
-        true => Mode::Allocation(Box::new(LaunchConfig::single_node(
-            &flags,
-            workers * slots_per_worker(arguments),
-        )?)),
-        false => Mode::SingleNode { workers },
-    })
+    LaunchConfig::single_node(flags, workers)
+}
+
+/// Shows the progress and the result of a job on a standing cluster. An interrupt cancels the job.
+/// `started` is the command's start time.
+pub async fn follow_cluster_job(
+    jobs: JobsClient,
+    job: JobId,
+    mut interrupts: Interrupts,
+    plain: bool,
+    started: Instant,
+) -> anyhow::Result<ExitCode> {
+    let folder = std::env::current_dir().context("the working directory is gone")?;
+    let mut screen = Screen::new(plain, folder.clone(), started);
+    let workers = WorkerHost::Cluster;
+    let follower = JobFollower::watch(jobs, job.clone(), workers, &mut interrupts, &mut screen);
+    let result = follower.await?.follow().await;
+    screen.close();
+    let reporter = Reporter {
+        summary_file: None,
+        started,
+    };
+    reporter.result(job, &result, &folder)
 }

@@ -11,6 +11,9 @@ use convoy_common::limits::{MAX_DATA_SHARDS, MAX_SLOTS};
 
 use crate::clusters::{self, ClusterSelection};
 
+/// Where `convoy run` keeps its logs and state, unless `--work-dir` is given.
+pub const DEFAULT_WORK_DIR: &str = ".convoy";
+
 /// Flags that select a cluster, shared by all commands that connect to one.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ClusterFlags {

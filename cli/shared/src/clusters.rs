@@ -4,24 +4,28 @@
 
 use std::env::var_os;
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use convoy_access::tls::{Authority, Credentials, Identity};
 use convoy_access::tokens::KeyTokens;
-use convoy_access::{ClusterKey, TOKEN_VARIABLE};
+use convoy_access::{ClusterKey, TOKEN_VARIABLE, Token};
 use convoy_client::{CoordinatorAddress, Endpoints};
 use convoy_common::config::{ClientConfig, ClusterConfig};
 use convoy_common::nearest;
 
 use crate::failure::UsageError;
-use crate::profile::read_token_file;
 
 /// Overrides the path of the configuration file.
 const CONFIG_VARIABLE: &str = "CONVOY_CONFIG";
 const COORDINATORS_VARIABLE: &str = "CONVOY_COORDINATORS";
 const CLUSTER_VARIABLE: &str = "CONVOY_CLUSTER";
 const CLUSTER_KEY_VARIABLE: &str = "CONVOY_CLUSTER_KEY";
+
+/// Several times the longest token.
+pub const MAX_TOKEN_BYTES: u64 = 8 << 10;
 
 /// Lifetime of the certificate that a command issues to itself from a coordinator's credentials.
 const COMMAND_LIFETIME_S: u64 = 86_400;
@@ -102,6 +106,21 @@ fn find_token_file(coordinators: &[CoordinatorAddress]) -> Option<PathBuf> {
             })
         })?
         .token_file
+}
+
+pub(crate) fn read_token_file(path: &Path) -> anyhow::Result<Token> {
+    let mut text = String::new();
+    let read =
+        File::open(path).and_then(|file| file.take(MAX_TOKEN_BYTES).read_to_string(&mut text));
+    let token = read
+        .map_err(anyhow::Error::new)
+        .and_then(|_| Ok(text.parse()?));
+    token.with_context(|| {
+        format!(
+            "cannot use the token in {}; `convoy login` stores a new one",
+            path.display()
+        )
+    })
 }
 
 /// Flags override variables, which override the file. The file is read only if needed, and a key in

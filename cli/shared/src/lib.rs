@@ -5,21 +5,27 @@
 
 pub mod arguments;
 pub mod audit;
+pub mod browser;
 pub mod clusters;
 pub mod config_file;
+pub mod coordinators;
 pub mod display;
 pub mod failure;
 pub mod formatting;
 pub mod goodput;
+pub mod host;
 pub mod inputs;
 mod interrupt;
 pub mod profile;
 pub mod queue;
 pub mod result_file;
+mod runtime;
 pub mod settings;
 pub mod spec_file;
+pub mod starting_weights;
 pub mod summary;
 pub mod timestamps;
 pub mod worker_program;
 
 pub use interrupt::{Interrupt, Interrupts};
+pub use runtime::block_on;

@@ -2,8 +2,6 @@
 //! its owner can read.
 
 use std::fmt;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -12,11 +10,8 @@ use convoy_client::CoordinatorAddress;
 use convoy_common::config::{ClientConfig, ClusterConfig};
 use toml_edit::{Array, Item, value};
 
-use crate::clusters::config_file;
+use crate::clusters::{config_file, read_token_file};
 use crate::config_file::ConfigFile;
-
-/// Several times the longest token.
-pub const MAX_TOKEN_BYTES: u64 = 8 << 10;
 
 /// What later commands need to connect to a cluster.
 #[derive(Debug)]
@@ -145,19 +140,4 @@ fn choose_name(existing: &ClientConfig, login: &Login<'_>) -> String {
         true => format!("{sanitized}-{:.8}", login.token.fingerprint().to_string()),
         false => sanitized.to_owned(),
     }
-}
-
-pub(crate) fn read_token_file(path: &Path) -> anyhow::Result<Token> {
-    let mut text = String::new();
-    let read =
-        File::open(path).and_then(|file| file.take(MAX_TOKEN_BYTES).read_to_string(&mut text));
-    let token = read
-        .map_err(anyhow::Error::new)
-        .and_then(|_| Ok(text.parse()?));
-    token.with_context(|| {
-        format!(
-            "cannot use the token in {}; `convoy login` stores a new one",
-            path.display()
-        )
-    })
 }

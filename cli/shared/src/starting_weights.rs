@@ -6,10 +6,6 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use convoy_checkpoint::{Dtype, WeightsFile};
-use convoy_cli::display::TransferBar;
-use convoy_cli::failure::UsageError;
-use convoy_cli::formatting::printable;
-use convoy_cli::spec_file::Workload;
 use convoy_common::best::{RankingMetric, is_reserved};
 use convoy_common::limits::MAX_CLASSES;
 use convoy_common::metrics;
@@ -23,8 +19,13 @@ use convoy_network::{
     standard_metric_names,
 };
 
+use crate::display::TransferBar;
+use crate::failure::UsageError;
+use crate::formatting::printable;
+use crate::spec_file::Workload;
+
 /// Validates the files, if the spec names any, and returns a one-line summary with any warnings.
-pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> {
+pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> {
     let Workload { model, images, .. } = data;
     let shape = [images.channels, images.height, images.width];
     if let Some(task) = &data.task {
@@ -77,7 +78,7 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
 }
 
 /// Fills the Hub's cache with `model.init`, for compute nodes that have no internet.
-pub(crate) fn prefetch(spec: &JobSpec) -> Result<(), convoy_hub::HubError> {
+pub fn prefetch(spec: &JobSpec) -> Result<(), convoy_hub::HubError> {
     if let Some(WeightsSource::Hub(address)) = &spec.model.init {
         let hub = convoy_hub::for_job(spec);
         hub.check_available(address)?;
@@ -88,7 +89,7 @@ pub(crate) fn prefetch(spec: &JobSpec) -> Result<(), convoy_hub::HubError> {
 
 /// Rejects a `training.best_by` metric that a built-in network lacks. Needs no data: an unspecified
 /// class count is taken to be the maximum.
-pub(crate) fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result<(), UsageError> {
+pub fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result<(), UsageError> {
     let NetworkSource::BuiltIn(_) = model.network() else {
         return Ok(());
     };

@@ -7,6 +7,7 @@ use convoy_cli::arguments::job_id;
 use convoy_common::ids::JobId;
 
 use super::OutputFormat;
+use crate::checkpoints::CheckpointChoice;
 use crate::job_locator::JobLocator;
 
 #[derive(Debug, Subcommand)]
@@ -77,16 +78,4 @@ pub(crate) struct FetchArguments {
     pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) place: JobLocator,
-}
-
-/// Selects one of a job's checkpoints.
-#[derive(Clone, Copy, Debug, Default, Args)]
-pub(crate) struct CheckpointChoice {
-    /// Step of the checkpoint, as `convoy checkpoint ls` prints it; the newest one by default.
-    #[arg(long)]
-    pub(crate) step: Option<u64>,
-    /// Use the best checkpoint, by accuracy or by `training.best_by`. If it was not kept
-    /// (`checkpoints.keep_best`), use the best remaining one, with a warning.
-    #[arg(long, conflicts_with = "step")]
-    pub(crate) best: bool,
 }

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use crate::job_locator::JobLocator;
 use clap::{Args, Subcommand, ValueEnum};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::scheduling::WorkerRange;
 use convoy_common::spec::TaskName;
+
+use crate::checkpoints::ModelArgument;
 
 #[derive(Debug, Args)]
 pub(crate) struct NewArguments {
@@ -84,17 +85,6 @@ pub(crate) struct NetworkArguments {
     /// A Python with PyTorch 2.11.0; by default that of the active environment.
     #[arg(long, value_name = "FILE")]
     pub(crate) python: Option<PathBuf>,
-}
-
-/// Selects a trained model.
-#[derive(Debug, Args)]
-pub(crate) struct ModelArgument {
-    /// A job, the folder of its checkpoints, or a .safetensors file of `convoy export`.
-    pub(crate) model: PathBuf,
-    #[command(flatten)]
-    pub(crate) choice: super::CheckpointChoice,
-    #[command(flatten)]
-    pub(crate) place: JobLocator,
 }
 
 #[derive(Debug, Args)]

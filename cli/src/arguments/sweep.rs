@@ -7,7 +7,7 @@ use convoy_cli::arguments::ClusterFlags;
 use convoy_common::scheduling::WorkerRange;
 
 use super::{DEFAULT_WORK_DIR, OutputFormat};
-use crate::commands::{Axis, MAX_TRIALS};
+use crate::search_space::{Axis, MAX_TRIALS};
 use crate::spec_source::SpecSource;
 
 #[derive(Debug, Args)]

@@ -11,10 +11,9 @@ use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex
 use convoy_output::eprint_line;
 use convoy_proto::v1;
 
-use super::Checkpoint;
 use super::download::download;
 use super::sources::source_nodes;
-use crate::arguments::CheckpointChoice;
+use super::{Checkpoint, CheckpointChoice};
 use crate::job_locator::LocatedJob;
 
 /// A training job may delete its newest checkpoint during the download, once it has a newer one.

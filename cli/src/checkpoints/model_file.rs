@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use clap::Args;
 use convoy_checkpoint::{MANIFEST_FILE, WeightsFile};
 use convoy_cli::failure::error_line;
 use convoy_cli::formatting::printable;
@@ -11,9 +12,19 @@ use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_output::eprint_line;
 use tempfile::TempDir;
 
-use super::{Checkpoint, as_job_id, single_model_error};
-use crate::arguments::{CheckpointChoice, ModelArgument};
+use super::{Checkpoint, CheckpointChoice, as_job_id, single_model_error};
 use crate::job_locator::JobLocator;
+
+/// Selects a trained model.
+#[derive(Debug, Args)]
+pub(crate) struct ModelArgument {
+    /// A job, the folder of its checkpoints, or a .safetensors file of `convoy export`.
+    pub(crate) model: PathBuf,
+    #[command(flatten)]
+    pub(crate) choice: CheckpointChoice,
+    #[command(flatten)]
+    pub(crate) place: JobLocator,
+}
 
 /// A model file. One that was exported from a checkpoint is temporary, and deleted on drop.
 pub(crate) struct ModelFile {

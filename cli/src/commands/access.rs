@@ -1,33 +1,26 @@
 //! `convoy token` and `convoy dashboard`: tokens for browsers and scripts.
 
-use std::env::var_os;
 use std::io::{IsTerminal, stdout};
 use std::path::Path;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::ExitCode;
 
 use convoy_access::tokens::{KeyTokens, Scope};
 use convoy_access::unix_seconds;
 use convoy_cli::Interrupts;
+use convoy_cli::browser::open_in_browser;
 use convoy_cli::failure::UsageError;
 use convoy_client::{AccountsClient, Caller, CoordinatorsClient};
+use convoy_launch::archive::Archive;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
 use super::block_on;
 use super::users::current_coordinator;
-use crate::archive::Archive;
 use crate::arguments::{DashboardArguments, TokenArguments};
 use crate::job_locator::is_unreachable;
 
 /// A working day.
 const DASHBOARD_TOKEN_HOURS: u32 = 12;
-
-/// The program that opens a URL in the user's browser.
-const OPEN_COMMAND: &str = if cfg!(target_os = "macos") {
-    "open"
-} else {
-    "xdg-open"
-};
 
 /// Prints a token.
 pub(crate) fn token(arguments: &TokenArguments) -> anyhow::Result<ExitCode> {
@@ -140,19 +133,4 @@ fn issue_token(caller: &Caller, request: v1::IssueTokenRequest) -> anyhow::Resul
     Ok(credentials
         .key()
         .map(|key| KeyTokens::new(key).issue(scope, unix_seconds() + request.lifetime_s)))
-}
-
-/// Returns whether the opener program was started.
-pub(crate) fn open_in_browser(url: &str) -> bool {
-    // Without a display, a text-mode browser would take over the terminal.
-    let has_display = ["DISPLAY", "WAYLAND_DISPLAY"]
-        .iter()
-        .any(|name| var_os(name).is_some());
-    let mut command = Command::new(OPEN_COMMAND);
-    command
-        .arg(url)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
-    (has_display || cfg!(target_os = "macos")) && command.spawn().is_ok()
 }

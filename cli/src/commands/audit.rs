@@ -3,11 +3,10 @@
 
 use std::process::ExitCode;
 
-use convoy_cli::audit::{audit_job, audit_ledger, verdict};
+use convoy_cli::audit::{audit_ledger, verdict};
 use convoy_cli::display::table;
 use convoy_cli::failure::EXIT_FAILURE;
 use convoy_cli::formatting::{count, grouped, printable, skipped_samples};
-use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::ledger::{Audit, Contribution, Ledger};
 use convoy_common::spec::ForkSpec;
@@ -41,11 +40,6 @@ pub(crate) fn audit(arguments: &AuditArguments) -> anyhow::Result<ExitCode> {
     } else {
         ExitCode::from(EXIT_FAILURE)
     })
-}
-
-/// The one-sentence audit result of an ended job; `None` if its ledger can't be read.
-pub(crate) async fn final_verdict(jobs: &JobsClient, job: &JobId) -> Option<String> {
-    audit_job(jobs, job).await.ok().map(|(_, verdict)| verdict)
 }
 
 #[derive(Serialize)]

@@ -6,8 +6,9 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use convoy_cli::formatting::grouped;
 use convoy_cli::result_file;
-use convoy_client::{BackupDownload, Caller};
-use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, summarize_state};
+use convoy_client::Caller;
+use convoy_coordinator::backup::{Backup, summarize_state};
+use convoy_launch::archive::download_backup;
 use convoy_output::{eprint_line, print_line};
 
 /// Downloads and verifies a backup, and only then replaces `file`.
@@ -34,18 +35,4 @@ pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow:
         grouped(bytes.len() as u64)
     ));
     Ok(())
-}
-
-/// Returns the unverified bytes of a backup.
-pub(crate) async fn download_backup(caller: &Caller, stale: bool) -> anyhow::Result<Vec<u8>> {
-    let mut download = BackupDownload::start(caller, stale).await?;
-    let mut bytes = Vec::new();
-    while let Some(part) = download.next().await? {
-        bytes.extend(part);
-        ensure!(
-            bytes.len() as u64 <= MAX_BACKUP_BYTES,
-            "the coordinator sent more than the {MAX_BACKUP_BYTES} bytes that a backup may have"
-        );
-    }
-    Ok(bytes)
 }

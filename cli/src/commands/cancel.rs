@@ -11,9 +11,9 @@ use convoy_proto::v1;
 use convoy_status::JobState;
 
 use super::block_on;
-use super::not_found::explain_job_error;
 use super::queue::for_each_job;
 use crate::arguments::CancelArguments;
+use crate::not_found::explain_job_error;
 
 /// A job that has already ended is reported and left unchanged.
 pub(crate) fn cancel(arguments: &CancelArguments) -> anyhow::Result<ExitCode> {

@@ -10,11 +10,11 @@ use std::cell::RefCell;
 use std::process::ExitCode;
 
 use convoy_cli::formatting::{count, one_line};
+use convoy_launch::allocation::{LaunchConfig, LaunchFlags};
+use convoy_launch::checks::{Finding, Severity};
 use convoy_output::print_line;
 
-use crate::allocation::{LaunchConfig, LaunchFlags};
 use crate::arguments::DoctorArguments;
-use crate::checks::{Finding, Severity};
 
 /// Prints findings as they arrive. Every note and problem requires a hint.
 #[derive(Default)]

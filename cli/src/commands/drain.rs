@@ -11,8 +11,8 @@ use convoy_output::{eprint_line, print_line};
 use convoy_status::Node;
 
 use super::block_on;
-use super::not_found::explain_node_error;
 use crate::arguments::DrainArguments;
+use crate::not_found::explain_node_error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

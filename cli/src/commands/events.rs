@@ -10,8 +10,8 @@ use convoy_output::eprint_line;
 use convoy_status::Event;
 
 use super::block_on;
-use super::not_found::explain_job_error;
 use crate::arguments::{EventsArguments, OutputFormat};
+use crate::not_found::explain_job_error;
 
 /// Prints past events and, with `--follow`, new ones until interrupted.
 pub(crate) fn events(arguments: &EventsArguments) -> anyhow::Result<ExitCode> {

@@ -228,7 +228,7 @@ pub(super) fn local_run_spec(
         .and_then(|job| JobId::try_from(job.to_owned()).ok());
     let run = locator.runs_dir().zip(job);
     let Some((work_dir, job)) =
-        run.filter(|(work_dir, job)| crate::archive::contains(work_dir, job))
+        run.filter(|(work_dir, job)| convoy_launch::archive::contains(work_dir, job))
     else {
         return Ok(None);
     };

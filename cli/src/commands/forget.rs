@@ -6,8 +6,8 @@ use convoy_client::{JobsClient, NodesClient};
 use convoy_output::print_line;
 
 use super::block_on;
-use super::not_found::explain_node_error;
 use crate::arguments::ForgetArguments;
+use crate::not_found::explain_node_error;
 
 pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;

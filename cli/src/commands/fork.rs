@@ -24,6 +24,7 @@ use convoy_common::inputs::InputKind;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::{ForkSpec, JobSpec, WeightsSource, check_message_size};
+use convoy_launch::run::follow_cluster_job;
 use convoy_output::{eprint_line, print_line};
 
 use super::block_on;
@@ -45,7 +46,7 @@ pub(crate) fn fork(arguments: &ForkArguments) -> anyhow::Result<ExitCode> {
     };
     match block_on(arguments.place.with_job(&arguments.job, start))? {
         NextAction::Exit(code) => Ok(code),
-        NextAction::Run(run) => crate::run::run(&run),
+        NextAction::Run(run) => super::run::run(&run),
     }
 }
 
@@ -89,14 +90,9 @@ async fn prepare_run(
             .filter(|(_, is_set)| *is_set)
             .map(|(flag, _)| flag.into()),
     );
-    let resume = arguments.resume.clone();
-    Ok(NextAction::Run(
-        RunArguments {
-            resume,
-            ..RunArguments::try_parse_from(argv)?
-        }
-        .into(),
-    ))
+    let mut run = RunArguments::try_parse_from(argv)?;
+    run.options.resume.clone_from(&arguments.resume);
+    Ok(NextAction::Run(run.into()))
 }
 
 async fn submit(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Result<ExitCode> {
@@ -167,7 +163,7 @@ async fn submit_and_follow(
     let Some(interrupts) = interrupts else {
         return Ok(ExitCode::SUCCESS);
     };
-    super::submit::follow(jobs.clone(), job, interrupts, arguments.plain, started).await
+    follow_cluster_job(jobs.clone(), job, interrupts, arguments.plain, started).await
 }
 
 /// Validates the overrides, audits the parent, records the fork point in `spec` and returns the

@@ -20,8 +20,7 @@ use convoy_common::document::Document;
 use convoy_output::eprint_line;
 
 pub(crate) use init::{create_cluster, init};
-pub(crate) use join::{add_coordinator, host_name, join};
-pub(crate) use network::default_address;
+pub(crate) use join::join;
 
 use crate::arguments::HostOptions;
 

@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep};
 use self::printer::{LineBuffer, Printer};
 use self::selector::WorkerSelector;
 use super::block_on;
-use super::not_found::explain_job_error;
 use crate::arguments::LogsArguments;
+use crate::not_found::explain_job_error;
 
 /// How long to wait when no log has grown.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(500);

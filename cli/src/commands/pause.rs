@@ -7,9 +7,9 @@ use convoy_common::ids::JobId;
 use convoy_output::print_line;
 
 use super::block_on;
-use super::not_found::explain_job_error;
 use super::queue::for_each_job;
 use crate::arguments::{PauseArguments, ResumeArguments};
+use crate::not_found::explain_job_error;
 
 /// Pauses jobs. Returns at once: `convoy ps` shows when their workers are gone.
 pub(crate) fn pause(arguments: &PauseArguments) -> anyhow::Result<ExitCode> {

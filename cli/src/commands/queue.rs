@@ -14,10 +14,10 @@ use convoy_output::{eprint_line, print_line};
 use convoy_status::{Usage, UserUsage};
 
 use super::block_on;
-use super::not_found::explain_job_error;
 use crate::arguments::{
     OutputFormat, PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments,
 };
+use crate::not_found::explain_job_error;
 
 const COLUMNS: [Column<UserUsage>; 6] = [
     Column::always("USER", |user| or_dash(user.user.as_deref().map(one_line))),

@@ -15,9 +15,9 @@ use convoy_output::print_line;
 use convoy_proto::v1;
 
 use super::block_on;
-use super::not_found::explain_job_error;
 use super::queue::{check_range, warn_if_too_large};
 use crate::arguments::ResubmitArguments;
+use crate::not_found::explain_job_error;
 
 pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;

@@ -10,13 +10,13 @@ use convoy_cli::timestamps::{age, now_unix_ms};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::spec::{JobSpec, json_schema};
+use convoy_launch::archive::Archive;
 use convoy_output::{eprint_line, print_line};
 use convoy_status::{JobPage, JobSummary};
 use serde_json::Value;
 
 use super::block_on;
 use super::sweep::swept_name;
-use crate::archive::Archive;
 use crate::arguments::{OutputFormat, RunsArguments};
 use crate::differences::{FlatSpec, differing_keys, flatten_spec};
 

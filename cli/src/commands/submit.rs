@@ -1,30 +1,26 @@
 //! `convoy submit`: submits a job to a running cluster.
 
-use std::env::current_dir;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::Context;
 use convoy_cli::Interrupts;
-use convoy_cli::display::Screen;
 use convoy_cli::failure::UsageError;
 use convoy_cli::inputs::InputUploader;
-use convoy_cli::spec_file;
+use convoy_cli::{spec_file, starting_weights};
 use convoy_client::JobsClient;
-use convoy_common::ids::JobId;
 use convoy_common::inputs::InputKind;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::{DataFiles, JobSpec, check_message_size};
 use convoy_data::DataSource;
+use convoy_launch::run::follow_cluster_job;
 use convoy_output::{eprint_line, print_line};
 
 use super::block_on;
 use super::queue::{check_range, warn_if_too_large};
 use crate::arguments::SubmitArguments;
 use crate::job_locator::JobLocator;
-use crate::run::{JobFollower, WorkerHost, report_result};
 use crate::shards::{self, ShardContext, TargetWorkers};
 
 /// Validates the spec as far as is possible locally, uploads the inputs that only this machine has,
@@ -36,7 +32,7 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         .read(&JobLocator::cluster(&arguments.coordinators))?;
     check_range(&spec, arguments.workers)?;
     let request = job_request(arguments)?;
-    crate::starting_weights::check_built_in_metric(&spec, &spec.model)?;
+    starting_weights::check_built_in_metric(&spec, &spec.model)?;
     let folder = arguments.spec.folder()?;
     let caller = arguments.coordinators.caller()?;
     let jobs = JobsClient::new(caller.clone());
@@ -77,7 +73,9 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         warn_if_too_large(&jobs, &job).await;
         match interrupts {
             None => Ok(ExitCode::SUCCESS),
-            Some(interrupts) => follow(jobs, job, interrupts, arguments.plain, started).await,
+            Some(interrupts) => {
+                follow_cluster_job(jobs, job, interrupts, arguments.plain, started).await
+            }
         }
     })
 }
@@ -128,27 +126,4 @@ fn check_local_data(mut spec: JobSpec, folder: &Path, are_uploaded: bool) -> any
         Err(error) => eprint_line(format_args!("warning: on this machine, {error:#}")),
     }
     Ok(())
-}
-
-pub(super) async fn follow(
-    jobs: JobsClient,
-    job: JobId,
-    mut interrupts: Interrupts,
-    plain: bool,
-    started: Instant,
-) -> anyhow::Result<ExitCode> {
-    let folder = current_dir().context("the working directory is gone")?;
-    let watch = jobs.watch(&job).await?;
-    let mut screen = Screen::new(plain, folder.clone(), started);
-    let follower = JobFollower::new(
-        jobs,
-        job.clone(),
-        watch,
-        WorkerHost::Cluster,
-        &mut interrupts,
-        &mut screen,
-    );
-    let result = follower.follow().await;
-    screen.close();
-    report_result(job, result, &folder, None, started.elapsed())
 }

@@ -7,7 +7,6 @@
 mod cluster;
 mod local;
 mod ranking;
-mod space;
 mod trial;
 
 use std::process::ExitCode;
@@ -26,9 +25,9 @@ use tokio::sync::watch;
 use super::block_on;
 use crate::arguments::SweepArguments;
 use crate::job_locator::JobLocator;
+use crate::search_space::{self, MAX_TRIALS};
 use crate::spec_source::SpecSource;
 use cluster::ClusterQueue;
-pub(crate) use space::{Axis, MAX_TRIALS};
 use trial::Trial;
 pub(super) use trial::swept_name;
 
@@ -48,7 +47,7 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
             UsageError("add --submit to train the trials in that cluster".to_owned()).into(),
         );
     }
-    let variants = space::trials(&arguments.over, arguments.trials, arguments.seed)?;
+    let variants = search_space::trials(&arguments.over, arguments.trials, arguments.seed)?;
     if arguments
         .trials
         .is_some_and(|requested| variants.len() < requested as usize)

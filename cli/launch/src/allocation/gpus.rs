@@ -4,7 +4,8 @@ use anyhow::{Context, ensure};
 use convoy_common::limits::MAX_SLOTS;
 use nvml_wrapper::Nvml;
 
-use crate::run::VISIBLE_GPUS as VISIBLE;
+/// The environment variable that selects the GPUs that a process may use.
+pub(super) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 
 #[derive(Clone, Debug)]
 pub(super) struct Gpu {
@@ -16,7 +17,7 @@ pub(super) struct Gpu {
 
 /// Whether Slurm has granted this task any GPUs.
 pub(super) fn are_granted() -> bool {
-    std::env::var(VISIBLE).is_ok_and(|list| !matches!(list.as_str(), "" | "-1" | "NoDevFiles"))
+    std::env::var(VISIBLE_GPUS).is_ok_and(|list| !matches!(list.as_str(), "" | "-1" | "NoDevFiles"))
 }
 
 /// The UUIDs of all GPUs that the driver lets this process open, ignoring `CUDA_VISIBLE_DEVICES`.
@@ -29,9 +30,10 @@ pub(super) fn accessible() -> Option<Vec<String>> {
 /// The first `count` visible GPUs, or all of them.
 pub(super) fn visible(count: Option<u32>) -> anyhow::Result<Vec<Gpu>> {
     let nvml = Nvml::init().with_context(|| {
-        format!("the NVIDIA driver can't be used: `convoy doctor` says more; to train on CPUs, leave --gpus out and unset {VISIBLE}")
+        format!("the NVIDIA driver can't be used: `convoy doctor` says more; to train on CPUs, leave --gpus out and unset {VISIBLE_GPUS}")
     })?;
-    let entries = convoy_process::gpus::visible(&nvml, std::env::var(VISIBLE).ok().as_deref())?;
+    let entries =
+        convoy_process::gpus::visible(&nvml, std::env::var(VISIBLE_GPUS).ok().as_deref())?;
     // Like CUDA, stop at the first invalid entry.
     let gpus = entries.into_iter().map_while(|gpu| {
         let uuid = gpu.uuid.ok()?;
@@ -43,7 +45,7 @@ pub(super) fn visible(count: Option<u32>) -> anyhow::Result<Vec<Gpu>> {
     let gpus = Vec::from_iter(gpus.take(count.unwrap_or(MAX_SLOTS) as usize));
     ensure!(
         !gpus.is_empty(),
-        "this process sees no GPU: check {VISIBLE}, or ask for GPUs, as with `srun --gpus-per-node N`"
+        "this process sees no GPU: check {VISIBLE_GPUS}, or ask for GPUs, as with `srun --gpus-per-node N`"
     );
     ensure!(
         count.is_none_or(|count| count as usize == gpus.len()),

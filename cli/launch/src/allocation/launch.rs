@@ -12,18 +12,18 @@ use super::gpus;
 use super::slurm::{SlurmStep, StepFiles};
 
 /// The command-line flags that affect a launch.
-pub(crate) struct LaunchFlags<'a> {
-    pub(crate) rendezvous: &'a RendezvousFlags,
-    pub(crate) gpus: bool,
-    pub(crate) cluster_key: Option<&'a Path>,
-    pub(crate) insecure: bool,
+pub struct LaunchFlags<'a> {
+    pub rendezvous: &'a RendezvousFlags,
+    pub gpus: bool,
+    pub cluster_key: Option<&'a Path>,
+    pub insecure: bool,
     /// The coordinators' port; 0 picks a free one.
-    pub(crate) port: u16,
-    pub(crate) work_dir: &'a Path,
+    pub port: u16,
+    pub work_dir: &'a Path,
 }
 
 /// Where the nodes meet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum RendezvousPoint {
     SingleNode,
     /// `HOST:PORT`; the node that can bind it hosts the rendezvous.
@@ -33,16 +33,16 @@ pub(super) enum RendezvousPoint {
 }
 
 /// This node's settings for joining an allocation.
-#[derive(Debug)]
-pub(crate) struct LaunchConfig {
+#[derive(Clone, Debug)]
+pub struct LaunchConfig {
     pub(crate) nodes: NodeRange,
-    pub(crate) slurm: Option<SlurmStep>,
-    pub(crate) gpus: bool,
+    pub slurm: Option<SlurmStep>,
+    pub gpus: bool,
     /// An absolute path.
     pub(crate) key_file: Option<PathBuf>,
     pub(super) rendezvous_point: RendezvousPoint,
-    /// Workers of this node; by default one for each GPU, or else one.
-    pub(super) slots: Option<u32>,
+    /// The slots of this node; by default one for each GPU, or else one.
+    pub(crate) slots: Option<u32>,
     pub(super) address: Option<IpAddr>,
     pub(super) port: u16,
     pub(super) is_insecure: bool,
@@ -50,7 +50,7 @@ pub(crate) struct LaunchConfig {
 
 impl LaunchConfig {
     /// `None` unless `--nnodes` is given or this process is a task of `srun`.
-    pub(crate) fn detect(flags: &LaunchFlags<'_>) -> anyhow::Result<Option<Self>> {
+    pub fn detect(flags: &LaunchFlags<'_>) -> anyhow::Result<Option<Self>> {
         let slurm = SlurmStep::from_env();
         let tasks = slurm.as_ref().map(|step| NodeRange::exactly(step.tasks));
         let Some(nodes) = flags.rendezvous.nnodes.or(tasks) else {
@@ -102,14 +102,14 @@ impl LaunchConfig {
     }
 
     /// An allocation of only this machine.
-    pub(crate) fn single_node(flags: &LaunchFlags<'_>, workers: u32) -> anyhow::Result<Self> {
+    pub(crate) fn single_node(flags: &LaunchFlags<'_>, slots: u32) -> anyhow::Result<Self> {
         Ok(Self {
             nodes: NodeRange::exactly(1),
             slurm: None,
             gpus: flags.gpus,
             key_file: flags.cluster_key.map(absolute).transpose()?,
             rendezvous_point: RendezvousPoint::SingleNode,
-            slots: Some(workers),
+            slots: Some(slots),
             address: None,
             port: flags.port,
             is_insecure: flags.insecure,

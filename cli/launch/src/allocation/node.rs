@@ -1,25 +1,23 @@
-//! Runs one node of an allocation (the temporary cluster of a multi-node command): its agent, and
-//! possibly a coordinator. The node with the first coordinator is the *founder*.
+//! Runs one node of an allocation: its agent, and possibly a coordinator. The node with
+//! the first coordinator is the *founder*.
 
 mod founder;
+mod startup;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
-use convoy_client::{Caller, CoordinatorAddress, CoordinatorsClient, Endpoints, JobsClient};
+use convoy_client::{Caller, CoordinatorAddress, CoordinatorsClient, JobsClient};
 use convoy_common::ids::NodeId;
-use convoy_coordinator::{Coordinator, CoordinatorSettings, ReplicaId, StartMode};
-use convoy_output::eprint_line;
+use convoy_coordinator::Coordinator;
 use convoy_proto::v1;
-use convoy_telemetry::LogTarget;
 use tokio::time::{sleep, timeout};
 
+use super::agent::LocalAgent;
 use super::launch::LaunchConfig;
 use super::rendezvous::Admission;
 use super::replicas::ReplicaFolders;
 use super::roster::Roster;
-use crate::run::{AgentCommand, AgentPeers, LocalAgent};
 
 /// Time for the founder to read an earlier log and start, and for the agents to attach.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,88 +30,30 @@ const MAX_SILENCE_MS: u64 = 2_500;
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 /// Where a node keeps its files. All paths are absolute.
-pub(crate) struct NodePaths<'a> {
-    pub(crate) work_dir: &'a Path,
-    pub(crate) specs_from: &'a Path,
-    pub(crate) input_dir: Option<PathBuf>,
-    pub(crate) logs: PathBuf,
-    pub(crate) replicas: ReplicaFolders,
+pub struct NodePaths<'a> {
+    pub work_dir: &'a Path,
+    /// The folder against which the relative paths of specs are resolved.
+    pub specs_from: &'a Path,
+    /// Overrides the agent's input store with the one that holds the downloaded data.
+    pub input_dir: Option<PathBuf>,
+    pub logs: PathBuf,
+    pub replicas: ReplicaFolders,
 }
 
 /// A running node of an allocation.
-pub(crate) struct AllocationNode {
+pub struct AllocationNode {
     pub(crate) launch: LaunchConfig,
-    pub(crate) caller: Caller,
-    pub(crate) agent: LocalAgent,
+    pub caller: Caller,
+    pub agent: LocalAgent,
     admission: Box<Admission>,
     coordinator: Option<Coordinator>,
     replicas: ReplicaFolders,
-    /// On the founder: whether it restored an earlier cluster's state, which includes the job.
+    /// Whether this founder restored the state of an earlier launch, which includes the job. Not
+    /// set in a local run, which has only one launch.
     pub(crate) is_resumed: bool,
 }
 
 impl AllocationNode {
-    /// Starts this node's processes. The founder must then call [`AllocationNode::assemble`].
-    pub(crate) async fn start(
-        launch: LaunchConfig,
-        mut admission: Box<Admission>,
-        paths: NodePaths<'_>,
-    ) -> anyhow::Result<Self> {
-        let mut replica_folders = paths.replicas;
-        convoy_files::ensure_folder(&paths.logs)?;
-        let (mut coordinator, mut is_resumed) = (None, false);
-        if let Some(index) = coordinator_index(&admission) {
-            let log = paths
-                .logs
-                .join(format!("coordinator-{}.log", admission.assignment.node));
-            convoy_telemetry::init(&LogTarget::File(log), convoy_coordinator::LOG_FILTER)?;
-            let mut settings =
-                coordinator_settings(&launch, &admission.roster, index, &replica_folders)?;
-            if index == 0 {
-                is_resumed = founder::prepare(&mut settings, &admission.roster, &replica_folders)?;
-            }
-            coordinator = Some(Coordinator::start(settings).await?);
-        }
-        let caller = connect(&launch, &admission).await?;
-        if coordinator.is_some() {
-            replica_folders.lock()?;
-        }
-        let jobs = JobsClient::new(caller.clone());
-        if admission.is_late {
-            admission.assignment.node = wait_for_vacancy(&jobs, &launch, &admission).await?;
-        }
-        let agent = LocalAgent::start(AgentCommand {
-            binary: &convoy_process::sibling_binary("convoy-agent")?,
-            coordinator: caller.endpoints().current_list(),
-            cluster_key: launch.key_file.as_deref(),
-            slots: admission.assignment.slots,
-            gpus: launch.gpus,
-            work_dir: paths.work_dir,
-            spec_dir: paths.specs_from,
-            input_dir: paths.input_dir,
-            log: paths
-                .logs
-                .join(format!("agent-{}.log", admission.assignment.node)),
-            peers: Some(AgentPeers {
-                node: &admission.assignment.node,
-                address: admission.assignment.address,
-                is_insecure: launch.is_insecure,
-                gpus: admission.gpus.as_deref(),
-                cpus_per_slot: admission.assignment.cpus_per_slot,
-            }),
-        })
-        .context("cannot start the agent")?;
-        Ok(Self {
-            launch,
-            caller,
-            agent,
-            admission,
-            coordinator,
-            replicas: replica_folders,
-            is_resumed,
-        })
-    }
-
     pub(crate) fn roster(&self) -> &Roster {
         &self.admission.roster
     }
@@ -123,12 +63,21 @@ impl AllocationNode {
         format!("{:016x}", self.roster().cluster)
     }
 
-    pub(crate) fn node(&self) -> &NodeId {
+    pub(crate) fn name(&self) -> &NodeId {
         &self.admission.assignment.node
     }
 
-    pub(crate) fn is_founder(&self) -> bool {
-        coordinator_index(&self.admission) == Some(0)
+    pub(crate) fn is_local(&self) -> bool {
+        self.admission.is_local()
+    }
+
+    pub fn is_founder(&self) -> bool {
+        self.admission.is_founder()
+    }
+
+    pub(crate) fn founder_address(&self) -> &CoordinatorAddress {
+        // A list of coordinators is never empty.
+        &self.caller.endpoints().addresses()[0]
     }
 
     pub(crate) fn has_coordinator(&self) -> bool {
@@ -141,7 +90,7 @@ impl AllocationNode {
 
     /// Saves the job's progress, which determines the founder of the next launch.
     pub(crate) fn record_step(&self, step: u64) {
-        if let Some(index) = coordinator_index(&self.admission) {
+        if let Some(index) = self.admission.coordinator_index() {
             // A full disk is reported by the coordinator.
             let _ = self
                 .replicas
@@ -159,7 +108,7 @@ impl AllocationNode {
 
     /// Whether this node has a coordinator and all those before it in the roster are lost.
     pub(crate) async fn is_first_surviving_coordinator(&self) -> bool {
-        let Some(index) = coordinator_index(&self.admission) else {
+        let Some(index) = self.admission.coordinator_index() else {
             return false;
         };
         let Some(nodes) = self.nodes().await else {
@@ -176,7 +125,7 @@ impl AllocationNode {
             .all(|(name, _)| is_lost(name))
     }
 
-    pub(crate) async fn has_founder_left(&self) -> anyhow::Result<bool> {
+    pub async fn has_founder_left(&self) -> anyhow::Result<bool> {
         let founder = self
             .roster()
             .coordinators
@@ -193,7 +142,7 @@ impl AllocationNode {
         let nodes = self.nodes().await.unwrap_or_default();
         nodes
             .iter()
-            .any(|node| node.node_id == self.node().as_str() && node.is_drained)
+            .any(|node| node.node_id == self.name().as_str() && node.is_drained)
     }
 
     /// Drains this node and returns whether the others can continue without it. The check follows
@@ -203,7 +152,7 @@ impl AllocationNode {
         if self.launch.slurm.is_some() || self.launch.nodes.max == self.launch.nodes.min {
             return Ok(false);
         }
-        self.jobs().drain_node(self.node(), Some(reason)).await?;
+        self.jobs().drain_node(self.name(), Some(reason)).await?;
         let mut remaining = self.jobs().list_nodes().await?;
         remaining.retain(|node| node.lost.is_none() && node.drains.is_none());
         let status = CoordinatorsClient::new(self.caller.clone())
@@ -222,7 +171,7 @@ impl AllocationNode {
 
     /// Stops the coordinator; call after stopping the agent. With `is_cluster_shutdown`, first
     /// waits for the other nodes to leave. With `is_final`, also removes the Raft logs.
-    pub(crate) async fn stop(mut self, is_cluster_shutdown: bool, is_final: bool) {
+    pub async fn stop(mut self, is_cluster_shutdown: bool, is_final: bool) {
         self.admission.tasks.abort_all();
         if self.coordinator.is_some() && is_cluster_shutdown {
             let others_left = async {
@@ -245,99 +194,8 @@ impl AllocationNode {
             Some(coordinator) => coordinator.shutdown().await,
             None => {}
         }
-        if is_final {
+        if is_final && (self.admission.is_local() || self.replicas.is_last_user()) {
             self.replicas.remove();
         }
-    }
-}
-
-/// Connects to the coordinators. Initial nodes wait for the founder, which locks and reads the
-/// earlier logs until it is up.
-async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result<Caller> {
-    let (coordinators, key) = (
-        &admission.roster.coordinators,
-        launch.access()?.key().cloned(),
-    );
-    let endpoints = |count| {
-        let addresses = coordinators
-            .iter()
-            .take(count)
-            .map(|(_, address)| (*address).into());
-        anyhow::Ok(Endpoints::new(addresses)?.with_key(key.clone()))
-    };
-    let initial_endpoints = endpoints(if admission.is_late {
-        coordinators.len()
-    } else {
-        1
-    })?;
-    Caller::connect(&initial_endpoints, START_TIMEOUT)
-        .await
-        .with_context(|| {
-            let founder = coordinators.first().map(|(node, _)| node.as_str());
-            format!(
-                "the cluster did not start; {} may say why",
-                founder.unwrap_or_default()
-            )
-        })?;
-    Ok(Caller::new(endpoints(coordinators.len())?))
-}
-
-fn coordinator_index(admission: &Admission) -> Option<usize> {
-    let mut coordinators = admission.roster.coordinators.iter();
-    coordinators.position(|(node, _)| *node == admission.assignment.node && !admission.is_late)
-}
-
-/// Settings for a coordinator that joins the founder's cluster.
-fn coordinator_settings(
-    launch: &LaunchConfig,
-    roster: &Roster,
-    index: usize,
-    replica_folders: &ReplicaFolders,
-) -> anyhow::Result<CoordinatorSettings> {
-    let id = index as u64 + 1;
-    let mut settings = CoordinatorSettings::embedded(replica_folders.data_dir(roster.launch, id));
-    settings.listen = roster.coordinators[index].1;
-    settings.access = launch.access()?;
-    settings.first_job = Some(roster.job_number);
-    settings.shutdown_stops_agents = false;
-    let replica = &mut settings.replica;
-    (replica.id, replica.cluster, replica.start_mode) =
-        (ReplicaId(id), roster.cluster, StartMode::Join);
-    let peers = (1..).zip(&roster.coordinators);
-    replica.peers = peers
-        .map(|(id, (_, address))| (ReplicaId(id), CoordinatorAddress::from(*address)))
-        .collect();
-    Ok(settings)
-}
-
-/// Waits until the cluster is below its maximum node count, and returns an unused node name.
-async fn wait_for_vacancy(
-    jobs: &JobsClient,
-    launch: &LaunchConfig,
-    admission: &Admission,
-) -> anyhow::Result<NodeId> {
-    let mut has_notified = false;
-    loop {
-        let Ok(mut nodes) = jobs.list_nodes().await else {
-            bail!("the run that this node came for has ended without it");
-        };
-        nodes.retain(|node| node.lost.is_none());
-        if nodes.len() < launch.nodes.max as usize {
-            let mut name = admission.assignment.node.clone();
-            if nodes.iter().any(|node| node.node_id == name.as_str()) {
-                // Several nodes on one host may join at once, so use the port as a unique suffix.
-                name = format!("{name}-{}", admission.port.local_addr()?.port()).try_into()?;
-            }
-            // Undo the drain from an earlier graceful exit. For a new node this fails harmlessly.
-            let _ = jobs.drain_node(&name, None).await;
-            return Ok(name);
-        }
-        if !std::mem::replace(&mut has_notified, true) {
-            eprint_line(format_args!(
-                "the run has all its {} nodes: this one waits until one is lost",
-                nodes.len()
-            ));
-        }
-        sleep(QUERY_TIMEOUT).await;
     }
 }

@@ -5,55 +5,14 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use convoy_process::nccl;
-use serde::{Deserialize, Serialize};
 
-use super::gpus;
 use super::launch::LaunchConfig;
+use super::resources::TaskResources;
 use super::roster::{Hello, NodeAssignment};
 use crate::checks::{self, Finding};
 
 /// The subject of the finding that every run prints.
 pub(super) const NETWORK: &str = "network";
-/// A Kubernetes host can have an address for every service, and a `Hello` message has a size limit.
-const MAX_ADDRESSES: usize = 256;
-
-/// The resources of one task, possibly shared with other tasks on its host.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct TaskResources {
-    cpus: u32,
-    /// Equal for the tasks of a host that share their CPUs.
-    affinity: Option<String>,
-    memory_bytes: u64,
-    /// All GPUs that the task's device cgroup allows; `None` if peer-to-peer access is not needed.
-    accessible_gpus: Option<Vec<String>>,
-    interfaces: BTreeMap<IpAddr, String>,
-    nccl_interface: Option<String>,
-}
-
-impl TaskResources {
-    /// `env` is what the job's spec adds to the environment of workers.
-    pub(super) fn measure(launch: &LaunchConfig, env: &BTreeMap<String, String>) -> Self {
-        let setting = |name: &str| env.get(name).cloned().or_else(|| nccl::setting(name));
-        let uses_p2p = launch.gpus && setting("NCCL_P2P_DISABLE").as_deref() != Some("1");
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let affinity = status.lines().find(|line| line.starts_with("Cpus_allowed"));
-        let mut interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-        interfaces.retain(|interface| interface.is_oper_up() && !interface.is_link_local());
-        interfaces.truncate(MAX_ADDRESSES);
-        Self {
-            cpus: convoy_process::available_cpus(),
-            affinity: affinity.map(str::to_owned),
-            memory_bytes: convoy_process::memory_limit_bytes(),
-            accessible_gpus: uses_p2p.then(gpus::accessible).flatten(),
-            interfaces: BTreeMap::from_iter(
-                interfaces
-                    .into_iter()
-                    .map(|interface| (interface.ip(), interface.name)),
-            ),
-            nccl_interface: setting(nccl::INTERFACE).filter(|_| launch.gpus),
-        }
-    }
-}
 
 /// Divides each host's CPUs among its `assignments`, and returns the merged findings of all tasks.
 pub(super) fn assess(

@@ -14,7 +14,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use convoy_cli::host::host_name;
 use convoy_cli::{Interrupts, failure};
+use convoy_common::ids::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
@@ -22,10 +24,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::gpus::{self, Gpu};
 use super::launch::{LaunchConfig, RendezvousPoint};
-use super::placement::TaskResources;
-use super::roster::{Hello, NodeAssignment, Roster, RunHistory};
+use super::resources::TaskResources;
+use super::roster::{Hello, LOCAL_LAUNCH, NodeAssignment, Roster, RunHistory};
 use crate::checks::Finding;
-use crate::commands::host_name;
 
 /// How long to wait for enough nodes, which check their data first. Same as torchrun.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -39,12 +40,14 @@ const NOTICE_PERIOD: Duration = Duration::from_secs(60);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// [`Hello::problem`] is truncated to this length.
 const MAX_PROBLEM_CHARS: usize = 4_000;
+/// The name of the only node of a local run.
+const LOCAL_NODE: &str = "local";
 
 /// The work that a node proposes to run.
 #[derive(Default)]
-pub(crate) struct JoinProposal {
+pub struct JoinProposal {
     /// A hash of the spec or command; nodes with a different one are rejected.
-    pub(crate) work_hash: String,
+    pub work_hash: String,
     /// A hash of the data, which must also match.
     pub(crate) data_hash: String,
     pub(crate) history: RunHistory,
@@ -63,7 +66,7 @@ pub(crate) struct JoinProposal {
 impl JoinProposal {
     /// In a multi-task Slurm step, whose tasks share their output, wraps `error` so that the host
     /// prints it once. Otherwise returns `error`.
-    pub(crate) fn for_error(launch: &LaunchConfig, error: anyhow::Error) -> anyhow::Result<Self> {
+    pub fn for_error(launch: &LaunchConfig, error: anyhow::Error) -> anyhow::Result<Self> {
         if launch.slurm.is_none() || launch.nodes.max == 1 {
             return Err(error);
         }
@@ -74,7 +77,7 @@ impl JoinProposal {
     }
 }
 
-pub(crate) enum RendezvousOutcome {
+pub enum RendezvousOutcome {
     Admitted(Box<Admission>),
     /// This node must exit: it was interrupted, other tasks got all its GPUs, or the host aborted
     /// the start and printed the reason.
@@ -82,7 +85,7 @@ pub(crate) enum RendezvousOutcome {
 }
 
 /// This node's part in a starting or running cluster.
-pub(crate) struct Admission {
+pub struct Admission {
     pub(crate) roster: Roster,
     pub(super) assignment: NodeAssignment,
     /// Whether it joins a running cluster. If so, it gets no coordinator and its name may be taken.
@@ -90,9 +93,60 @@ pub(crate) struct Admission {
     /// The assigned GPUs, as a value for `CUDA_VISIBLE_DEVICES`.
     pub(super) gpus: Option<String>,
     /// Bound but not listening, to reserve the port for the coordinator.
-    pub(super) port: TcpSocket,
+    pub(super) port: Option<TcpSocket>,
     /// Background tasks that admit late nodes or announce the cluster, until dropped.
     pub(super) tasks: JoinSet<()>,
+}
+
+impl Admission {
+    /// Admits this machine as the only node of a local run, without a rendezvous.
+    pub(crate) fn local(
+        launch: &LaunchConfig,
+        listen: SocketAddr,
+        job_number: u64,
+        workers: u32,
+    ) -> anyhow::Result<Box<Self>> {
+        let node = Self::local_node()?;
+        Ok(Box::new(Self {
+            roster: Roster {
+                job_number,
+                launch: LOCAL_LAUNCH,
+                cluster: 0,
+                coordinators: vec![(node.clone(), listen)],
+                nodes: 1,
+                slots: workers,
+            },
+            assignment: NodeAssignment {
+                node,
+                address: listen.ip(),
+                slots: launch.slots.unwrap_or(workers),
+                gpus: Vec::new(),
+                cpus_per_slot: None,
+            },
+            is_late: false,
+            gpus: None,
+            port: None,
+            tasks: JoinSet::new(),
+        }))
+    }
+
+    pub(crate) fn local_node() -> anyhow::Result<NodeId> {
+        Ok(LOCAL_NODE.to_owned().try_into()?)
+    }
+
+    pub(crate) fn is_local(&self) -> bool {
+        self.roster.launch == LOCAL_LAUNCH
+    }
+
+    /// The index of this node's coordinator in the roster, if it has one.
+    pub(crate) fn coordinator_index(&self) -> Option<usize> {
+        let mut coordinators = self.roster.coordinators.iter();
+        coordinators.position(|(node, _)| *node == self.assignment.node && !self.is_late)
+    }
+
+    pub(crate) fn is_founder(&self) -> bool {
+        self.coordinator_index() == Some(0)
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -112,7 +166,7 @@ enum RendezvousRole {
 
 /// Waits for the other nodes, or for an interrupt. See [`Roster::new`] for `claim_job_number`,
 /// which only the host calls.
-pub(crate) async fn join_rendezvous(
+pub async fn join_rendezvous(
     launch: &LaunchConfig,
     proposal: JoinProposal,
     interrupts: &mut Interrupts,
@@ -129,7 +183,7 @@ pub(crate) async fn join_rendezvous(
 
 /// Runs a rendezvous without starting a cluster. The host returns the findings of all nodes that
 /// arrive by `deadline`; guests return `None`.
-pub(crate) async fn collect_findings(
+pub async fn collect_findings(
     launch: &LaunchConfig,
     findings: Vec<Finding>,
     deadline: Instant,
@@ -230,7 +284,7 @@ async fn participate(
         gpus: launch.gpus.then(|| assigned_gpus.join(",")),
         assignment,
         is_late,
-        port,
+        port: Some(port),
         tasks,
     })))
 }

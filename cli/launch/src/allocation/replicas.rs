@@ -1,8 +1,8 @@
 //! Manages the folder with the Raft logs of a run's coordinators, on a shared disk or on each node.
 //!
 //! Each *launch* (start or resume) of a run is a new cluster, whose coordinators use the subfolders
-//! `launch-LAUNCH-ID`. A single-machine run keeps its log in the folder itself, as launch 0. Nodes
-//! with a coordinator hold a shared lock on the folder; single-machine runs and `convoy rm` lock it
+//! `launch-LAUNCH-ID`. A local run keeps its log in the folder itself, as launch 0. Nodes
+//! with a coordinator hold a shared lock on the folder; local runs and `convoy rm` lock it
 //! exclusively.
 
 use std::collections::BTreeMap;
@@ -12,20 +12,20 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use convoy_coordinator::LOCK_FILE;
 
-use super::roster::ResumeCandidate;
+use super::roster::{LOCAL_LAUNCH, ResumeCandidate};
 
 const PREFIX: &str = "launch-";
 /// Holds the last recorded step, in each coordinator's data folder.
 const STEP_FILE: &str = ".step";
 
 #[derive(Debug)]
-pub(crate) struct ReplicaFolders {
+pub struct ReplicaFolders {
     folder: PathBuf,
     lock: Option<File>,
 }
 
 impl ReplicaFolders {
-    pub(crate) fn new(folder: PathBuf) -> Self {
+    pub fn new(folder: PathBuf) -> Self {
         Self { folder, lock: None }
     }
 
@@ -36,7 +36,7 @@ impl ReplicaFolders {
             .iter()
             .flat_map(|(launch, folders)| folders.iter().map(move |folder| (*launch, folder)));
         let progress = folders.filter_map(|(launch, folder)| match launch {
-            0 => Some((0, 0)),
+            LOCAL_LAUNCH => Some((LOCAL_LAUNCH, 0)),
             _ => Some((
                 launch,
                 fs::read_to_string(folder.join(STEP_FILE))
@@ -58,13 +58,16 @@ impl ReplicaFolders {
         fs::write(self.data_dir(launch, id).join(STEP_FILE), step.to_string())
     }
 
-    /// Whether the run has ever been launched as an allocation.
+    /// Whether the run has ever been launched through a rendezvous.
     pub(crate) fn has_launches(&self) -> bool {
-        self.launches().keys().any(|launch| *launch > 0)
+        self.launches().keys().any(|launch| *launch != LOCAL_LAUNCH)
     }
 
     pub(super) fn data_dir(&self, launch: u64, id: u64) -> PathBuf {
-        self.folder.join(format!("{PREFIX}{launch}-{id}"))
+        match launch {
+            LOCAL_LAUNCH => self.folder.clone(),
+            _ => self.folder.join(format!("{PREFIX}{launch}-{id}")),
+        }
     }
 
     /// The data folders of each launch before this one, the newest first.
@@ -106,13 +109,16 @@ impl ReplicaFolders {
         Ok(())
     }
 
-    /// Removes the folder of a finished run, if this is the last node that uses it.
-    pub(super) fn remove(self) {
-        let is_last = |lock: File| lock.unlock().is_ok() && lock.try_lock().is_ok();
-        if self.lock.is_some_and(is_last) {
-            // A cleanup error should not fail a finished run.
-            let _ = fs::remove_dir_all(&self.folder);
-        }
+    /// Whether no other node holds the lock that [`Self::lock`] took.
+    pub(super) fn is_last_user(&self) -> bool {
+        let is_last = |lock: &File| lock.unlock().is_ok() && lock.try_lock().is_ok();
+        self.lock.as_ref().is_some_and(is_last)
+    }
+
+    /// Removes all logs, after which the run can't be resumed.
+    pub(crate) fn remove(self) {
+        // A cleanup error should not fail the run.
+        let _ = fs::remove_dir_all(&self.folder);
     }
 
     fn entries(&self) -> impl Iterator<Item = PathBuf> {
@@ -126,7 +132,7 @@ impl ReplicaFolders {
             if let Some(launch) = launch_number(&path) {
                 launches.entry(launch).or_default().push(path);
             } else if is_log_file(&path) {
-                launches.insert(0, vec![self.folder.clone()]);
+                launches.insert(LOCAL_LAUNCH, vec![self.folder.clone()]);
             }
         }
         launches

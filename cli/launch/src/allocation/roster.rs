@@ -8,11 +8,14 @@ use std::net::{IpAddr, SocketAddr};
 use convoy_common::ids::{InvalidId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::placement::TaskResources;
+use super::resources::TaskResources;
 use crate::checks::Finding;
 
 /// Two coordinators tolerate no failure, so fewer than three hosts get just one.
 const COORDINATORS: usize = 3;
+
+/// The launch number of a local run.
+pub(super) const LOCAL_LAUNCH: u64 = 0;
 
 /// A node's introduction to the rendezvous host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -79,7 +82,7 @@ pub(crate) struct ResumeCandidate {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Roster {
     pub(crate) job_number: u64,
-    /// 1 for a new run; increases with each resume.
+    /// 1 for a new run; increases with each resume. Always [`LOCAL_LAUNCH`] in a local run.
     pub(super) launch: u64,
     /// A random cluster id, which keeps the coordinators of other clusters out.
     pub(super) cluster: u64,

@@ -16,7 +16,7 @@ const MAX_ENDPOINTS_BYTES: u64 = 4_096;
 
 /// The job step that this process is a task of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SlurmStep {
+pub struct SlurmStep {
     pub(crate) job: u64,
     number: u64,
     /// How often the job was requeued.
@@ -31,7 +31,7 @@ pub(crate) struct SlurmStep {
 
 impl SlurmStep {
     /// `None` outside `srun`, including directly in a batch script.
-    pub(crate) fn from_env() -> Option<Self> {
+    pub fn from_env() -> Option<Self> {
         let mut step = Self::from_variables(|name| env::var(name).ok())?;
         if step.task == 0 && env::var_os("SLURM_PTY_PORT").is_some() && is_shell_job() {
             (step.absent_tasks, step.tasks, step.hosts) = (step.tasks - 1, 1, 1);

@@ -8,13 +8,13 @@ use nvml_wrapper::error::NvmlError;
 
 use super::Finding;
 
-pub(crate) const INSTALL_HINT: &str =
+pub const INSTALL_HINT: &str =
     "install NVIDIA's driver 580 or newer (CUDA 13), until `nvidia-smi` lists the GPUs";
 /// NVML has no timeout of its own.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A driver runs all builds up to its own CUDA major version ("minor version compatibility").
-pub(crate) fn compare_with_torch(nvml: &Nvml) -> Result<Finding, NvmlError> {
+pub fn compare_with_torch(nvml: &Nvml) -> Result<Finding, NvmlError> {
     let (driver, cuda) = (nvml.sys_driver_version()?, nvml.sys_cuda_driver_version()?);
     let (major, minor) = (cuda / 1_000, cuda % 1_000 / 10);
     let torch = libtorch::find().ok().flatten();

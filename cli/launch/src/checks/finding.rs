@@ -10,7 +10,7 @@ const MAX_CHARS: usize = 4_000;
 const MAX_NAMED_HOSTS: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Severity {
+pub enum Severity {
     Ok,
     /// Training works, but with missing features or reduced performance.
     Note,
@@ -18,17 +18,17 @@ pub(crate) enum Severity {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Finding {
-    pub(crate) severity: Severity,
-    pub(crate) subject: String,
+pub struct Finding {
+    pub severity: Severity,
+    pub subject: String,
     #[serde(rename = "found")]
-    pub(crate) message: String,
+    pub message: String,
     /// The fix; empty if all is well.
-    pub(crate) hint: String,
+    pub hint: String,
 }
 
 impl Finding {
-    pub(crate) fn new(subject: &str, message: impl AsRef<str>) -> Self {
+    pub fn new(subject: &str, message: impl AsRef<str>) -> Self {
         Self {
             severity: Severity::Ok,
             subject: subject.to_owned(),
@@ -37,12 +37,12 @@ impl Finding {
         }
     }
 
-    pub(crate) fn note(mut self, hint: &str) -> Self {
+    pub fn note(mut self, hint: &str) -> Self {
         (self.severity, self.hint) = (Severity::Note, hint.to_owned());
         self
     }
 
-    pub(crate) fn problem(mut self, hint: &str) -> Self {
+    pub fn problem(mut self, hint: &str) -> Self {
         (self.severity, self.hint) = (Severity::Problem, hint.to_owned());
         self
     }

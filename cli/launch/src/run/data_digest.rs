@@ -36,7 +36,7 @@ pub(super) fn digest(setup: &RunSetup, hash_contents: bool) -> anyhow::Result<St
 
 /// Hashes the data files of `spec`, whose paths must be absolute, and caches the hashes for runs in
 /// `work_dir`. Returns `None` if any data are remote.
-pub(crate) fn hash_local_data(
+pub fn hash_local_data(
     spec: &JobSpec,
     task: Option<&Task>,
     work_dir: &Path,

@@ -15,9 +15,8 @@ use convoy_files::FileError;
 use serde::{Deserialize, Serialize};
 
 use super::job_number::{coordinator_data_dir, newest_first};
-use super::preflight::PreparedRun;
+use super::preflight::{PreparedRun, SpecFile};
 use crate::allocation::SlurmStep;
-use crate::arguments::RunArguments;
 
 #[derive(Serialize, Deserialize)]
 struct FinishedRun {
@@ -29,26 +28,32 @@ struct FinishedRun {
     slurm: Option<(u64, u64)>,
 }
 
-pub(crate) fn write_record(prepared: &PreparedRun, summary: RunSummary) -> anyhow::Result<()> {
+/// Records that the run finished. Returns `true` on success: the coordinators' logs can then be
+/// deleted.
+pub(super) fn record(prepared: &PreparedRun<'_>, summary: RunSummary) -> bool {
     let finished = FinishedRun {
         spec_json: prepared.setup.spec_json.clone(),
         summary,
         slurm: SlurmStep::from_env().map(|step| (step.job, step.restarts)),
     };
-    let json = serde_json::to_string_pretty(&finished)?;
     // The spec may have secrets in `[env]`.
-    let file = record_path(&prepared.setup.work_dir, prepared.job());
-    Ok(convoy_files::replace_private(&file, |file| {
-        writeln!(file, "{json}")
-    })?)
+    let path = record_path(&prepared.setup.work_dir, prepared.job());
+    let written = convoy_files::replace_private(&path, |file| {
+        writeln!(file, "{}", serde_json::to_string_pretty(&finished)?)
+    });
+    if let Err(error) = &written {
+        tracing::warn!(%error, "keeps the coordinator's log, to tell that the job finished");
+    }
+    written.is_ok()
 }
 
 /// Returns the summary of the newest run of this spec, if it finished.
-pub(crate) fn newest_summary(arguments: &RunArguments) -> anyhow::Result<Option<RunSummary>> {
-    let mut spec: JobSpec = arguments.spec.resolved(&arguments.job_location())?;
-    let folder = arguments.spec.folder()?;
-    spec_file::pin_network(&mut spec, &folder)?;
-    let work_dir = absolute(&arguments.work_dir).context("--work-dir is no path")?;
+pub(super) fn newest_summary(
+    file: &SpecFile,
+    work_dir: &Path,
+) -> anyhow::Result<Option<RunSummary>> {
+    let (spec, folder) = (pinned_spec(file)?, &file.folder);
+    let work_dir = absolute(work_dir).context("--work-dir is no path")?;
     if !work_dir.is_dir() {
         return Ok(None);
     }
@@ -56,7 +61,7 @@ pub(crate) fn newest_summary(arguments: &RunArguments) -> anyhow::Result<Option<
     let mut variant = None;
     for job in newest_first(&spec.name, &work_dir)? {
         match read_record(&record_path(&work_dir, &job))? {
-            Some(run) if spec_file::is_same_spec(&run.spec_json, &spec, &folder) => {
+            Some(run) if spec_file::is_same_spec(&run.spec_json, &spec, folder) => {
                 return Ok(Some(run.summary));
             }
             Some(_) => variant = variant.or(Some(job)),
@@ -74,24 +79,29 @@ pub(crate) fn newest_summary(arguments: &RunArguments) -> anyhow::Result<Option<
 }
 
 /// Returns the summary of a run of this spec that this Slurm job finished before it was requeued.
-/// Spec errors are ignored here and reported later.
-pub(crate) fn summary_before_requeue(arguments: &RunArguments) -> Option<RunSummary> {
+/// Errors are ignored here and reported later.
+pub(super) fn summary_before_requeue(file: &SpecFile, work_dir: &Path) -> Option<RunSummary> {
     let step = SlurmStep::from_env().filter(|step| step.restarts > 0)?;
-    let mut spec: JobSpec = arguments.spec.resolved(&arguments.job_location()).ok()?;
-    let folder = arguments.spec.folder().ok()?;
-    spec_file::pin_network(&mut spec, &folder).ok()?;
-    let jobs = newest_first(&spec.name, &arguments.work_dir).ok()?;
-    let mut runs =
-        jobs.filter_map(|job| read_record(&record_path(&arguments.work_dir, &job)).ok()?);
+    let (spec, folder) = (pinned_spec(file).ok()?, &file.folder);
+    let jobs = newest_first(&spec.name, work_dir).ok()?;
+    let mut runs = jobs.filter_map(|job| read_record(&record_path(work_dir, &job)).ok()?);
     let is_earlier = |(job, restarts)| job == step.job && restarts < step.restarts;
     let run = runs.find(|run| {
-        run.slurm.is_some_and(is_earlier) && spec_file::is_same_spec(&run.spec_json, &spec, &folder)
+        run.slurm.is_some_and(is_earlier) && spec_file::is_same_spec(&run.spec_json, &spec, folder)
     });
     Some(run?.summary)
 }
 
+/// The spec with absolute paths, and with its network named by content.
+fn pinned_spec(file: &SpecFile) -> anyhow::Result<JobSpec> {
+    let mut spec = file.spec.clone();
+    spec.resolve_paths(&file.folder);
+    spec_file::pin_network(&mut spec, &file.folder)?;
+    Ok(spec)
+}
+
 /// The step of the best checkpoint of the run in `work_folder`, if it finished and has one.
-pub(crate) fn best_step(work_folder: &Path) -> Option<StepIndex> {
+pub fn best_step(work_folder: &Path) -> Option<StepIndex> {
     let finished = read_record(&work_folder.join(FINISHED_FILE)).ok()??;
     let manifest = convoy_checkpoint::read_manifest(&finished.summary.best_checkpoint?);
     Some(manifest.ok()?.step)

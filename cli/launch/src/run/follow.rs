@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use convoy_cli::audit::audit_job;
 use convoy_cli::display::Screen;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_client::{JobWatch, JobsClient};
@@ -14,7 +15,6 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, 
 
 use super::run_result::{RunResult, outcome, resume_hint};
 use super::worker_host::{StopScope, WorkerHost};
-use crate::commands::final_verdict;
 
 /// After this a graceful stop becomes a kill, as on a second Ctrl-C. Slurm and Kubernetes kill
 /// after 30 s.
@@ -51,8 +51,7 @@ impl PendingStop {
     /// Whether all workers of an interrupted job have exited. A cancellation shows in the job's
     /// state instead.
     fn is_done(&self, view: &v1::JobView) -> bool {
-        let mut workers = view.workers.iter();
-        self.outcome == Outcome::Interrupted && workers.all(|worker| worker.state == "exited")
+        self.outcome == Outcome::Interrupted && all_workers_exited(view)
     }
 }
 
@@ -73,17 +72,24 @@ pub(crate) struct JobFollower<'a> {
 }
 
 impl<'a> JobFollower<'a> {
-    pub(crate) fn new(
+    /// Starts to watch the job.
+    pub(crate) async fn watch(
         jobs: JobsClient,
         job: JobId,
-        watch: JobWatch,
         workers: WorkerHost<'a>,
         interrupts: &'a mut Interrupts,
         screen: &'a mut Screen,
-    ) -> Self {
+    ) -> anyhow::Result<Self> {
+        let watch = jobs.watch(&job).await?;
+        // An interrupt before the first update must not cancel a resumed job as one that never
+        // trained.
+        let view = match workers.is_local() {
+            true => jobs.describe(&job).await?,
+            false => v1::JobView::default(),
+        };
         let mut polls = interval(POLL_INTERVAL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self {
+        Ok(Self {
             waiting_since: None,
             polls,
             jobs,
@@ -94,13 +100,8 @@ impl<'a> JobFollower<'a> {
             screen,
             stop: None,
             pause_step: None,
-            view: v1::JobView::default(),
-        }
-    }
-
-    /// Sets the initial state, for a resumed job.
-    pub(crate) fn with_view(self, view: v1::JobView) -> Self {
-        Self { view, ..self }
+            view,
+        })
     }
 
     /// Makes the run stop, as if interrupted, once `pause_step` has been evaluated.
@@ -111,7 +112,7 @@ impl<'a> JobFollower<'a> {
     /// Displays progress until the job ends, is stopped or can't continue.
     pub(crate) async fn follow(mut self) -> RunResult {
         loop {
-            let is_standalone = self.workers.member().is_none();
+            let is_standalone = self.workers.rendezvous_node().is_none();
             if let Some(stop) = self
                 .stop
                 .filter(|stop| is_standalone && stop.is_done(&self.view))
@@ -125,14 +126,12 @@ impl<'a> JobFollower<'a> {
                     if let Some(outcome) = outcome(&self.view) {
                         let reason = self.view.reason.clone();
                         let audit = match outcome {
-                            Outcome::Finished => final_verdict(&self.jobs, &self.job).await,
+                            Outcome::Finished => audit_job(&self.jobs, &self.job).await.ok(),
                             Outcome::Failed | Outcome::Cancelled | Outcome::Interrupted => None,
                         };
                         let result = self.into_result(outcome, reason);
+                        let audit = audit.map(|(_, verdict)| verdict);
                         return RunResult { audit, ..result };
-                    }
-                    if let Some((outcome, reason)) = self.check_stopped_or_stuck() {
-                        return self.into_result(outcome, reason);
                     }
                     self.pause_if_due().await;
                 }
@@ -140,23 +139,20 @@ impl<'a> JobFollower<'a> {
                     if let (true, Some(stop)) = (self.poll().await, self.stop) {
                         return self.finish_stop(stop);
                     }
-                    if let Some((outcome, reason)) = self.check_stopped_or_stuck() {
-                        return self.into_result(outcome, reason);
-                    }
                 }
                 Event::WatchEnded(reason) => return self.on_watch_ended(reason),
                 Event::AgentExited(exit) => return self.on_agent_exit(&exit).await,
-                Event::Interrupted(interrupt) => {
-                    if let Some(stop) = self.stop {
-                        return self.kill(stop).await;
-                    }
+                Event::Interrupted(interrupt) if self.stop.is_none() => {
                     self.request_stop(interrupt).await;
                 }
-                Event::StopTimedOut => {
+                Event::Interrupted(_) | Event::StopTimedOut => {
                     if let Some(stop) = self.stop {
                         return self.kill(stop).await;
                     }
                 }
+            }
+            if let Some((outcome, reason)) = self.check_stopped_or_stuck() {
+                return self.into_result(outcome, reason);
             }
         }
     }
@@ -171,14 +167,9 @@ impl<'a> JobFollower<'a> {
     /// Returns the outcome and reason if a multi-node job has paused, or if the job waits for nodes
     /// that won't come.
     fn check_stopped_or_stuck(&mut self) -> Option<(Outcome, String)> {
-        let state = self.view.state();
-        let all_exited = self
-            .view
-            .workers
-            .iter()
-            .all(|worker| worker.state == "exited");
+        let is_paused = self.view.state() == v1::JobState::Paused && all_workers_exited(&self.view);
         // Another node of the allocation may have paused the job.
-        if self.workers.member().is_some() && state == v1::JobState::Paused && all_exited {
+        if self.workers.rendezvous_node().is_some() && is_paused {
             let reason = self
                 .stop
                 .map_or("stopped by another node, or by `convoy pause`", |stop| {
@@ -206,21 +197,21 @@ impl<'a> JobFollower<'a> {
 
     /// Checks the state of the allocation's nodes. Returns whether this node has left the job.
     async fn poll(&mut self) -> bool {
-        let Some(allocation_node) = self.workers.member() else {
+        let Some(node) = self.workers.rendezvous_node() else {
             return false;
         };
         let position = self
             .view
             .progress
             .as_ref()
-            .and_then(|read_state| read_state.position);
-        allocation_node.record_step(position.map_or(0, |position| position.step));
+            .and_then(|progress| progress.position);
+        node.record_step(position.map_or(0, |position| position.step));
         if self.stop.is_some_and(|stop| stop.scope == StopScope::Node) {
-            return allocation_node.is_drained().await;
+            return node.is_drained().await;
         }
         if self.stop.is_none()
             && self.screen.is_silent()
-            && allocation_node.is_first_surviving_coordinator().await
+            && node.is_first_surviving_coordinator().await
         {
             // Take over the display, unless the job has ended: then the previous node printed the
             // result.
@@ -230,7 +221,7 @@ impl<'a> JobFollower<'a> {
             self.screen.set_silent(!view.is_ok_and(is_running));
             self.screen.print_line(&format!(
                 "node {} shows the progress from here on",
-                allocation_node.node()
+                node.name()
             ));
         }
         false
@@ -238,7 +229,7 @@ impl<'a> JobFollower<'a> {
 
     async fn next_event(&mut self) -> Event {
         let deadline = self.stop.map(|stop| stop.deadline);
-        let should_poll = self.workers.member().is_some();
+        let should_poll = self.workers.rendezvous_node().is_some();
         tokio::select! {
             // Prefer job updates: if the job has ended, that explains the agent's exit.
             biased;
@@ -254,7 +245,7 @@ impl<'a> JobFollower<'a> {
         }
     }
 
-    /// Starts a graceful stop. A job of `convoy run` saves its state for `--resume`. A single-node
+    /// Starts a graceful stop. A job of `convoy run` saves its state for `--resume`. A local
     /// job that has not started is cancelled, as is a cluster job, which would otherwise keep
     /// running.
     async fn request_stop(&mut self, interrupt: Interrupt) {
@@ -280,7 +271,7 @@ impl<'a> JobFollower<'a> {
         ));
         let stop_result = if outcome == Outcome::Interrupted {
             self.workers
-                .save_and_stop(&self.jobs, &self.job, reason)
+                .save_and_stop(&self.jobs, &self.job, interrupt)
                 .await
         } else {
             let cancelled = self.jobs.cancel(&self.job, reason).await;
@@ -356,8 +347,8 @@ impl<'a> JobFollower<'a> {
 
     fn on_watch_ended(self, mut reason: String) -> RunResult {
         match self.workers {
-            WorkerHost::Agent(_) => {}
-            WorkerHost::Allocation(_) => {
+            WorkerHost::Node(ref node) if node.is_local() => {}
+            WorkerHost::Node(_) => {
                 reason += "; if a majority of the coordinators is lost, --resume continues the job"
             }
             WorkerHost::Cluster => reason += "; the job may continue all the same",
@@ -387,6 +378,10 @@ impl<'a> JobFollower<'a> {
             is_node_only: false,
         }
     }
+}
+
+fn all_workers_exited(view: &v1::JobView) -> bool {
+    view.workers.iter().all(|worker| worker.state == "exited")
 }
 
 async fn sleep_until_deadline(deadline: Option<Instant>) {

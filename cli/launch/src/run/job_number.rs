@@ -12,6 +12,8 @@ use convoy_cleanup::names::COORDINATOR_FOLDER;
 use convoy_common::ids::JobId;
 use convoy_files::FileError;
 
+use crate::allocation::ReplicaFolders;
+
 /// A job number, reserved by creating the job's folders. Empty folders are removed on drop.
 #[derive(Debug)]
 pub(crate) struct JobClaim {
@@ -127,7 +129,7 @@ pub(crate) fn all_unfinished(
 }
 
 /// Returns a run of this name whose coordinator holds its lock.
-pub(crate) fn find_running(name: &str, work_dir: &Path) -> anyhow::Result<Option<JobId>> {
+pub fn find_running(name: &str, work_dir: &Path) -> anyhow::Result<Option<JobId>> {
     if !work_dir.is_dir() {
         return Ok(None);
     }
@@ -159,6 +161,10 @@ fn runs(name: &str, work_dir: &Path) -> Result<Vec<(u64, JobId)>, FileError> {
 /// The data folder of a run's coordinator, which exists while the run is unfinished.
 pub(crate) fn coordinator_data_dir(work_dir: &Path, job: &JobId) -> PathBuf {
     work_dir.join(job.as_str()).join(COORDINATOR_FOLDER)
+}
+
+pub(crate) fn replica_folders(work_dir: &Path, job: &JobId) -> ReplicaFolders {
+    ReplicaFolders::new(coordinator_data_dir(work_dir, job))
 }
 
 /// Canonicalizes and deduplicates the roots.

@@ -4,7 +4,7 @@
 use std::env::current_dir;
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::Instant;
 
 use anyhow::Context;
 use convoy_cli::Interrupt;
@@ -16,109 +16,81 @@ use convoy_common::summary::{Outcome, RunSummary, SkippedSteps};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
-use super::preflight::PreparedRun;
 use super::run_result::RunResult;
 
-/// Writes and prints the result. An error from before the job started is written to the summary
-/// file and returned.
-pub(crate) fn finish(
-    prepared: &PreparedRun,
-    result: anyhow::Result<RunResult>,
-    summary_file: Option<&Path>,
-    elapsed: Duration,
-) -> anyhow::Result<ExitCode> {
-    let job = prepared.job().clone();
-    match result {
-        Ok(result) => report_result(job, result, &prepared.setup.folder, summary_file, elapsed),
-        Err(error) => {
-            write_failure(Some(job), &error, summary_file, elapsed);
-            Err(error)
+#[derive(Clone, Copy)]
+pub(super) struct Reporter<'a> {
+    pub(super) summary_file: Option<&'a Path>,
+    /// The command's start time.
+    pub(super) started: Instant,
+}
+
+impl Reporter<'_> {
+    pub(super) fn with_summary_file_if(mut self, writes_file: bool) -> Self {
+        self.summary_file = self.summary_file.filter(|_| writes_file);
+        self
+    }
+
+    /// Writes and prints a job's result, showing paths relative to `folder`.
+    pub(super) fn result(
+        self,
+        job: JobId,
+        result: &RunResult,
+        folder: &Path,
+    ) -> anyhow::Result<ExitCode> {
+        let summary = self.summary(job, result);
+        let written = self.write(&summary);
+        print_line(table(&summary_rows(&summary, folder)));
+        if let Some(warning) = skipped_warning(&summary) {
+            eprint_line(format_args!("warning: {warning}"));
+        }
+        if result.outcome == Outcome::Failed {
+            eprint_line(format_args!("error: {}", result.reason));
+        }
+        written.map(|()| exit_code(result).into())
+    }
+
+    /// Only writes the result, for a Slurm task that shares its output with the printing task.
+    pub(super) fn silent_result(self, job: JobId, result: &RunResult) -> anyhow::Result<ExitCode> {
+        self.write(&self.summary(job, result))?;
+        Ok(exit_code(result).into())
+    }
+
+    /// Reports the stored summary of a run that had already finished.
+    pub(super) fn already_finished(self, finished: &RunSummary) -> anyhow::Result<ExitCode> {
+        let folder = current_dir().context("the working directory is gone")?;
+        let job = finished.job.as_ref().map_or("the job", JobId::as_str);
+        eprint_line(format_args!(
+            "{job} finished before: there is nothing left to do"
+        ));
+        print_line(table(&summary_rows(finished, &folder)));
+        self.write(finished).map(|()| ExitCode::SUCCESS)
+    }
+
+    /// Writes the summary of a run that failed before its job was followed. Returns `error`, for
+    /// the caller to print.
+    pub(super) fn failure(self, job: Option<JobId>, error: anyhow::Error) -> anyhow::Error {
+        let (message, view) = (failure::error_line(&error), v1::JobView::default());
+        let elapsed = self.started.elapsed();
+        let summary = summary::summarise(job, Outcome::Failed, message, &view, elapsed);
+        if let Err(error) = self.write(&summary) {
+            eprint_line(format_args!("error: {}", failure::error_text(&error)));
+        }
+        error
+    }
+
+    pub(super) fn summary(self, job: JobId, result: &RunResult) -> RunSummary {
+        let message = result.reason.lines().next().unwrap_or_default().to_owned();
+        let elapsed = self.started.elapsed();
+        RunSummary {
+            audit: result.audit.clone(),
+            ..summary::summarise(Some(job), result.outcome, message, &result.view, elapsed)
         }
     }
-}
 
-/// Like [`finish`] without printing, for a Slurm task that shares its output with the printing
-/// task.
-pub(super) fn finish_silently(
-    prepared: &PreparedRun,
-    result: &RunResult,
-    summary_file: Option<&Path>,
-    elapsed: Duration,
-) -> anyhow::Result<ExitCode> {
-    let summary = build_summary(prepared.job().clone(), result, elapsed);
-    summary_file.map_or(Ok(()), |file| result_file::write(file, &summary))?;
-    Ok(ExitCode::from(exit_code(result)))
-}
-
-/// Writes and prints a job's result, showing paths relative to `folder`.
-pub(crate) fn report_result(
-    job: JobId,
-    result: RunResult,
-    folder: &Path,
-    summary_file: Option<&Path>,
-    elapsed: Duration,
-) -> anyhow::Result<ExitCode> {
-    let summary = build_summary(job, &result, elapsed);
-    let write_result = summary_file.map_or(Ok(()), |file| result_file::write(file, &summary));
-    print_line(table(&summary_rows(&summary, folder)));
-    if let Some(warning) = skipped_warning(&summary) {
-        eprint_line(format_args!("warning: {warning}"));
-    }
-    if result.outcome == Outcome::Failed {
-        eprint_line(format_args!("error: {}", result.reason));
-    }
-    write_result?;
-    Ok(ExitCode::from(exit_code(&result)))
-}
-
-/// Builds the machine-readable summary.
-pub(super) fn build_summary(job: JobId, result: &RunResult, elapsed: Duration) -> RunSummary {
-    let message = result.reason.lines().next().unwrap_or_default().to_owned();
-    let summary = summary::summarise(Some(job), result.outcome, message, &result.view, elapsed);
-    RunSummary {
-        audit: result.audit.clone(),
-        ..summary
-    }
-}
-
-/// Reports the stored summary of a run that had already finished.
-pub(crate) fn already_finished(
-    finished: &RunSummary,
-    summary_file: Option<&Path>,
-) -> anyhow::Result<ExitCode> {
-    let folder = current_dir().context("the working directory is gone")?;
-    let job = finished.job.as_ref().map_or("the job", JobId::as_str);
-    eprint_line(format_args!(
-        "{job} finished before: there is nothing left to do"
-    ));
-    print_line(table(&summary_rows(finished, &folder)));
-    summary_file.map_or(Ok(()), |file| result_file::write(file, finished))?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Writes the summary of a run that failed before it had a job. The caller returns the error.
-pub(crate) fn write_startup_failure(
-    error: &anyhow::Error,
-    summary_file: Option<&Path>,
-    elapsed: Duration,
-) {
-    write_failure(None, error, summary_file, elapsed);
-}
-
-fn write_failure(
-    job: Option<JobId>,
-    error: &anyhow::Error,
-    summary_file: Option<&Path>,
-    elapsed: Duration,
-) {
-    let Some(file) = summary_file else {
-        return;
-    };
-    let empty_view = v1::JobView::default();
-    let message = failure::error_line(error);
-    let summary = summary::summarise(job, Outcome::Failed, message, &empty_view, elapsed);
-    if let Err(error) = result_file::write(file, &summary) {
-        eprint_line(format_args!("error: {}", failure::error_text(&error)));
+    fn write(self, summary: &RunSummary) -> anyhow::Result<()> {
+        self.summary_file
+            .map_or(Ok(()), |file| result_file::write(file, summary))
     }
 }
 
@@ -147,6 +119,8 @@ fn exit_code(result: &RunResult) -> u8 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn run_result(outcome: Outcome, interrupt: Option<Interrupt>) -> RunResult {

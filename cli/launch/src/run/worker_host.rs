@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use convoy_cli::Interrupt;
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_process::ExitDescription;
 use convoy_proto::v1;
 
-use super::agent::LocalAgent;
-use crate::allocation::AllocationNode;
+use crate::allocation::{AllocationNode, LocalAgent};
 
 /// How long a multi-node job may wait for nodes. Slurm never restores a node, so its timeout only
 /// has to cover forming a generation.
@@ -17,10 +17,8 @@ const SLURM_NODE_TIMEOUT: Duration = Duration::from_secs(180);
 const RENDEZVOUS_NODE_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(crate) enum WorkerHost<'a> {
-    /// The local agent of a single-node run.
-    Agent(&'a mut LocalAgent),
-    /// The local agent and those of the other nodes of a multi-node run.
-    Allocation(&'a mut AllocationNode),
+    /// The allocation that this node is part of.
+    Node(&'a mut AllocationNode),
     /// A standing cluster, which runs independently of this process.
     Cluster,
 }
@@ -36,17 +34,21 @@ pub(super) enum StopScope {
 impl WorkerHost<'_> {
     pub(super) fn agent(&mut self) -> Option<&mut LocalAgent> {
         match self {
-            Self::Agent(agent) => Some(agent),
-            Self::Allocation(allocation_node) => Some(&mut allocation_node.agent),
+            Self::Node(node) => Some(&mut node.agent),
             Self::Cluster => None,
         }
     }
 
-    pub(super) fn member(&self) -> Option<&AllocationNode> {
+    /// This node, if it joined through a rendezvous and so may have peers.
+    pub(super) fn rendezvous_node(&self) -> Option<&AllocationNode> {
         match self {
-            Self::Allocation(allocation_node) => Some(allocation_node),
-            Self::Agent(_) | Self::Cluster => None,
+            Self::Node(node) if !node.is_local() => Some(node),
+            Self::Node(_) | Self::Cluster => None,
         }
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        matches!(self, Self::Node(node) if node.is_local())
     }
 
     /// Waits for the local agent to exit. Never completes if there is none.
@@ -60,8 +62,7 @@ impl WorkerHost<'_> {
     /// Whether an interrupt keeps the job for `--resume` instead of cancelling it.
     pub(super) fn is_resumable(&self, view: &v1::JobView) -> bool {
         match self {
-            Self::Agent(_) => view.generation > 0,
-            Self::Allocation(_) => true,
+            Self::Node(node) => !node.is_local() || view.generation > 0,
             Self::Cluster => false,
         }
     }
@@ -71,14 +72,20 @@ impl WorkerHost<'_> {
         &self,
         jobs: &JobsClient,
         job: &JobId,
-        reason: &str,
+        interrupt: Interrupt,
     ) -> anyhow::Result<StopScope> {
-        match self.member() {
-            None => jobs.drain_node(&LocalAgent::node()?, Some(reason)).await?,
-            Some(allocation_node) if allocation_node.try_to_leave(reason).await? => {
+        let reason = interrupt.reason();
+        match self {
+            Self::Node(node) if node.is_local() => {
+                jobs.drain_node(node.name(), Some(reason)).await?
+            }
+            // `--pause-after-epoch` is meant for the whole job, and a signal only for this node.
+            Self::Node(node)
+                if interrupt != Interrupt::Planned && node.try_to_leave(reason).await? =>
+            {
                 return Ok(StopScope::Node);
             }
-            Some(_) => jobs.pause(job, reason).await?,
+            Self::Node(_) | Self::Cluster => jobs.pause(job, reason).await?,
         }
         Ok(StopScope::Job)
     }
@@ -86,18 +93,19 @@ impl WorkerHost<'_> {
     /// Whether the job is waiting for nodes. Loading workers of a multi-node run don't count:
     /// loading may be slow, and the leader detects stalls.
     pub(super) fn waits_for_nodes(&self, view: &v1::JobView) -> bool {
-        view.state() == v1::JobState::Waiting && !(self.member().is_some() && is_loading(view))
+        view.state() == v1::JobState::Waiting
+            && !(self.rendezvous_node().is_some() && is_loading(view))
     }
 
     /// Returns why the job can't continue, if no suitable node can be expected after `waited`.
     pub(super) fn stuck_reason(&self, view: &v1::JobView, waited: Duration) -> Option<String> {
         let (job, reason) = (&view.job_id, &view.reason);
         match self {
-            Self::Agent(_) => (!view.barred_nodes.is_empty()).then(|| {
+            Self::Node(node) if node.is_local() => (!view.barred_nodes.is_empty()).then(|| {
                 format!("job {job} can't continue on this machine: {reason}; --resume continues it on a machine like the one that it ran on")
             }),
-            Self::Allocation(allocation_node) => {
-                let timeout = allocation_node.launch.slurm.as_ref().map_or(RENDEZVOUS_NODE_TIMEOUT, |_| SLURM_NODE_TIMEOUT);
+            Self::Node(node) => {
+                let timeout = node.launch.slurm.as_ref().map_or(RENDEZVOUS_NODE_TIMEOUT, |_| SLURM_NODE_TIMEOUT);
                 (waited >= timeout).then(|| {
                     format!("job {job} has waited for {} s: {reason}; --resume continues it on other nodes", timeout.as_secs())
                 })

@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use convoy_launch::allocation::{self, LaunchConfig};
+use convoy_launch::checks::{self, Finding, spawn};
 use convoy_stores::{Environment, HubClient, StoreError};
 use nvml_wrapper::Nvml;
 
 use super::{DoctorReport, libraries};
-use crate::allocation::{self, LaunchConfig};
-use crate::checks::{self, Finding, spawn};
 
 /// All three timeouts run from the same start, so the report arrives within a minute.
 const HUB_TIMEOUT: Duration = Duration::from_secs(10);

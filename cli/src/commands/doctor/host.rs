@@ -8,11 +8,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use convoy_common::config::{AgentConfig, CoordinatorConfig};
+use convoy_launch::checks::free_space;
 use convoy_setup::commands;
 
 use super::DoctorReport;
 use crate::arguments::DoctorArguments;
-use crate::checks::free_space;
 
 /// The coordinator port that commands use by default.
 const DEFAULT_PORT: u16 = 7_700;

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use convoy_cli::worker_program::WorkerProgram;
+use convoy_launch::checks::driver::{self, INSTALL_HINT};
+use convoy_launch::checks::{Finding, spawn};
 use convoy_process::{STARTUP_TIMEOUT, Spawner};
 use convoy_setup::libtorch::{self, SETUP_HINT, VERSION};
 use nvml_wrapper::Nvml;
@@ -15,8 +17,6 @@ use serde_json::Value;
 use tempfile::tempfile;
 
 use super::DoctorReport;
-use crate::checks::driver::{self, INSTALL_HINT};
-use crate::checks::{Finding, spawn};
 
 const CUDA_HINT: &str = "if CUDA or NCCL is missing, `pip install 'convoy-train[torch]'` brings them; or name a torch for CUDA in CONVOY_LIBTORCH";
 
@@ -130,7 +130,7 @@ impl DriverInfo {
         }
         // Under Slurm, the other GPUs belong to other jobs.
         let visible = std::env::var_os("CUDA_VISIBLE_DEVICES");
-        if let (Some(visible), None) = (visible, crate::allocation::SlurmStep::from_env()) {
+        if let (Some(visible), None) = (visible, convoy_launch::allocation::SlurmStep::from_env()) {
             report.note(
                 "GPUs",
                 &format!("only those of CUDA_VISIBLE_DEVICES={visible:?} are tried"),

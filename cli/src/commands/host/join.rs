@@ -7,7 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use convoy_access::tls::{Authority, Credentials, Identity, generate_key};
 use convoy_access::{Token, TokenKind};
+use convoy_cli::coordinators::add_coordinator;
 use convoy_cli::failure::UsageError;
+use convoy_cli::host::host_name;
 use convoy_client::{
     AccountsClient, Caller, ClientError, CoordinatorAddress, CoordinatorsClient, Endpoints,
 };
@@ -26,10 +28,6 @@ use super::{ExistingSetup, Host, SYSTEM_LOGS, ServiceStart, is_empty, path_str};
 use crate::arguments::JoinArguments;
 use crate::commands::block_on;
 use crate::commands::login::read_token;
-
-/// Coordinators are added one at a time, and several hosts may join at once.
-const MAX_ADD_ATTEMPTS: u32 = 40;
-const ADD_RETRY_PERIOD: Duration = Duration::from_millis(250);
 
 /// A restarting coordinator must not wait for a leader, whose election may need its vote.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -244,13 +242,6 @@ fn apply_flags(host: &mut Host, arguments: &JoinArguments) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Returns the host name without its domain.
-pub(crate) fn host_name() -> String {
-    let system = rustix::system::uname();
-    let name = system.nodename().to_string_lossy();
-    name.split('.').next().unwrap_or_default().to_owned()
-}
-
 async fn join_coordinator(
     host: &mut Host,
     arguments: &JoinArguments,
@@ -384,20 +375,4 @@ async fn add_self(config: &CoordinatorConfig, caller: Caller) -> anyhow::Result<
     let address = config.advertised(config.listen);
     let result = add_coordinator(&CoordinatorsClient::new(caller), config.id, &address).await;
     result.context("this coordinator was not added; the same command tries again")
-}
-
-/// Adds a coordinator, with retries. It becomes a voter once it has started and caught up.
-pub(crate) async fn add_coordinator(
-    coordinators: &CoordinatorsClient,
-    id: u64,
-    address: &CoordinatorAddress,
-) -> Result<(), ClientError> {
-    let mut attempts = 1;
-    loop {
-        match coordinators.add(id, address).await {
-            Err(ClientError::Rejected { .. }) if attempts < MAX_ADD_ATTEMPTS => attempts += 1,
-            result => return result,
-        }
-        tokio::time::sleep(ADD_RETRY_PERIOD).await;
-    }
 }

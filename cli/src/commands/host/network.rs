@@ -1,11 +1,12 @@
 //! Chooses this host's listen and advertised addresses for `convoy cluster init` and `convoy join`.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
 use anyhow::{Context, ensure};
 use convoy_access::tls::fingerprint_in;
 use convoy_cli::failure::UsageError;
+use convoy_cli::host::{default_address, source_address_for};
 use convoy_cli::profile;
 use convoy_client::CoordinatorAddress;
 use convoy_common::config::CoordinatorConfig;
@@ -13,9 +14,6 @@ use convoy_output::eprint_line;
 
 use super::{ExistingSetup, Host, ServiceStart, is_empty, path_str};
 use crate::arguments::{DEFAULT_PORT, HostOptions};
-
-/// Reserved for documentation (RFC 5737), so that only the default route leads there.
-const ROUTE_PROBE_TARGET: (&str, u16) = ("192.0.2.1", 9);
 
 pub(super) fn check_advertised(options: &HostOptions) -> Result<(), UsageError> {
     match options.advertise.filter(IpAddr::is_unspecified) {
@@ -42,34 +40,6 @@ pub(super) fn own_address(
     };
     let chosen_ip = options.advertise.or(listen_ip).or_else(route_ip);
     chosen_ip.map_or_else(default_address, Ok)
-}
-
-/// Returns the source address of the default route, or else the only non-loopback IPv4 address.
-pub(crate) fn default_address() -> anyhow::Result<IpAddr> {
-    if let Some(address) = source_address_for(ROUTE_PROBE_TARGET) {
-        return Ok(address);
-    }
-    let interfaces = if_addrs::get_if_addrs().context("cannot list the network interfaces")?;
-    let addresses = interfaces.iter().map(if_addrs::Interface::ip);
-    let addresses: Vec<IpAddr> = addresses
-        .filter(|ip| ip.is_ipv4() && !ip.is_loopback())
-        .collect();
-    match addresses[..] {
-        [only] => Ok(only),
-        _ => Err(UsageError(format!(
-            "this host has no default route, and the addresses {addresses:?}: name the one that others reach with --advertise"
-        ))
-        .into()),
-    }
-}
-
-/// Looks up the route by connecting a UDP socket, which sends no packet.
-fn source_address_for(target: (&str, u16)) -> Option<IpAddr> {
-    ["0.0.0.0:0", "[::]:0"].into_iter().find_map(|wildcard| {
-        let socket = UdpSocket::bind(wildcard).ok()?;
-        socket.connect(target).ok()?;
-        Some(socket.local_addr().ok()?.ip())
-    })
 }
 
 impl Host {

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use anyhow::{Context, bail, ensure};
 use convoy_access::tls::{AUTHORITY_FILE, Authority, Credentials, fingerprint_in};
 use convoy_cli::config_file::ConfigFile;
+use convoy_cli::coordinators::add_coordinator;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClient};
 use convoy_common::accounts::HostRole;
 use convoy_common::config::CoordinatorConfig;
@@ -27,7 +28,7 @@ use super::recovery::{close_inbox, received_backup};
 use super::retry;
 use super::secret::Secret;
 use crate::arguments::CoordinatorPod;
-use crate::commands::host::{add_coordinator, create_cluster, is_empty};
+use crate::commands::host::{create_cluster, is_empty};
 use crate::commands::users::add_join_token;
 
 /// Keys of the Secret, in addition to [`AUTHORITY_FILE`].

@@ -146,7 +146,7 @@ fn remove_run(
             return Ok(false);
         }
     };
-    let plan = folder.plan(options.models, crate::run::best_step(&folder.path))?;
+    let plan = folder.plan(options.models, convoy_launch::run::best_step(&folder.path))?;
     // Remove this first, so that the run can't be resumed while its checkpoints are being deleted.
     let journal = remove_coordinator_data(&folder.path, options.dry_run)?;
     drop(lock);

@@ -7,8 +7,10 @@ use std::process::{Command, Stdio};
 use anyhow::Context;
 use convoy_cli::settings::Setting;
 use convoy_cli::spec_file;
+use convoy_cli::starting_weights;
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
+use convoy_launch::archive;
 use convoy_process::{Signal, signal_process};
 use convoy_status::Job;
 use tokio::sync::watch;
@@ -16,7 +18,6 @@ use tokio::sync::watch;
 use super::trial::Trial;
 use crate::arguments::SweepArguments;
 use crate::job_locator::{LocatedJob, with_run};
-use crate::{archive, starting_weights};
 
 /// Checks a variant as `convoy run` would.
 pub(super) fn prepare(
@@ -46,7 +47,7 @@ pub(super) async fn advance(
     if trial.has_finished_round() || *stop.borrow_and_update() {
         return Ok(());
     }
-    if let Some(job) = crate::run::find_running(&trial.spec.name, &arguments.work_dir)? {
+    if let Some(job) = convoy_launch::run::find_running(&trial.spec.name, &arguments.work_dir)? {
         anyhow::bail!(
             "the trial {job} is running already: wait for its end, and run the sweep again"
         );

@@ -1,6 +1,7 @@
 //! Bootstraps an allocation's cluster. Runs on the founder, the node with the first coordinator.
 
 use anyhow::{Context, bail};
+use convoy_cli::coordinators::add_coordinator;
 use convoy_client::{CoordinatorsClient, NodesClient};
 use convoy_common::ids::NodeId;
 use convoy_coordinator::{CoordinatorSettings, StartMode, recovery};
@@ -8,7 +9,6 @@ use convoy_proto::v1;
 use tokio::time::{Instant, sleep};
 
 use super::{AllocationNode, POLL_PERIOD, ReplicaFolders, Roster, START_TIMEOUT};
-use crate::commands::add_coordinator;
 
 /// Configures `settings` for a single-coordinator cluster. Returns whether it resumes an earlier
 /// launch's state.
@@ -38,7 +38,7 @@ pub(super) fn prepare(
 impl AllocationNode {
     /// Adds the other coordinators, and waits until they are voters and all agents have attached.
     /// Then removes the nodes of earlier launches, so that the job does not wait for them.
-    pub(crate) async fn assemble(&mut self) -> anyhow::Result<()> {
+    pub async fn assemble(&mut self) -> anyhow::Result<()> {
         let coordinators = CoordinatorsClient::new(self.caller.clone());
         for (id, (node, address)) in (1..).zip(&self.roster().coordinators).skip(1) {
             let result = add_coordinator(&coordinators, id, &(*address).into()).await;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use convoy_access::{ClusterKey, Role};
+use convoy_cli::host::{default_address, host_name};
 use convoy_client::random_u64;
 use convoy_output::eprint_line;
 use futures::future::join_all;
@@ -23,7 +24,6 @@ use crate::allocation::launch::{LaunchConfig, RendezvousPoint};
 use crate::allocation::placement;
 use crate::allocation::roster::{Hello, Roster, assign_nodes};
 use crate::checks::{Finding, Severity};
-use crate::commands::{default_address, host_name};
 
 /// Once the minimum node count is reached, how long to wait for more after the latest arrival.
 const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,222 @@
+//! Starts the processes of a node: its coordinator, if it has one, and then its agent.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::process::Command;
+
+use anyhow::{Context, bail};
+use convoy_cleanup::names::AGENT_LOG;
+use convoy_client::{Caller, CoordinatorAddress, Endpoints, JobsClient};
+use convoy_common::ids::NodeId;
+use convoy_coordinator::{Coordinator, CoordinatorSettings, ReplicaId, StartMode};
+use convoy_output::eprint_line;
+use convoy_telemetry::LogTarget;
+use tokio::time::sleep;
+
+use super::{AllocationNode, NodePaths, QUERY_TIMEOUT, START_TIMEOUT, founder};
+use crate::allocation::agent::LocalAgent;
+use crate::allocation::gpus::VISIBLE_GPUS;
+use crate::allocation::launch::LaunchConfig;
+use crate::allocation::rendezvous::Admission;
+
+/// How long coordinators on other hosts may be unreachable, e.g. while a shared disk stalls.
+const COORDINATOR_TIMEOUT_MS: &str = "60000";
+
+impl AllocationNode {
+    /// Starts this node's processes. The founder must then call [`AllocationNode::assemble`].
+    pub async fn start(
+        launch: LaunchConfig,
+        admission: Box<Admission>,
+        paths: NodePaths<'_>,
+    ) -> anyhow::Result<Self> {
+        Self::start_with(launch, admission, paths, async |_| Ok(())).await
+    }
+
+    /// Like [`Self::start`], and calls `before_agent` once a coordinator answers. After an error,
+    /// this node's coordinator has stopped.
+    pub(crate) async fn start_with(
+        launch: LaunchConfig,
+        mut admission: Box<Admission>,
+        mut paths: NodePaths<'_>,
+        before_agent: impl AsyncFnOnce(&JobsClient) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Self> {
+        let (mut coordinator, mut is_resumed) = (None, false);
+        if let Some(index) = admission.coordinator_index() {
+            let mut settings = coordinator_settings(&launch, &admission, index, &paths)?;
+            if admission.is_founder() && !admission.is_local() {
+                is_resumed = founder::prepare(&mut settings, &admission.roster, &paths.replicas)?;
+            }
+            let started = coordinator.insert(Coordinator::start(settings).await?);
+            if admission.is_local() {
+                admission.roster.coordinators[index].1 = connect_address(started.address());
+            }
+        }
+        let connect_and_start_agent = async {
+            let caller = connect(&launch, &admission).await?;
+            let coordinators = caller.endpoints().current_list();
+            // The coordinator of a local run locks the folder itself.
+            if coordinator.is_some() && !admission.is_local() {
+                paths.replicas.lock()?;
+            }
+            let jobs = JobsClient::new(caller.clone());
+            if admission.is_late {
+                admission.assignment.node = wait_for_vacancy(&jobs, &launch, &admission).await?;
+            }
+            before_agent(&jobs).await?;
+            convoy_files::ensure_folder(&paths.logs)?;
+            let agent = start_agent(&launch, &admission, &paths, &coordinators);
+            anyhow::Ok((caller, agent.context("cannot start the agent")?))
+        };
+        let result = connect_and_start_agent.await;
+        if let Some(coordinator) = coordinator.take_if(|_| result.is_err()) {
+            coordinator.shutdown().await;
+        }
+        let (caller, agent) = result?;
+        Ok(Self {
+            launch,
+            caller,
+            agent,
+            admission,
+            coordinator,
+            replicas: paths.replicas,
+            is_resumed,
+        })
+    }
+}
+
+/// The coordinator of a local run opens its earlier log, if there is one. Any other joins the
+/// founder's new cluster, and gets a log file of its own.
+fn coordinator_settings(
+    launch: &LaunchConfig,
+    admission: &Admission,
+    index: usize,
+    paths: &NodePaths<'_>,
+) -> anyhow::Result<CoordinatorSettings> {
+    let (roster, id) = (&admission.roster, index as u64 + 1);
+    let (node, listen) = &roster.coordinators[index];
+    let mut settings = CoordinatorSettings::embedded(paths.replicas.data_dir(roster.launch, id));
+    settings.listen = *listen;
+    settings.access = launch.access()?;
+    settings.first_job = Some(roster.job_number);
+    let replica = &mut settings.replica;
+    if admission.is_local() {
+        if replica.data_dir.is_dir() {
+            replica.start_mode = StartMode::Open;
+        }
+        return Ok(settings);
+    }
+    (replica.id, replica.cluster, replica.start_mode) =
+        (ReplicaId(id), roster.cluster, StartMode::Join);
+    let peers = (1..).zip(&roster.coordinators);
+    replica.peers = peers
+        .map(|(id, (_, address))| (ReplicaId(id), CoordinatorAddress::from(*address)))
+        .collect();
+    settings.shutdown_stops_agents = false;
+    convoy_files::ensure_folder(&paths.logs)?;
+    let log = paths.logs.join(format!("coordinator-{node}.log"));
+    convoy_telemetry::init(&LogTarget::File(log), convoy_coordinator::LOG_FILTER)?;
+    Ok(settings)
+}
+
+/// Replaces a wildcard listen address with loopback.
+fn connect_address(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        address.set_ip(match address {
+            SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+            SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+        });
+    }
+    address
+}
+
+/// Connects to the coordinators. Initial nodes wait for the founder, which locks and reads the
+/// earlier logs until it is up.
+async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result<Caller> {
+    let (coordinators, access) = (&admission.roster.coordinators, launch.access()?);
+    let endpoints = |coordinators: &[(NodeId, SocketAddr)]| {
+        let addresses = coordinators.iter().map(|(_, address)| (*address).into());
+        anyhow::Ok(Endpoints::new(addresses)?.with_key(access.key().cloned()))
+    };
+    let founder = coordinators
+        .first()
+        .context("the roster has no coordinator")?;
+    let awaited = match admission.is_late {
+        true => endpoints(coordinators)?,
+        false => endpoints(&coordinators[..1])?,
+    };
+    Caller::connect(&awaited, START_TIMEOUT)
+        .await
+        .with_context(|| format!("the cluster did not start; {} may say why", founder.0))?;
+    Ok(Caller::new(endpoints(coordinators)?))
+}
+
+fn start_agent(
+    launch: &LaunchConfig,
+    admission: &Admission,
+    paths: &NodePaths<'_>,
+    coordinators: &str,
+) -> anyhow::Result<LocalAgent> {
+    let (assignment, node) = (&admission.assignment, admission.assignment.node.as_str());
+    let mut command = Command::new(convoy_process::sibling_binary("convoy-agent")?);
+    command
+        .args(["--coordinator", coordinators, "--node-id", node])
+        .args(["--slots", &assignment.slots.to_string(), "--work-dir"])
+        .arg(paths.work_dir)
+        .arg("--specs-from")
+        .arg(paths.specs_from)
+        // The run drains the node before it stops the agent.
+        .args(["--drain-s", "0"])
+        .arg("--untried")
+        .args(launch.gpus.then_some("--gpus"));
+    if let Some(folder) = &paths.input_dir {
+        command.env("CONVOY_CACHE", folder);
+    }
+    if let Some(key) = &launch.key_file {
+        command.arg("--cluster-key").arg(key);
+    }
+    if admission.is_local() {
+        return LocalAgent::start(command, paths.logs.join(AGENT_LOG));
+    }
+    command
+        .args(["--advertised-host", &assignment.address.to_string()])
+        .args(["--coordinator-timeout-ms", COORDINATOR_TIMEOUT_MS])
+        .args(launch.is_insecure.then_some("--insecure"))
+        .envs(admission.gpus.as_ref().map(|gpus| (VISIBLE_GPUS, gpus)));
+    if let Some(cpus) = assignment.cpus_per_slot {
+        command.env(convoy_process::SLOT_CPUS_VARIABLE, cpus.to_string());
+    }
+    LocalAgent::start(command, paths.logs.join(format!("agent-{node}.log")))
+}
+
+/// Waits until the cluster is below its maximum node count, and returns an unused node name.
+async fn wait_for_vacancy(
+    jobs: &JobsClient,
+    launch: &LaunchConfig,
+    admission: &Admission,
+) -> anyhow::Result<NodeId> {
+    let mut has_notified = false;
+    loop {
+        let Ok(mut nodes) = jobs.list_nodes().await else {
+            bail!("the run that this node came for has ended without it");
+        };
+        nodes.retain(|node| node.lost.is_none());
+        if nodes.len() < launch.nodes.max as usize {
+            let mut name = admission.assignment.node.clone();
+            if let Some(port) = &admission.port
+                && nodes.iter().any(|node| node.node_id == name.as_str())
+            {
+                // Several nodes on one host may join at once, so use the port as a unique suffix.
+                name = format!("{name}-{}", port.local_addr()?.port()).try_into()?;
+            }
+            // Undo the drain from an earlier graceful exit. For a new node this fails harmlessly.
+            let _ = jobs.drain_node(&name, None).await;
+            return Ok(name);
+        }
+        if !std::mem::replace(&mut has_notified, true) {
+            eprint_line(format_args!(
+                "the run has all its {} nodes: this one waits until one is lost",
+                nodes.len()
+            ));
+        }
+        sleep(QUERY_TIMEOUT).await;
+    }
+}

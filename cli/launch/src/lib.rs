@@ -1,0 +1,13 @@
+//! Runs a job without a standing cluster.
+//!
+//! An [`allocation`] is a temporary cluster of the nodes that run the same command; [`run`] trains
+//! one job on it. A local run is an allocation of one node without a rendezvous. Ended runs stay in
+//! an [`archive`].
+//!
+//! **Boundary:** starts coordinators and agents, and then acts as an ordinary client. This crate
+//! does no training or scheduling.
+
+pub mod allocation;
+pub mod archive;
+pub mod checks;
+pub mod run;

@@ -1,0 +1,158 @@
+//! Takes a run from its flags to a job number and a place in a cluster: directly for a local run,
+//! and otherwise through the rendezvous.
+
+use std::ops::ControlFlow;
+use std::process::ExitCode;
+
+use anyhow::{Context, anyhow};
+use convoy_cli::Interrupts;
+use convoy_common::ids::JobId;
+use convoy_process::{cpus_per_slot, memory_limit_bytes};
+use convoy_telemetry::LogTarget;
+
+use super::job_number::{self, JobClaim};
+use super::options::RunOptions;
+use super::preflight::{self, PreparedRun, RunSetup, SpecFile};
+use super::submission::worker_range;
+use super::{data_digest, origin};
+use crate::allocation::{self, Admission, JoinProposal, LaunchConfig, RendezvousOutcome};
+use crate::checks::{self, Finding, Severity};
+
+/// The log file in the work folder that the coordinators of all local runs share.
+const COORDINATOR_LOG: &str = "coordinator.log";
+
+/// A run whose processes can be started.
+pub(super) struct AdmittedRun<'a> {
+    pub(super) prepared: PreparedRun<'a>,
+    pub(super) launch: LaunchConfig,
+    pub(super) admission: Box<Admission>,
+    pub(super) interrupts: Interrupts,
+}
+
+/// Checks a local run and this machine, and initializes logging.
+pub(super) fn local(
+    options: &RunOptions,
+    launch: LaunchConfig,
+    spec_file: anyhow::Result<SpecFile>,
+    workers: u32,
+) -> anyhow::Result<AdmittedRun<'_>> {
+    require_locks(options)?;
+    let setup = preflight::inspect(options, spec_file, Some(workers))?;
+    let (name, work_dir) = (&setup.spec.name, &setup.work_dir);
+    let mut unfinished = job_number::newest_unfinished(name, work_dir, options.requested_job())?;
+    let resumed = unfinished.take_if(|_| options.may_resume());
+    let resumes = resumed.is_some();
+    let claim = resumed.map_or_else(|| claim_new_job(options, &setup, 0), Ok)?;
+    let slots = workers * setup.spec.training.gpus_per_worker();
+    let bytes = memory_limit_bytes() / u64::from(slots);
+    let mut findings = checks::node(work_dir, launch.gpus);
+    findings.extend(checks::slot(cpus_per_slot(slots), bytes, launch.gpus));
+    findings.iter().for_each(Finding::warn);
+    let log = LogTarget::File(work_dir.join(COORDINATOR_LOG));
+    convoy_telemetry::init(&log, convoy_coordinator::LOG_FILTER)?;
+    Ok(AdmittedRun {
+        admission: Admission::local(&launch, options.listen, claim.number(), workers)?,
+        prepared: PreparedRun {
+            options,
+            setup,
+            workers,
+            claim,
+            resumes,
+            unfinished: unfinished.map(|run| run.job().clone()),
+        },
+        launch,
+        interrupts: Interrupts::listen()?,
+    })
+}
+
+/// Checks the run and waits for the other nodes. Breaks with the exit code of a node that should
+/// exit without a message.
+pub(super) async fn by_rendezvous(
+    options: &RunOptions,
+    launch: LaunchConfig,
+    spec_file: anyhow::Result<SpecFile>,
+) -> anyhow::Result<ControlFlow<ExitCode, AdmittedRun<'_>>> {
+    let (setup, proposal) = match propose(options, &launch, spec_file) {
+        Ok((setup, proposal)) => (Some(setup), proposal),
+        Err(error) => (None, JoinProposal::for_error(&launch, error)?),
+    };
+    let mut claimed = None;
+    let claim = |newest| {
+        let setup = setup.as_ref().context("this node can't take part")?;
+        let claim = claim_new_job(options, setup, newest)?;
+        Ok(claimed.insert(claim).number())
+    };
+    // From here on a signal causes a graceful shutdown.
+    let mut interrupts = Interrupts::listen()?;
+    let admission =
+        match allocation::join_rendezvous(&launch, proposal, &mut interrupts, claim).await? {
+            RendezvousOutcome::Admitted(admission) => admission,
+            RendezvousOutcome::Exit(code) => return Ok(ControlFlow::Break(code)),
+        };
+    let (setup, roster) = (
+        setup.context("this node can't take part")?,
+        &admission.roster,
+    );
+    let existing = || JobClaim::existing(&setup.spec.name, roster.job_number);
+    Ok(ControlFlow::Continue(AdmittedRun {
+        prepared: PreparedRun {
+            options,
+            workers: worker_range(setup.spec.worker_bounds(), roster.slots, 1, 1).max,
+            claim: claimed.map_or_else(existing, Ok)?,
+            resumes: roster.is_resume(),
+            unfinished: None,
+            setup,
+        },
+        launch,
+        admission,
+        interrupts,
+    }))
+}
+
+fn propose(
+    options: &RunOptions,
+    launch: &LaunchConfig,
+    spec_file: anyhow::Result<SpecFile>,
+) -> anyhow::Result<(RunSetup, JoinProposal)> {
+    // With an endpoint the node has its own folder and may get no coordinator, so it only warns.
+    if !launch.has_endpoint() {
+        require_locks(options)?;
+    }
+    let setup = preflight::inspect(options, spec_file, None)?;
+    let proposal = JoinProposal {
+        work_hash: blake3::hash(setup.spec_json.as_bytes()).to_string(),
+        history: origin::previous_runs(options, launch, &setup)?,
+        data_hash: data_digest::digest(&setup, launch.has_endpoint())?,
+        problem: None,
+        min_slots: setup.spec.worker_bounds().min_workers,
+        slots_per_worker: setup.spec.training.gpus_per_worker(),
+        env: setup.spec.env.clone(),
+        findings: checks::node(&setup.work_dir, launch.gpus),
+    };
+    Ok((setup, proposal))
+}
+
+/// A coordinator needs file locks, so check for them before spending time on the data.
+fn require_locks(options: &RunOptions) -> anyhow::Result<()> {
+    match checks::locks(&options.work_dir).filter(|locks| locks.severity == Severity::Problem) {
+        Some(Finding { message, hint, .. }) => anyhow::bail!("{message}; {hint}"),
+        None => Ok(()),
+    }
+}
+
+/// Reserves a job number above `floor`, since there is no run to resume. Fails under `--resume`.
+fn claim_new_job(options: &RunOptions, setup: &RunSetup, floor: u64) -> anyhow::Result<JobClaim> {
+    match options.resume {
+        Some(_) => Err(nothing_to_resume(options.requested_job(), setup)),
+        None => setup.claim_after(floor),
+    }
+}
+
+fn nothing_to_resume(requested_job: Option<&JobId>, setup: &RunSetup) -> anyhow::Error {
+    let (name, folder) = (&setup.spec.name, setup.work_dir.display());
+    let reason = match requested_job {
+        Some(job) => format!("job {job} in {folder} came to its end, or is none of {name:?}"),
+        None => format!("all runs of {name:?} in {folder} came to their ends, or there is none"),
+    };
+    anyhow!("there is nothing to resume: {reason}; leave out --resume to start over")
+}

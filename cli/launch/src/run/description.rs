@@ -1,0 +1,93 @@
+//! The lines with which `convoy run` describes a run before it shows its progress.
+
+use convoy_cli::formatting::{count, relative_to};
+use convoy_cli::spec_file::Workload;
+use convoy_common::spec::JobSpec;
+
+use super::preflight::PreparedRun;
+use crate::allocation::AllocationNode;
+
+/// Returns a warning if the spec's data shards are too small for these workers.
+pub type ShardWarning =
+    fn(spec: &JobSpec, data: &Workload, workers: u32, on_gpus: bool) -> Option<String>;
+
+/// Describes the job, its data and its starting weights.
+pub(super) fn job(
+    prepared: &PreparedRun<'_>,
+    on_gpus: bool,
+    shard_warning: ShardWarning,
+) -> Vec<String> {
+    let (spec, workload) = (&prepared.setup.spec, &prepared.setup.workload);
+    let steps = workload.plan.steps() * u64::from(spec.training.epochs);
+    let mut lines = vec![
+        format!(
+            "job {}: {} for {} ({} of {} images)",
+            prepared.job(),
+            count(prepared.workers.into(), "worker"),
+            count(spec.training.epochs.into(), "epoch"),
+            count(steps, "step"),
+            spec.training.global_batch
+        ),
+        format!("data: {} images", workload.describe_splits()),
+    ];
+    lines.extend(workload.notes.clone());
+    lines.extend(prepared.setup.weights_summary.clone());
+    // Skip the advice for a resumed run, whose spec can't be changed.
+    if !prepared.resumes {
+        lines.extend(shard_warning(spec, workload, prepared.workers, on_gpus));
+    }
+    if let Some(job) = &prepared.unfinished {
+        lines.push(format!(
+            "job {job} did not finish: unless its run still goes on, --resume={job} continues it"
+        ));
+    }
+    lines
+}
+
+/// Describes the nodes, and where their logs and the dashboard are. The dashboard's URL has no
+/// token, which would end up in logs; the page explains how to sign in.
+pub(super) fn cluster(prepared: &PreparedRun<'_>, node: &AllocationNode) -> Vec<String> {
+    let (setup, roster, founder) = (&prepared.setup, node.roster(), node.founder_address());
+    let dashboard = |key_flag: &str| {
+        format!(
+            "dashboard: {founder}/; `convoy top --coordinator {founder}{key_flag}` shows the same here"
+        )
+    };
+    if node.is_local() {
+        let (pid, log) = (
+            node.agent.pid(),
+            relative_to(&setup.folder, node.agent.log()),
+        );
+        return vec![
+            dashboard(""),
+            format!("agent started: pid {pid}, log {log}"),
+        ];
+    }
+    let unit = node.launch.slurm.as_ref().map_or("node", |_| "task");
+    let slot = if node.launch.gpus { "GPU" } else { "slot" };
+    let slots = count(roster.slots.into(), slot);
+    let mut lines = vec![format!(
+        "on {} with {slots} and {}; logs in {}",
+        count(roster.nodes.into(), unit),
+        count(
+            node.caller.endpoints().addresses().len() as u64,
+            "coordinator"
+        ),
+        relative_to(&setup.folder, &node.agent.log().with_file_name("")),
+    )];
+    if prepared.workers < roster.slots {
+        let (workers, bounds) = (prepared.workers, setup.spec.worker_bounds());
+        let key = match bounds.max_workers < bounds.data_shards {
+            true => "elastic.max_workers",
+            false => "training.data_shards",
+        };
+        lines.push(format!(
+            "warning: only {workers} of {slots} are used, as {key} = {workers}; `convoy new --workers {}` writes a spec for all",
+            roster.slots
+        ));
+    }
+    let key = node.launch.key_file.as_deref();
+    let key_flag = key.map(|file| format!(" --cluster-key {}", relative_to(&setup.folder, file)));
+    lines.push(dashboard(&key_flag.unwrap_or_default()));
+    lines
+}

@@ -1,0 +1,221 @@
+//! The course of a run on one node: start the processes, submit or resume the job, follow it,
+//! archive it and stop. All nodes follow the job; one of them shows its progress.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use convoy_cleanup::names::LOGS_FOLDER;
+use convoy_cli::browser::open_in_browser;
+use convoy_cli::display::Screen;
+use convoy_cli::{Interrupts, spec_file};
+use convoy_client::JobsClient;
+use convoy_common::summary::Outcome;
+use convoy_output::eprint_line;
+use convoy_process::force_exit_after;
+
+use super::admission::AdmittedRun;
+use super::description::{self, ShardWarning};
+use super::follow::JobFollower;
+use super::job_number::replica_folders;
+use super::leftover::wait_for_workers_to_exit;
+use super::preflight::PreparedRun;
+use super::report::Reporter;
+use super::run_result::RunResult;
+use super::submission::{self, NeverStartedError};
+use super::worker_host::WorkerHost;
+use super::{finished, origin};
+use crate::allocation::{Admission, AllocationNode, LaunchConfig, NodePaths};
+use crate::archive;
+
+/// The process is forced to exit after this. Exceeds the sum of all graceful shutdown timeouts.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// Runs this node until the job ends or the node leaves.
+pub(super) async fn run(
+    admitted: AdmittedRun<'_>,
+    reporter: Reporter<'_>,
+    shard_warning: ShardWarning,
+) -> anyhow::Result<ExitCode> {
+    let AdmittedRun {
+        mut prepared,
+        launch,
+        admission,
+        mut interrupts,
+    } = admitted;
+    let (is_local, is_founder) = (admission.is_local(), admission.is_founder());
+    // The tasks of a Slurm step share their output and their folders.
+    let is_slurm_task = launch.slurm.is_some();
+    let writes_files = admission.coordinator_index().is_some() || !is_slurm_task;
+    let plain = prepared.options.plain || !is_founder;
+    let mut screen = Screen::new(plain, prepared.setup.folder.clone(), reporter.started);
+    screen.set_silent(!is_founder);
+    for line in description::job(&prepared, launch.gpus, shard_warning) {
+        screen.print_line(&line);
+    }
+    let started = tokio::select! {
+        started = start_or_start_over(&mut prepared, launch, admission, &screen) => started,
+        // A local run waits for no other node; its follower handles the interrupt.
+        interrupt = interrupts.next(), if !is_local => return Ok(interrupt.exit_code().into()),
+    };
+    let job = prepared.job().clone();
+    let mut node = started.map_err(|error| {
+        screen.close();
+        reporter.failure(Some(job.clone()), error)
+    })?;
+    let result = follow(&prepared, &mut node, &mut interrupts, &mut screen).await;
+    screen.close();
+    let reporter = reporter.with_summary_file_if(writes_files);
+    let is_final = match &result {
+        Ok(result) if result.outcome == Outcome::Finished => {
+            writes_files && finished::record(&prepared, reporter.summary(job.clone(), result))
+        }
+        Ok(result) => result.is_final(),
+        Err(_) => false,
+    };
+    stop(
+        &mut prepared,
+        node,
+        result.as_ref().ok(),
+        is_final,
+        &mut interrupts,
+    )
+    .await;
+    match result {
+        Ok(result) if is_slurm_task && screen.is_silent() && !result.is_node_only => {
+            reporter.silent_result(job, &result)
+        }
+        Ok(result) => reporter.result(job, &result, &prepared.setup.folder),
+        Err(error) => Err(reporter.failure(Some(job), error)),
+    }
+}
+
+/// Under `--resume-or-start`, replaces a local run that never trained with a new job.
+async fn start_or_start_over(
+    prepared: &mut PreparedRun<'_>,
+    launch: LaunchConfig,
+    admission: Box<Admission>,
+    screen: &Screen,
+) -> anyhow::Result<AllocationNode> {
+    match start(prepared, launch.clone(), admission, screen).await {
+        Err(error) if error.is::<NeverStartedError>() && prepared.options.resume_or_start => {}
+        started => return started,
+    }
+    screen.print_line(&format!(
+        "the run of job {} ended before it began to train: starts over",
+        prepared.job()
+    ));
+    (prepared.claim, prepared.resumes) = (prepared.setup.claim_after(0)?, false);
+    let (listen, number) = (prepared.options.listen, prepared.claim.number());
+    let admission = Admission::local(&launch, listen, number, prepared.workers)?;
+    start(prepared, launch, admission, screen).await
+}
+
+/// Starts this node's processes. A local run also submits its job.
+async fn start(
+    prepared: &PreparedRun<'_>,
+    launch: LaunchConfig,
+    admission: Box<Admission>,
+    screen: &Screen,
+) -> anyhow::Result<AllocationNode> {
+    let (setup, job) = (&prepared.setup, prepared.job());
+    let paths = NodePaths {
+        work_dir: &setup.work_dir,
+        specs_from: &setup.spec_dir,
+        input_dir: spec_file::download_store(&setup.spec),
+        logs: setup.work_dir.join(job.as_str()).join(LOGS_FOLDER),
+        replicas: replica_folders(&setup.work_dir, job),
+    };
+    if !admission.is_local() {
+        return AllocationNode::start(launch, admission, paths).await;
+    }
+    let submit = async |jobs: &JobsClient| submission::submit_local(prepared, jobs, screen).await;
+    let started = AllocationNode::start_with(launch, admission, paths, submit).await;
+    // A new run has no job worth keeping, but a failed resume may succeed later.
+    if let Err(error) = &started
+        && (!prepared.resumes || error.is::<NeverStartedError>())
+    {
+        replica_folders(&setup.work_dir, job).remove();
+    }
+    started
+}
+
+async fn follow(
+    prepared: &PreparedRun<'_>,
+    node: &mut AllocationNode,
+    interrupts: &mut Interrupts,
+    screen: &mut Screen,
+) -> anyhow::Result<RunResult> {
+    let job = prepared.job();
+    if node.has_coordinator() && !node.is_local() {
+        origin::write(&prepared.setup, &node.launch, job)?;
+    }
+    for line in description::cluster(prepared, node) {
+        screen.print_line(&line);
+    }
+    if node.is_founder() && prepared.options.open {
+        open_in_browser(&format!("{}/", node.founder_address()));
+    }
+    if !node.is_local() {
+        let submitted = async {
+            match node.is_founder() {
+                true => submission::submit_as_founder(prepared, node, screen).await,
+                false => submission::wait_for_founder(job, node).await,
+            }
+        };
+        tokio::select! {
+            submitted = submitted => submitted?,
+            interrupt = interrupts.next() => return Ok(RunResult::before_start(interrupt)),
+        }
+    }
+    let (jobs, workers) = (node.jobs(), WorkerHost::Node(node));
+    let follower = JobFollower::watch(jobs, job.clone(), workers, interrupts, screen).await?;
+    let result = follower
+        .with_pause_step(prepared.setup.pause_step)
+        .follow()
+        .await;
+    // The job may have failed because the printing node was lost, before another took over.
+    if result.outcome == Outcome::Failed
+        && screen.is_silent()
+        && node.is_first_surviving_coordinator().await
+    {
+        screen.set_silent(false);
+    }
+    Ok(result)
+}
+
+/// Archives the job unless it continues on other nodes, and stops this node's processes. With
+/// `is_final`, also removes what `--resume` would need.
+async fn stop(
+    prepared: &mut PreparedRun<'_>,
+    mut node: AllocationNode,
+    result: Option<&RunResult>,
+    is_final: bool,
+    interrupts: &mut Interrupts,
+) {
+    // Fails only if no thread can be spawned; the timeouts below apply anyway.
+    let _ = force_exit_after(SHUTDOWN_TIMEOUT);
+    let is_local = node.is_local();
+    let ends_for_all = result.is_some_and(|result| is_local || !result.is_node_only);
+    // Archive first, or the agent's exit would become an interrupted job's final reason.
+    if !ends_for_all {
+        prepared.claim.keep();
+    } else if node.has_coordinator() {
+        let (job, setup) = (prepared.job(), &prepared.setup);
+        let saved = archive::save(&node.jobs(), job, &setup.work_dir, &setup.spec_dir).await;
+        if let Err(error) = saved {
+            eprint_line(format_args!(
+                "warning: `convoy runs` won't show {job}: {error:#}"
+            ));
+        }
+    }
+    tokio::select! {
+        _ = node.agent.stop() => {}
+        // If this SIGKILL fails, the one after the grace period would fail too.
+        _ = interrupts.next() => drop(node.agent.kill().await),
+    }
+    // Only in a local run are all the job's processes on this machine.
+    if let Some(result) = result.filter(|_| is_local) {
+        wait_for_workers_to_exit(&result.view).await;
+    }
+    node.stop(ends_for_all && !is_local, is_final).await;
+}

@@ -1,0 +1,66 @@
+//! The flags of `convoy run`, apart from those that name the spec.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::Args;
+use convoy_cli::arguments::{DEFAULT_WORK_DIR, RendezvousFlags, job_id};
+use convoy_common::ids::JobId;
+use convoy_common::limits::MAX_SLOTS;
+
+#[derive(Debug, Args)]
+pub struct RunOptions {
+    /// Number of workers on this machine; required, unless the job runs under srun or with
+    /// --nnodes.
+    #[arg(long, conflicts_with = "RendezvousFlags", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
+    pub workers: Option<u32>,
+    /// Use one GPU for each worker, of those in CUDA_VISIBLE_DEVICES.
+    #[arg(long)]
+    pub gpus: bool,
+    /// Resume the newest run of this spec that was interrupted or killed, or the named one, from
+    /// its newest checkpoint.
+    #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, value_parser = job_id)]
+    pub resume: Option<Option<JobId>>,
+    /// For scripts that are rerun: start a new run, resume an unfinished one, or exit with 0 if the
+    /// newest one finished.
+    #[arg(long, conflicts_with = "resume")]
+    pub resume_or_start: bool,
+    /// Save and exit with 0 once this epoch is evaluated; --resume continues the run.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub pause_after_epoch: Option<u32>,
+    /// Address that the coordinator listens on; port 0 selects a free one.
+    #[arg(long, default_value = "127.0.0.1:0")]
+    pub listen: SocketAddr,
+    /// File with the cluster key, which every client needs; required if other machines can reach
+    /// the address.
+    #[arg(long, value_name = "FILE", conflicts_with = "insecure")]
+    pub cluster_key: Option<PathBuf>,
+    /// Allow access without a cluster key to everyone who can reach the coordinator.
+    #[arg(long)]
+    pub insecure: bool,
+    /// Folder for logs and for the state that --resume needs.
+    #[arg(long, default_value = DEFAULT_WORK_DIR)]
+    pub work_dir: PathBuf,
+    /// Write the result as JSON to this file.
+    #[arg(long, value_name = "FILE")]
+    pub summary: Option<PathBuf>,
+    /// Open the dashboard in your browser.
+    #[arg(long)]
+    pub open: bool,
+    /// Print plain lines instead of a live display.
+    #[arg(long)]
+    pub plain: bool,
+    #[command(flatten)]
+    pub rendezvous: RendezvousFlags,
+}
+
+impl RunOptions {
+    pub(super) fn may_resume(&self) -> bool {
+        self.resume.is_some() || self.resume_or_start
+    }
+
+    /// The job of `--resume=JOB`.
+    pub(super) fn requested_job(&self) -> Option<&JobId> {
+        self.resume.as_ref()?.as_ref()
+    }
+}

@@ -1,0 +1,190 @@
+//! Submits the job of a run, or resumes it. One node does so, the *founder*; the others wait.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use convoy_cli::display::Screen;
+use convoy_cli::spec_file::{self, PinnedNetwork};
+use convoy_client::{ClientError, JobsClient, upload_network};
+use convoy_common::ids::JobId;
+use convoy_common::scheduling::{JobRequest, WorkerRange};
+use convoy_common::spec::WorkerBounds;
+use convoy_output::eprint_line;
+use tokio::time::sleep;
+
+use super::job_number;
+use super::preflight::{PreparedRun, spec_mismatch_message};
+use crate::allocation::{Admission, AllocationNode};
+
+/// Time for the founder to assemble the cluster and upload the network to the coordinators.
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time for the founder's agent to connect. Until then a resumed cluster lists it as lost.
+const FOUNDER_ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
+const SUBMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The job annotation that identifies the launch which last submitted or resumed the job.
+const LAUNCH_ANNOTATION: &str = "launch";
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "job {0} can't be resumed: its run ended before it began to train; leave out --resume to start over"
+)]
+pub(super) struct NeverStartedError(JobId);
+
+/// Requests one worker per slot, within the spec's limits. The maximum includes the slots of nodes
+/// that may join later.
+pub(super) fn worker_range(
+    bounds: WorkerBounds,
+    slots: u32,
+    nodes: u32,
+    max_nodes: u32,
+) -> WorkerRange {
+    let limit = bounds.data_shards.min(bounds.max_workers);
+    let late_slots = slots
+        .div_ceil(nodes.max(1))
+        .saturating_mul(max_nodes.saturating_sub(nodes));
+    let (current, max) = (
+        slots.min(limit),
+        slots.saturating_add(late_slots).min(limit),
+    );
+    WorkerRange {
+        min: (current < max).then_some(current.max(bounds.min_workers).min(max)),
+        max,
+    }
+}
+
+/// Submits or resumes the job of a local run. Call before the agent starts, which would give
+/// workers even to a job that turns out not to be resumable.
+pub(super) async fn submit_local(
+    prepared: &PreparedRun<'_>,
+    jobs: &JobsClient,
+    screen: &Screen,
+) -> anyhow::Result<()> {
+    let (job, max) = (prepared.job(), prepared.workers);
+    if !prepared.resumes {
+        send_network(prepared, jobs).await?;
+        return submit(prepared, jobs, WorkerRange { min: None, max }).await;
+    }
+    let original_workers = check_same_spec(prepared, jobs).await?;
+    ensure!(
+        max <= original_workers,
+        "job {job} can't be resumed with {max} workers: it began with {original_workers}, and can go on with fewer, not with more"
+    );
+    let has_trained = jobs.describe(job).await?.generation > 0;
+    ensure!(has_trained, NeverStartedError(job.clone()));
+    crate::archive::remove(&prepared.setup.work_dir, job);
+    // An interrupted run left its node drained.
+    jobs.drain_node(&Admission::local_node()?, None).await?;
+    resume(job, jobs, screen).await
+}
+
+/// Assembles the cluster after a rendezvous, and submits or resumes the job.
+pub(super) async fn submit_as_founder(
+    prepared: &PreparedRun<'_>,
+    node: &mut AllocationNode,
+    screen: &Screen,
+) -> anyhow::Result<()> {
+    let (spec, jobs, job) = (&prepared.setup.spec, node.jobs(), prepared.job());
+    let (roster, max_nodes) = (node.roster(), node.launch.nodes.max);
+    let workers = worker_range(spec.worker_bounds(), roster.slots, roster.nodes, max_nodes);
+    node.assemble().await?;
+    // The coordinators of each launch begin without the network.
+    send_network(prepared, &jobs).await?;
+    if node.is_resumed {
+        check_same_spec(prepared, &jobs).await?;
+        jobs.change(job, Some(workers), None).await?;
+        resume(job, &jobs, screen).await?;
+    } else {
+        if prepared.resumes {
+            job_number::remove_lone_owner_file(&spec.checkpoints.folder.join(job.as_str()));
+            screen.print_line("the earlier run ended before it began to train: starts over");
+        }
+        submit(prepared, &jobs, workers).await?;
+    }
+    let launch = node.launch_id();
+    Ok(jobs.annotate(job, LAUNCH_ANNOTATION, Some(&launch)).await?)
+}
+
+async fn send_network(prepared: &PreparedRun<'_>, jobs: &JobsClient) -> anyhow::Result<()> {
+    if let Some(PinnedNetwork { path, sha256 }) = &prepared.setup.network {
+        upload_network(jobs.caller(), path, sha256).await?;
+    }
+    Ok(())
+}
+
+async fn submit(
+    prepared: &PreparedRun<'_>,
+    jobs: &JobsClient,
+    workers: WorkerRange,
+) -> anyhow::Result<()> {
+    let request = JobRequest {
+        min_workers: workers.min,
+        ..JobRequest::default()
+    };
+    let spec_json = prepared.setup.spec_json.clone();
+    jobs.submit_with(spec_json, workers.max, &request).await?;
+    Ok(())
+}
+
+async fn resume(job: &JobId, jobs: &JobsClient, screen: &Screen) -> anyhow::Result<()> {
+    jobs.resume(job, false).await?;
+    screen.print_line("resumed from its newest checkpoint, or from the start if there is none");
+    Ok(())
+}
+
+/// Checks that the spec is unchanged. Returns the job's original number of workers.
+async fn check_same_spec(prepared: &PreparedRun<'_>, jobs: &JobsClient) -> anyhow::Result<u32> {
+    let (job, setup) = (prepared.job(), &prepared.setup);
+    let submitted = jobs.spec(job).await;
+    let submitted = submitted.with_context(|| format!("job {job} can't be resumed"))?;
+    ensure!(
+        spec_file::is_same_spec(&submitted.spec_json, &setup.spec, &setup.spec_dir),
+        spec_mismatch_message(job)
+    );
+    Ok(submitted.workers)
+}
+
+/// Waits for this launch's annotation. Until then a resumed job still shows the previous launch's
+/// outcome.
+pub(super) async fn wait_for_founder(job: &JobId, node: &AllocationNode) -> anyhow::Result<()> {
+    let (jobs, launch, started) = (node.jobs(), node.launch_id(), Instant::now());
+    if node.launch.slurm.is_none() {
+        eprint_line(format_args!(
+            "node {} takes part in job {job}; another node shows its progress",
+            node.name()
+        ));
+    }
+    let failure = || format!("job {job} did not start; the first node may say why");
+    loop {
+        match jobs.describe(job).await {
+            Ok(view) if view.annotations.get(LAUNCH_ANNOTATION) == Some(&launch) => return Ok(()),
+            Ok(_) | Err(ClientError::Rejected { .. }) => {}
+            Err(error) => return Err(error).with_context(failure),
+        }
+        let waited = started.elapsed();
+        let is_abandoned = waited >= FOUNDER_ATTACH_TIMEOUT
+            && node.has_founder_left().await.with_context(failure)?;
+        ensure!(!is_abandoned && waited < SUBMIT_TIMEOUT, failure());
+        sleep(SUBMIT_POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn worker_range_covers_allowed_slots_and_late_nodes() {
+        let range = |data_shards, slots, nodes, max_nodes| {
+            let bounds = WorkerBounds {
+                data_shards,
+                min_workers: 1,
+                max_workers: data_shards,
+            };
+            worker_range(bounds, slots, nodes, max_nodes).to_string()
+        };
+        assert_eq!(range(8, 6, 3, 3), "6");
+        assert_eq!(range(2, 6, 3, 3), "2");
+        assert_eq!(range(8, 4, 2, 3), "4:6");
+        assert_eq!(range(8, 4, 2, 9), "4:8");
+    }
+}
