@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::tree::{self, Finding};
 
 /// Each workspace crate, with the workspace crates that it may depend on directly.
-const ALLOWED: [(&str, &[&str]); 41] = [
+const ALLOWED: [(&str, &[&str]); 42] = [
     ("convoy-common", &[]),
     ("convoy-proto", &[]),
     ("convoy-files", &[]),
@@ -200,6 +200,26 @@ const ALLOWED: [(&str, &[&str]); 41] = [
         ],
     ),
     (
+        "convoy-launch",
+        &[
+            "convoy-access",
+            "convoy-checkpoint",
+            "convoy-cleanup",
+            "convoy-cli",
+            "convoy-client",
+            "convoy-common",
+            "convoy-coordinator",
+            "convoy-data",
+            "convoy-files",
+            "convoy-inputs",
+            "convoy-output",
+            "convoy-process",
+            "convoy-proto",
+            "convoy-setup",
+            "convoy-telemetry",
+        ],
+    ),
+    (
         "convoy-testbed",
         &[
             "convoy-access",
@@ -232,8 +252,8 @@ const ALLOWED: [(&str, &[&str]); 41] = [
             "convoy-data",
             "convoy-documents",
             "convoy-files",
-            "convoy-hub",
             "convoy-inputs",
+            "convoy-launch",
             "convoy-metrics",
             "convoy-network",
             "convoy-output",
@@ -242,7 +262,6 @@ const ALLOWED: [(&str, &[&str]); 41] = [
             "convoy-setup",
             "convoy-status",
             "convoy-stores",
-            "convoy-telemetry",
             "convoy-testbed",
         ],
     ),

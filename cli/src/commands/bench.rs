@@ -8,14 +8,14 @@ use std::time::Duration;
 use anyhow::Context;
 use convoy_cli::Interrupts;
 use convoy_cli::worker_program::WorkerProgram;
+use convoy_launch::allocation::{
+    self, AllocationNode, JoinProposal, LaunchConfig, LaunchFlags, NodePaths, RendezvousOutcome,
+    ReplicaFolders,
+};
 use convoy_testbed::{BenchCommand, bench_on_cluster};
 use tokio::time::sleep;
 
 use super::block_on;
-use crate::allocation::{
-    self, AllocationNode, JoinProposal, LaunchConfig, LaunchFlags, NodePaths, RendezvousOutcome,
-    ReplicaFolders,
-};
 use crate::arguments::DEFAULT_WORK_DIR;
 
 /// How often the other nodes check whether the founder has finished.

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail, ensure};
 use convoy_cli::formatting::{count, printable};
 use convoy_cli::spec_file::{self, Workload};
+use convoy_cli::starting_weights;
 use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{ImagesSpec, JobSpec, MasksSpec, OnBroken, TaskName, is_remote};
 use convoy_data::{RecognisedDataset, TaskStats, image_files};
@@ -22,7 +23,6 @@ use self::recipe::Sizing;
 use super::spec::class_list;
 use crate::arguments::NewArguments;
 use crate::shards::{SampleCost, TargetWorkers, min_shard};
-use crate::starting_weights;
 
 /// With fewer images there is no test split or no full batch.
 const MIN_IMAGES: usize = 40;

@@ -6,17 +6,15 @@ use std::process::ExitCode;
 
 use convoy_cli::formatting::{count, grouped, printable};
 use convoy_cli::spec_file::{self, Workload};
+use convoy_cli::starting_weights;
 use convoy_common::spec::{JobSpec, check_message_size, json_schema};
+use convoy_launch::run::hash_local_data;
 use convoy_output::{eprint_line, print_line};
 
 use super::broken_images::check_images;
 use crate::arguments::ValidateArguments;
 use crate::job_locator::JobLocator;
-use crate::run::hash_local_data;
 use crate::shards::{self, ShardContext, TargetWorkers};
-use crate::starting_weights;
-
-pub(crate) use memory::parse_gigabytes;
 
 /// Checks a spec and, without `--no-data`, its data.
 pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode> {

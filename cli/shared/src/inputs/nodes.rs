@@ -11,8 +11,9 @@ use convoy_proto::v1;
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::upload::SETTLE_TIMEOUT;
-
+/// How long to wait for a cluster that has just started or elected a leader. Waiting longer would
+/// not help an outdated cluster.
+pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check again on nodes that have only just joined.
 const SETTLE_POLL_PERIOD: Duration = Duration::from_millis(100);
 

@@ -14,13 +14,10 @@ use convoy_output::eprint_line;
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::nodes::UploadNodes;
+use super::nodes::{SETTLE_TIMEOUT, UploadNodes};
 use crate::interrupt::{Interrupt, before_signal_exit};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How long to wait for a cluster that has just started or elected a leader. Waiting longer would
-/// not help an outdated cluster.
-pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 static IS_UPLOADING: AtomicBool = AtomicBool::new(false);
 

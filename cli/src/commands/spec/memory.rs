@@ -13,16 +13,6 @@ use convoy_output::eprint_line;
 
 use crate::arguments::ValidateArguments;
 
-/// Parses a number of gigabytes and returns bytes.
-pub(crate) fn parse_gigabytes(text: &str) -> Result<u64, String> {
-    let gigabytes = text
-        .parse::<f64>()
-        .ok()
-        .filter(|number| (1e-6..=1e6).contains(number));
-    let bytes = gigabytes.map(|gigabytes| (gigabytes * 1e9) as u64);
-    bytes.ok_or_else(|| "write a number of gigabytes, such as 24 or 0.5".to_owned())
-}
-
 /// Returns a line with the estimate for each device. Fails only if the job certainly can't fit.
 pub(super) fn check(
     arguments: &ValidateArguments,
