@@ -10,6 +10,7 @@ use convoy_cli::spec_file;
 use convoy_cli::starting_weights;
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
+use convoy_common::summary::{Outcome, RunSummary};
 use convoy_launch::archive;
 use convoy_process::{Signal, signal_process};
 use convoy_status::Job;
@@ -52,13 +53,15 @@ pub(super) async fn advance(
             "the trial {job} is running already: wait for its end, and run the sweep again"
         );
     }
-    let mut command =
-        tokio::process::Command::from(run_command(arguments, shared_settings, trial)?);
-    let child = command.spawn().context("cannot start `convoy run`")?;
+    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let summary_file = folder.path().join("summary.json");
+    let command = run_command(arguments, shared_settings, trial, &summary_file)?;
+    let child = tokio::process::Command::from(command).spawn();
+    let mut child = child.context("cannot start `convoy run`")?;
     let pid = child.id();
-    let mut exit = std::pin::pin!(child.wait_with_output());
-    let output = tokio::select! {
-        output = &mut exit => output,
+    let mut exit = std::pin::pin!(child.wait());
+    let status = tokio::select! {
+        status = &mut exit => status,
         _ = stop.changed() => {
             // The child may already have exited.
             let _ = pid.map(|pid| signal_process(pid, Signal::TERM));
@@ -67,26 +70,31 @@ pub(super) async fn advance(
     }?;
     trial.job = newest_run(arguments, &trial.spec.name).await?;
     if !trial.has_finished_round() && !*stop.borrow() {
-        let text = String::from_utf8_lossy(&output.stderr);
-        let error = text.lines().find_map(|line| line.strip_prefix("error: "));
-        trial.failure = Some(error.map_or_else(
-            || format!("its run ended with {}", output.status),
-            str::to_owned,
-        ));
+        let reason = failure_reason(&summary_file);
+        trial.failure = Some(reason.unwrap_or_else(|| format!("its run ended with {status}")));
     }
     Ok(())
+}
+
+/// Why the run failed, if it wrote a summary that says so.
+fn failure_reason(summary_file: &Path) -> Option<String> {
+    let summary: RunSummary = serde_json::from_slice(&std::fs::read(summary_file).ok()?).ok()?;
+    (summary.outcome == Outcome::Failed).then_some(summary.reason)
 }
 
 fn run_command(
     arguments: &SweepArguments,
     shared_settings: &[Setting],
     trial: &Trial,
+    summary_file: &Path,
 ) -> anyhow::Result<Command> {
     let mut command = Command::new(std::env::current_exe().context("this program is gone")?);
     let settings = shared_settings.iter().chain(&trial.settings);
     command
         .args(["run", "--plain", "--resume-or-start", "--work-dir"])
         .arg(&arguments.work_dir)
+        .arg("--summary")
+        .arg(summary_file)
         .arg(format!("--workers={}", arguments.workers.max))
         .arg(format!("--pause-after-epoch={}", trial.epochs))
         .args(arguments.gpus.then_some("--gpus"))
@@ -96,7 +104,7 @@ fn run_command(
         .arg(&arguments.spec.path)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
-        .stderr(Stdio::piped())
+        .stderr(Stdio::null())
         // Only we forward Ctrl-C: a second signal would make the child kill its workers.
         .process_group(0);
     Ok(command)
@@ -116,4 +124,28 @@ async fn newest_run(arguments: &SweepArguments, name: &str) -> anyhow::Result<Op
     };
     let view = async |run: &LocatedJob| Ok(Some(Job::from(run.view.clone())));
     with_run(&arguments.work_dir, &job, view).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use convoy_cli::{result_file, summary};
+
+    use super::*;
+
+    #[test]
+    fn only_the_summary_of_a_failed_run_gives_a_reason() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("summary.json");
+        assert_eq!(failure_reason(&file), None, "the run was killed");
+        let reason = |outcome| {
+            let (reason, view) = ("out of memory".to_owned(), Default::default());
+            let summary = summary::summarise(None, outcome, reason, &view, Duration::ZERO);
+            result_file::write(&file, &summary).unwrap();
+            failure_reason(&file)
+        };
+        assert_eq!(reason(Outcome::Failed).as_deref(), Some("out of memory"));
+        assert_eq!(reason(Outcome::Interrupted), None);
+    }
 }
