@@ -43,47 +43,67 @@ mod submit;
 mod sweep;
 mod users;
 
+use std::process::ExitCode;
+
 use convoy_cli::block_on;
 
-pub(crate) use access::{dashboard, token};
-pub(crate) use audit::audit;
-pub(crate) use bench::bench;
-pub(crate) use cancel::cancel;
-pub(crate) use checkpoint::{export, ls, show};
-pub(crate) use cluster::cluster;
-pub(crate) use completions::completions;
-pub(crate) use data::{check_data, pack_data};
-pub(crate) use demo::demo;
-pub(crate) use describe::describe;
-pub(crate) use doctor::doctor;
-pub(crate) use drain::drain;
-pub(crate) use evaluate::evaluate;
-pub(crate) use events::events;
-pub(crate) use export::export_model;
-pub(crate) use fetch::fetch;
-pub(crate) use forget::forget;
-pub(crate) use fork::fork;
-pub(crate) use host::join;
-pub(crate) use kubernetes::kubernetes;
-pub(crate) use login::login;
-pub(crate) use logs::logs;
-pub(crate) use model::export_network;
-pub(crate) use new::new;
-pub(crate) use nodes::nodes;
-pub(crate) use pause::{pause, resume};
-pub(crate) use predict::predict;
-pub(crate) use ps::ps;
-pub(crate) use queue::{priority, quota, scale};
-pub(crate) use remove::{prune, rm};
-pub(crate) use resubmit::resubmit;
-pub(crate) use run::run;
-pub(crate) use runs::runs;
-pub(crate) use setup::setup;
-pub(crate) use show_data::show_data;
-pub(crate) use spec::{schema, validate};
-pub(crate) use submit::submit;
-pub(crate) use sweep::sweep;
-pub(crate) use users::user;
+use crate::arguments::{CheckpointCommand, Command, DataCommand, ModelCommand};
+
+pub(crate) fn dispatch(command: &Command) -> anyhow::Result<ExitCode> {
+    convoy_process::check_timeouts()?;
+    match command {
+        Command::Run(arguments) => run::run(arguments),
+        Command::Runs(arguments) => runs::runs(arguments),
+        Command::Export(arguments) => export::export_model(arguments),
+        Command::Fork(arguments) => fork::fork(arguments),
+        Command::Sweep(arguments) => sweep::sweep(arguments),
+        Command::Demo(arguments) => demo::demo(arguments),
+        Command::Setup(arguments) => setup::setup(arguments),
+        Command::Doctor(arguments) => doctor::doctor(arguments),
+        Command::Submit(arguments) => submit::submit(arguments),
+        Command::Ps(arguments) => ps::ps(arguments),
+        Command::Nodes(arguments) => nodes::nodes(arguments),
+        Command::Drain(arguments) => drain::drain(arguments),
+        Command::Forget(arguments) => forget::forget(arguments),
+        Command::Describe(arguments) => describe::describe(arguments),
+        Command::Audit(arguments) => audit::audit(arguments),
+        Command::Cancel(arguments) => cancel::cancel(arguments),
+        Command::Scale(arguments) => queue::scale(arguments),
+        Command::Priority(arguments) => queue::priority(arguments),
+        Command::Quota(arguments) => queue::quota(arguments),
+        Command::Pause(arguments) => pause::pause(arguments),
+        Command::Resume(arguments) => pause::resume(arguments),
+        Command::Events(arguments) => events::events(arguments),
+        Command::Fetch(arguments) => fetch::fetch(arguments),
+        Command::New(arguments) => new::new(arguments),
+        Command::Predict(arguments) => predict::predict(arguments),
+        Command::Evaluate(arguments) => evaluate::evaluate(arguments),
+        Command::Logs(arguments) => logs::logs(arguments),
+        Command::Resubmit(arguments) => resubmit::resubmit(arguments),
+        Command::Rm(arguments) => remove::rm(arguments),
+        Command::Prune(arguments) => remove::prune(arguments),
+        Command::Validate(arguments) => spec::validate(arguments),
+        Command::Schema => spec::schema(),
+        Command::Checkpoint(CheckpointCommand::Ls(arguments)) => checkpoint::ls(arguments),
+        Command::Checkpoint(CheckpointCommand::Export(arguments)) => checkpoint::export(arguments),
+        Command::Checkpoint(CheckpointCommand::Show(arguments)) => checkpoint::show(arguments),
+        Command::Model(ModelCommand::Export(arguments)) => model::export_network(arguments),
+        Command::Data(DataCommand::Check(arguments)) => data::check_data(arguments),
+        Command::Data(DataCommand::Pack(arguments)) => data::pack_data(arguments),
+        Command::Data(DataCommand::Show(arguments)) => show_data::show_data(arguments),
+        Command::Top(arguments) => crate::top::top(arguments),
+        Command::Dashboard(arguments) => access::dashboard(arguments),
+        Command::Token(arguments) => access::token(arguments),
+        Command::Chaos(arguments) => convoy_testbed::chaos(arguments),
+        Command::Cluster(arguments) => cluster::cluster(arguments),
+        Command::Join(arguments) => host::join(arguments),
+        Command::Login(arguments) => login::login(arguments),
+        Command::User(arguments) => users::user(arguments),
+        Command::Bench(command) => bench::bench(command),
+        Command::Kubernetes(command) => kubernetes::kubernetes(command),
+        Command::Completions(arguments) => completions::completions(arguments),
+    }
+}
 
 /// Prints the warnings of a job or a node.
 fn print_warnings(warnings: &[String]) {
