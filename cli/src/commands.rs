@@ -39,6 +39,7 @@ mod runs;
 mod setup;
 mod show_data;
 mod spec;
+mod submission;
 mod submit;
 mod sweep;
 mod users;

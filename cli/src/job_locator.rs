@@ -95,7 +95,7 @@ impl JobLocator {
                 );
                 Err(anyhow::Error::from(error).context(hint))
             }
-            (Err(error), _) => Err(explain_job_error(&jobs, id, error).await),
+            (Err(error), _) => explain_job_error(&jobs, id, Err(error)).await,
         }
     }
 

@@ -5,42 +5,37 @@ use convoy_client::{ClientError, JobsClient};
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::nearest;
 
-/// Adds a suggestion if `job` does not exist; passes other errors through.
-pub(crate) async fn explain_job_error(
+/// Adds a suggestion to the `result` of a request about `job`, if there is no such job.
+pub(crate) async fn explain_job_error<T>(
     jobs: &JobsClient,
     job: &JobId,
-    error: ClientError,
-) -> anyhow::Error {
-    if error.is_not_found() {
-        job_not_found(jobs, job).await
-    } else {
-        error.into()
+    result: Result<T, ClientError>,
+) -> anyhow::Result<T> {
+    if !result.as_ref().is_err_and(ClientError::is_not_found) {
+        return Ok(result?);
     }
-}
-
-async fn job_not_found(jobs: &JobsClient, job: &JobId) -> anyhow::Error {
     // Best effort: a failure here must not hide the original error.
     let existing = jobs.list_jobs(false).await.unwrap_or_default();
     let names = existing.iter().map(|existing| existing.job_id.as_str());
-    match nearest(job.as_str(), names) {
+    Err(match nearest(job.as_str(), names) {
         Some(suggestion) => anyhow!("there is no job {job}; did you mean {suggestion}?"),
         None => anyhow!("there is no job {job}; `convoy ps --all` lists those that there are"),
-    }
+    })
 }
 
 /// Like [`explain_job_error`], for a node.
-pub(crate) async fn explain_node_error(
+pub(crate) async fn explain_node_error<T>(
     jobs: &JobsClient,
     node: &NodeId,
-    error: ClientError,
-) -> anyhow::Error {
-    if !error.is_not_found() {
-        return error.into();
+    result: Result<T, ClientError>,
+) -> anyhow::Result<T> {
+    if !result.as_ref().is_err_and(ClientError::is_not_found) {
+        return Ok(result?);
     }
     let existing = jobs.list_nodes().await.unwrap_or_default();
     let names = existing.iter().map(|existing| existing.node_id.as_str());
-    match nearest(node.as_str(), names) {
+    Err(match nearest(node.as_str(), names) {
         Some(suggestion) => anyhow!("there is no node {node}; did you mean {suggestion}?"),
         None => anyhow!("there is no node {node}; `convoy nodes` lists those that there are"),
-    }
+    })
 }

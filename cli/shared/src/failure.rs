@@ -1,7 +1,7 @@
 //! Formats a failed command's error and chooses its exit code.
 
 use std::error::Error;
-use std::fmt;
+use std::io;
 use std::process::ExitCode;
 
 use convoy_client::InvalidEndpoints;
@@ -16,21 +16,22 @@ pub const EXIT_USAGE: u8 = 2;
 pub const EXIT_FAILURE: u8 = 1;
 
 /// Invalid arguments or configuration, where no more specific error type applies.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct UsageError(pub String);
-
-impl fmt::Display for UsageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl Error for UsageError {}
 
 /// Prints the error and returns the matching exit code.
 pub fn report(error: &anyhow::Error) -> ExitCode {
     eprint_line(format_args!("error: {}", error_text(error)));
     ExitCode::from(exit_code(error))
+}
+
+/// Treats a closed standard output as success, as in `convoy logs JOB | head`.
+pub fn ignore_broken_pipe(result: anyhow::Result<ExitCode>) -> anyhow::Result<ExitCode> {
+    result.or_else(|error| match error.downcast_ref().map(io::Error::kind) {
+        Some(io::ErrorKind::BrokenPipe) => Ok(ExitCode::SUCCESS),
+        Some(_) | None => Err(error),
+    })
 }
 
 /// Formats the error and its causes, one per line. Many of our errors include their cause's text,

@@ -96,12 +96,7 @@ async fn download_slice(
             }
             Ok(None) => break,
             Err(ClientError::Rejected { message, .. }) => return Ok(Err(message)),
-            Err(
-                error @ (ClientError::Unreachable(_)
-                | ClientError::ConnectionLost { .. }
-                | ClientError::Untrusted { .. }
-                | ClientError::Malformed { .. }),
-            ) => return Err(error),
+            Err(error) => return Err(error),
         }
     }
     spool.truncate(filled);

@@ -19,11 +19,10 @@ use crate::not_found::explain_job_error;
 pub(crate) fn cancel(arguments: &CancelArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
-        let cancel =
-            async |job: &JobId| match cancel_and_describe(&jobs, job, &arguments.reason).await {
-                Ok(view) => Ok(format_outcome(&view)),
-                Err(error) => Err(explain_job_error(&jobs, job, error).await),
-            };
+        let cancel = async |job: &JobId| {
+            explain_job_error(&jobs, job, jobs.cancel(job, &arguments.reason).await).await?;
+            Ok(format_outcome(&jobs.describe(job).await?))
+        };
         let Some(owner) = &arguments.owner else {
             return Ok(for_each_job(&arguments.jobs, cancel).await);
         };
@@ -55,15 +54,6 @@ fn cancellation_order(mut jobs: Vec<v1::JobSummary>) -> Result<Vec<JobId>, Inval
         (job.workers_live > 0, Reverse(position))
     });
     jobs.into_iter().map(|job| job.job_id.try_into()).collect()
-}
-
-async fn cancel_and_describe(
-    jobs: &JobsClient,
-    job: &JobId,
-    reason: &str,
-) -> Result<v1::JobView, convoy_client::ClientError> {
-    jobs.cancel(job, reason).await?;
-    jobs.describe(job).await
 }
 
 fn format_outcome(view: &v1::JobView) -> String {

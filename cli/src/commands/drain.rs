@@ -29,9 +29,7 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(caller.clone());
     let reason = (!undo).then_some(reason.as_str());
     block_on(async {
-        if let Err(error) = jobs.drain_node(node, reason).await {
-            return Err(explain_node_error(&jobs, node, error).await);
-        }
+        explain_node_error(&jobs, node, jobs.drain_node(node, reason).await).await?;
         if *wait {
             wait_until_drained(caller, node).await?;
         }

@@ -1,8 +1,9 @@
 //! `convoy events`: prints the event log of the cluster or of one job.
 
-use std::io::{self, ErrorKind, Write, stdout};
+use std::io::{Write, stdout};
 use std::process::ExitCode;
 
+use convoy_cli::failure::ignore_broken_pipe;
 use convoy_cli::formatting::{count, one_line};
 use convoy_cli::timestamps::utc;
 use convoy_client::{EventBatch, EventReader, EventsFrom, JobsClient};
@@ -16,16 +17,7 @@ use crate::not_found::explain_job_error;
 /// Prints past events and, with `--follow`, new ones until interrupted.
 pub(crate) fn events(arguments: &EventsArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
-    match block_on(show(&jobs, arguments)) {
-        // `convoy events ... | head` is not an error.
-        Err(error) if is_broken_pipe(&error) => Ok(ExitCode::SUCCESS),
-        result => result.map(|()| ExitCode::SUCCESS),
-    }
-}
-
-fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    let io = error.downcast_ref::<io::Error>();
-    io.is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
+    ignore_broken_pipe(block_on(show(&jobs, arguments)).map(|()| ExitCode::SUCCESS))
 }
 
 async fn show(jobs: &JobsClient, arguments: &EventsArguments) -> anyhow::Result<()> {
@@ -36,11 +28,9 @@ async fn show(jobs: &JobsClient, arguments: &EventsArguments) -> anyhow::Result<
     let job = arguments.job.as_ref();
     let mut reader = EventReader::new(jobs.clone(), job, from);
     let mut page = reader.read().await?;
-    if let Some(job) = job.filter(|_| page.events.is_empty())
+    if let Some(job) = job.filter(|_| page.events.is_empty()) {
         // There may be no such job.
-        && let Err(error) = jobs.describe(job).await
-    {
-        return Err(explain_job_error(jobs, job, error).await);
+        explain_job_error(jobs, job, jobs.describe(job).await).await?;
     }
     loop {
         let has_more = page.more;

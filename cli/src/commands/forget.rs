@@ -15,10 +15,9 @@ pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
     let nodes = NodesClient::new(caller.clone());
     let warnings = block_on(async {
         let view = nodes.describe(node).await;
-        match nodes.remove(node, arguments.force).await {
-            Ok(()) => Ok(view.map(|view| view.warnings).unwrap_or_default()),
-            Err(error) => Err(explain_node_error(&JobsClient::new(caller), node, error).await),
-        }
+        let removed = nodes.remove(node, arguments.force).await;
+        explain_node_error(&JobsClient::new(caller), node, removed).await?;
+        Ok(view.map(|view| view.warnings).unwrap_or_default())
     })?;
     super::print_warnings(&warnings);
     print_line(format_args!("node {node} is forgotten"));

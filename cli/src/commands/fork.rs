@@ -14,22 +14,17 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use clap::Parser;
 use convoy_checkpoint::write_weights;
-use convoy_cli::Interrupts;
 use convoy_cli::audit::{audit_ledger, verdict};
 use convoy_cli::failure::UsageError;
 use convoy_cli::inputs::InputUploader;
 use convoy_cli::settings::{parse_spec, spec_text};
-use convoy_client::JobsClient;
 use convoy_common::inputs::InputKind;
-use convoy_common::limits::MAX_SLOTS;
-use convoy_common::scheduling::{JobRequest, WorkerRange};
-use convoy_common::spec::{ForkSpec, JobSpec, WeightsSource, check_message_size};
-use convoy_launch::run::follow_cluster_job;
-use convoy_output::{eprint_line, print_line};
+use convoy_common::spec::{ForkSpec, JobSpec, WeightsSource};
+use convoy_output::eprint_line;
 
 use super::block_on;
-use super::queue::{check_range, warn_if_too_large};
-use super::resubmit::{check_no_escalation, check_nothing_masked, check_uploads};
+use super::resubmit::{check_permission, check_uploads, original_request};
+use super::submission::{Wait, check_range, submit_job};
 use crate::arguments::{ForkArguments, RunArguments};
 use crate::checkpoints::{Checkpoint, from_job};
 use crate::job_locator::LocatedJob;
@@ -77,20 +72,10 @@ async fn prepare_run(
         work_dir.into(),
     ];
     argv.push(format!("--workers={workers}").into());
-    argv.extend(
-        arguments
-            .settings
-            .iter()
-            .map(|setting| format!("--set={setting}").into()),
-    );
-    let flags = [("--gpus", arguments.gpus), ("--plain", arguments.plain)];
-    argv.extend(
-        flags
-            .iter()
-            .filter(|(_, is_set)| *is_set)
-            .map(|(flag, _)| flag.into()),
-    );
+    argv.extend(arguments.gpus.then(|| "--gpus".into()));
+    argv.extend(arguments.plain.then(|| "--plain".into()));
     let mut run = RunArguments::try_parse_from(argv)?;
+    run.spec.settings.clone_from(&arguments.settings);
     run.options.resume.clone_from(&arguments.resume);
     Ok(NextAction::Run(run.into()))
 }
@@ -105,15 +90,10 @@ async fn submit(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Resul
     }
     let submitted = jobs.spec(id).await?;
     let mut spec = JobSpec::from_masked_json(&submitted.spec_json)?;
-    let permission_hint = || format!("job {id} can be forked by those who can resubmit it");
-    if submitted.is_masked {
-        check_nothing_masked(id, &spec).with_context(permission_hint)?;
-    }
-    if !arguments.as_admin {
-        check_no_escalation(jobs, jobs.caller().clone(), id)
-            .await
-            .with_context(permission_hint)?;
-    }
+    let masked_spec = submitted.is_masked.then_some(&spec);
+    check_permission(jobs, id, masked_spec, arguments.as_admin)
+        .await
+        .with_context(|| format!("job {id} can be forked by those who can resubmit it"))?;
     spec.inputs.retain(|kind, _| *kind == InputKind::Data);
     check_uploads(jobs, id, &spec)
         .await
@@ -125,13 +105,8 @@ async fn submit(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Resul
         inputs: spec.inputs.clone(),
         ..apply_overrides(&spec, arguments)?
     };
-    let mut request = convoy_client::parse_request(submitted.request)?;
-    let parent_workers = WorkerRange {
-        min: request.min_workers,
-        max: submitted.workers,
-    };
+    let (parent_workers, request) = original_request(&submitted)?;
     let workers = arguments.workers.unwrap_or(parent_workers);
-    request.min_workers = workers.min;
     check_range(&fork, workers)?;
     let uploader = InputUploader {
         caller: jobs.caller(),
@@ -142,28 +117,10 @@ async fn submit(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Resul
     };
     uploader.prepare_inputs(&mut fork).await?;
     drop(folder);
-    let spec_json = fork.to_json()?;
-    check_message_size(&spec_json, workers.max.min(MAX_SLOTS))?;
     eprint_line(format_args!("fork: continues {checkpoint}"));
-    submit_and_follow(arguments, jobs, spec_json, workers.max, &request).await
-}
-
-async fn submit_and_follow(
-    arguments: &ForkArguments,
-    jobs: &JobsClient,
-    spec_json: String,
-    workers: u32,
-    request: &JobRequest,
-) -> anyhow::Result<ExitCode> {
-    let started = Instant::now();
-    let interrupts = arguments.wait.then(Interrupts::listen).transpose()?;
-    let job = jobs.submit_with(spec_json, workers, request).await?;
-    print_line(&job);
-    warn_if_too_large(jobs, &job).await;
-    let Some(interrupts) = interrupts else {
-        return Ok(ExitCode::SUCCESS);
-    };
-    follow_cluster_job(jobs.clone(), job, interrupts, arguments.plain, started).await
+    let (plain, started) = (arguments.plain, Instant::now());
+    let wait = arguments.wait.then_some(Wait { plain, started });
+    submit_job(jobs, fork.to_json()?, workers, request, wait).await
 }
 
 /// Validates the overrides, audits the parent, records the fork point in `spec` and returns the

@@ -4,11 +4,11 @@
 mod printer;
 mod selector;
 
-use std::io::{self, ErrorKind, Stdout, stdout};
+use std::io::{Stdout, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use convoy_cli::failure::EXIT_FAILURE;
+use convoy_cli::failure::{EXIT_FAILURE, ignore_broken_pipe};
 use convoy_client::{ClientError, JobsClient, LogFrom};
 use convoy_common::ids::{Incarnation, JobId, WorkerId, WorkerRef};
 use convoy_output::eprint_line;
@@ -31,19 +31,9 @@ const JOB_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Prints the logs and, with `--follow`, new output until the job ends.
 pub(crate) fn logs(arguments: &LogsArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
-    let result = block_on(JobLogReader::new(&jobs, arguments).read(arguments.follow));
-    match result {
-        Ok(true) => Ok(ExitCode::SUCCESS),
-        Ok(false) => Ok(ExitCode::from(EXIT_FAILURE)),
-        // `convoy logs ... | head` is not an error.
-        Err(error) if is_broken_pipe(&error) => Ok(ExitCode::SUCCESS),
-        Err(error) => Err(error),
-    }
-}
-
-fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    let io = error.downcast_ref::<io::Error>();
-    io.is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
+    ignore_broken_pipe(block_on(
+        JobLogReader::new(&jobs, arguments).read(arguments.follow),
+    ))
 }
 
 struct JobLogReader<'a> {
@@ -83,28 +73,31 @@ impl<'a> JobLogReader<'a> {
         }
     }
 
-    /// Prints the logs. Returns whether all of them could be read.
-    async fn read(mut self, follow: bool) -> anyhow::Result<bool> {
+    async fn read(mut self, follow: bool) -> anyhow::Result<ExitCode> {
         let view = self.describe_job().await?;
         if follow {
             return self.follow(view).await;
         }
         self.add_new_workers(&view).map_err(anyhow::Error::msg)?;
         let mut printer = Printer::new(stdout(), self.logs.len() > 1);
-        let mut all_read = true;
         for log in &mut self.logs {
             log.read_to_end(self.jobs, &mut printer).await?;
             printer.finish(log.worker.worker.0, &mut log.line)?;
-            all_read &= !log.has_failed();
         }
-        Ok(all_read)
+        Ok(self.exit_code())
+    }
+
+    /// Success if all logs could be read.
+    fn exit_code(&self) -> ExitCode {
+        let has_failed = |log: &WorkerLog| matches!(log.state, ReadState::Failed(_));
+        match self.logs.iter().any(has_failed) {
+            true => EXIT_FAILURE.into(),
+            false => ExitCode::SUCCESS,
+        }
     }
 
     async fn describe_job(&self) -> anyhow::Result<v1::JobView> {
-        match self.jobs.describe(self.job).await {
-            Ok(view) => Ok(view),
-            Err(error) => Err(explain_job_error(self.jobs, self.job, error).await),
-        }
+        explain_job_error(self.jobs, self.job, self.jobs.describe(self.job).await).await
     }
 
     /// Starts tracking the logs of workers that are new in `view`.
@@ -127,7 +120,7 @@ impl<'a> JobLogReader<'a> {
         Ok(())
     }
 
-    async fn follow(mut self, mut view: v1::JobView) -> anyhow::Result<bool> {
+    async fn follow(mut self, mut view: v1::JobView) -> anyhow::Result<ExitCode> {
         let (mut last_refresh, mut last_reason) = (Instant::now(), String::new());
         let mut printer: Option<Printer<Stdout>> = None;
         loop {
@@ -153,7 +146,7 @@ impl<'a> JobLogReader<'a> {
                 }
             };
             if is_over && self.logs.iter().all(|log| !log.is_open()) {
-                return Ok(self.logs.iter().all(|log| !log.has_failed()));
+                return Ok(self.exit_code());
             }
             if !has_grown {
                 sleep(LOG_POLL_INTERVAL).await;
@@ -230,12 +223,7 @@ impl WorkerLog {
                 self.fail(message);
                 Ok(None)
             }
-            Err(
-                error @ (ClientError::Unreachable(_)
-                | ClientError::ConnectionLost { .. }
-                | ClientError::Untrusted { .. }
-                | ClientError::Malformed { .. }),
-            ) => Err(error.into()),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -249,9 +237,5 @@ impl WorkerLog {
 
     fn is_open(&self) -> bool {
         matches!(self.state, ReadState::Open)
-    }
-
-    fn has_failed(&self) -> bool {
-        matches!(self.state, ReadState::Failed(_))
     }
 }

@@ -14,11 +14,11 @@ use crate::not_found::explain_job_error;
 /// Pauses jobs. Returns at once: `convoy ps` shows when their workers are gone.
 pub(crate) fn pause(arguments: &PauseArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
-    let pause = async |job: &JobId| match jobs.pause(job, &arguments.reason).await {
-        Ok(()) => Ok(format!(
+    let pause = async |job: &JobId| {
+        explain_job_error(&jobs, job, jobs.pause(job, &arguments.reason).await).await?;
+        Ok(format!(
             "job {job} pauses: its workers save its state and leave; `convoy resume {job}` continues it"
-        )),
-        Err(error) => Err(explain_job_error(&jobs, job, error).await),
+        ))
     };
     block_on(async { Ok(for_each_job(&arguments.jobs, pause).await) })
 }
@@ -30,10 +30,8 @@ pub(crate) fn resume(arguments: &ResumeArguments) -> anyhow::Result<ExitCode> {
     } = arguments;
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
     let view = block_on(async {
-        match jobs.resume(job, *from_start).await {
-            Ok(()) => Ok(jobs.describe(job).await.unwrap_or_default()),
-            Err(error) => Err(explain_job_error(&jobs, job, error).await),
-        }
+        explain_job_error(&jobs, job, jobs.resume(job, *from_start).await).await?;
+        Ok(jobs.describe(job).await.unwrap_or_default())
     })?;
     let has_lost_checkpoints = !view.lost_checkpoints.is_empty();
     super::print_warnings(&view.warnings);

@@ -3,17 +3,18 @@
 
 use std::process::ExitCode;
 
+use anyhow::Context;
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, list, or_dash};
 use convoy_cli::formatting::{count, one_line};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
-use convoy_common::scheduling::WorkerRange;
 use convoy_common::spec::JobSpec;
 use convoy_output::{eprint_line, print_line};
 use convoy_status::{Usage, UserUsage};
 
 use super::block_on;
+use super::submission::{check_range, warn_if_too_large};
 use crate::arguments::{
     OutputFormat, PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments,
 };
@@ -33,17 +34,11 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
     let ScaleArguments { job, workers, .. } = arguments;
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
-        let submitted = match jobs.spec(job).await {
-            Ok(submitted) => submitted,
-            Err(error) => return Err(explain_job_error(&jobs, job, error).await),
-        };
-        check_range(&JobSpec::from_masked_json(&submitted.spec_json)?, *workers).map_err(
-            |error| {
-                error.context(format!(
-                    "job {job} keeps the limits of its spec, so other limits need a new job"
-                ))
-            },
-        )?;
+        let submitted = explain_job_error(&jobs, job, jobs.spec(job).await).await?;
+        let spec = JobSpec::from_masked_json(&submitted.spec_json)?;
+        check_range(&spec, *workers).with_context(|| {
+            format!("job {job} keeps the limits of its spec, so other limits need a new job")
+        })?;
         jobs.change(job, Some(*workers), None).await?;
         print_line(match workers.min {
             Some(min) => format!("job {job} now asks for {min} to {} workers", workers.max),
@@ -62,10 +57,7 @@ pub(crate) fn priority(arguments: &PriorityArguments) -> anyhow::Result<ExitCode
     let PriorityArguments { job, priority, .. } = arguments;
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
-        match jobs.change(job, None, Some(*priority)).await {
-            Ok(()) => Ok(()),
-            Err(error) => Err(explain_job_error(&jobs, job, error).await),
-        }
+        explain_job_error(&jobs, job, jobs.change(job, None, Some(*priority)).await).await
     })?;
     print_line(format_args!("job {job} now has {priority} priority"));
     Ok(ExitCode::SUCCESS)
@@ -120,27 +112,6 @@ async fn warn_if_oversubscribed(jobs: &JobsClient) -> anyhow::Result<()> {
         ));
     }
     Ok(())
-}
-
-/// Checks that the spec allows both ends of the worker range.
-pub(super) fn check_range(spec: &JobSpec, workers: WorkerRange) -> anyhow::Result<()> {
-    spec.check_workers(workers.max)?;
-    Ok(spec.check_workers(workers.min_workers())?)
-}
-
-/// Warns if the job can't fit on the current nodes; it is accepted anyway, since nodes may join.
-/// Errors are ignored so that they don't hide the acceptance.
-pub(super) async fn warn_if_too_large(jobs: &JobsClient, job: &JobId) {
-    if let Ok(view) = jobs.describe(job).await
-        && view
-            .scheduling
-            .is_some_and(|scheduling| scheduling.never_fits)
-    {
-        eprint_line(format_args!(
-            "warning: job {job} {}",
-            one_line(&view.reason)
-        ));
-    }
 }
 
 /// Runs `action` for each job, continuing after failures.

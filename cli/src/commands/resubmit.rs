@@ -5,72 +5,70 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use convoy_cli::formatting::printable;
-use convoy_client::{AccountsClient, Caller, JobsClient};
+use convoy_client::{AccountsClient, JobsClient};
 use convoy_common::accounts::Role;
 use convoy_common::ids::JobId;
-use convoy_common::limits::MAX_SLOTS;
-use convoy_common::scheduling::WorkerRange;
-use convoy_common::spec::{JobSpec, check_message_size, is_remote};
-use convoy_output::print_line;
+use convoy_common::scheduling::{JobRequest, WorkerRange};
+use convoy_common::spec::{JobSpec, is_remote};
 use convoy_proto::v1;
 
 use super::block_on;
-use super::queue::{check_range, warn_if_too_large};
+use super::submission::{check_range, submit_job};
 use crate::arguments::ResubmitArguments;
 use crate::not_found::explain_job_error;
 
 pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode> {
-    let caller = arguments.coordinators.caller()?;
-    let jobs = JobsClient::new(caller.clone());
-    let original = &arguments.job;
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
+    let id = &arguments.job;
     block_on(async {
-        let v1::JobSpecReply {
-            spec_json,
-            workers,
-            is_masked,
-            request,
-        } = match jobs.spec(original).await {
-            Ok(submitted) => submitted,
-            Err(error) => return Err(explain_job_error(&jobs, original, error).await),
-        };
-        let mut request = convoy_client::parse_request(request)?;
-        let original_workers = WorkerRange {
-            min: request.min_workers,
-            max: workers,
-        };
-        let workers = arguments.workers.unwrap_or(original_workers);
-        request.min_workers = workers.min;
+        let submitted = explain_job_error(&jobs, id, jobs.spec(id).await).await?;
+        let (workers, mut request) = original_request(&submitted)?;
+        let workers = arguments.workers.unwrap_or(workers);
         request.priority = arguments.priority.unwrap_or(request.priority);
+        let spec = JobSpec::from_masked_json(&submitted.spec_json)?;
+        check_permission(
+            &jobs,
+            id,
+            submitted.is_masked.then_some(&spec),
+            arguments.as_admin,
+        )
+        .await?;
         // Validate here, to give the same error for too many workers as `convoy submit`.
-        let spec = JobSpec::from_masked_json(&spec_json)?;
-        if is_masked {
-            check_nothing_masked(original, &spec)?;
-        }
-        if !arguments.as_admin {
-            check_no_escalation(&jobs, caller, original).await?;
-        }
         check_range(&spec, workers)?;
-        check_message_size(&spec_json, workers.max.min(MAX_SLOTS))?;
         if !spec.inputs.is_empty() {
-            check_uploads(&jobs, original, &spec).await?;
+            check_uploads(&jobs, id, &spec).await?;
         }
-        let job = jobs.submit_with(spec_json, workers.max, &request).await?;
-        print_line(&job);
-        warn_if_too_large(&jobs, &job).await;
-        Ok(ExitCode::SUCCESS)
+        submit_job(&jobs, submitted.spec_json, workers, request, None).await
     })
 }
 
-/// Fails if the spec of another user would run with the rights of an admin.
-pub(super) async fn check_no_escalation(
+/// The workers and the scheduling options with which a job was submitted.
+pub(super) fn original_request(
+    submitted: &v1::JobSpecReply,
+) -> anyhow::Result<(WorkerRange, JobRequest)> {
+    let request = convoy_client::parse_request(submitted.request.clone())?;
+    let (min, max) = (request.min_workers, submitted.workers);
+    Ok((WorkerRange { min, max }, request))
+}
+
+/// Fails if the caller may not reuse the job's spec: if it came with secrets masked out, or belongs
+/// to another user and would run with the rights of an admin, unless `as_admin` allows that.
+pub(super) async fn check_permission(
     jobs: &JobsClient,
-    caller: Caller,
     original: &JobId,
+    masked_spec: Option<&JobSpec>,
+    as_admin: bool,
 ) -> anyhow::Result<()> {
+    masked_spec.map_or(Ok(()), |spec| check_nothing_masked(original, spec))?;
+    if as_admin {
+        return Ok(());
+    }
     let Some(owner) = convoy_status::Job::from(jobs.describe(original).await?).owner else {
         return Ok(());
     };
-    let identity = AccountsClient::new(caller).identify().await?;
+    let identity = AccountsClient::new(jobs.caller().clone())
+        .identify()
+        .await?;
     if identity.role == Some(Role::Admin) && identity.user != owner {
         bail!(
             "job {original} belongs to {}, and would run with your rights as an admin: let them resubmit it, or read its spec and add --as-admin",
@@ -81,7 +79,7 @@ pub(super) async fn check_no_escalation(
 }
 
 /// Fails if secrets may have been masked out of `spec`.
-pub(super) fn check_nothing_masked(original: &JobId, spec: &JobSpec) -> anyhow::Result<()> {
+fn check_nothing_masked(original: &JobId, spec: &JobSpec) -> anyhow::Result<()> {
     let is_web = |path: &PathBuf| is_remote(path) && path.to_string_lossy().starts_with("http");
     let masked = if !spec.env.is_empty() {
         let names = Vec::from_iter(spec.env.keys().map(|name| printable(name)));

@@ -4,21 +4,18 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use convoy_cli::Interrupts;
 use convoy_cli::failure::UsageError;
 use convoy_cli::inputs::InputUploader;
 use convoy_cli::{spec_file, starting_weights};
 use convoy_client::JobsClient;
 use convoy_common::inputs::InputKind;
-use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::JobRequest;
-use convoy_common::spec::{DataFiles, JobSpec, check_message_size};
+use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_data::DataSource;
-use convoy_launch::run::follow_cluster_job;
-use convoy_output::{eprint_line, print_line};
+use convoy_output::eprint_line;
 
 use super::block_on;
-use super::queue::{check_range, warn_if_too_large};
+use super::submission::{Wait, check_range, submit_job};
 use crate::arguments::SubmitArguments;
 use crate::job_locator::JobLocator;
 use crate::shards::{self, ShardContext, TargetWorkers};
@@ -34,11 +31,10 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     let request = job_request(arguments)?;
     starting_weights::check_built_in_metric(&spec, &spec.model)?;
     let folder = arguments.spec.folder()?;
-    let caller = arguments.coordinators.caller()?;
-    let jobs = JobsClient::new(caller.clone());
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
         let uploader = InputUploader {
-            caller: &caller,
+            caller: jobs.caller(),
             folder: &folder,
             always_uploads: arguments.upload,
             plain: arguments.plain,
@@ -61,28 +57,14 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         };
         let warning = shards::warning(&spec, shard_context, workers);
         warning.iter().for_each(eprint_line);
-        let spec_json = spec.to_json()?;
-        // A single agent runs at most `MAX_SLOTS` workers.
-        check_message_size(&spec_json, arguments.workers.max.min(MAX_SLOTS))?;
-        // Handle signals before submitting, so that Ctrl-C can cancel the job.
-        let interrupts = arguments.wait.then(Interrupts::listen).transpose()?;
-        let job = jobs
-            .submit_with(spec_json, arguments.workers.max, &request)
-            .await?;
-        print_line(&job);
-        warn_if_too_large(&jobs, &job).await;
-        match interrupts {
-            None => Ok(ExitCode::SUCCESS),
-            Some(interrupts) => {
-                follow_cluster_job(jobs, job, interrupts, arguments.plain, started).await
-            }
-        }
+        let plain = arguments.plain;
+        let wait = arguments.wait.then_some(Wait { plain, started });
+        submit_job(&jobs, spec.to_json()?, arguments.workers, request, wait).await
     })
 }
 
 fn job_request(arguments: &SubmitArguments) -> Result<JobRequest, UsageError> {
     let mut request = JobRequest {
-        min_workers: arguments.workers.min,
         priority: arguments.priority,
         ..JobRequest::default()
     };
@@ -105,7 +87,7 @@ pub(super) fn has_local_data(spec: &JobSpec, folder: &Path, trusts_folders: bool
         true => source.missing_path(),
         false => source.missing_on_node(),
     };
-    missing.is_none() && source.local_paths().count() == spec.data.files.locations().len()
+    missing.is_none() && spec_file::download_store(spec).is_none()
 }
 
 /// Inspects the data, if this machine has them, and prints any notes. An error is fatal only for

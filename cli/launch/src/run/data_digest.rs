@@ -5,6 +5,7 @@ use std::path::Path;
 
 use convoy_cleanup::names::INPUTS_FOLDER;
 use convoy_cli::display::TransferBar;
+use convoy_cli::spec_file::download_store;
 use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_common::task::Task;
 use convoy_data::{DataSource, Delivery};
@@ -41,10 +42,10 @@ pub fn hash_local_data(
     task: Option<&Task>,
     work_dir: &Path,
 ) -> anyhow::Result<Option<FileList>> {
-    let data = DataSource::new(spec, Path::new("/"));
-    if data.local_paths().count() < spec.data.files.locations().len() {
+    if download_store(spec).is_some() {
         return Ok(None);
     }
+    let data = DataSource::new(spec, Path::new("/"));
     let folder = Store::folder_from_env().unwrap_or_else(|| work_dir.join(INPUTS_FOLDER));
     let (store, bar) = (Store::new(folder, None), TransferBar::start(true));
     let stamps = store.stamps(&data.origin().key());

@@ -12,15 +12,14 @@ use convoy_cli::settings::Setting;
 use convoy_cli::spec_file::check_data;
 use convoy_client::{AccountsClient, ClientError, JobsClient};
 use convoy_common::ids::JobId;
-use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
-use convoy_common::spec::{JobSpec, check_message_size};
+use convoy_common::spec::JobSpec;
 use convoy_output::eprint_line;
 use convoy_status::{Job, JobState, JobSummary};
 use tokio::sync::watch;
 
 use super::trial::Trial;
-use crate::commands::queue::{check_range, warn_if_too_large};
+use crate::commands::submission::{check_range, check_size, warn_if_too_large};
 use crate::commands::submit::has_local_data;
 
 const PAUSE_REASON: &str = "its sweep continues it if it is among the best";
@@ -89,7 +88,7 @@ impl ClusterQueue {
             },
         };
         uploader.prepare_inputs(&mut trial.spec).await?;
-        check_message_size(&trial.spec.to_json()?, self.workers.max.min(MAX_SLOTS))?;
+        check_size(&trial.spec.to_json()?, self.workers)?;
         Ok(trial)
     }
 
@@ -105,12 +104,6 @@ impl ClusterQueue {
         }
         let id = self.find_or_submit(trial).await?;
         trial.job = Some(self.jobs.describe(&id).await?.into());
-        let state = |trial: &Trial| {
-            trial
-                .job
-                .as_ref()
-                .map_or(JobState::Unknown, |job| job.state)
-        };
         // Resume in any state: a job that is still saving its state does not show as paused yet.
         if !trial.has_finished_round() {
             let resumed = self.jobs.resume(&id, false).await;
@@ -120,7 +113,11 @@ impl ClusterQueue {
             result = self.follow(&id, trial) => result?,
             _ = stop.changed() => return Ok(()),
         }
-        if !state(trial).has_ended() && state(trial) != JobState::Paused {
+        let state = trial
+            .job
+            .as_ref()
+            .map_or(JobState::Unknown, |job| job.state);
+        if !state.has_ended() && state != JobState::Paused {
             let paused = self.jobs.pause(&id, PAUSE_REASON).await;
             self.refresh_after(paused, &id, trial).await?;
         }

@@ -1,0 +1,69 @@
+//! The last steps of every command that sends a job to a cluster: checks that need no cluster, the
+//! submission itself, and following the job.
+
+use std::process::ExitCode;
+use std::time::Instant;
+
+use convoy_cli::Interrupts;
+use convoy_cli::formatting::one_line;
+use convoy_client::JobsClient;
+use convoy_common::ids::JobId;
+use convoy_common::limits::MAX_SLOTS;
+use convoy_common::scheduling::{JobRequest, WorkerRange};
+use convoy_common::spec::{JobSpec, SpecTooLong, check_message_size};
+use convoy_launch::run::follow_cluster_job;
+use convoy_output::{eprint_line, print_line};
+
+/// How `--wait` follows a job.
+pub(super) struct Wait {
+    pub(super) plain: bool,
+    /// The start of the wall time in the summary.
+    pub(super) started: Instant,
+}
+
+/// Submits a job and prints its id. `workers` overrides the minimum in `request`.
+pub(super) async fn submit_job(
+    jobs: &JobsClient,
+    spec_json: String,
+    workers: WorkerRange,
+    mut request: JobRequest,
+    wait: Option<Wait>,
+) -> anyhow::Result<ExitCode> {
+    check_size(&spec_json, workers)?;
+    request.min_workers = workers.min;
+    // Handle signals before submitting, so that Ctrl-C can cancel the job.
+    let interrupts = wait.is_some().then(Interrupts::listen).transpose()?;
+    let job = jobs.submit_with(spec_json, workers.max, &request).await?;
+    print_line(&job);
+    warn_if_too_large(jobs, &job).await;
+    let Some((wait, interrupts)) = wait.zip(interrupts) else {
+        return Ok(ExitCode::SUCCESS);
+    };
+    follow_cluster_job(jobs.clone(), job, interrupts, wait.plain, wait.started).await
+}
+
+/// Checks that the spec fits into the message to one agent, which has at most `MAX_SLOTS` workers.
+pub(super) fn check_size(spec_json: &str, workers: WorkerRange) -> Result<(), SpecTooLong> {
+    check_message_size(spec_json, workers.max.min(MAX_SLOTS))
+}
+
+/// Checks that the spec allows both ends of the worker range.
+pub(super) fn check_range(spec: &JobSpec, workers: WorkerRange) -> anyhow::Result<()> {
+    spec.check_workers(workers.max)?;
+    Ok(spec.check_workers(workers.min_workers())?)
+}
+
+/// Warns if the job can't fit on the current nodes; it is accepted anyway, since nodes may join.
+/// Errors are ignored so that they don't hide the acceptance.
+pub(super) async fn warn_if_too_large(jobs: &JobsClient, job: &JobId) {
+    if let Ok(view) = jobs.describe(job).await
+        && view
+            .scheduling
+            .is_some_and(|scheduling| scheduling.never_fits)
+    {
+        eprint_line(format_args!(
+            "warning: job {job} {}",
+            one_line(&view.reason)
+        ));
+    }
+}
