@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use convoy_access::tls::{Authority, Credentials, Identity};
 use convoy_access::tokens::KeyTokens;
 use convoy_access::{ClusterKey, TOKEN_VARIABLE, Token};
@@ -39,14 +39,6 @@ pub(crate) struct ClusterSelection {
     pub(crate) key: Option<PathBuf>,
 }
 
-/// The addresses and credential files of the selected cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Target {
-    coordinators: Vec<CoordinatorAddress>,
-    key: Option<PathBuf>,
-    token_file: Option<PathBuf>,
-}
-
 /// Resolves the cluster and reads its credentials. `authority` is a coordinator's credentials
 /// folder, from `--credentials`.
 ///
@@ -57,9 +49,9 @@ pub(crate) fn endpoints(
     authority: Option<&Path>,
 ) -> anyhow::Result<Endpoints> {
     let is_key_named = flags.key.is_some() || non_empty_var(CLUSTER_KEY_VARIABLE).is_some();
-    let Target {
+    let ClusterConfig {
         coordinators,
-        key,
+        cluster_key: key,
         token_file,
     } = resolve_target(flags, selection_from_env()?, load_configuration)?;
     let credentials =
@@ -129,58 +121,31 @@ fn resolve_target(
     flags: ClusterSelection,
     variables: ClusterSelection,
     file: impl FnOnce() -> anyhow::Result<Configuration>,
-) -> anyhow::Result<Target> {
-    if let Some(coordinators) = flags.coordinators {
-        let key = flags.key.or(variables.key);
-        return Ok(Target {
-            coordinators,
-            key,
-            token_file: None,
-        });
-    }
-    if let Some(name) = flags.cluster {
-        let ClusterConfig {
-            coordinators,
-            cluster_key,
-            token_file,
-        } = file()?.cluster(&name)?;
-        let key = flags.key.or(cluster_key).or(variables.key);
-        return Ok(Target {
-            coordinators,
-            key,
-            token_file,
-        });
-    }
-    let key = flags.key.or(variables.key);
-    let configured = match (variables.coordinators, variables.cluster) {
-        (Some(_), Some(_)) => {
-            let message = format!(
-                "{COORDINATORS_VARIABLE} and {CLUSTER_VARIABLE} are both set: unset one of them"
-            );
-            return Err(UsageError(message).into());
-        }
-        (Some(coordinators), None) => {
-            return Ok(Target {
-                coordinators,
-                key,
-                token_file: None,
-            });
-        }
-        (None, Some(name)) => Some(file()?.cluster(&name)?),
-        (None, None) => file()?.default_cluster(),
+) -> anyhow::Result<ClusterConfig> {
+    let at = |coordinators| ClusterConfig {
+        coordinators,
+        cluster_key: None,
+        token_file: None,
     };
-    Ok(match configured {
-        Some(configured) => Target {
-            coordinators: configured.coordinators,
-            key: key.or(configured.cluster_key),
-            token_file: configured.token_file,
-        },
-        None => Target {
-            coordinators: vec![DEFAULT_ADDRESS.parse()?],
-            key,
-            token_file: None,
-        },
-    })
+    let is_named_by_flag = flags.cluster.is_some();
+    let (coordinators, name) = match (flags.coordinators, flags.cluster) {
+        (None, None) => (variables.coordinators, variables.cluster),
+        (Some(coordinators), _) => (Some(coordinators), None),
+        (None, name) => (None, name),
+    };
+    let mut target = match (coordinators, name) {
+        (Some(_), Some(_)) => bail!(UsageError(format!(
+            "{COORDINATORS_VARIABLE} and {CLUSTER_VARIABLE} are both set: unset one of them"
+        ))),
+        (Some(coordinators), None) => at(coordinators),
+        (None, Some(name)) => file()?.cluster(&name)?,
+        (None, None) => (file()?.default_cluster()).unwrap_or(at(vec![DEFAULT_ADDRESS.parse()?])),
+    };
+    target.cluster_key = match is_named_by_flag {
+        true => flags.key.or(target.cluster_key).or(variables.key),
+        false => flags.key.or(variables.key).or(target.cluster_key),
+    };
+    Ok(target)
 }
 
 /// Used when no cluster is selected.
@@ -292,8 +257,10 @@ mod tests {
             })
         };
         match resolve_target(flags.clone(), variables.clone(), file) {
-            Ok(Target {
-                coordinators, key, ..
+            Ok(ClusterConfig {
+                coordinators,
+                cluster_key: key,
+                ..
             }) => {
                 let key = key.map_or_else(|| "-".to_owned(), |key| key.display().to_string());
                 format!("{} {key}", coordinators[0].host())

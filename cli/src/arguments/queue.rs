@@ -2,10 +2,11 @@
 
 use clap::{Args, Subcommand};
 use convoy_cli::arguments::{ClusterFlags, job_id};
-use convoy_common::ids::{InvalidId, JobId, UserName};
+use convoy_common::ids::{JobId, UserName};
 use convoy_common::scheduling::{Priority, WorkerRange};
 
 use super::OutputFormat;
+use super::access::user_name;
 
 #[derive(Debug, Args)]
 pub(crate) struct ScaleArguments {
@@ -56,8 +57,4 @@ pub(crate) enum QuotaCommand {
         #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
         output: OutputFormat,
     },
-}
-
-fn user_name(text: &str) -> Result<UserName, InvalidId> {
-    UserName::try_from(text.to_owned())
 }
