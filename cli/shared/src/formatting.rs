@@ -20,6 +20,12 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
+/// `1,200/5,000`, or `1,200` if the total is unknown.
+pub fn fraction(done: Option<u64>, total: Option<u64>) -> Option<String> {
+    let total = total.map(|total| format!("/{}", grouped(total)));
+    Some(grouped(done?) + &total.unwrap_or_default())
+}
+
 /// [`duration`] of milliseconds.
 pub fn duration_ms(ms: u64) -> String {
     duration(Duration::from_millis(ms))

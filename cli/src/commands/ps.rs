@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, job_state, list, or_dash};
-use convoy_cli::formatting::{grouped, one_line, percent, rate};
+use convoy_cli::formatting::{fraction, one_line, percent, rate};
 use convoy_cli::queue;
 use convoy_cli::timestamps::{age, now_unix_ms};
 use convoy_client::JobsClient;
@@ -26,15 +26,13 @@ const COLUMNS: [Column<JobRow>; 12] = [
     Column::always("STATE", |row| job_state(row.job.state)),
     Column::always("WORKERS", |row| Cell::new(queue::workers(&row.job))),
     Column::wide("GENERATION", |row| Cell::new(row.job.generation)),
-    Column::always("STEP", |row| progress_cell(row.job.step, row.job.steps)),
+    Column::always("STEP", |row| or_dash(fraction(row.job.step, row.job.steps))),
     Column::wide("EPOCH", |JobRow { job, .. }| {
         // Epochs are displayed from 1 and capped at the total.
         let epoch = job.epoch.map(|epoch| u64::from(epoch) + 1);
         let epochs = job.epochs.map(u64::from);
-        progress_cell(
-            epoch.map(|current| current.min(epochs.unwrap_or(current))),
-            epochs,
-        )
+        let epoch = epoch.map(|current| current.min(epochs.unwrap_or(current)));
+        or_dash(fraction(epoch, epochs))
     }),
     Column::wide("LOSS", |row| {
         or_dash(row.job.loss.map(|loss| format!("{loss:.3}")))
@@ -125,14 +123,6 @@ fn table(jobs: Vec<JobSummary>, is_wide: bool) -> comfy_table::Table {
     }
     let rows = jobs.into_iter().map(|job| JobRow { job, now_unix_ms });
     list(&columns, is_wide, &rows.collect::<Vec<_>>())
-}
-
-/// Formats `1,200/5,000`, omitting unknown parts.
-fn progress_cell(done: Option<u64>, total: Option<u64>) -> Cell {
-    or_dash(done.map(|done| match total {
-        Some(total) => format!("{}/{}", grouped(done), grouped(total)),
-        None => grouped(done),
-    }))
 }
 
 #[cfg(test)]

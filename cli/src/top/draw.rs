@@ -10,7 +10,7 @@ mod theme;
 use convoy_cli::formatting::one_line;
 use convoy_cli::timestamps::utc;
 use ratatui::Frame;
-use ratatui::layout::{Constraint, Flex, Layout, Rect};
+use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Clear, Padding, Paragraph, Wrap};
 
@@ -146,11 +146,5 @@ fn centered_area(area: Rect, text: &str) -> Rect {
     });
     let height = u16::try_from(lines.sum::<usize>()).unwrap_or(u16::MAX);
     let height = height.saturating_add(2).min(area.height);
-    let [area] = Layout::horizontal([Constraint::Length(width)])
-        .flex(Flex::Center)
-        .areas(area);
-    let [area] = Layout::vertical([Constraint::Length(height)])
-        .flex(Flex::Center)
-        .areas(area);
-    area
+    area.centered(Constraint::Length(width), Constraint::Length(height))
 }

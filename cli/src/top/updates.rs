@@ -7,8 +7,7 @@ use std::time::Duration;
 use convoy_cli::formatting::one_line;
 use convoy_client::{Caller, CoordinatorsClient, EventBatch, EventReader, EventsFrom, JobsClient};
 use convoy_common::ids::JobId;
-use convoy_proto::v1;
-use convoy_status::{Cluster, Event, Job, JobSummary, Node};
+use convoy_status::{Cluster, Event, Job, JobState, JobSummary, Node};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
@@ -163,7 +162,7 @@ async fn watch_job(jobs: JobsClient, job: JobId, sender: mpsc::Sender<Update>) {
         match jobs.watch(&job).await {
             Ok(mut views) => {
                 while let Ok(Some(view)) = views.next().await {
-                    let is_over = is_over(&view);
+                    let is_over = JobState::from(view.state()).has_ended();
                     send(&sender, Update::Job(Box::new(view.into()))).await;
                     if is_over {
                         return;
@@ -177,8 +176,4 @@ async fn watch_job(jobs: JobsClient, job: JobId, sender: mpsc::Sender<Update>) {
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-fn is_over(view: &v1::JobView) -> bool {
-    convoy_status::JobState::from(view.state()).has_ended()
 }

@@ -1,10 +1,11 @@
 //! Draws the four tables of `convoy top`: nodes, jobs, workers and events.
 
-use convoy_cli::formatting::{grouped, memory, one_line};
+use convoy_cli::formatting::{fraction, grouped, memory, one_line};
 use convoy_cli::queue;
 use convoy_cli::timestamps::{age, utc};
 use convoy_status::{JobState, JobSummary, NodeState};
 use ratatui::Frame;
+use ratatui::layout::Constraint::Length;
 use ratatui::layout::{Constraint, Rect};
 use ratatui::style::Style;
 use ratatui::text::Line;
@@ -46,30 +47,21 @@ pub(super) fn nodes(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, are
     let names = top.nodes.items().iter().map(|node| node.node.as_str());
     let widths = [
         name_width(names),
-        length(6),
-        length(5),
-        length(8),
-        length(14),
+        Length(6),
+        Length(5),
+        Length(8),
+        Length(14),
         REST,
     ];
     let header = ["NODE", "STATE", "SLOTS", "CPU", "MEMORY", "REASON"];
     let table = Table::new(rows.collect::<Vec<_>>(), widths).header(Row::new(header));
-    render(
-        table,
-        &mut top.nodes,
-        top.focus == Pane::Nodes,
-        theme,
-        frame,
-        area,
-    );
+    let has_focus = top.focus == Pane::Nodes;
+    render(table, &mut top.nodes, has_focus, theme, frame, area);
 }
 
 pub(super) fn jobs(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, area: Rect) {
     let rows = top.jobs.items().iter().map(|job| {
-        let step = match (job.step, job.steps) {
-            (Some(step), Some(steps)) => Some(format!("{}/{}", grouped(step), grouped(steps))),
-            (step, _) => step.map(grouped),
-        };
+        let step = fraction(job.step, job.steps);
         let since = job.submitted_unix_ms;
         let cells = [
             job.job.clone(),
@@ -99,23 +91,17 @@ pub(super) fn jobs(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, area
     let metric_widths = evaluations.map(|evaluation| evaluation.test_text(1).chars().count());
     let widths = [
         name_width(names),
-        length(8),
-        length(7),
-        length(step),
-        length(7),
-        length(metric_widths.max().unwrap_or(0).clamp(4, 24) as u16),
+        Length(8),
+        Length(7),
+        Length(step),
+        Length(7),
+        Length(metric_widths.max().unwrap_or(0).clamp(4, 24) as u16),
         REST,
     ];
     let header = ["JOB", "STATE", "WORKERS", "STEP", "AGE", "TEST", "REASON"];
     let table = Table::new(rows.collect::<Vec<_>>(), widths).header(Row::new(header));
-    render(
-        table,
-        &mut top.jobs,
-        top.focus == Pane::Jobs,
-        theme,
-        frame,
-        area,
-    );
+    let has_focus = top.focus == Pane::Jobs;
+    render(table, &mut top.jobs, has_focus, theme, frame, area);
 }
 
 /// Formats `ada, #2, in 5 min: REASON`. Separate columns would leave no space for the reason.
@@ -166,12 +152,12 @@ pub(super) fn workers(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, a
         .iter()
         .map(|worker| worker.node.as_str());
     let widths = [
-        length(6),
+        Length(6),
         name_width(names),
-        length(8),
-        length(7),
-        length(10),
-        length(9),
+        Length(8),
+        Length(7),
+        Length(10),
+        Length(9),
         REST,
     ];
     let header = [
@@ -183,16 +169,9 @@ pub(super) fn workers(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, a
         "",
         "NEWEST STEPS",
     ];
-    let header = header.map(Line::from);
     let table = Table::new(rows.collect::<Vec<_>>(), widths).header(Row::new(header));
-    render(
-        table,
-        &mut top.workers,
-        top.focus == Pane::Workers,
-        theme,
-        frame,
-        area,
-    );
+    let has_focus = top.focus == Pane::Workers;
+    render(table, &mut top.workers, has_focus, theme, frame, area);
 }
 
 pub(super) fn events(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, area: Rect) {
@@ -218,17 +197,11 @@ pub(super) fn events(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, ar
         .items()
         .iter()
         .filter_map(|event| event.job.as_deref());
-    let widths = [length(8), name_width(names), REST];
+    let widths = [Length(8), name_width(names), REST];
     let header = ["TIME", "JOB", "WHAT HAPPENED"];
     let table = Table::new(rows.collect::<Vec<_>>(), widths).header(Row::new(header));
-    render(
-        table,
-        &mut top.events,
-        top.focus == Pane::Events,
-        theme,
-        frame,
-        area,
-    );
+    let has_focus = top.focus == Pane::Events;
+    render(table, &mut top.events, has_focus, theme, frame, area);
 }
 
 fn render<T>(
@@ -263,15 +236,11 @@ fn or_dash(text: Option<String>) -> String {
     text.unwrap_or_else(|| "-".to_owned())
 }
 
-fn length(columns: u16) -> Constraint {
-    Constraint::Length(columns)
-}
-
 /// The width of the longest name, clamped.
 fn name_width<'a>(names: impl Iterator<Item = &'a str>) -> Constraint {
     let longest = names
         .map(|name| name.chars().count())
         .max()
         .unwrap_or_default();
-    Constraint::Length(longest.clamp(4, MAX_NAME_WIDTH) as u16)
+    Length(longest.clamp(4, MAX_NAME_WIDTH) as u16)
 }
