@@ -35,11 +35,7 @@ fn read_tail(log: &Path) -> io::Result<String> {
 /// Removes control characters and truncates the line.
 fn sanitize(line: &str) -> String {
     let line: String = line.chars().filter(|c| !c.is_control()).collect();
-    let end = (0..=MAX_LAST_LINE_BYTES.min(line.len()))
-        .rev()
-        .find(|end| line.is_char_boundary(*end))
-        .unwrap_or(0);
-    line[..end].to_owned()
+    line[..line.floor_char_boundary(MAX_LAST_LINE_BYTES)].to_owned()
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use convoy_common::summary::RunSummary;
 use convoy_files::FileError;
 use serde::{Deserialize, Serialize};
 
-use super::job_number::{coordinator_data_dir, newest_first};
+use super::job_number::{JobClaim, coordinator_data_dir, newest_first};
 use super::preflight::{PreparedRun, SpecFile};
 use crate::allocation::SlurmStep;
 
@@ -59,13 +59,14 @@ pub(super) fn newest_summary(
     }
     // Forks and `--set` variants share the name, so compare the specs.
     let mut variant = None;
-    for job in newest_first(&spec.name, &work_dir)? {
-        match read_record(&record_path(&work_dir, &job))? {
+    let runs = newest_first(&spec.name, &work_dir)?;
+    for job in runs.iter().map(JobClaim::job) {
+        match read_record(&record_path(&work_dir, job))? {
             Some(run) if spec_file::is_same_spec(&run.spec_json, &spec, folder) => {
                 return Ok(Some(run.summary));
             }
             Some(_) => variant = variant.or(Some(job)),
-            None if coordinator_data_dir(&work_dir, &job).is_dir() => break,
+            None if coordinator_data_dir(&work_dir, job).is_dir() => break,
             None => {}
         }
     }
@@ -84,7 +85,9 @@ pub(super) fn summary_before_requeue(file: &SpecFile, work_dir: &Path) -> Option
     let step = SlurmStep::from_env().filter(|step| step.restarts > 0)?;
     let (spec, folder) = (pinned_spec(file).ok()?, &file.folder);
     let jobs = newest_first(&spec.name, work_dir).ok()?;
-    let mut runs = jobs.filter_map(|job| read_record(&record_path(work_dir, &job)).ok()?);
+    let mut runs = jobs
+        .iter()
+        .filter_map(|run| read_record(&record_path(work_dir, run.job())).ok()?);
     let is_earlier = |(job, restarts)| job == step.job && restarts < step.restarts;
     let run = runs.find(|run| {
         run.slurm.is_some_and(is_earlier) && spec_file::is_same_spec(&run.spec_json, &spec, folder)

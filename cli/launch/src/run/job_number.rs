@@ -69,7 +69,11 @@ pub(crate) fn max_number(
     checkpoint_root: &Path,
     work_dir: &Path,
 ) -> Result<u64, FileError> {
-    Ok(max_number_in(name, checkpoint_root)?.max(max_number_in(name, work_dir)?))
+    let numbers = [
+        numbers_in(name, checkpoint_root)?,
+        numbers_in(name, work_dir)?,
+    ];
+    Ok(numbers.into_iter().flatten().max().unwrap_or(0))
 }
 
 /// Reserves the next number above both [`max_number`] and `floor` by creating its folders.
@@ -118,14 +122,9 @@ pub(crate) fn all_unfinished(
     work_dir: &Path,
     requested: Option<&JobId>,
 ) -> anyhow::Result<impl Iterator<Item = JobClaim>> {
-    let runs = runs(name, work_dir)?.into_iter();
-    let matching = runs.filter(move |(_, job)| requested.is_none_or(|requested| requested == job));
-    let unfinished = matching.filter(move |(_, job)| coordinator_data_dir(work_dir, job).is_dir());
-    Ok(unfinished.map(|(number, job)| JobClaim {
-        job,
-        number,
-        folders: Vec::new(),
-    }))
+    let runs = newest_first(name, work_dir)?.into_iter();
+    let matching = runs.filter(move |run| requested.is_none_or(|job| *job == run.job));
+    Ok(matching.filter(move |run| coordinator_data_dir(work_dir, &run.job).is_dir()))
 }
 
 /// Returns a run of this name whose coordinator holds its lock.
@@ -138,24 +137,20 @@ pub fn find_running(name: &str, work_dir: &Path) -> anyhow::Result<Option<JobId>
             File::open(coordinator_data_dir(work_dir, job).join(convoy_coordinator::LOCK_FILE));
         lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
     };
-    Ok(newest_first(name, work_dir)?.find(is_locked))
+    let runs = newest_first(name, work_dir)?;
+    Ok(runs
+        .iter()
+        .map(JobClaim::job)
+        .find(|job| is_locked(job))
+        .cloned())
 }
 
 /// Returns all runs of this name that have a folder, newest first.
-pub(crate) fn newest_first(
-    name: &str,
-    work_dir: &Path,
-) -> Result<impl Iterator<Item = JobId>, FileError> {
-    let runs = runs(name, work_dir)?;
-    Ok(runs.into_iter().map(|(_, job)| job))
-}
-
-/// Like [`newest_first`], with the job numbers.
-fn runs(name: &str, work_dir: &Path) -> Result<Vec<(u64, JobId)>, FileError> {
+pub(crate) fn newest_first(name: &str, work_dir: &Path) -> Result<Vec<JobClaim>, FileError> {
     let mut numbers = numbers_in(name, work_dir)?;
     numbers.sort_unstable_by(|a, b| b.cmp(a));
-    let with_id = |number| Some((number, JobId::try_from(format!("{name}-{number}")).ok()?));
-    Ok(numbers.into_iter().filter_map(with_id).collect())
+    let claim = |number| JobClaim::existing(name, number).ok();
+    Ok(numbers.into_iter().filter_map(claim).collect())
 }
 
 /// The data folder of a run's coordinator, which exists while the run is unfinished.
@@ -199,12 +194,6 @@ fn create_all(folders: &[PathBuf]) -> Result<bool, FileError> {
         };
     }
     Ok(true)
-}
-
-/// The largest number of a folder `NAME-NUMBER`; 0 if there is none.
-fn max_number_in(name: &str, root: &Path) -> Result<u64, FileError> {
-    let numbers = numbers_in(name, root)?;
-    Ok(numbers.into_iter().max().unwrap_or(0))
 }
 
 /// The numbers of all folders `NAME-NUMBER`.
