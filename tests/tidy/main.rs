@@ -5,6 +5,7 @@ mod clippy_files;
 mod code;
 mod dependencies;
 mod documents;
+mod module_cycles;
 mod private_references;
 mod rust_source;
 mod tree;
@@ -42,6 +43,11 @@ fn pure_crates_reach_no_network_runtime_or_libtorch() {
 #[test]
 fn only_the_worker_side_links_libtorch() {
     assert_no_findings(&dependencies::check_libtorch(&Graph::from_workspace()));
+}
+
+#[test]
+fn modules_of_the_command_line_have_no_import_cycles() {
+    assert_no_findings(&module_cycles::findings(&tree::files(&tree::root())));
 }
 
 #[test]
