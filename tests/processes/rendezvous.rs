@@ -191,6 +191,21 @@ fn long_run_moves_from_one_machine_to_three_nodes_and_back() {
 }
 
 #[test]
+fn pause_after_epoch_pauses_the_job_on_all_nodes_even_if_one_could_leave() {
+    let Some(hosts) = Hosts::new(2, ENDLESS_EPOCHS) else {
+        return;
+    };
+    let line = format!("{RUN} --nnodes 1:2 --pause-after-epoch 1");
+    let runs = [1, 2].map(|number| hosts.start(number, 1, &line));
+    for text in runs.map(|run| expect_exit(run, 0)) {
+        assert!(text.contains("--resume continues after step"), "{text}");
+    }
+    let summary = hosts.json(2, "summary.json");
+    assert_eq!(summary["outcome"], "interrupted");
+    assert!(summary["epochs"].as_u64().unwrap() >= 1, "{summary:#}");
+}
+
+#[test]
 fn allreduce_across_four_hosts_identifies_the_slow_link() {
     let Some(hosts) = Hosts::new(4, 1) else {
         return;
