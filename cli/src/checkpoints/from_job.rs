@@ -18,6 +18,10 @@ use crate::job_locator::LocatedJob;
 
 /// A training job may delete its newest checkpoint during the download, once it has a newer one.
 const MAX_ATTEMPTS: u32 = 5;
+const BEST: CheckpointChoice = CheckpointChoice {
+    step: None,
+    best: true,
+};
 
 /// Reads the chosen checkpoint. `check` gets its step first, and can abort before the download.
 pub(crate) async fn read(
@@ -27,20 +31,20 @@ pub(crate) async fn read(
 ) -> anyhow::Result<Checkpoint> {
     let (mut view, mut attempts) = (job.view.clone(), 1);
     loop {
-        let committed = select_checkpoint(&view, (choice.step, choice.best))?;
+        let committed = select_checkpoint(&view, choice)?;
         let step = committed.step;
         check(step)?;
         let error = match read_committed(job, &view, committed).await {
             Ok(checkpoint) => {
-                warn_unless_best(&view, choice);
+                if choice.best {
+                    warn_unless_best(&view);
+                }
                 return Ok(checkpoint);
             }
             Err(error) => error,
         };
         (view, attempts) = (job.jobs.describe(&job.id).await?, attempts + 1);
-        if attempts > MAX_ATTEMPTS
-            || select_checkpoint(&view, (choice.step, choice.best))?.step == step
-        {
+        if attempts > MAX_ATTEMPTS || select_checkpoint(&view, choice)?.step == step {
             return Err(error);
         }
     }
@@ -69,53 +73,42 @@ async fn read_committed(
 
 /// The manifest of the best checkpoint; reads no slices.
 pub(super) fn best_manifest(view: &v1::JobView) -> anyhow::Result<Manifest> {
-    let best = manifest_from_proto(select_checkpoint(view, (None, true))?)?;
-    warn_unless_best(
-        view,
-        CheckpointChoice {
-            step: None,
-            best: true,
-        },
-    );
+    let best = manifest_from_proto(select_checkpoint(view, BEST)?)?;
+    warn_unless_best(view);
     Ok(best)
 }
 
-fn warn_unless_best(view: &v1::JobView, choice: CheckpointChoice) {
-    if let Some(lost) = view
-        .lost_checkpoints
-        .values()
-        .next_back()
-        .filter(|_| choice.best)
-    {
+/// Warns if a better checkpoint than the best one that is left was lost or not kept.
+fn warn_unless_best(view: &v1::JobView) {
+    if let Some(lost) = view.lost_checkpoints.values().next_back() {
         eprint_line(format_args!("warning: {}", one_line(lost)));
     }
-    let note = convoy_status::Job::from(view.clone()).best_not_kept;
-    if let Some(note) = note.filter(|_| choice.best) {
+    if let Some(note) = convoy_status::Job::from(view.clone()).best_not_kept {
         eprint_line(format_args!(
             "warning: this is only the best kept checkpoint: {note}"
         ));
     }
 }
 
-/// Selects the best checkpoint if `wants_best`, else the one at `step`, else the newest.
+/// Without `--best` or `--step`, selects the newest checkpoint.
 fn select_checkpoint(
     view: &v1::JobView,
-    (step, wants_best): (Option<u64>, bool),
+    choice: CheckpointChoice,
 ) -> anyhow::Result<&v1::Manifest> {
     let (job, checkpoints) = (&view.job_id, view.checkpoints.iter());
-    check_not_lost(view, step, wants_best)?;
+    check_not_lost(view, choice)?;
     let Some(newest) = view.checkpoints.last() else {
         let is_over = convoy_status::JobState::from(view.state()).has_ended();
         let yet = if is_over { "" } else { " yet" };
         bail!("job {job} has no checkpoint{yet}: {}", view.reason);
     };
-    if wants_best {
+    if choice.best {
         let best = checkpoints.clone().find(|checkpoint| checkpoint.best);
         return best.with_context(|| {
             format!("none of the checkpoints of job {job} was evaluated yet; leave out --best for the newest")
         });
     }
-    let Some(step) = step else {
+    let Some(step) = choice.step else {
         return Ok(newest);
     };
     let matching = checkpoints
@@ -129,15 +122,15 @@ fn select_checkpoint(
 }
 
 /// Fails if the requested checkpoint was lost, so that another is not silently used instead.
-fn check_not_lost(view: &v1::JobView, step: Option<u64>, wants_best: bool) -> anyhow::Result<()> {
+fn check_not_lost(view: &v1::JobView, choice: CheckpointChoice) -> anyhow::Result<()> {
     let retained = view.checkpoints.iter().map(|retained| retained.step);
     let newest = retained
         .clone()
         .chain(view.lost_checkpoints.keys().copied())
         .max();
-    let requested_step = match wants_best && !view.checkpoints.is_empty() {
+    let requested_step = match choice.best && !view.checkpoints.is_empty() {
         true => view.best_step,
-        false => step.or(newest),
+        false => choice.step.or(newest),
     };
     let Some(lost) = requested_step.and_then(|step| view.lost_checkpoints.get(&step)) else {
         return Ok(());
@@ -196,7 +189,10 @@ mod tests {
             reason: "waits for 2 slots".to_owned(),
             ..Default::default()
         };
-        let selection = |view: &v1::JobView, step| match select_checkpoint(view, (step, false)) {
+        let selection = |view: &v1::JobView, step| match select_checkpoint(
+            view,
+            CheckpointChoice { step, best: false },
+        ) {
             Ok(matching) => matching.step.to_string(),
             Err(error) => error.to_string(),
         };
@@ -205,12 +201,10 @@ mod tests {
         view.checkpoints = vec![checkpoint(10), checkpoint(2_000)];
         assert_eq!(selection(&view, None), "2000");
         assert_eq!(selection(&view, Some(10)), "10");
-        let best = select_checkpoint(&view, (None, true))
-            .unwrap_err()
-            .to_string();
+        let best = select_checkpoint(&view, BEST).unwrap_err().to_string();
         assert!(best.contains("was evaluated yet"), "{best}");
         view.checkpoints[0].best = true;
-        assert_eq!(select_checkpoint(&view, (None, true)).unwrap().step, 10);
+        assert_eq!(select_checkpoint(&view, BEST).unwrap().step, 10);
         let not_retained = "job tiny-1 keeps no checkpoint after step 7, only after 10; 2,000";
         assert_eq!(selection(&view, Some(7)), not_retained);
     }

@@ -19,9 +19,6 @@ use crate::arguments::{ExportArguments, LsArguments, OutputFormat, ShowArguments
 use crate::checkpoints;
 use crate::job_locator::LocatedJob;
 
-const VERIFIED_MESSAGE: &str =
-    "every slice is there and has the length and BLAKE3 that the manifest says";
-
 /// A checkpoint with its evaluation results.
 struct CheckpointRow {
     checkpoint: Checkpoint,
@@ -139,23 +136,19 @@ pub(super) fn export_summary(report: &ExportReport) -> String {
 
 /// Prints a checkpoint's manifest, and fails unless all its slices match their hashes.
 pub(crate) fn show(arguments: &ShowArguments) -> anyhow::Result<ExitCode> {
-    let ShowArguments {
-        checkpoint,
-        choice,
-        place: location,
-    } = arguments;
-    if checkpoints::as_job_id(checkpoint).is_some() {
-        let loaded = checkpoints::Checkpoint::find(checkpoint, *choice, location)?;
+    let (source, choice) = (&arguments.checkpoint, arguments.choice);
+    if checkpoints::as_job_id(source).is_some() {
+        let loaded = checkpoints::Checkpoint::find(source, choice, &arguments.place)?;
         let path = loaded.stored.folder().join(MANIFEST_FILE);
         print_line(table(&rows(&path, &loaded.manifest)));
-        print_line(VERIFIED_MESSAGE);
-        return Ok(ExitCode::SUCCESS);
+    } else {
+        // Unlike `Checkpoint::find`, this shows the manifest of a damaged checkpoint too.
+        let path = checkpoints::select_manifest(source, choice, &arguments.place)?;
+        let manifest = read_manifest(&path)?;
+        print_line(table(&rows(&path, &manifest)));
+        verify(path.parent().unwrap_or(Path::new(".")), &manifest)?;
     }
-    let path = checkpoints::select_manifest(checkpoint, *choice, location)?;
-    let manifest = read_manifest(&path)?;
-    print_line(table(&rows(&path, &manifest)));
-    verify(path.parent().unwrap_or(Path::new(".")), &manifest)?;
-    print_line(VERIFIED_MESSAGE);
+    print_line("every slice is there and has the length and BLAKE3 that the manifest says");
     Ok(ExitCode::SUCCESS)
 }
 

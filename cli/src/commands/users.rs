@@ -47,8 +47,7 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
     block_on(async {
         match &arguments.command {
             UserCommand::Add { name, role, days } => {
-                let token =
-                    add_user(&accounts, fingerprint(&caller)?, (name, *role), *days).await?;
+                let token = add_user(&accounts, fingerprint(&caller)?, name, *role, *days).await?;
                 eprint_line(format_args!(
                     "user {name} was added as {role}; send them this line, which is shown only once:"
                 ));
@@ -115,7 +114,8 @@ pub(super) async fn print_join_token(
 pub(super) async fn add_user(
     accounts: &AccountsClient,
     fingerprint: Fingerprint,
-    (name, role): (&UserName, Role),
+    name: &UserName,
+    role: Role,
     days: Option<u32>,
 ) -> anyhow::Result<Token> {
     let token = Token::generate(TokenKind::User, fingerprint)?;

@@ -13,7 +13,7 @@ use convoy_status::Evaluation;
 use crate::formatting::{count, one_line, printable, relative_to};
 
 /// Tracks which events have already been reported.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct EventLines {
     /// Paths inside this folder are shown relative to it.
     folder: PathBuf,
@@ -35,15 +35,7 @@ impl EventLines {
     pub(crate) fn new(folder: PathBuf) -> Self {
         Self {
             folder,
-            generation: 0,
-            last_evaluation_step: None,
-            last_checkpoint_step: None,
-            started: BTreeSet::new(),
-            ended: BTreeSet::new(),
-            warnings: Vec::new(),
-            cannot_save: false,
-            repeated_breaks: None,
-            comparable_until: None,
+            ..Self::default()
         }
     }
 

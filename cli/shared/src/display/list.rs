@@ -1,10 +1,10 @@
 //! Tables for list commands: one row per item, with extra columns for `-o wide`.
 
-use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, Color, Table};
 use convoy_status::{JobState, NodeState};
 
 use super::colour;
+use super::summary_table::plain_table;
 
 /// A column of a list of `T`s.
 pub struct Column<T> {
@@ -37,10 +37,7 @@ impl<T> Column<T> {
 /// Rows are never wrapped, so that `grep` and `awk` can read them.
 pub fn list<T>(columns: &[Column<T>], is_wide: bool, items: &[T]) -> Table {
     let visible = || columns.iter().filter(|column| is_wide || !column.is_wide);
-    let mut table = Table::new();
-    table
-        .load_style(NOTHING)
-        .set_header(visible().map(|column| column.title));
+    let mut table = plain_table(visible().map(|column| column.title));
     if !colour::is_enabled() {
         table.force_no_tty();
     }

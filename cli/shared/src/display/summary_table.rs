@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
-use comfy_table::{ContentArrangement, Table};
+use comfy_table::{ContentArrangement, Row, Table};
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability_note;
 use convoy_common::metrics::{self, ACCURACY, LOSS};
@@ -34,7 +34,7 @@ pub fn table(rows: &[(&'static str, String)]) -> Table {
 }
 
 /// A table without borders or wrapping, so that `grep` and `awk` can read it.
-pub fn plain_table<const N: usize>(header: [&str; N]) -> Table {
+pub fn plain_table(header: impl Into<Row>) -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(header);
     table

@@ -8,14 +8,13 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use convoy_common::config::{AgentConfig, CoordinatorConfig};
+use convoy_common::document::Document;
 use convoy_launch::checks::free_space;
 use convoy_setup::commands;
 
 use super::DoctorReport;
-use crate::arguments::DoctorArguments;
+use crate::arguments::{DEFAULT_PORT, DoctorArguments};
 
-/// The coordinator port that commands use by default.
-const DEFAULT_PORT: u16 = 7_700;
 /// Every coordinator commit waits for one fsync. etcd recommends the same limit.
 const SLOW_SYNC: Duration = Duration::from_millis(10);
 /// The disk benchmark stops after this many writes or `SYNC_TIME_LIMIT`.
@@ -27,16 +26,8 @@ pub(super) fn check(report: &mut DoctorReport, arguments: &DoctorArguments) {
         .config_dir
         .as_deref()
         .unwrap_or(Path::new("/etc/convoy"));
-    let file = |name| Some(folder.join(name)).filter(|file| file.exists());
-    let coordinator = file("coordinator.toml").and_then(|file| {
-        check_config(
-            report,
-            &file,
-            convoy_documents::read::<CoordinatorConfig>(&file),
-        )
-    });
-    let agent = file("agent.toml")
-        .and_then(|file| check_config(report, &file, convoy_documents::read::<AgentConfig>(&file)));
+    let coordinator = check_config::<CoordinatorConfig>(report, &folder.join("coordinator.toml"));
+    let agent = check_config::<AgentConfig>(report, &folder.join("agent.toml"));
     let listen = coordinator
         .as_ref()
         .map_or(DEFAULT_PORT, |config| config.listen.port());
@@ -73,11 +64,9 @@ pub(super) fn check(report: &mut DoctorReport, arguments: &DoctorArguments) {
     );
 }
 
-fn check_config<T>(
-    report: &mut DoctorReport,
-    file: &Path,
-    result: Result<T, impl std::fmt::Display>,
-) -> Option<T> {
+/// Returns the configuration in `file`, if it exists and is valid.
+fn check_config<D: Document>(report: &mut DoctorReport, file: &Path) -> Option<D> {
+    let result = file.exists().then(|| convoy_documents::read(file))?;
     match &result {
         Ok(_) => report.ok("config", &file.display().to_string()),
         Err(error) => report.problem(

@@ -10,7 +10,7 @@ use convoy_access::{Access, ClusterKey, Fingerprint, Token};
 use convoy_cli::arguments::ClusterFlags;
 use convoy_cli::failure::UsageError;
 use convoy_cli::profile;
-use convoy_client::{AccountsClient, Caller, Endpoints};
+use convoy_client::{AccountsClient, Caller, CoordinatorAddress, Endpoints};
 use convoy_common::accounts::{HostRole, Role};
 use convoy_common::config::CoordinatorConfig;
 use convoy_common::ids::UserName;
@@ -130,13 +130,9 @@ pub(crate) async fn create_cluster<T>(
     settings.replica.start_mode = startup_mode;
     settings.listen = ([127, 0, 0, 1], 0).into();
     let coordinator = Coordinator::start(settings).await?;
-    let endpoints = Endpoints::from(convoy_client::CoordinatorAddress::from(
-        coordinator.address(),
-    ));
-    let accounts = AccountsClient::new(Caller::new(
-        endpoints.with_credentials(access.credentials()),
-    ));
-    let tokens = add_accounts(&accounts).await;
+    let endpoints = Endpoints::from(CoordinatorAddress::from(coordinator.address()));
+    let caller = Caller::new(endpoints.with_credentials(access.credentials()));
+    let tokens = add_accounts(&AccountsClient::new(caller)).await;
     coordinator.shutdown().await;
     tokens
 }
@@ -171,22 +167,12 @@ async fn create_initial_tokens(
     fingerprint: Fingerprint,
     arguments: &InitArguments,
 ) -> anyhow::Result<InitialTokens> {
+    let join_token = |role| add_join_token(accounts, fingerprint, role, JOIN_TOKEN_HOURS);
+    let admin = admin_name(arguments);
     Ok(InitialTokens {
-        node: add_join_token(accounts, fingerprint, HostRole::Node, JOIN_TOKEN_HOURS).await?,
-        coordinator: add_join_token(
-            accounts,
-            fingerprint,
-            HostRole::Coordinator,
-            JOIN_TOKEN_HOURS,
-        )
-        .await?,
-        admin: add_user(
-            accounts,
-            fingerprint,
-            (&admin_name(arguments), Role::Admin),
-            None,
-        )
-        .await?,
+        node: join_token(HostRole::Node).await?,
+        coordinator: join_token(HostRole::Coordinator).await?,
+        admin: add_user(accounts, fingerprint, &admin, Role::Admin, None).await?,
     })
 }
 

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use comfy_table::Table;
-use comfy_table::presets::NOTHING;
+use convoy_cli::display::plain_table;
 use convoy_cli::formatting::{count, grouped, one_line, printable};
 use convoy_cli::settings::Setting;
 use convoy_common::metrics;
@@ -89,10 +88,7 @@ pub(super) fn print(trials: &[Trial], form: OutputFormat) -> anyhow::Result<()> 
         .flat_map(|trial| &trial.settings)
         .map(Setting::key);
     let titles = ["EPOCHS", "VALIDATION", "TEST", "JOB"].map(str::to_owned);
-    let mut table = Table::new();
-    table
-        .load_style(NOTHING)
-        .set_header(["RANK".to_owned()].into_iter().chain(keys).chain(titles));
+    let mut table = plain_table(["RANK".to_owned()].into_iter().chain(keys).chain(titles));
     for ((trial, row), rank) in trials.iter().zip(&rows).zip(1..) {
         let mut cells = vec![
             row.failure
