@@ -5,11 +5,11 @@
 mod arguments;
 mod checkpoints;
 mod commands;
-mod differences;
 mod job_locator;
 mod not_found;
 mod search_space;
 mod shards;
+mod spec_diff;
 mod spec_source;
 mod top;
 mod version;

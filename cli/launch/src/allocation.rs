@@ -14,7 +14,7 @@
 mod agent;
 mod channel;
 mod gpus;
-mod launch;
+mod launch_config;
 mod log_tail;
 mod node;
 mod placement;
@@ -25,7 +25,7 @@ mod roster;
 mod slurm;
 
 pub use agent::LocalAgent;
-pub use launch::{LaunchConfig, LaunchFlags};
+pub use launch_config::{LaunchConfig, LaunchFlags};
 pub use node::{AllocationNode, NodePaths};
 pub use rendezvous::{
     Admission, JoinProposal, RendezvousOutcome, collect_findings, join_rendezvous,

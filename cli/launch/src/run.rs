@@ -13,7 +13,6 @@ mod description;
 mod finished;
 mod follow;
 mod job_number;
-mod leftover;
 mod lifecycle;
 mod options;
 mod origin;
@@ -21,6 +20,7 @@ mod preflight;
 mod report;
 mod run_result;
 mod submission;
+mod worker_exit;
 mod worker_host;
 
 use std::ops::ControlFlow;

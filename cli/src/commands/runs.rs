@@ -18,7 +18,7 @@ use serde_json::Value;
 use super::block_on;
 use super::sweep::swept_name;
 use crate::arguments::{OutputFormat, RunsArguments};
-use crate::differences::{FlatSpec, differing_keys, flatten_spec};
+use crate::spec_diff::{FlatSpec, differing_keys, flatten_spec};
 
 struct Run {
     job: JobSummary,

@@ -14,7 +14,7 @@ use convoy_proto::v1;
 use tokio::time::{sleep, timeout};
 
 use super::agent::LocalAgent;
-use super::launch::LaunchConfig;
+use super::launch_config::LaunchConfig;
 use super::rendezvous::Admission;
 use super::replicas::ReplicaFolders;
 use super::roster::Roster;

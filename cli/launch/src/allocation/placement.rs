@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use convoy_process::nccl;
 
-use super::launch::LaunchConfig;
+use super::launch_config::LaunchConfig;
 use super::resources::TaskResources;
 use super::roster::{Hello, NodeAssignment};
 use crate::checks::{self, Finding};

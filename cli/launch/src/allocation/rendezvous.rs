@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::gpus::{self, Gpu};
-use super::launch::{LaunchConfig, RendezvousPoint};
+use super::launch_config::{LaunchConfig, RendezvousPoint};
 use super::resources::TaskResources;
 use super::roster::{Hello, LOCAL_LAUNCH, NodeAssignment, Roster, RunHistory};
 use crate::checks::Finding;

@@ -7,7 +7,7 @@ use convoy_process::nccl;
 use serde::{Deserialize, Serialize};
 
 use super::gpus;
-use super::launch::LaunchConfig;
+use super::launch_config::LaunchConfig;
 
 /// A Kubernetes host can have an address for every service, and a `Hello` message has a size limit.
 const MAX_ADDRESSES: usize = 256;

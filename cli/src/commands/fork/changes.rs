@@ -4,7 +4,7 @@
 use convoy_cli::failure::UsageError;
 use convoy_common::spec::{JobSpec, Precision};
 
-use crate::differences::{differing_keys, flatten_spec};
+use crate::spec_diff::{differing_keys, flatten_spec};
 
 /// Prefixes of the keys that the training state or the sample order depends on.
 const IMMUTABLE_KEYS: [&str; 8] = [

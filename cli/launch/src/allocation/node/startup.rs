@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::{AllocationNode, NodePaths, QUERY_TIMEOUT, START_TIMEOUT, founder};
 use crate::allocation::agent::LocalAgent;
 use crate::allocation::gpus::VISIBLE_GPUS;
-use crate::allocation::launch::LaunchConfig;
+use crate::allocation::launch_config::LaunchConfig;
 use crate::allocation::rendezvous::Admission;
 
 /// How long coordinators on other hosts may be unreachable, e.g. while a shared disk stalls.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{FIRST_NOTICE_DELAY, HELLO_TIMEOUT, HostResponse, JOIN_TIMEOUT, NOTICE_PERIOD};
 use crate::allocation::channel::{Channel, ChannelError};
-use crate::allocation::launch::{LaunchConfig, RendezvousPoint};
+use crate::allocation::launch_config::{LaunchConfig, RendezvousPoint};
 use crate::allocation::roster::Hello;
 
 /// Short enough that several announcements arrive within the host's last-call period.

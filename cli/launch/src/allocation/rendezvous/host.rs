@@ -20,7 +20,7 @@ use super::{
     FIRST_NOTICE_DELAY, HELLO_TIMEOUT, HostResponse, JOIN_TIMEOUT, MAX_RETRY_PERIOD, NOTICE_PERIOD,
 };
 use crate::allocation::channel::{Channel, ChannelError};
-use crate::allocation::launch::{LaunchConfig, RendezvousPoint};
+use crate::allocation::launch_config::{LaunchConfig, RendezvousPoint};
 use crate::allocation::placement;
 use crate::allocation::roster::{Hello, Roster, assign_nodes};
 use crate::checks::{Finding, Severity};
