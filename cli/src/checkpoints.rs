@@ -47,18 +47,17 @@ impl Checkpoint {
     pub(crate) fn find(
         source: &Path,
         choice: CheckpointChoice,
-        location: &JobLocator,
+        locator: &JobLocator,
     ) -> anyhow::Result<Self> {
         let Some(job) = as_job_id(source) else {
-            let path = select_manifest(source, choice, location)?;
+            let path = select_manifest(source, choice, locator)?;
             let manifest = read_manifest(&path)?;
             let stored =
                 StoredCheckpoint::open(path.parent().unwrap_or(Path::new(".")), &manifest)?;
             return Ok(Self { manifest, stored });
         };
-        let read =
-            async |found_job: &LocatedJob| from_job::read(found_job, choice, |_| Ok(())).await;
-        block_on(location.with_job(&job, read)).with_context(|| {
+        let read = async |located: &LocatedJob| from_job::read(located, choice, |_| Ok(())).await;
+        block_on(locator.with_job(&job, read)).with_context(|| {
             format!("there is no file or folder {job}, and no model of a job of that name came from a cluster or a run")
         })
     }
@@ -100,7 +99,7 @@ pub(crate) fn as_job_id(source: &Path) -> Option<JobId> {
 pub(crate) fn select_manifest(
     folder: &Path,
     choice: CheckpointChoice,
-    location: &JobLocator,
+    locator: &JobLocator,
 ) -> anyhow::Result<PathBuf> {
     let display_path = folder.display();
     ensure!(
@@ -115,10 +114,10 @@ pub(crate) fn select_manifest(
         return Err(single_model_error(folder).into());
     }
     let job = read_manifest(&newest)?.job;
-    let best = async |found_job: &LocatedJob| from_job::best_manifest(&found_job.view);
+    let best = async |located: &LocatedJob| from_job::best_manifest(&located.view);
     let best = choice
         .best
-        .then(|| block_on(location.with_job(&job, best)))
+        .then(|| block_on(locator.with_job(&job, best)))
         .transpose();
     let best = best.with_context(|| {
         format!("only job {job} knows its best checkpoint: name one with --step instead")

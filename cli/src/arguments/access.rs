@@ -24,7 +24,7 @@ pub(crate) struct DashboardArguments {
     #[arg(long)]
     pub(crate) read_only: bool,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
+    pub(crate) locator: JobLocator,
 }
 
 #[derive(Debug, Args)]

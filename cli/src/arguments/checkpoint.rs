@@ -37,7 +37,7 @@ pub(crate) struct ExportArguments {
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
+    pub(crate) locator: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -47,7 +47,7 @@ pub(crate) struct ShowArguments {
     #[command(flatten)]
     pub(crate) choice: CheckpointChoice,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
+    pub(crate) locator: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -59,7 +59,7 @@ pub(crate) struct LsArguments {
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
     pub(crate) output: OutputFormat,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
+    pub(crate) locator: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -77,5 +77,5 @@ pub(crate) struct FetchArguments {
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
+    pub(crate) locator: JobLocator,
 }

@@ -106,7 +106,7 @@ pub(crate) struct DescribeArguments {
     #[arg(short, long, value_enum, default_value_t = ListFormat::Table)]
     pub(crate) output: ListFormat,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
+    pub(crate) locator: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -211,7 +211,7 @@ pub(crate) struct AuditArguments {
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
     pub(crate) output: OutputFormat,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
+    pub(crate) locator: JobLocator,
 }
 
 #[derive(Debug, Args)]

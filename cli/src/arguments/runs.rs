@@ -62,5 +62,5 @@ pub(crate) struct ForkArguments {
     #[arg(long)]
     pub(crate) plain: bool,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
+    pub(crate) locator: JobLocator,
 }

@@ -23,7 +23,7 @@ pub(crate) struct ModelArgument {
     #[command(flatten)]
     pub(crate) choice: CheckpointChoice,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
+    pub(crate) locator: JobLocator,
 }
 
 /// A model file. One that was exported from a checkpoint is temporary, and deleted on drop.
@@ -39,7 +39,7 @@ impl ModelFile {
         ModelArgument {
             model,
             choice,
-            place: location,
+            locator,
         }: &ModelArgument,
     ) -> anyhow::Result<Self> {
         if is_model_file(model) {
@@ -59,7 +59,7 @@ impl ModelFile {
                 _temp_folder: None,
             });
         }
-        let checkpoint = Checkpoint::find(model, *choice, location)?;
+        let checkpoint = Checkpoint::find(model, *choice, locator)?;
         eprint_line(format_args!("model: {checkpoint}"));
         let folder = tempfile::tempdir().context("there is no room for the model")?;
         let path = folder.path().join("model.safetensors");
@@ -89,7 +89,7 @@ fn is_model_file(path: &Path) -> bool {
 pub(crate) fn resolve_init(
     spec: &mut JobSpec,
     folder: &Path,
-    location: &JobLocator,
+    locator: &JobLocator,
 ) -> anyhow::Result<()> {
     let Some(WeightsSource::File(init)) = &mut spec.model.init else {
         return Ok(());
@@ -102,7 +102,7 @@ pub(crate) fn resolve_init(
         true | false => return Ok(()),
     };
     // `Checkpoint::find` starts a runtime and the caller may be inside one, so use another thread.
-    let find = || Checkpoint::find(source, CheckpointChoice::default(), location);
+    let find = || Checkpoint::find(source, CheckpointChoice::default(), locator);
     let result = std::thread::scope(|scope| scope.spawn(find).join());
     let result = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     let checkpoint = match result {

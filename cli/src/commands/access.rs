@@ -38,15 +38,15 @@ pub(crate) fn token(arguments: &TokenArguments) -> anyhow::Result<ExitCode> {
 
 /// Prints the dashboard's URL. In an interactive session also opens it, unless it contains a token.
 pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCode> {
-    let location = &arguments.place;
-    if let Some(work_dir) = &location.work_dir {
+    let locator = &arguments.locator;
+    if let Some(work_dir) = &locator.work_dir {
         return block_on(serve_runs(work_dir));
     }
     // Fall back to serving local runs only interactively: a script that wants the URL must not
     // block.
-    let runs_dir = location.runs_dir().filter(|_| location.has_runs());
+    let runs_dir = locator.runs_dir().filter(|_| locator.has_runs());
     let is_interactive = !arguments.print && stdout().is_terminal();
-    let mut endpoints = location.coordinators.endpoints()?;
+    let mut endpoints = locator.coordinators.endpoints()?;
     if runs_dir.is_some() {
         endpoints = endpoints.with_fail_fast();
     }

@@ -22,9 +22,8 @@ const MAX_LISTED_CONTRIBUTIONS: usize = 12;
 
 /// Verifies that each sample was trained on exactly once per epoch, and reports any violations.
 pub(crate) fn audit(arguments: &AuditArguments) -> anyhow::Result<ExitCode> {
-    let ledger =
-        async |found_job: &LocatedJob| audit_ledger(found_job.jobs.ledger(&found_job.id).await?);
-    let (ledger, audit) = block_on(arguments.place.with_job(&arguments.job, ledger))?;
+    let ledger = async |located: &LocatedJob| audit_ledger(located.jobs.ledger(&located.id).await?);
+    let (ledger, audit) = block_on(arguments.locator.with_job(&arguments.job, ledger))?;
     match arguments.output {
         OutputFormat::Table => print_line(table(&rows(&arguments.job, &ledger, &audit))),
         OutputFormat::Json => print_line(serde_json::to_string_pretty(&AuditJson {

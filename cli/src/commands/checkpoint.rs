@@ -47,8 +47,8 @@ struct CheckpointsJson {
 
 /// Lists the checkpoints of a job, the newest last.
 pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
-    let view = async |found_job: &LocatedJob| Ok(Job::from(found_job.view.clone()));
-    let job = block_on(arguments.place.with_job(&arguments.job, view))?;
+    let view = async |located: &LocatedJob| Ok(Job::from(located.view.clone()));
+    let job = block_on(arguments.locator.with_job(&arguments.job, view))?;
     let best = job.best_not_kept.as_ref().map_or("yes", |_| "of-kept");
     let to_row = |checkpoint: Checkpoint| {
         let evaluation = job
@@ -85,7 +85,7 @@ pub(crate) fn export(arguments: &ExportArguments) -> anyhow::Result<ExitCode> {
         result_file::check("--json", file)?;
     }
     let checkpoint =
-        checkpoints::Checkpoint::find(&arguments.checkpoint, arguments.choice, &arguments.place)?;
+        checkpoints::Checkpoint::find(&arguments.checkpoint, arguments.choice, &arguments.locator)?;
     let report = checkpoint.export(&arguments.out, arguments.force)?;
     if let Some(file) = &arguments.json {
         result_file::write(file, &report)?;
@@ -138,12 +138,12 @@ pub(super) fn export_summary(report: &ExportReport) -> String {
 pub(crate) fn show(arguments: &ShowArguments) -> anyhow::Result<ExitCode> {
     let (source, choice) = (&arguments.checkpoint, arguments.choice);
     if checkpoints::as_job_id(source).is_some() {
-        let loaded = checkpoints::Checkpoint::find(source, choice, &arguments.place)?;
+        let loaded = checkpoints::Checkpoint::find(source, choice, &arguments.locator)?;
         let path = loaded.stored.folder().join(MANIFEST_FILE);
         print_line(table(&rows(&path, &loaded.manifest)));
     } else {
         // Unlike `Checkpoint::find`, this shows the manifest of a damaged checkpoint too.
-        let path = checkpoints::select_manifest(source, choice, &arguments.place)?;
+        let path = checkpoints::select_manifest(source, choice, &arguments.locator)?;
         let manifest = read_manifest(&path)?;
         print_line(table(&rows(&path, &manifest)));
         verify(path.parent().unwrap_or(Path::new(".")), &manifest)?;

@@ -59,8 +59,8 @@ const WORKER_COLUMNS: [Column<Worker>; 15] = [
 
 /// Shows one job.
 pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode> {
-    let view = async |found_job: &LocatedJob| Ok(Job::from(found_job.view.clone()));
-    let job = block_on(arguments.place.with_job(&arguments.job, view))?;
+    let view = async |located: &LocatedJob| Ok(Job::from(located.view.clone()));
+    let job = block_on(arguments.locator.with_job(&arguments.job, view))?;
     match arguments.output {
         ListFormat::Table => print_job(&job, false),
         ListFormat::Wide => print_job(&job, true),

@@ -43,7 +43,7 @@ async fn show(jobs: &JobsClient, arguments: &EventsArguments) -> anyhow::Result<
     }
 }
 
-fn print(page: EventBatch, form: OutputFormat) -> anyhow::Result<()> {
+fn print(page: EventBatch, output: OutputFormat) -> anyhow::Result<()> {
     let events: Vec<Event> = page.events.into_iter().map(Event::from).collect();
     if page.missed > 0 {
         eprint_line(format_args!(
@@ -55,7 +55,7 @@ fn print(page: EventBatch, form: OutputFormat) -> anyhow::Result<()> {
     let width = names.map(str::len).max().unwrap_or_default();
     let mut out = stdout().lock();
     for event in &events {
-        match form {
+        match output {
             OutputFormat::Table => writeln!(out, "{}", format_event(event, width))?,
             OutputFormat::Json => writeln!(out, "{}", serde_json::to_string(event)?)?,
         }

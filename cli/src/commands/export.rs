@@ -210,7 +210,7 @@ fn write_run_spec(
             "--int8 needs the images of the job: name them, or its spec, with --data".to_owned(),
         )
     };
-    let spec = local_run_spec(&arguments.model.place, model)?
+    let spec = local_run_spec(&arguments.model.locator, model)?
         .filter(|spec| matches!(spec.data.files, DataFiles::Images(_)))
         .ok_or_else(missing_data)?;
     let text = spec_text(&spec)?;

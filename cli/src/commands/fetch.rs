@@ -16,7 +16,7 @@ use crate::job_locator::LocatedJob;
 pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
     let check = |step| check_output(&output_path(arguments, step), arguments.force);
     let read = async |job: &LocatedJob| from_job::read(job, arguments.choice, check).await;
-    let checkpoint = block_on(arguments.place.with_job(&arguments.job, read))?;
+    let checkpoint = block_on(arguments.locator.with_job(&arguments.job, read))?;
     let out = output_path(arguments, checkpoint.manifest.step.0);
     print_line(export_summary(&checkpoint.export(&out, arguments.force)?));
     warn_about_extension(&out);

@@ -39,7 +39,7 @@ pub(crate) fn fork(arguments: &ForkArguments) -> anyhow::Result<ExitCode> {
         (Some(spec), Some(work_dir)) => prepare_run(arguments, parent, spec, work_dir).await,
         (None, _) | (_, None) => submit(arguments, parent).await.map(NextAction::Exit),
     };
-    match block_on(arguments.place.with_job(&arguments.job, start))? {
+    match block_on(arguments.locator.with_job(&arguments.job, start))? {
         NextAction::Exit(code) => Ok(code),
         NextAction::Run(run) => super::run::run(&run),
     }

@@ -1,5 +1,5 @@
-//! The scheduling commands `convoy scale`, `convoy priority` and `convoy quota`, and functions that
-//! other job commands share.
+//! The scheduling commands `convoy scale`, `convoy priority` and `convoy quota`, and the loop of
+//! commands that take several jobs.
 
 use std::process::ExitCode;
 

@@ -27,9 +27,9 @@ pub(super) fn assess(
     }
     let mut all_findings = Vec::new();
     for (hello, assignment) in hellos.iter().zip(assignments) {
-        let (resources, tasks) = (&hello.placement, &hosts[&hello.address]);
+        let (resources, tasks) = (&hello.resources, &hosts[&hello.address]);
         let slots = |shares: &dyn Fn(&TaskResources) -> bool| {
-            let sharing = tasks.iter().filter(|(task, _)| shares(&task.placement));
+            let sharing = tasks.iter().filter(|(task, _)| shares(&task.resources));
             let slots = sharing.map(|(_, slots)| *slots);
             slots.fold(0, u32::saturating_add).max(1)
         };
@@ -64,7 +64,7 @@ fn check_gpu_binding(resources: &TaskResources, tasks: &[(&Hello, u32)]) -> Opti
 }
 
 fn check_network(launch: &LaunchConfig, hello: &Hello) -> Finding {
-    let (resources, address) = (&hello.placement, hello.address.to_string());
+    let (resources, address) = (&hello.resources, hello.address.to_string());
     let name = resources.interfaces.get(&hello.address).unwrap_or(&address);
     let message = match (&resources.nccl_interface, hello.gpus.is_empty()) {
         (Some(chosen), _) => format!(

@@ -92,8 +92,8 @@ pub struct Admission {
     pub(super) is_late: bool,
     /// The assigned GPUs, as a value for `CUDA_VISIBLE_DEVICES`.
     pub(super) gpus: Option<String>,
-    /// Bound but not listening, to reserve the port for the coordinator.
-    pub(super) port: Option<TcpSocket>,
+    /// Bound but not listening, to keep the port for the coordinator. `None` in a local run.
+    pub(super) reserved_port: Option<TcpSocket>,
     /// Background tasks that admit late nodes or announce the cluster, until dropped.
     pub(super) tasks: JoinSet<()>,
 }
@@ -111,6 +111,7 @@ impl Admission {
             roster: Roster {
                 job_number,
                 launch: LOCAL_LAUNCH,
+                // Unused: a local run keeps the id of an embedded cluster.
                 cluster: 0,
                 coordinators: vec![(node.clone(), listen)],
                 nodes: 1,
@@ -125,7 +126,7 @@ impl Admission {
             },
             is_late: false,
             gpus: None,
-            port: None,
+            reserved_port: None,
             tasks: JoinSet::new(),
         }))
     }
@@ -284,7 +285,7 @@ async fn participate(
         gpus: launch.gpus.then(|| assigned_gpus.join(",")),
         assignment,
         is_late,
-        port: Some(port),
+        reserved_port: Some(port),
         tasks,
     })))
 }
@@ -310,9 +311,9 @@ fn build_hello(
         Some(Err(error)) => problem = problem.or(Some(format!("{error:#}"))),
     }
     let hello = Hello {
-        purpose: proposal.work_hash,
-        data: proposal.data_hash,
-        past: proposal.history,
+        work_hash: proposal.work_hash,
+        data_hash: proposal.data_hash,
+        history: proposal.history,
         problem: problem.map(|text| text.chars().take(MAX_PROBLEM_CHARS).collect()),
         min_slots: proposal.min_slots,
         slots_per_worker: proposal.slots_per_worker,
@@ -322,7 +323,7 @@ fn build_hello(
         port,
         slots: launch.slots.unwrap_or(1),
         gpus: gpus.iter().map(|gpu| gpu.uuid.clone()).collect(),
-        placement: TaskResources::measure(launch, &proposal.env),
+        resources: TaskResources::measure(launch, &proposal.env),
         findings: proposal.findings,
         running: None,
     };

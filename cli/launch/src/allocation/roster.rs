@@ -21,9 +21,12 @@ pub(super) const LOCAL_LAUNCH: u64 = 0;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Hello {
     /// A hash of the work to run; see [`super::JoinProposal`] for this and the next fields.
-    pub(super) purpose: String,
-    pub(super) data: String,
-    pub(super) past: RunHistory,
+    #[serde(rename = "purpose")]
+    pub(super) work_hash: String,
+    #[serde(rename = "data")]
+    pub(super) data_hash: String,
+    #[serde(rename = "past")]
+    pub(super) history: RunHistory,
     pub(super) problem: Option<String>,
     pub(super) min_slots: u32,
     #[serde(default)]
@@ -39,7 +42,8 @@ pub(super) struct Hello {
     pub(super) slots: u32,
     /// UUIDs of the visible GPUs; other nodes on the same host may see them too.
     pub(super) gpus: Vec<String>,
-    pub(super) placement: TaskResources,
+    #[serde(rename = "placement")]
+    pub(super) resources: TaskResources,
     pub(super) findings: Vec<Finding>,
     /// Set to announce a running cluster to a rendezvous host that has restarted.
     pub(super) running: Option<Roster>,
@@ -49,12 +53,12 @@ impl Hello {
     /// Why `other` can't work with this node, if it can't.
     pub(super) fn mismatch(&self, other: &Self) -> Option<String> {
         let (own_host, other_host) = (&self.host, &other.host);
-        if other.purpose != self.purpose {
+        if other.work_hash != self.work_hash {
             return Some(format!(
                 "{other_host} has another spec or command than {own_host}: give all nodes the same, or choose another port in --rdzv-endpoint"
             ));
         }
-        (other.data != self.data).then(|| format!("{other_host} has other data or starting weights than {own_host}: copy them again, as with `rsync -a --checksum --delete`"))
+        (other.data_hash != self.data_hash).then(|| format!("{other_host} has other data or starting weights than {own_host}: copy them again, as with `rsync -a --checksum --delete`"))
     }
 }
 
@@ -125,18 +129,20 @@ impl Roster {
                 .map(|(hello, assignment)| assignment.slots / hello.slots_per_worker.max(1))
                 .fold(0, u32::saturating_add),
         );
-        members.sort_by_key(|(hello, _)| Reverse(hello.past.unfinished));
-        let resumed = members.first().and_then(|(hello, _)| hello.past.unfinished);
+        members.sort_by_key(|(hello, _)| Reverse(hello.history.unfinished));
+        let resumed = members
+            .first()
+            .and_then(|(hello, _)| hello.history.unfinished);
         let (job_number, launch) = match resumed {
             Some(run) => {
-                let candidates = hellos.iter().filter_map(|hello| hello.past.unfinished);
+                let candidates = hellos.iter().filter_map(|hello| hello.history.unfinished);
                 let same_job = candidates.filter(|other| other.job_number == run.job_number);
                 // Launch 1 is reserved for new runs.
                 let newest = same_job.fold(1, |newest, other| other.newest_launch.max(newest));
                 (run.job_number, newest.saturating_add(1))
             }
             None => {
-                let newest = hellos.iter().map(|hello| hello.past.newest_job).max();
+                let newest = hellos.iter().map(|hello| hello.history.newest_job).max();
                 (claim_job_number(newest.unwrap_or(0))?, 1)
             }
         };
@@ -182,7 +188,7 @@ pub(super) fn assign_nodes(hellos: &[Hello]) -> Result<Vec<NodeAssignment>, Inva
     let (mut assignments, mut names) = (Vec::new(), BTreeSet::new());
     // (host address, GPU UUID) -> [(node index, index in that node's GPU list)].
     let mut visible_to: BTreeMap<(IpAddr, &str), Vec<(usize, usize)>> = BTreeMap::new();
-    for (member, hello) in hellos.iter().enumerate() {
+    for (node_index, hello) in hellos.iter().enumerate() {
         let node = free_name(&hello.host, |name| names.contains(name))?;
         names.insert(node.to_string());
         assignments.push(NodeAssignment {
@@ -200,16 +206,16 @@ pub(super) fn assign_nodes(hellos: &[Hello]) -> Result<Vec<NodeAssignment>, Inva
             visible_to
                 .entry((hello.address, uuid))
                 .or_default()
-                .push((member, index));
+                .push((node_index, index));
         }
     }
     for candidates in visible_to.into_values() {
         let least_loaded = candidates
             .into_iter()
-            .min_by_key(|(member, _)| assignments[*member].slots);
-        if let Some((member, index)) = least_loaded {
-            assignments[member].slots += 1;
-            assignments[member].gpus.push(index);
+            .min_by_key(|(node_index, _)| assignments[*node_index].slots);
+        if let Some((node_index, index)) = least_loaded {
+            assignments[node_index].slots += 1;
+            assignments[node_index].gpus.push(index);
         }
     }
     Ok(assignments)
@@ -221,9 +227,9 @@ mod tests {
 
     fn hello(host: u8, gpus: &[&str]) -> Hello {
         Hello {
-            purpose: String::new(),
-            data: String::new(),
-            past: RunHistory::default(),
+            work_hash: String::new(),
+            data_hash: String::new(),
+            history: RunHistory::default(),
             problem: None,
             min_slots: 1,
             slots_per_worker: 1,
@@ -233,7 +239,7 @@ mod tests {
             port: 7_000,
             slots: 1,
             gpus: gpus.iter().map(|gpu| (*gpu).to_owned()).collect(),
-            placement: TaskResources::default(),
+            resources: TaskResources::default(),
             findings: Vec::new(),
             running: None,
         }
@@ -284,7 +290,7 @@ mod tests {
     #[test]
     fn new_job_gets_a_number_that_no_node_has_used() {
         let mut hellos = [1, 2].map(|host| hello(host, &[]));
-        hellos[1].past.newest_job = 6;
+        hellos[1].history.newest_job = 6;
         let (roster, _) = roster(&hellos);
         assert_eq!((roster.job_number, roster.is_resume()), (7, false));
     }
@@ -295,7 +301,7 @@ mod tests {
         // The first was lost early, and the second has only the empty folder of a failed launch.
         let candidates = [(Some((2, 10)), 2), (None, 3), (Some((2, 900)), 2)];
         for (hello, (progress, newest_launch)) in hellos.iter_mut().zip(candidates) {
-            hello.past.unfinished = Some(ResumeCandidate {
+            hello.history.unfinished = Some(ResumeCandidate {
                 job_number: 4,
                 progress,
                 newest_launch,

@@ -1,5 +1,5 @@
-//! Takes a run from its flags to a job number and a place in a cluster: directly for a local run,
-//! and otherwise through the rendezvous.
+//! Checks a run, gives it a job number and admits this node to its cluster: directly for a local
+//! run, and otherwise through the rendezvous.
 
 use std::ops::ControlFlow;
 use std::process::ExitCode;

@@ -112,10 +112,10 @@ impl<'a> JobFollower<'a> {
     /// Displays progress until the job ends, is stopped or can't continue.
     pub(crate) async fn follow(mut self) -> RunResult {
         loop {
-            let is_standalone = self.workers.rendezvous_node().is_none();
+            let has_no_peers = self.workers.rendezvous_node().is_none();
             if let Some(stop) = self
                 .stop
-                .filter(|stop| is_standalone && stop.is_done(&self.view))
+                .filter(|stop| has_no_peers && stop.is_done(&self.view))
             {
                 return self.finish_stop(stop);
             }

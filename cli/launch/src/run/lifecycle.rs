@@ -1,5 +1,6 @@
-//! The course of a run on one node: start the processes, submit or resume the job, follow it,
-//! archive it and stop. All nodes follow the job; one of them shows its progress.
+//! The lifecycle of a run on one node: start the processes, submit or resume the job, follow it,
+//! archive it and stop. All nodes follow the job; one of them, at first the founder, shows its
+//! progress.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -45,6 +46,7 @@ pub(super) async fn run(
     let (is_local, is_founder) = (admission.is_local(), admission.is_founder());
     // The tasks of a Slurm step share their output and their folders.
     let is_slurm_task = launch.slurm.is_some();
+    // So only those with a coordinator write the summary and the record of a finished run.
     let writes_files = admission.coordinator_index().is_some() || !is_slurm_task;
     let plain = prepared.options.plain || !is_founder;
     let mut screen = Screen::new(plain, prepared.setup.folder.clone(), reporter.started);

@@ -1,5 +1,5 @@
-//! Chooses the earlier run that a node offers to resume when it joins an allocation (a multi-node
-//! `convoy run`).
+//! Chooses the earlier run that a node offers to resume at the rendezvous, and stores what that
+//! choice depends on: the run's *origin*.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -120,14 +120,14 @@ fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()>
 /// Runs a temporary coordinator in this process until the accounts are committed.
 pub(crate) async fn create_cluster<T>(
     config: &CoordinatorConfig,
-    startup_mode: StartMode,
+    start_mode: StartMode,
     authority: Authority,
     add_accounts: impl AsyncFnOnce(&AccountsClient) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let identity = CertificateSettings::from_file(config).identity(authority)?;
     let access = Access::Certified(identity, None);
     let mut settings = CoordinatorSettings::from_file(config, access.clone(), true);
-    settings.replica.start_mode = startup_mode;
+    settings.replica.start_mode = start_mode;
     settings.listen = ([127, 0, 0, 1], 0).into();
     let coordinator = Coordinator::start(settings).await?;
     let endpoints = Endpoints::from(CoordinatorAddress::from(coordinator.address()));

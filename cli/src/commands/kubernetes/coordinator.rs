@@ -163,7 +163,7 @@ async fn create(
     // A stale membership file must not be applied to the new data.
     drop(fs::remove_file(pod.dir.join(MEMBERSHIP_FILE)));
     let credentials = pod.dir.join(CREDENTIALS_DIR);
-    let (membership, startup_mode) = if pod.recover {
+    let (membership, start_mode) = if pod.recover {
         let backup = received_backup(&pod.dir)?;
         // An earlier attempt may have left a different CA. If this removal fails, `recover` reports
         // it.
@@ -180,7 +180,7 @@ async fn create(
     let add_token = async |accounts: &AccountsClient| {
         add_join_token(accounts, fingerprint, HostRole::Node, NODE_TOKEN_HOURS).await
     };
-    let token = create_cluster(&config, startup_mode, authority.clone(), add_token).await?;
+    let token = create_cluster(&config, start_mode, authority.clone(), add_token).await?;
     let (pem, token) = (authority.to_pem(), token.expose().to_string());
     let certificate = fs::read_to_string(credentials.join(AUTHORITY_FILE))?;
     let mut entries = vec![

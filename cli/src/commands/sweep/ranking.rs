@@ -74,9 +74,9 @@ pub(super) fn progress_line(trial: &Trial) -> String {
 }
 
 /// Prints the ranking. `trials` must be sorted best first.
-pub(super) fn print(trials: &[Trial], form: OutputFormat) -> anyhow::Result<()> {
+pub(super) fn print(trials: &[Trial], output: OutputFormat) -> anyhow::Result<()> {
     let rows = Vec::from_iter(trials.iter().map(Row::new));
-    if form == OutputFormat::Json {
+    if output == OutputFormat::Json {
         print_line(serde_json::to_string_pretty(&BTreeMap::from([(
             "trials", rows,
         )]))?);
@@ -106,14 +106,14 @@ pub(super) fn print(trials: &[Trial], form: OutputFormat) -> anyhow::Result<()> 
         table.add_row(cells);
     }
     print_line(table);
-    let progresses = trials
+    let progress_of_trials = trials
         .iter()
         .filter_map(|trial| trial.job.as_ref()?.progress.as_ref());
     print_line(format_args!(
         "{} trained {} of their {} steps",
         count(rows.len() as u64, "trial"),
         grouped(rows.iter().map(|row| row.steps).sum()),
-        grouped(progresses.map(|read_state| read_state.steps).sum())
+        grouped(progress_of_trials.map(|progress| progress.steps).sum())
     ));
     Ok(())
 }

@@ -106,7 +106,7 @@ impl Trial {
         };
         let saved_step = job.checkpoints.last().map(|newest| newest.step);
         saved_step
-            .max(job.progress.as_ref().map(|read_state| read_state.step))
+            .max(job.progress.as_ref().map(|progress| progress.step))
             .unwrap_or(0)
     }
 

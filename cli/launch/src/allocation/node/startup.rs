@@ -201,7 +201,7 @@ async fn wait_for_vacancy(
         nodes.retain(|node| node.lost.is_none());
         if nodes.len() < launch.nodes.max as usize {
             let mut name = admission.assignment.node.clone();
-            if let Some(port) = &admission.port
+            if let Some(port) = &admission.reserved_port
                 && nodes.iter().any(|node| node.node_id == name.as_str())
             {
                 // Several nodes on one host may join at once, so use the port as a unique suffix.
