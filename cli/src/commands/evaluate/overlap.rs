@@ -60,12 +60,12 @@ pub(super) fn count_training_samples(
 /// folder of the spec given as `--data`, or else the working directory.
 fn job_spec(arguments: &EvaluateArguments, file: &WeightsFile) -> anyhow::Result<Option<JobSpec>> {
     let EvaluateArguments { model, data, .. } = arguments;
-    let local = local_run_spec(&model.place, file)?;
+    let local = local_run_spec(&model.locator, file)?;
     let Some(job) = as_job_id(&model.model).filter(|_| local.is_none()) else {
         return Ok(local);
     };
     let fetch_spec = async |found: &LocatedJob| Ok(found.jobs.spec(&found.id).await?.spec_json);
-    let mut spec = JobSpec::from_masked_json(&block_on(model.place.with_job(&job, fetch_spec))?)?;
+    let mut spec = JobSpec::from_masked_json(&block_on(model.locator.with_job(&job, fetch_spec))?)?;
     let is_spec = data
         .extension()
         .is_some_and(|extension| extension == "toml");
