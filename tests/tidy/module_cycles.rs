@@ -2,7 +2,8 @@
 //! through others.
 //!
 //! A module counts together with its descendants, and may use the items that its ancestors define.
-//! An item that an ancestor only imports counts for the module that it comes from. Tests are exempt.
+//! An item that an ancestor only imports counts for the module that it comes from.
+//! Tests are exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! `convoy join` with a coordinator's token: gets the certificate authority and an id, and adds this
-//! host to the cluster's coordinators.
+//! `convoy join` with a coordinator's token: gets the certificate authority and an id, and adds
+//! this host to the cluster's coordinators.
 
 use std::time::Duration;
 
