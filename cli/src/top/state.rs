@@ -72,38 +72,6 @@ pub(super) enum Action {
     Cancel(String),
 }
 
-enum KeyCommand {
-    Quit,
-    Help,
-    Cancel,
-    /// Move the cursor by this many rows.
-    Move(isize),
-    NextPane,
-    PreviousPane,
-    Open,
-}
-
-const KEY_BINDINGS: [(KeyCode, KeyCommand); 18] = [
-    (KeyCode::Char('q'), KeyCommand::Quit),
-    (KeyCode::Esc, KeyCommand::Quit),
-    (KeyCode::Char('?'), KeyCommand::Help),
-    (KeyCode::F(1), KeyCommand::Help),
-    (KeyCode::Char('c'), KeyCommand::Cancel),
-    (KeyCode::Up, KeyCommand::Move(-1)),
-    (KeyCode::Char('k'), KeyCommand::Move(-1)),
-    (KeyCode::Down, KeyCommand::Move(1)),
-    (KeyCode::Char('j'), KeyCommand::Move(1)),
-    (KeyCode::PageUp, KeyCommand::Move(-PAGE_ROWS)),
-    (KeyCode::PageDown, KeyCommand::Move(PAGE_ROWS)),
-    (KeyCode::Home, KeyCommand::Move(isize::MIN)),
-    (KeyCode::End, KeyCommand::Move(isize::MAX)),
-    (KeyCode::Tab, KeyCommand::NextPane),
-    (KeyCode::Right, KeyCommand::NextPane),
-    (KeyCode::BackTab, KeyCommand::PreviousPane),
-    (KeyCode::Left, KeyCommand::PreviousPane),
-    (KeyCode::Enter, KeyCommand::Open),
-];
-
 impl TopState {
     pub(super) fn new(is_coloured: bool) -> Self {
         Self {
@@ -186,15 +154,21 @@ impl TopState {
                 Dialog::Cancel(_) | Dialog::Help | Dialog::Text(_) => None,
             };
         }
-        let (_, command) = KEY_BINDINGS.iter().find(|(code, _)| *code == key.code)?;
-        match command {
-            KeyCommand::Quit => return Some(Action::Quit),
-            KeyCommand::Help => self.dialog = Some(Dialog::Help),
-            KeyCommand::Cancel => self.dialog = self.job_to_cancel().map(Dialog::Cancel),
-            KeyCommand::Move(rows) => self.move_cursor(*rows),
-            KeyCommand::NextPane => self.focus = self.focus.next(),
-            KeyCommand::PreviousPane => self.focus = self.focus.next().next().next(),
-            KeyCommand::Open => return self.open_selected(),
+        #[expect(clippy::wildcard_enum_match_arm, reason = "all other keys do nothing")]
+        match key.code {
+            KeyCode::Char('q') | KeyCode::Esc => return Some(Action::Quit),
+            KeyCode::Char('?') | KeyCode::F(1) => self.dialog = Some(Dialog::Help),
+            KeyCode::Char('c') => self.dialog = self.job_to_cancel().map(Dialog::Cancel),
+            KeyCode::Up | KeyCode::Char('k') => self.move_cursor(-1),
+            KeyCode::Down | KeyCode::Char('j') => self.move_cursor(1),
+            KeyCode::PageUp => self.move_cursor(-PAGE_ROWS),
+            KeyCode::PageDown => self.move_cursor(PAGE_ROWS),
+            KeyCode::Home => self.move_cursor(isize::MIN),
+            KeyCode::End => self.move_cursor(isize::MAX),
+            KeyCode::Tab | KeyCode::Right => self.focus = self.focus.next(),
+            KeyCode::BackTab | KeyCode::Left => self.focus = self.focus.next().next().next(),
+            KeyCode::Enter => return self.open_selected(),
+            _ => {}
         }
         None
     }
