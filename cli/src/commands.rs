@@ -12,7 +12,7 @@ mod completions;
 mod content_warnings;
 mod data;
 mod demo;
-pub(crate) mod describe;
+mod describe;
 mod doctor;
 mod drain;
 mod evaluate;
@@ -42,6 +42,7 @@ mod spec;
 mod submission;
 mod submit;
 mod sweep;
+mod top;
 mod users;
 
 use std::process::ExitCode;
@@ -92,7 +93,7 @@ pub(crate) fn dispatch(command: &Command) -> anyhow::Result<ExitCode> {
         Command::Data(DataCommand::Check(arguments)) => data::check_data(arguments),
         Command::Data(DataCommand::Pack(arguments)) => data::pack_data(arguments),
         Command::Data(DataCommand::Show(arguments)) => show_data::show_data(arguments),
-        Command::Top(arguments) => crate::top::top(arguments),
+        Command::Top(arguments) => top::top(arguments),
         Command::Dashboard(arguments) => access::dashboard(arguments),
         Command::Token(arguments) => access::token(arguments),
         Command::Chaos(arguments) => convoy_testbed::chaos(arguments),

@@ -11,7 +11,6 @@ mod search_space;
 mod shards;
 mod spec_diff;
 mod spec_source;
-mod top;
 mod version;
 
 use std::process::ExitCode;

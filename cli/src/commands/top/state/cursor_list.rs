@@ -1,11 +1,11 @@
 //! A list for the panes of `convoy top`, whose cursor stays on the same item when the list changes.
 
 #[derive(Debug)]
-pub(in crate::top) struct CursorList<T> {
+pub(in crate::commands::top) struct CursorList<T> {
     items: Vec<T>,
     cursor: usize,
     /// The scroll offset, maintained by the renderer.
-    pub(in crate::top) offset: usize,
+    pub(in crate::commands::top) offset: usize,
 }
 
 impl<T> Default for CursorList<T> {
@@ -19,15 +19,15 @@ impl<T> Default for CursorList<T> {
 }
 
 impl<T> CursorList<T> {
-    pub(in crate::top) fn items(&self) -> &[T] {
+    pub(in crate::commands::top) fn items(&self) -> &[T] {
         &self.items
     }
 
-    pub(in crate::top) fn cursor(&self) -> usize {
+    pub(in crate::commands::top) fn cursor(&self) -> usize {
         self.cursor
     }
 
-    pub(in crate::top) fn selected(&self) -> Option<&T> {
+    pub(in crate::commands::top) fn selected(&self) -> Option<&T> {
         self.items.get(self.cursor)
     }
 

@@ -13,7 +13,7 @@ use ratatui::widgets::{HighlightSpacing, Row, Table, TableState};
 
 use super::sparkline::bars;
 use super::theme::Theme;
-use crate::top::state::{CursorList, Pane, TopState};
+use crate::commands::top::state::{CursorList, Pane, TopState};
 
 /// Longer names are truncated.
 const MAX_NAME_WIDTH: usize = 20;
