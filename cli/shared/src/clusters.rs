@@ -39,14 +39,14 @@ pub(crate) struct ClusterSelection {
     pub(crate) key: Option<PathBuf>,
 }
 
-/// Resolves the cluster and reads its credentials. `authority` is a coordinator's credentials
+/// Resolves the cluster and reads its credentials. `credentials_dir` is a coordinator's credentials
 /// folder, from `--credentials`.
 ///
 /// # Errors
 /// If the selection is invalid, or the configuration file or the credentials can't be read.
 pub(crate) fn endpoints(
     flags: ClusterSelection,
-    authority: Option<&Path>,
+    credentials_dir: Option<&Path>,
 ) -> anyhow::Result<Endpoints> {
     let is_key_named = flags.key.is_some() || non_empty_var(CLUSTER_KEY_VARIABLE).is_some();
     let ClusterConfig {
@@ -56,20 +56,21 @@ pub(crate) fn endpoints(
     } = resolve_target(flags, selection_from_env()?, load_configuration)?;
     let credentials =
         Credentials::default().with_key(key.as_deref().map(ClusterKey::read).transpose()?);
+    // A key that the user named takes precedence over a saved login.
     let stored_token_file = || {
         token_file
             .or_else(|| find_token_file(&coordinators))
             .filter(|_| !is_key_named)
     };
     // A token derived from a cluster key is only for the status API, which commands don't use.
-    let is_for_commands = |token: &OsString| !KeyTokens::is_key_token(&token.to_string_lossy());
-    let credentials = if let Some(folder) = authority {
+    let is_login_token = |token: &OsString| !KeyTokens::is_key_token(&token.to_string_lossy());
+    let credentials = if let Some(folder) = credentials_dir {
         credentials.with_identity(Identity::coordinator(
             Authority::read(folder)?,
             "localhost",
             COMMAND_LIFETIME_S,
         )?)
-    } else if let Some(token) = non_empty_var(TOKEN_VARIABLE).filter(is_for_commands) {
+    } else if let Some(token) = non_empty_var(TOKEN_VARIABLE).filter(is_login_token) {
         let token = token.to_string_lossy().parse();
         credentials
             .with_token(token.map_err(|error| UsageError(format!("{TOKEN_VARIABLE}: {error}")))?)
@@ -80,7 +81,7 @@ pub(crate) fn endpoints(
     };
     let endpoints = Endpoints::new(coordinators)?.with_credentials(credentials);
     // A follower can forward a call with its token, but not with its client certificate.
-    Ok(if authority.is_some() {
+    Ok(if credentials_dir.is_some() {
         endpoints
     } else {
         endpoints.with_forwarding()
@@ -122,7 +123,7 @@ fn resolve_target(
     variables: ClusterSelection,
     file: impl FnOnce() -> anyhow::Result<Configuration>,
 ) -> anyhow::Result<ClusterConfig> {
-    let at = |coordinators| ClusterConfig {
+    let without_credentials = |coordinators| ClusterConfig {
         coordinators,
         cluster_key: None,
         token_file: None,
@@ -137,10 +138,14 @@ fn resolve_target(
         (Some(_), Some(_)) => bail!(UsageError(format!(
             "{COORDINATORS_VARIABLE} and {CLUSTER_VARIABLE} are both set: unset one of them"
         ))),
-        (Some(coordinators), None) => at(coordinators),
+        (Some(coordinators), None) => without_credentials(coordinators),
         (None, Some(name)) => file()?.cluster(&name)?,
-        (None, None) => (file()?.default_cluster()).unwrap_or(at(vec![DEFAULT_ADDRESS.parse()?])),
+        (None, None) => match file()?.default_cluster() {
+            Some(cluster) => cluster,
+            None => without_credentials(vec![DEFAULT_ADDRESS.parse()?]),
+        },
     };
+    // A cluster that a flag names keeps its own key, even if the variable names another.
     target.cluster_key = match is_named_by_flag {
         true => flags.key.or(target.cluster_key).or(variables.key),
         false => flags.key.or(variables.key).or(target.cluster_key),
@@ -160,7 +165,7 @@ pub fn is_default(endpoints: &Endpoints) -> bool {
 fn selection_from_env() -> anyhow::Result<ClusterSelection> {
     let text = |name: &str| {
         let value = non_empty_var(name).map(OsString::into_string).transpose();
-        value.map_err(|_| UsageError(format!("{name} is no text")))
+        value.map_err(|_| UsageError(format!("{name} is not valid UTF-8")))
     };
     let coordinators = text(COORDINATORS_VARIABLE)?;
     let coordinators = coordinators.map(|list| list.parse::<Endpoints>());

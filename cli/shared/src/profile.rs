@@ -86,7 +86,7 @@ pub fn save(login: &Login<'_>) -> anyhow::Result<SavedLogin> {
 /// # Errors
 /// If the configuration can't be read or written.
 pub fn move_coordinator(
-    authority: Fingerprint,
+    ca_fingerprint: Fingerprint,
     old: &CoordinatorAddress,
     new: &CoordinatorAddress,
 ) -> anyhow::Result<()> {
@@ -96,7 +96,8 @@ pub fn move_coordinator(
     let mut config = ConfigFile::open(std::path::absolute(file)?)?;
     for (name, cluster) in config.validate::<ClientConfig>()?.clusters {
         let token = cluster.token_file.as_deref().map(read_token_file);
-        let is_same_cluster = matches!(token, Some(Ok(token)) if token.fingerprint() == authority);
+        let is_same_cluster =
+            matches!(token, Some(Ok(token)) if token.fingerprint() == ca_fingerprint);
         if is_same_cluster && cluster.coordinators.contains(old) {
             let others = cluster
                 .coordinators

@@ -77,7 +77,7 @@ impl LocalAgent {
 fn unknown_exit() -> ExitDescription {
     ExitDescription {
         success: false,
-        message: "ended, but how is unknown".to_owned(),
+        message: "exit status unknown".to_owned(),
         status: None,
     }
 }

@@ -152,12 +152,15 @@ impl Admission {
 
 #[derive(Debug, Serialize, Deserialize)]
 enum HostResponse {
+    /// A new cluster starts, with this part for the node.
     Start(Roster, NodeAssignment),
+    /// The cluster runs already; the node joins it late.
     Running(Roster),
     /// This node is rejected, for the given reason.
     Refused(String),
     /// The start is aborted for all nodes.
-    CalledOff(String),
+    #[serde(rename = "CalledOff")]
+    Aborted(String),
 }
 
 enum RendezvousRole {
@@ -257,10 +260,11 @@ async fn participate(
         }
         HostResponse::Start(roster, assignment) => (roster, assignment, false),
         HostResponse::Running(roster) => (roster, late_assignment(&hello)?, true),
-        HostResponse::CalledOff(_) if launch.slurm.is_some() => {
+        // Slurm tasks share their output, and the host prints the reason.
+        HostResponse::Aborted(_) if launch.slurm.is_some() => {
             return Ok(RendezvousOutcome::Exit(failure::EXIT_FAILURE.into()));
         }
-        HostResponse::Refused(reason) | HostResponse::CalledOff(reason) => anyhow::bail!(reason),
+        HostResponse::Refused(reason) | HostResponse::Aborted(reason) => anyhow::bail!(reason),
     };
     let has_coordinator = roster
         .coordinators

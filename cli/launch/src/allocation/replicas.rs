@@ -1,7 +1,7 @@
 //! Manages the folder with the Raft logs of a run's coordinators, on a shared disk or on each node.
 //!
 //! Each *launch* (start or resume) of a run is a new cluster, whose coordinators use the subfolders
-//! `launch-LAUNCH-ID`. A local run keeps its log in the folder itself, as launch 0. Nodes
+//! `launch-{launch}-{id}`. A local run keeps its log in the folder itself, as launch 0. Nodes
 //! with a coordinator hold a shared lock on the folder; local runs and `convoy rm` lock it
 //! exclusively.
 
@@ -36,14 +36,9 @@ impl ReplicaFolders {
             .iter()
             .flat_map(|(launch, folders)| folders.iter().map(move |folder| (*launch, folder)));
         let progress = folders.filter_map(|(launch, folder)| match launch {
-            LOCAL_LAUNCH => Some((LOCAL_LAUNCH, 0)),
-            _ => Some((
-                launch,
-                fs::read_to_string(folder.join(STEP_FILE))
-                    .ok()?
-                    .parse()
-                    .unwrap_or(0),
-            )),
+            // A local run records no step; it has the only log of its launch.
+            LOCAL_LAUNCH => Some((launch, 0)),
+            _ => Some((launch, recorded_step(folder)?)),
         });
         ResumeCandidate {
             job_number,
@@ -85,6 +80,7 @@ impl ReplicaFolders {
                 let _ = fs::remove_dir_all(folder);
                 continue;
             }
+            // A local run's log lies beside the folders of later launches.
             for file in self.entries().filter(|path| is_log_file(path)) {
                 let _ = fs::remove_file(file);
             }
@@ -126,6 +122,7 @@ impl ReplicaFolders {
         entries.map(|entry| entry.path())
     }
 
+    /// The data folders of the coordinators, by launch.
     fn launches(&self) -> BTreeMap<u64, Vec<PathBuf>> {
         let mut launches: BTreeMap<u64, Vec<PathBuf>> = BTreeMap::new();
         for path in self.entries() {
@@ -139,12 +136,18 @@ impl ReplicaFolders {
     }
 }
 
+/// `None` if the coordinator never had the job's state.
+fn recorded_step(data_dir: &Path) -> Option<u64> {
+    let text = fs::read_to_string(data_dir.join(STEP_FILE)).ok()?;
+    Some(text.parse().unwrap_or(0))
+}
+
 fn launch_number(path: &Path) -> Option<u64> {
     let name = path.file_name()?.to_str()?.strip_prefix(PREFIX)?;
     name.split_once('-')?.0.parse().ok()
 }
 
-/// Like the journal, ignores hidden files.
+/// Hidden files, such as the lock, are not part of a Raft log.
 fn is_log_file(path: &Path) -> bool {
     let is_hidden = |name: &std::ffi::OsStr| name.as_encoded_bytes().starts_with(b".");
     path.is_file() && !path.file_name().is_some_and(is_hidden)

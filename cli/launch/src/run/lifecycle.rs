@@ -1,6 +1,6 @@
 //! The lifecycle of a run on one node: start the processes, submit or resume the job, follow it,
-//! archive it and stop. All nodes follow the job; one of them, at first the founder, shows its
-//! progress.
+//! archive it and stop. All nodes follow the job, and one shows its progress: at first the
+//! *founder*, which also submits it.
 
 use std::process::ExitCode;
 use std::time::Duration;

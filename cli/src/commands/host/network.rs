@@ -101,9 +101,9 @@ impl Host {
             eprint_line(format_args!(
                 "coordinator {id} moves from {old} to {new}: run `convoy join {new}` on each other coordinator, or if there is none, on each node"
             ));
-            let authority = fingerprint_in(&self.credentials);
+            let ca_fingerprint = fingerprint_in(&self.credentials);
             if let Some(Err(error)) =
-                authority.map(|fingerprint| profile::move_coordinator(fingerprint, &old, &new))
+                ca_fingerprint.map(|fingerprint| profile::move_coordinator(fingerprint, &old, &new))
             {
                 eprint_line(format_args!("warning: run `convoy login {new}`: {error:#}"));
             }

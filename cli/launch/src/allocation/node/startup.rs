@@ -1,4 +1,5 @@
-//! Starts the processes of a node: its coordinator, if it has one, and then its agent.
+//! Starts the processes of a node: its coordinator, if it has one, and then its agent. The
+//! *founder* is the node whose coordinator creates the cluster.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::process::Command;
@@ -67,7 +68,9 @@ impl AllocationNode {
             anyhow::Ok((caller, agent.context("cannot start the agent")?))
         };
         let result = connect_and_start_agent.await;
-        if let Some(coordinator) = coordinator.take_if(|_| result.is_err()) {
+        if result.is_err()
+            && let Some(coordinator) = coordinator.take()
+        {
             coordinator.shutdown().await;
         }
         let (caller, agent) = result?;

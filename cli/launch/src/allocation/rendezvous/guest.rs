@@ -14,7 +14,7 @@ use crate::allocation::channel::{Channel, ChannelError};
 use crate::allocation::launch_config::{LaunchConfig, RendezvousPoint};
 use crate::allocation::roster::Hello;
 
-/// Short enough that several announcements arrive within the host's last-call period.
+/// Short enough that several announcements arrive within the host's wait for more nodes.
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Makes one attempt to join. The inner error is retryable; the outer one is fatal.

@@ -1,5 +1,5 @@
 //! The server side of the rendezvous of a multi-node run: collects a `Hello` from each other node
-//! (a *guest*), builds the roster and sends each node its assignment.
+//! (a *guest*), builds the roster (the cluster's layout) and sends each node its name and slots.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -26,7 +26,7 @@ use crate::allocation::roster::{Hello, Roster, assign_nodes};
 use crate::checks::{Finding, Severity};
 
 /// Once the minimum node count is reached, how long to wait for more after the latest arrival.
-const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const MORE_NODES_TIMEOUT: Duration = Duration::from_secs(10);
 /// Further connections wait in the kernel's accept queue.
 const MAX_UNAUTHENTICATED: usize = 256;
 
@@ -50,18 +50,20 @@ pub(super) async fn listen(launch: &LaunchConfig) -> anyhow::Result<Option<Liste
             files
                 .write_key()
                 .context("--work-dir can't be written to")?;
-            let (ip, hosts) = match (launch.address, step.hosts) {
-                (Some(ip), _) => (ip, Vec::new()),
-                (None, 1) => (Ipv4Addr::LOCALHOST.into(), Vec::new()),
-                (None, _) => (Ipv4Addr::UNSPECIFIED.into(), vec![host_name()]),
+            let (bind_ip, public_name) = match (launch.address, step.hosts) {
+                (Some(ip), _) => (ip, None),
+                (None, 1) => (Ipv4Addr::LOCALHOST.into(), None),
+                (None, _) => (Ipv4Addr::UNSPECIFIED.into(), Some(host_name())),
             };
-            let listener = TcpListener::bind((ip, 0)).await?;
+            let listener = TcpListener::bind((bind_ip, 0)).await?;
             let port = listener.local_addr()?.port();
-            let ip = Some(ip)
-                .filter(|ip| !ip.is_unspecified())
-                .or_else(|| default_address().ok());
-            let by_name = hosts.iter().map(|host| format!("{host}:{port}"));
-            let by_ip = ip.map(|ip| SocketAddr::new(ip, port).to_string());
+            let public_ip = match bind_ip.is_unspecified() {
+                true => default_address().ok(),
+                false => Some(bind_ip),
+            };
+            // Guests try the name first, and the address if that fails.
+            let by_name = public_name.iter().map(|name| format!("{name}:{port}"));
+            let by_ip = public_ip.map(|ip| SocketAddr::new(ip, port).to_string());
             files.write_endpoints(&Vec::from_iter(by_name.chain(by_ip)))?;
             Some(listener)
         }
@@ -70,6 +72,7 @@ pub(super) async fn listen(launch: &LaunchConfig) -> anyhow::Result<Option<Liste
     Ok(Some(Listener(listener)))
 }
 
+/// Binds `--rdzv-endpoint`. Returns `None` if it is not an address of this node, or is in use.
 async fn listen_at(launch: &LaunchConfig, endpoint: &str) -> anyhow::Result<Option<TcpListener>> {
     // A pod's name resolves only once it runs.
     let Ok(addresses) = lookup_host(endpoint).await else {
@@ -88,12 +91,14 @@ async fn listen_at(launch: &LaunchConfig, endpoint: &str) -> anyhow::Result<Opti
         launch.access()?.check_listen(address.ip())?;
         match TcpListener::bind(address).await {
             Ok(listener) => return Ok(Some(listener)),
+            // Another node on this machine is the host.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => break,
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 bail!(
                     "cannot listen on {address}: {error}; choose a port above 1023 in --rdzv-endpoint"
                 )
             }
+            // The address belongs to another machine.
             Err(_) => {}
         }
     }
@@ -124,7 +129,7 @@ pub(super) async fn gather(
             let reason = format!("{error:#}");
             let aborts = guests
                 .into_iter()
-                .map(|guest| guest.respond(HostResponse::CalledOff(reason.clone())));
+                .map(|guest| guest.respond(HostResponse::Aborted(reason.clone())));
             join_all(aborts).await;
             return Err(error);
         }
@@ -159,7 +164,7 @@ pub(super) async fn collect_findings(
     // Clean up before releasing the guests, whose next command may read the same files.
     launch.clean_up();
     let hellos = sorted_hellos(&own_hello, &mut guests);
-    let dismiss = |guest: Guest| guest.respond(HostResponse::CalledOff("only a check".to_owned()));
+    let dismiss = |guest: Guest| guest.respond(HostResponse::Aborted("only a check".to_owned()));
     join_all(guests.into_iter().map(dismiss)).await;
     let mut findings = placement::assess(launch, &hellos, &mut assign_nodes(&hellos)?);
     let message = format!("{} of {} have reported", hellos.len(), launch.nodes);
@@ -189,7 +194,7 @@ fn start_accepting(
     Ok(arrivals)
 }
 
-/// Waits for the maximum node count, or for the minimum plus `LAST_CALL_TIMEOUT`. Returns a roster
+/// Waits for the maximum node count, or for the minimum plus `MORE_NODES_TIMEOUT`. Returns a roster
 /// if a guest announces a cluster that is already running.
 async fn wait_for_guests(
     launch: &LaunchConfig,
@@ -204,7 +209,7 @@ async fn wait_for_guests(
         guests.retain(|guest| !guest.channel.is_closed());
         let (nodes, now) = (guests.len() + 1, Instant::now());
         let deadline = if nodes >= min {
-            last_arrival + LAST_CALL_TIMEOUT
+            last_arrival + MORE_NODES_TIMEOUT
         } else {
             started + JOIN_TIMEOUT
         };
@@ -362,7 +367,7 @@ async fn handshake(stream: TcpStream, key: ClusterKey) -> Result<Guest, ChannelE
 
 impl Guest {
     async fn respond(mut self, response: HostResponse) {
-        // If the guest has left, the founder notices when it counts the agents.
+        // If the guest has left, that is noticed when the cluster waits for its agents.
         let _ = timeout(HELLO_TIMEOUT, self.channel.send(&response)).await;
     }
 }
