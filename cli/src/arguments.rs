@@ -30,7 +30,7 @@ pub(crate) use checkpoint::{
 pub(crate) use cluster::{ClusterArguments, ClusterCommand, ClusterRequest, JOIN_TOKEN_HOURS};
 pub(crate) use convoy_cli::arguments::DEFAULT_WORK_DIR;
 pub(crate) use data::{
-    CheckArguments, DataCommand, PackArguments, ReadingArguments, ShowDataArguments, SplitName,
+    CheckArguments, DataCommand, LayoutArguments, PackArguments, ShowDataArguments, SplitName,
 };
 pub(crate) use host::{HostOptions, InitArguments, JoinArguments};
 pub(crate) use jobs::{

@@ -39,8 +39,8 @@ pub(crate) struct ClusterSelection {
     pub(crate) key: Option<PathBuf>,
 }
 
-/// Resolves the cluster and reads its credentials. `credentials_dir` is a coordinator's credentials
-/// folder, from `--credentials`.
+/// Resolves the cluster and reads its credentials. `credentials_dir` is that of a coordinator, from
+/// `--credentials`.
 ///
 /// # Errors
 /// If the selection is invalid, or the configuration file or the credentials can't be read.

@@ -18,7 +18,7 @@ pub(crate) enum DataCommand {
 
 /// Chooses among several ways to read a dataset.
 #[derive(Debug, Args)]
-pub(crate) struct ReadingArguments {
+pub(crate) struct LayoutArguments {
     /// Read the data in this layout, such as class_folders, table, coco or yolo.
     #[arg(long, value_name = "NAME")]
     layout: Option<DataLayout>,
@@ -30,7 +30,7 @@ pub(crate) struct ReadingArguments {
     column: Vec<String>,
 }
 
-impl ReadingArguments {
+impl LayoutArguments {
     pub(crate) fn choices(&self) -> LayoutChoices {
         LayoutChoices {
             layout: self.layout,
@@ -46,7 +46,7 @@ pub(crate) struct CheckArguments {
     /// The dataset, in any form that `convoy new` accepts.
     pub(crate) folder: PathBuf,
     #[command(flatten)]
-    pub(crate) reading: ReadingArguments,
+    pub(crate) reading: LayoutArguments,
 }
 
 #[derive(Debug, Args)]
@@ -54,7 +54,7 @@ pub(crate) struct PackArguments {
     /// The dataset, in any form that `convoy new` accepts.
     pub(crate) folder: PathBuf,
     #[command(flatten)]
-    pub(crate) reading: ReadingArguments,
+    pub(crate) reading: LayoutArguments,
     /// Folder to write the shards to.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) out: PathBuf,

@@ -32,7 +32,7 @@ pub(crate) struct NewArguments {
     #[arg(long)]
     pub(crate) all_layers: bool,
     #[command(flatten)]
-    pub(crate) reading: super::ReadingArguments,
+    pub(crate) reading: super::LayoutArguments,
     /// Leave out the samples whose files are missing or can't be decoded.
     #[arg(long)]
     pub(crate) skip_broken: bool,
