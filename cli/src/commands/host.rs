@@ -103,14 +103,7 @@ impl Host {
             }
         };
         let mut config = ConfigFile::open(file)?;
-        // The examples that the .deb installs name a key that does not exist.
-        let has_key = (config.path("cluster_key"))
-            .is_some_and(|key| start_mode != ServiceStart::Systemd || system_key(&key).exists());
-        let existing = match (config.path("credentials"), has_key) {
-            (Some(_), _) => ExistingSetup::Credentials,
-            (None, true) => ExistingSetup::ClusterKey,
-            (None, false) => ExistingSetup::Nothing,
-        };
+        let existing = existing_setup(&config, start_mode);
         if existing == ExistingSetup::Nothing {
             check_unused(&config, start_mode)?;
             config.clear();
@@ -183,6 +176,17 @@ impl Host {
             }
         }
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn existing_setup(config: &ConfigFile, start_mode: ServiceStart) -> ExistingSetup {
+    // The examples that the .deb installs name a key that does not exist.
+    let has_key = (config.path("cluster_key"))
+        .is_some_and(|key| start_mode != ServiceStart::Systemd || system_key(&key).exists());
+    match (config.path("credentials"), has_key) {
+        (Some(_), _) => ExistingSetup::Credentials,
+        (None, true) => ExistingSetup::ClusterKey,
+        (None, false) => ExistingSetup::Nothing,
     }
 }
 
