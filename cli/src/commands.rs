@@ -1,4 +1,4 @@
-//! The subcommands of `convoy` other than `run`.
+//! The subcommands of `convoy`.
 
 mod access;
 mod audit;
@@ -12,7 +12,7 @@ mod completions;
 mod content_warnings;
 mod data;
 mod demo;
-pub(crate) mod describe;
+mod describe;
 mod doctor;
 mod drain;
 mod evaluate;
@@ -28,73 +28,83 @@ mod logs;
 mod model;
 mod new;
 mod nodes;
-mod not_found;
 mod pause;
 mod predict;
 mod ps;
 mod queue;
 mod remove;
 mod resubmit;
+mod run;
 mod runs;
 mod setup;
 mod show_data;
 mod spec;
+mod submission;
 mod submit;
 mod sweep;
+mod top;
 mod users;
 
-use std::future::Future;
+use std::process::ExitCode;
 
-use anyhow::Context;
+use convoy_cli::block_on;
 
-pub(crate) use access::{dashboard, open_in_browser, token};
-pub(crate) use audit::{audit, final_verdict};
-pub(crate) use backup::download_backup;
-pub(crate) use bench::bench;
-pub(crate) use cancel::cancel;
-pub(crate) use checkpoint::{export, ls, show};
-pub(crate) use cluster::cluster;
-pub(crate) use completions::completions;
-pub(crate) use data::{check_data, pack_data};
-pub(crate) use demo::demo;
-pub(crate) use describe::describe;
-pub(crate) use doctor::doctor;
-pub(crate) use drain::drain;
-pub(crate) use evaluate::evaluate;
-pub(crate) use events::events;
-pub(crate) use export::export_model;
-pub(crate) use fetch::fetch;
-pub(crate) use forget::forget;
-pub(crate) use fork::fork;
-pub(crate) use host::{add_coordinator, default_address, host_name, join};
-pub(crate) use kubernetes::kubernetes;
-pub(crate) use login::login;
-pub(crate) use logs::logs;
-pub(crate) use model::export_network;
-pub(crate) use new::new;
-pub(crate) use nodes::nodes;
-pub(crate) use not_found::explain_job_error;
-pub(crate) use pause::{pause, resume};
-pub(crate) use predict::predict;
-pub(crate) use ps::ps;
-pub(crate) use queue::{priority, quota, scale};
-pub(crate) use remove::{prune, rm};
-pub(crate) use resubmit::resubmit;
-pub(crate) use runs::runs;
-pub(crate) use setup::setup;
-pub(crate) use show_data::show_data;
-pub(crate) use spec::{parse_gigabytes, schema, validate};
-pub(crate) use submit::submit;
-pub(crate) use sweep::{Axis, MAX_TRIALS, sweep};
-pub(crate) use users::user;
+use crate::arguments::{CheckpointCommand, Command, DataCommand, ModelCommand};
 
-/// Runs `future` on a new single-threaded runtime.
-pub(crate) fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the runtime")?;
-    runtime.block_on(future)
+pub(crate) fn dispatch(command: &Command) -> anyhow::Result<ExitCode> {
+    convoy_process::check_timeouts()?;
+    match command {
+        Command::Run(arguments) => run::run(arguments),
+        Command::Runs(arguments) => runs::runs(arguments),
+        Command::Export(arguments) => export::export_model(arguments),
+        Command::Fork(arguments) => fork::fork(arguments),
+        Command::Sweep(arguments) => sweep::sweep(arguments),
+        Command::Demo(arguments) => demo::demo(arguments),
+        Command::Setup(arguments) => setup::setup(arguments),
+        Command::Doctor(arguments) => doctor::doctor(arguments),
+        Command::Submit(arguments) => submit::submit(arguments),
+        Command::Ps(arguments) => ps::ps(arguments),
+        Command::Nodes(arguments) => nodes::nodes(arguments),
+        Command::Drain(arguments) => drain::drain(arguments),
+        Command::Forget(arguments) => forget::forget(arguments),
+        Command::Describe(arguments) => describe::describe(arguments),
+        Command::Audit(arguments) => audit::audit(arguments),
+        Command::Cancel(arguments) => cancel::cancel(arguments),
+        Command::Scale(arguments) => queue::scale(arguments),
+        Command::Priority(arguments) => queue::priority(arguments),
+        Command::Quota(arguments) => queue::quota(arguments),
+        Command::Pause(arguments) => pause::pause(arguments),
+        Command::Resume(arguments) => pause::resume(arguments),
+        Command::Events(arguments) => events::events(arguments),
+        Command::Fetch(arguments) => fetch::fetch(arguments),
+        Command::New(arguments) => new::new(arguments),
+        Command::Predict(arguments) => predict::predict(arguments),
+        Command::Evaluate(arguments) => evaluate::evaluate(arguments),
+        Command::Logs(arguments) => logs::logs(arguments),
+        Command::Resubmit(arguments) => resubmit::resubmit(arguments),
+        Command::Rm(arguments) => remove::rm(arguments),
+        Command::Prune(arguments) => remove::prune(arguments),
+        Command::Validate(arguments) => spec::validate(arguments),
+        Command::Schema => spec::schema(),
+        Command::Checkpoint(CheckpointCommand::Ls(arguments)) => checkpoint::ls(arguments),
+        Command::Checkpoint(CheckpointCommand::Export(arguments)) => checkpoint::export(arguments),
+        Command::Checkpoint(CheckpointCommand::Show(arguments)) => checkpoint::show(arguments),
+        Command::Model(ModelCommand::Export(arguments)) => model::export_network(arguments),
+        Command::Data(DataCommand::Check(arguments)) => data::check_data(arguments),
+        Command::Data(DataCommand::Pack(arguments)) => data::pack_data(arguments),
+        Command::Data(DataCommand::Show(arguments)) => show_data::show_data(arguments),
+        Command::Top(arguments) => top::top(arguments),
+        Command::Dashboard(arguments) => access::dashboard(arguments),
+        Command::Token(arguments) => access::token(arguments),
+        Command::Chaos(arguments) => convoy_testbed::chaos(arguments),
+        Command::Cluster(arguments) => cluster::cluster(arguments),
+        Command::Join(arguments) => host::join(arguments),
+        Command::Login(arguments) => login::login(arguments),
+        Command::User(arguments) => users::user(arguments),
+        Command::Bench(command) => bench::bench(command),
+        Command::Kubernetes(command) => kubernetes::kubernetes(command),
+        Command::Completions(arguments) => completions::completions(arguments),
+    }
 }
 
 /// Prints the warnings of a job or a node.

@@ -4,24 +4,28 @@
 
 use std::env::var_os;
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use convoy_access::tls::{Authority, Credentials, Identity};
 use convoy_access::tokens::KeyTokens;
-use convoy_access::{ClusterKey, TOKEN_VARIABLE};
+use convoy_access::{ClusterKey, TOKEN_VARIABLE, Token};
 use convoy_client::{CoordinatorAddress, Endpoints};
 use convoy_common::config::{ClientConfig, ClusterConfig};
 use convoy_common::nearest;
 
 use crate::failure::UsageError;
-use crate::profile::read_token_file;
 
 /// Overrides the path of the configuration file.
 const CONFIG_VARIABLE: &str = "CONVOY_CONFIG";
 const COORDINATORS_VARIABLE: &str = "CONVOY_COORDINATORS";
 const CLUSTER_VARIABLE: &str = "CONVOY_CLUSTER";
 const CLUSTER_KEY_VARIABLE: &str = "CONVOY_CLUSTER_KEY";
+
+/// Several times the longest token.
+pub const MAX_TOKEN_BYTES: u64 = 8 << 10;
 
 /// Lifetime of the certificate that a command issues to itself from a coordinator's credentials.
 const COMMAND_LIFETIME_S: u64 = 86_400;
@@ -35,45 +39,38 @@ pub(crate) struct ClusterSelection {
     pub(crate) key: Option<PathBuf>,
 }
 
-/// The addresses and credential files of the selected cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Target {
-    coordinators: Vec<CoordinatorAddress>,
-    key: Option<PathBuf>,
-    token_file: Option<PathBuf>,
-}
-
-/// Resolves the cluster and reads its credentials. `authority` is a coordinator's credentials
-/// folder, from `--credentials`.
+/// Resolves the cluster and reads its credentials. `credentials_dir` is that of a coordinator, from
+/// `--credentials`.
 ///
 /// # Errors
 /// If the selection is invalid, or the configuration file or the credentials can't be read.
 pub(crate) fn endpoints(
     flags: ClusterSelection,
-    authority: Option<&Path>,
+    credentials_dir: Option<&Path>,
 ) -> anyhow::Result<Endpoints> {
     let is_key_named = flags.key.is_some() || non_empty_var(CLUSTER_KEY_VARIABLE).is_some();
-    let Target {
+    let ClusterConfig {
         coordinators,
-        key,
+        cluster_key: key,
         token_file,
     } = resolve_target(flags, selection_from_env()?, load_configuration)?;
     let credentials =
         Credentials::default().with_key(key.as_deref().map(ClusterKey::read).transpose()?);
+    // A key that the user named takes precedence over a saved login.
     let stored_token_file = || {
         token_file
             .or_else(|| find_token_file(&coordinators))
             .filter(|_| !is_key_named)
     };
     // A token derived from a cluster key is only for the status API, which commands don't use.
-    let is_for_commands = |token: &OsString| !KeyTokens::is_key_token(&token.to_string_lossy());
-    let credentials = if let Some(folder) = authority {
+    let is_login_token = |token: &OsString| !KeyTokens::is_key_token(&token.to_string_lossy());
+    let credentials = if let Some(folder) = credentials_dir {
         credentials.with_identity(Identity::coordinator(
             Authority::read(folder)?,
             "localhost",
             COMMAND_LIFETIME_S,
         )?)
-    } else if let Some(token) = non_empty_var(TOKEN_VARIABLE).filter(is_for_commands) {
+    } else if let Some(token) = non_empty_var(TOKEN_VARIABLE).filter(is_login_token) {
         let token = token.to_string_lossy().parse();
         credentials
             .with_token(token.map_err(|error| UsageError(format!("{TOKEN_VARIABLE}: {error}")))?)
@@ -84,7 +81,7 @@ pub(crate) fn endpoints(
     };
     let endpoints = Endpoints::new(coordinators)?.with_credentials(credentials);
     // A follower can forward a call with its token, but not with its client certificate.
-    Ok(if authority.is_some() {
+    Ok(if credentials_dir.is_some() {
         endpoints
     } else {
         endpoints.with_forwarding()
@@ -104,64 +101,56 @@ fn find_token_file(coordinators: &[CoordinatorAddress]) -> Option<PathBuf> {
         .token_file
 }
 
+pub(crate) fn read_token_file(path: &Path) -> anyhow::Result<Token> {
+    let mut text = String::new();
+    let read =
+        File::open(path).and_then(|file| file.take(MAX_TOKEN_BYTES).read_to_string(&mut text));
+    let token = read
+        .map_err(anyhow::Error::new)
+        .and_then(|_| Ok(text.parse()?));
+    token.with_context(|| {
+        format!(
+            "cannot use the token in {}; `convoy login` stores a new one",
+            path.display()
+        )
+    })
+}
+
 /// Flags override variables, which override the file. The file is read only if needed, and a key in
 /// it applies only to its own cluster.
 fn resolve_target(
     flags: ClusterSelection,
     variables: ClusterSelection,
     file: impl FnOnce() -> anyhow::Result<Configuration>,
-) -> anyhow::Result<Target> {
-    if let Some(coordinators) = flags.coordinators {
-        let key = flags.key.or(variables.key);
-        return Ok(Target {
-            coordinators,
-            key,
-            token_file: None,
-        });
-    }
-    if let Some(name) = flags.cluster {
-        let ClusterConfig {
-            coordinators,
-            cluster_key,
-            token_file,
-        } = file()?.cluster(&name)?;
-        let key = flags.key.or(cluster_key).or(variables.key);
-        return Ok(Target {
-            coordinators,
-            key,
-            token_file,
-        });
-    }
-    let key = flags.key.or(variables.key);
-    let configured = match (variables.coordinators, variables.cluster) {
-        (Some(_), Some(_)) => {
-            let message = format!(
-                "{COORDINATORS_VARIABLE} and {CLUSTER_VARIABLE} are both set: unset one of them"
-            );
-            return Err(UsageError(message).into());
-        }
-        (Some(coordinators), None) => {
-            return Ok(Target {
-                coordinators,
-                key,
-                token_file: None,
-            });
-        }
-        (None, Some(name)) => Some(file()?.cluster(&name)?),
-        (None, None) => file()?.default_cluster(),
+) -> anyhow::Result<ClusterConfig> {
+    let without_credentials = |coordinators| ClusterConfig {
+        coordinators,
+        cluster_key: None,
+        token_file: None,
     };
-    Ok(match configured {
-        Some(configured) => Target {
-            coordinators: configured.coordinators,
-            key: key.or(configured.cluster_key),
-            token_file: configured.token_file,
+    let is_named_by_flag = flags.cluster.is_some();
+    let (coordinators, name) = match (flags.coordinators, flags.cluster) {
+        (None, None) => (variables.coordinators, variables.cluster),
+        (Some(coordinators), _) => (Some(coordinators), None),
+        (None, name) => (None, name),
+    };
+    let mut target = match (coordinators, name) {
+        (Some(_), Some(_)) => bail!(UsageError(format!(
+            "{COORDINATORS_VARIABLE} and {CLUSTER_VARIABLE} are both set: unset one of them"
+        ))),
+        (Some(coordinators), None) => without_credentials(coordinators),
+        (None, Some(name)) => file()?.cluster(&name)?,
+        (None, None) => match file()?.default_cluster() {
+            Some(cluster) => cluster,
+            None => without_credentials(vec![DEFAULT_ADDRESS.parse()?]),
         },
-        None => Target {
-            coordinators: vec![DEFAULT_ADDRESS.parse()?],
-            key,
-            token_file: None,
-        },
-    })
+    };
+    // A cluster that a flag names keeps its own key, even if the variable names another.
+    target.cluster_key = match is_named_by_flag {
+        true => flags.key.or(target.cluster_key).or(variables.key),
+        false => flags.key.or(variables.key).or(target.cluster_key),
+    };
+    Ok(target)
 }
 
 /// Used when no cluster is selected.
@@ -176,7 +165,7 @@ pub fn is_default(endpoints: &Endpoints) -> bool {
 fn selection_from_env() -> anyhow::Result<ClusterSelection> {
     let text = |name: &str| {
         let value = non_empty_var(name).map(OsString::into_string).transpose();
-        value.map_err(|_| UsageError(format!("{name} is no text")))
+        value.map_err(|_| UsageError(format!("{name} is not valid UTF-8")))
     };
     let coordinators = text(COORDINATORS_VARIABLE)?;
     let coordinators = coordinators.map(|list| list.parse::<Endpoints>());
@@ -273,8 +262,10 @@ mod tests {
             })
         };
         match resolve_target(flags.clone(), variables.clone(), file) {
-            Ok(Target {
-                coordinators, key, ..
+            Ok(ClusterConfig {
+                coordinators,
+                cluster_key: key,
+                ..
             }) => {
                 let key = key.map_or_else(|| "-".to_owned(), |key| key.display().to_string());
                 format!("{} {key}", coordinators[0].host())

@@ -7,6 +7,7 @@ use convoy_cli::arguments::job_id;
 use convoy_common::ids::JobId;
 
 use super::OutputFormat;
+use crate::checkpoints::CheckpointChoice;
 use crate::job_locator::JobLocator;
 
 #[derive(Debug, Subcommand)]
@@ -36,7 +37,7 @@ pub(crate) struct ExportArguments {
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
+    pub(crate) locator: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -46,7 +47,7 @@ pub(crate) struct ShowArguments {
     #[command(flatten)]
     pub(crate) choice: CheckpointChoice,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
+    pub(crate) locator: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -58,7 +59,7 @@ pub(crate) struct LsArguments {
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
     pub(crate) output: OutputFormat,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
+    pub(crate) locator: JobLocator,
 }
 
 #[derive(Debug, Args)]
@@ -76,17 +77,5 @@ pub(crate) struct FetchArguments {
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
-    pub(crate) place: JobLocator,
-}
-
-/// Selects one of a job's checkpoints.
-#[derive(Clone, Copy, Debug, Default, Args)]
-pub(crate) struct CheckpointChoice {
-    /// Step of the checkpoint, as `convoy checkpoint ls` prints it; the newest one by default.
-    #[arg(long)]
-    pub(crate) step: Option<u64>,
-    /// Use the best checkpoint, by accuracy or by `training.best_by`. If it was not kept
-    /// (`checkpoints.keep_best`), use the best remaining one, with a warning.
-    #[arg(long, conflicts_with = "step")]
-    pub(crate) best: bool,
+    pub(crate) locator: JobLocator,
 }

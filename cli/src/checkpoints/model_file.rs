@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use clap::Args;
 use convoy_checkpoint::{MANIFEST_FILE, WeightsFile};
 use convoy_cli::failure::error_line;
 use convoy_cli::formatting::printable;
@@ -11,9 +12,19 @@ use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_output::eprint_line;
 use tempfile::TempDir;
 
-use super::{Checkpoint, as_job_id, single_model_error};
-use crate::arguments::{CheckpointChoice, ModelArgument};
+use super::{Checkpoint, CheckpointChoice, as_job_id, single_model_error};
 use crate::job_locator::JobLocator;
+
+/// Selects a trained model.
+#[derive(Debug, Args)]
+pub(crate) struct ModelArgument {
+    /// A job, the folder of its checkpoints, or a .safetensors file of `convoy export`.
+    pub(crate) model: PathBuf,
+    #[command(flatten)]
+    pub(crate) choice: CheckpointChoice,
+    #[command(flatten)]
+    pub(crate) locator: JobLocator,
+}
 
 /// A model file. One that was exported from a checkpoint is temporary, and deleted on drop.
 pub(crate) struct ModelFile {
@@ -28,7 +39,7 @@ impl ModelFile {
         ModelArgument {
             model,
             choice,
-            place: location,
+            locator,
         }: &ModelArgument,
     ) -> anyhow::Result<Self> {
         if is_model_file(model) {
@@ -48,7 +59,7 @@ impl ModelFile {
                 _temp_folder: None,
             });
         }
-        let checkpoint = Checkpoint::find(model, *choice, location)?;
+        let checkpoint = Checkpoint::find(model, *choice, locator)?;
         eprint_line(format_args!("model: {checkpoint}"));
         let folder = tempfile::tempdir().context("there is no room for the model")?;
         let path = folder.path().join("model.safetensors");
@@ -78,7 +89,7 @@ fn is_model_file(path: &Path) -> bool {
 pub(crate) fn resolve_init(
     spec: &mut JobSpec,
     folder: &Path,
-    location: &JobLocator,
+    locator: &JobLocator,
 ) -> anyhow::Result<()> {
     let Some(WeightsSource::File(init)) = &mut spec.model.init else {
         return Ok(());
@@ -91,7 +102,7 @@ pub(crate) fn resolve_init(
         true | false => return Ok(()),
     };
     // `Checkpoint::find` starts a runtime and the caller may be inside one, so use another thread.
-    let find = || Checkpoint::find(source, CheckpointChoice::default(), location);
+    let find = || Checkpoint::find(source, CheckpointChoice::default(), locator);
     let result = std::thread::scope(|scope| scope.spawn(find).join());
     let result = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     let checkpoint = match result {

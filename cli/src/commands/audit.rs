@@ -3,11 +3,10 @@
 
 use std::process::ExitCode;
 
-use convoy_cli::audit::{audit_job, audit_ledger, verdict};
+use convoy_cli::audit::{audit_ledger, verdict};
 use convoy_cli::display::table;
 use convoy_cli::failure::EXIT_FAILURE;
 use convoy_cli::formatting::{count, grouped, printable, skipped_samples};
-use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::ledger::{Audit, Contribution, Ledger};
 use convoy_common::spec::ForkSpec;
@@ -23,9 +22,8 @@ const MAX_LISTED_CONTRIBUTIONS: usize = 12;
 
 /// Verifies that each sample was trained on exactly once per epoch, and reports any violations.
 pub(crate) fn audit(arguments: &AuditArguments) -> anyhow::Result<ExitCode> {
-    let ledger =
-        async |found_job: &LocatedJob| audit_ledger(found_job.jobs.ledger(&found_job.id).await?);
-    let (ledger, audit) = block_on(arguments.place.with_job(&arguments.job, ledger))?;
+    let ledger = async |located: &LocatedJob| audit_ledger(located.jobs.ledger(&located.id).await?);
+    let (ledger, audit) = block_on(arguments.locator.with_job(&arguments.job, ledger))?;
     match arguments.output {
         OutputFormat::Table => print_line(table(&rows(&arguments.job, &ledger, &audit))),
         OutputFormat::Json => print_line(serde_json::to_string_pretty(&AuditJson {
@@ -41,11 +39,6 @@ pub(crate) fn audit(arguments: &AuditArguments) -> anyhow::Result<ExitCode> {
     } else {
         ExitCode::from(EXIT_FAILURE)
     })
-}
-
-/// The one-sentence audit result of an ended job; `None` if its ledger can't be read.
-pub(crate) async fn final_verdict(jobs: &JobsClient, job: &JobId) -> Option<String> {
-    audit_job(jobs, job).await.ok().map(|(_, verdict)| verdict)
 }
 
 #[derive(Serialize)]

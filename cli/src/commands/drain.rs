@@ -11,8 +11,8 @@ use convoy_output::{eprint_line, print_line};
 use convoy_status::Node;
 
 use super::block_on;
-use super::not_found::explain_node_error;
 use crate::arguments::DrainArguments;
+use crate::not_found::explain_node_error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -29,9 +29,7 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(caller.clone());
     let reason = (!undo).then_some(reason.as_str());
     block_on(async {
-        if let Err(error) = jobs.drain_node(node, reason).await {
-            return Err(explain_node_error(&jobs, node, error).await);
-        }
+        explain_node_error(&jobs, node, jobs.drain_node(node, reason).await).await?;
         if *wait {
             wait_until_drained(caller, node).await?;
         }

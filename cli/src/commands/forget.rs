@@ -6,8 +6,8 @@ use convoy_client::{JobsClient, NodesClient};
 use convoy_output::print_line;
 
 use super::block_on;
-use super::not_found::explain_node_error;
 use crate::arguments::ForgetArguments;
+use crate::not_found::explain_node_error;
 
 pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;
@@ -15,10 +15,9 @@ pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
     let nodes = NodesClient::new(caller.clone());
     let warnings = block_on(async {
         let view = nodes.describe(node).await;
-        match nodes.remove(node, arguments.force).await {
-            Ok(()) => Ok(view.map(|view| view.warnings).unwrap_or_default()),
-            Err(error) => Err(explain_node_error(&JobsClient::new(caller), node, error).await),
-        }
+        let removed = nodes.remove(node, arguments.force).await;
+        explain_node_error(&JobsClient::new(caller), node, removed).await?;
+        Ok(view.map(|view| view.warnings).unwrap_or_default())
     })?;
     super::print_warnings(&warnings);
     print_line(format_args!("node {node} is forgotten"));

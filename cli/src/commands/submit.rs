@@ -1,30 +1,23 @@
 //! `convoy submit`: submits a job to a running cluster.
 
-use std::env::current_dir;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::Context;
-use convoy_cli::Interrupts;
-use convoy_cli::display::Screen;
 use convoy_cli::failure::UsageError;
 use convoy_cli::inputs::InputUploader;
-use convoy_cli::spec_file;
+use convoy_cli::{spec_file, starting_weights};
 use convoy_client::JobsClient;
-use convoy_common::ids::JobId;
 use convoy_common::inputs::InputKind;
-use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::JobRequest;
-use convoy_common::spec::{DataFiles, JobSpec, check_message_size};
+use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_data::DataSource;
-use convoy_output::{eprint_line, print_line};
+use convoy_output::eprint_line;
 
 use super::block_on;
-use super::queue::{check_range, warn_if_too_large};
+use super::submission::{Wait, check_range, submit_job};
 use crate::arguments::SubmitArguments;
 use crate::job_locator::JobLocator;
-use crate::run::{JobFollower, WorkerHost, report_result};
 use crate::shards::{self, ShardContext, TargetWorkers};
 
 /// Validates the spec as far as is possible locally, uploads the inputs that only this machine has,
@@ -36,13 +29,12 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         .read(&JobLocator::cluster(&arguments.coordinators))?;
     check_range(&spec, arguments.workers)?;
     let request = job_request(arguments)?;
-    crate::starting_weights::check_built_in_metric(&spec, &spec.model)?;
+    starting_weights::check_built_in_metric(&spec, &spec.model)?;
     let folder = arguments.spec.folder()?;
-    let caller = arguments.coordinators.caller()?;
-    let jobs = JobsClient::new(caller.clone());
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
         let uploader = InputUploader {
-            caller: &caller,
+            caller: jobs.caller(),
             folder: &folder,
             always_uploads: arguments.upload,
             plain: arguments.plain,
@@ -65,26 +57,14 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         };
         let warning = shards::warning(&spec, shard_context, workers);
         warning.iter().for_each(eprint_line);
-        let spec_json = spec.to_json()?;
-        // A single agent runs at most `MAX_SLOTS` workers.
-        check_message_size(&spec_json, arguments.workers.max.min(MAX_SLOTS))?;
-        // Handle signals before submitting, so that Ctrl-C can cancel the job.
-        let interrupts = arguments.wait.then(Interrupts::listen).transpose()?;
-        let job = jobs
-            .submit_with(spec_json, arguments.workers.max, &request)
-            .await?;
-        print_line(&job);
-        warn_if_too_large(&jobs, &job).await;
-        match interrupts {
-            None => Ok(ExitCode::SUCCESS),
-            Some(interrupts) => follow(jobs, job, interrupts, arguments.plain, started).await,
-        }
+        let plain = arguments.plain;
+        let wait = arguments.wait.then_some(Wait { plain, started });
+        submit_job(&jobs, spec.to_json()?, arguments.workers, request, wait).await
     })
 }
 
 fn job_request(arguments: &SubmitArguments) -> Result<JobRequest, UsageError> {
     let mut request = JobRequest {
-        min_workers: arguments.workers.min,
         priority: arguments.priority,
         ..JobRequest::default()
     };
@@ -107,7 +87,7 @@ pub(super) fn has_local_data(spec: &JobSpec, folder: &Path, trusts_folders: bool
         true => source.missing_path(),
         false => source.missing_on_node(),
     };
-    missing.is_none() && source.local_paths().count() == spec.data.files.locations().len()
+    missing.is_none() && spec_file::download_store(spec).is_none()
 }
 
 /// Inspects the data, if this machine has them, and prints any notes. An error is fatal only for
@@ -128,27 +108,4 @@ fn check_local_data(mut spec: JobSpec, folder: &Path, are_uploaded: bool) -> any
         Err(error) => eprint_line(format_args!("warning: on this machine, {error:#}")),
     }
     Ok(())
-}
-
-pub(super) async fn follow(
-    jobs: JobsClient,
-    job: JobId,
-    mut interrupts: Interrupts,
-    plain: bool,
-    started: Instant,
-) -> anyhow::Result<ExitCode> {
-    let folder = current_dir().context("the working directory is gone")?;
-    let watch = jobs.watch(&job).await?;
-    let mut screen = Screen::new(plain, folder.clone(), started);
-    let follower = JobFollower::new(
-        jobs,
-        job.clone(),
-        watch,
-        WorkerHost::Cluster,
-        &mut interrupts,
-        &mut screen,
-    );
-    let result = follower.follow().await;
-    screen.close();
-    report_result(job, result, &folder, None, started.elapsed())
 }

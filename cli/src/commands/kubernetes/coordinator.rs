@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use anyhow::{Context, bail, ensure};
 use convoy_access::tls::{AUTHORITY_FILE, Authority, Credentials, fingerprint_in};
 use convoy_cli::config_file::ConfigFile;
+use convoy_cli::coordinators::add_coordinator;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClient};
 use convoy_common::accounts::HostRole;
 use convoy_common::config::CoordinatorConfig;
@@ -27,7 +28,7 @@ use super::recovery::{close_inbox, received_backup};
 use super::retry;
 use super::secret::Secret;
 use crate::arguments::CoordinatorPod;
-use crate::commands::host::{add_coordinator, create_cluster, is_empty};
+use crate::commands::host::{create_cluster, is_empty};
 use crate::commands::users::add_join_token;
 
 /// Keys of the Secret, in addition to [`AUTHORITY_FILE`].
@@ -162,7 +163,7 @@ async fn create(
     // A stale membership file must not be applied to the new data.
     drop(fs::remove_file(pod.dir.join(MEMBERSHIP_FILE)));
     let credentials = pod.dir.join(CREDENTIALS_DIR);
-    let (membership, startup_mode) = if pod.recover {
+    let (membership, start_mode) = if pod.recover {
         let backup = received_backup(&pod.dir)?;
         // An earlier attempt may have left a different CA. If this removal fails, `recover` reports
         // it.
@@ -179,7 +180,7 @@ async fn create(
     let add_token = async |accounts: &AccountsClient| {
         add_join_token(accounts, fingerprint, HostRole::Node, NODE_TOKEN_HOURS).await
     };
-    let token = create_cluster(&config, startup_mode, authority.clone(), add_token).await?;
+    let token = create_cluster(&config, start_mode, authority.clone(), add_token).await?;
     let (pem, token) = (authority.to_pem(), token.expose().to_string());
     let certificate = fs::read_to_string(credentials.join(AUTHORITY_FILE))?;
     let mut entries = vec![

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use comfy_table::Table;
-use comfy_table::presets::NOTHING;
+use convoy_cli::display::plain_table;
 use convoy_cli::formatting::{count, grouped, one_line, printable};
 use convoy_cli::settings::Setting;
 use convoy_common::metrics;
@@ -75,9 +74,9 @@ pub(super) fn progress_line(trial: &Trial) -> String {
 }
 
 /// Prints the ranking. `trials` must be sorted best first.
-pub(super) fn print(trials: &[Trial], form: OutputFormat) -> anyhow::Result<()> {
+pub(super) fn print(trials: &[Trial], output: OutputFormat) -> anyhow::Result<()> {
     let rows = Vec::from_iter(trials.iter().map(Row::new));
-    if form == OutputFormat::Json {
+    if output == OutputFormat::Json {
         print_line(serde_json::to_string_pretty(&BTreeMap::from([(
             "trials", rows,
         )]))?);
@@ -89,10 +88,7 @@ pub(super) fn print(trials: &[Trial], form: OutputFormat) -> anyhow::Result<()> 
         .flat_map(|trial| &trial.settings)
         .map(Setting::key);
     let titles = ["EPOCHS", "VALIDATION", "TEST", "JOB"].map(str::to_owned);
-    let mut table = Table::new();
-    table
-        .load_style(NOTHING)
-        .set_header(["RANK".to_owned()].into_iter().chain(keys).chain(titles));
+    let mut table = plain_table(["RANK".to_owned()].into_iter().chain(keys).chain(titles));
     for ((trial, row), rank) in trials.iter().zip(&rows).zip(1..) {
         let mut cells = vec![
             row.failure
@@ -110,14 +106,14 @@ pub(super) fn print(trials: &[Trial], form: OutputFormat) -> anyhow::Result<()> 
         table.add_row(cells);
     }
     print_line(table);
-    let progresses = trials
+    let progress_of_trials = trials
         .iter()
         .filter_map(|trial| trial.job.as_ref()?.progress.as_ref());
     print_line(format_args!(
         "{} trained {} of their {} steps",
         count(rows.len() as u64, "trial"),
         grouped(rows.iter().map(|row| row.steps).sum()),
-        grouped(progresses.map(|read_state| read_state.steps).sum())
+        grouped(progress_of_trials.map(|progress| progress.steps).sum())
     ));
     Ok(())
 }

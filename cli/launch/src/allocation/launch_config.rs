@@ -1,0 +1,175 @@
+//! Determines, from command-line flags and Slurm's environment, how the nodes of a multi-node run
+//! find each other.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf, absolute};
+
+use convoy_access::{Access, ClusterKey};
+use convoy_cli::arguments::{NodeRange, RendezvousFlags};
+use convoy_cli::failure::UsageError;
+
+use super::gpus;
+use super::slurm::{SlurmStep, StepFiles};
+
+/// The command-line flags that affect a launch.
+pub struct LaunchFlags<'a> {
+    pub rendezvous: &'a RendezvousFlags,
+    pub gpus: bool,
+    pub cluster_key: Option<&'a Path>,
+    pub insecure: bool,
+    /// The coordinators' port; 0 picks a free one.
+    pub port: u16,
+    pub work_dir: &'a Path,
+}
+
+/// Where the nodes meet.
+#[derive(Clone, Debug)]
+pub(super) enum RendezvousPoint {
+    SingleNode,
+    /// `HOST:PORT`; the node that can bind it hosts the rendezvous.
+    Endpoint(String),
+    /// Task 0 hosts the rendezvous on a free port.
+    Slurm(StepFiles),
+}
+
+/// This node's settings for joining an allocation.
+#[derive(Clone, Debug)]
+pub struct LaunchConfig {
+    pub(crate) nodes: NodeRange,
+    pub slurm: Option<SlurmStep>,
+    pub gpus: bool,
+    /// An absolute path.
+    pub(crate) key_file: Option<PathBuf>,
+    pub(super) rendezvous_point: RendezvousPoint,
+    /// The slots of this node; by default one for each GPU, or else one.
+    pub(crate) slots: Option<u32>,
+    pub(super) address: Option<IpAddr>,
+    pub(super) port: u16,
+    pub(super) is_insecure: bool,
+}
+
+impl LaunchConfig {
+    /// `None` unless `--nnodes` is given or this process is a task of `srun`.
+    pub fn detect(flags: &LaunchFlags<'_>) -> anyhow::Result<Option<Self>> {
+        let slurm = SlurmStep::from_env();
+        let tasks = slurm.as_ref().map(|step| NodeRange::exactly(step.tasks));
+        let Some(nodes) = flags.rendezvous.nnodes.or(tasks) else {
+            return match flags.rendezvous.is_given() {
+                true => Err(UsageError(
+                    "add --nnodes, with the number of nodes that run this command".to_owned(),
+                )
+                .into()),
+                false => Ok(None),
+            };
+        };
+        let rendezvous_point = match (&flags.rendezvous.rdzv_endpoint, &slurm) {
+            (Some(endpoint), _) => RendezvousPoint::Endpoint(endpoint.clone()),
+            (None, _) if nodes.max == 1 => RendezvousPoint::SingleNode,
+            (None, Some(step)) => RendezvousPoint::Slurm(step.files(&absolute(flags.work_dir)?)),
+            (None, None) => {
+                let hint = "add --rdzv-endpoint HOST, with the same one of them on all";
+                return Err(
+                    UsageError(format!("{nodes} nodes need a place to meet: {hint}")).into(),
+                );
+            }
+        };
+        if nodes.max == 1 && slurm.as_ref().is_some_and(|step| step.absent_tasks > 0) {
+            convoy_output::eprint_line(
+                "warning: a shell of `srun --pty` is one task, so only this node is used; for all nodes, run `srun convoy ...` under salloc",
+            );
+        }
+        let key_file = match (&rendezvous_point, flags.cluster_key) {
+            (_, Some(file)) => Some(absolute(file)?),
+            (RendezvousPoint::Slurm(files), None) => Some(files.key.clone()),
+            (RendezvousPoint::SingleNode | RendezvousPoint::Endpoint(_), None) => None,
+        };
+        Ok(Some(Self {
+            nodes,
+            gpus: flags.gpus || (slurm.is_some() && gpus::are_granted()),
+            slurm,
+            key_file,
+            rendezvous_point,
+            slots: flags.rendezvous.nproc_per_node,
+            address: flags
+                .rendezvous
+                .local_addr
+                .as_deref()
+                .map(local_address)
+                .transpose()?,
+            port: flags.port,
+            is_insecure: flags.insecure,
+        }))
+    }
+
+    /// An allocation of only this machine.
+    pub(crate) fn single_node(flags: &LaunchFlags<'_>, slots: u32) -> anyhow::Result<Self> {
+        Ok(Self {
+            nodes: NodeRange::exactly(1),
+            slurm: None,
+            gpus: flags.gpus,
+            key_file: flags.cluster_key.map(absolute).transpose()?,
+            rendezvous_point: RendezvousPoint::SingleNode,
+            slots: Some(slots),
+            address: None,
+            port: flags.port,
+            is_insecure: flags.insecure,
+        })
+    }
+
+    /// Whether this is a Slurm task other than 0, whose output would duplicate that of task 0.
+    pub(crate) fn is_secondary_task(&self) -> bool {
+        self.slurm.as_ref().is_some_and(|step| step.task > 0)
+    }
+
+    /// Whether the nodes meet at `--rdzv-endpoint`, and so may share no disk.
+    pub(crate) fn has_endpoint(&self) -> bool {
+        matches!(self.rendezvous_point, RendezvousPoint::Endpoint(_))
+    }
+
+    pub(super) fn access(&self) -> anyhow::Result<Access> {
+        Ok(Access::open(self.key_file.as_deref(), self.is_insecure)?)
+    }
+
+    /// Without a key, on loopback or with `--insecure`, messages carry only a checksum.
+    pub(super) fn rendezvous_key(&self) -> anyhow::Result<ClusterKey> {
+        let access = self.access()?;
+        Ok(access
+            .key()
+            .cloned()
+            .unwrap_or_else(|| ClusterKey::derive(&[])))
+    }
+
+    /// Removes the Slurm rendezvous files. Only task 0 does so: another task might delete the files
+    /// of the next command.
+    pub(super) fn clean_up(&self) {
+        if let (RendezvousPoint::Slurm(files), false) =
+            (&self.rendezvous_point, self.is_secondary_task())
+        {
+            files.remove();
+        }
+    }
+}
+
+/// Resolves `--local-addr`: an IP address, or an interface name, which can be the same on all
+/// nodes.
+fn local_address(text: &str) -> anyhow::Result<IpAddr> {
+    if let Ok(address) = text.parse() {
+        return Ok(address);
+    }
+    let interfaces = if_addrs::get_if_addrs()?;
+    let matching = interfaces
+        .iter()
+        .filter(|interface| interface.name == text && !interface.is_link_local());
+    matching.map(if_addrs::Interface::ip).min().ok_or_else(|| {
+        let available = Vec::from_iter(
+            interfaces
+                .iter()
+                .map(|interface| format!("{} ({})", interface.name, interface.ip())),
+        );
+        UsageError(format!(
+            "--local-addr {text} is no IP address, and no interface with one; there are {}",
+            available.join(", ")
+        ))
+        .into()
+    })
+}

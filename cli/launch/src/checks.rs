@@ -1,0 +1,110 @@
+//! Quick checks of a node. `convoy doctor` prints all findings, and `convoy run` the warnings.
+
+pub mod driver;
+mod finding;
+
+use std::io;
+use std::path::Path;
+use std::sync::mpsc;
+use std::thread;
+
+use convoy_cli::formatting::{count, size};
+use convoy_process::nccl;
+use nvml_wrapper::Nvml;
+
+pub(crate) use finding::merge;
+pub use finding::{Finding, Severity};
+
+/// Space for a few checkpoints of a ResNet-50.
+const LOW_SPACE_BYTES: u64 = 1_000_000_000;
+/// One each for launching kernels, for NCCL and for loading data.
+const MIN_CPUS_PER_GPU: u32 = 3;
+/// An estimate for CUDA's libraries, prefetched batches and the state copy made for a checkpoint.
+const MIN_BYTES_PER_GPU: u64 = 6_000_000_000;
+
+/// Runs the checks that need no information from other tasks of the allocation.
+pub fn node(work_dir: &Path, on_gpus: bool) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(free_space(work_dir));
+    findings.extend(locks(work_dir));
+    if on_gpus {
+        // The agent reports a driver that is missing or broken.
+        let driver = spawn(|| driver::compare_with_torch(&Nvml::init().ok()?).ok());
+        findings.extend(driver.recv_timeout(driver::TIMEOUT).ok().flatten());
+        findings.push(match nccl::raise_locked_memory() {
+            Ok(message) => Finding::new("memlock", message),
+            Err(message) => Finding::new("memlock", message).note(nccl::LOCKED_MEMORY_HINT),
+        });
+    }
+    findings
+}
+
+/// Checks that `work_dir` supports file locks. `None` if it is not writable, which callers check
+/// separately.
+pub(crate) fn locks(work_dir: &Path) -> Option<Finding> {
+    let work_dir = std::path::absolute(work_dir).ok()?;
+    let existing = work_dir.ancestors().find(|folder| folder.is_dir())?;
+    let display_path = work_dir.display();
+    Some(match tempfile::tempfile_in(existing).ok()?.try_lock() {
+        Ok(()) => Finding::new("locks", format!("files in {display_path} can be locked")),
+        Err(error) => {
+            let error = io::Error::from(error);
+            Finding::new(
+                "locks",
+                format!("cannot lock files in {display_path}: {error}"),
+            )
+            .problem("name a folder on a file system that supports flock with --work-dir")
+        }
+    })
+}
+
+pub fn free_space(folder: &Path) -> Option<Finding> {
+    let bytes = convoy_files::free_bytes(folder)?;
+    let message = format!("{} free in {}", size(bytes), folder.display());
+    let finding = Finding::new("space", message);
+    let hint = "make room, for example with `convoy prune --older-than 7d`, or give runs another --work-dir";
+    Some(match bytes {
+        0 => finding.problem(hint),
+        1..LOW_SPACE_BYTES => finding.note(hint),
+        LOW_SPACE_BYTES.. => finding,
+    })
+}
+
+/// Checks the CPUs and the memory of one slot.
+pub(crate) fn slot(cpus: u32, bytes: u64, on_gpus: bool) -> [Finding; 2] {
+    let slot = if on_gpus { "GPU" } else { "worker" };
+    let cpu_text = match cpus {
+        0 => "less than 1 CPU".to_owned(),
+        _ => count(cpus.into(), "CPU"),
+    };
+    let mut cpu = Finding::new("CPUs", format!("{cpu_text} for each {slot}"));
+    if on_gpus && cpus < MIN_CPUS_PER_GPU {
+        cpu = cpu.note("GPUs may wait for data: ask Slurm for --cpus-per-gpu=8, raise the container's CPU limit, or use fewer GPUs");
+    }
+    let mut memory = Finding::new("memory", format!("{} of RAM for each {slot}", size(bytes)));
+    if on_gpus && bytes < MIN_BYTES_PER_GPU {
+        memory = memory.note("workers may be killed: ask Slurm for --mem-per-gpu=32G, raise the container's memory limit, or use fewer GPUs");
+    }
+    [cpu, memory]
+}
+
+/// Runs a check on a detached thread, so that the caller can time out if it hangs.
+pub fn spawn<T: Send + 'static>(check: impl FnOnce() -> T + Send + 'static) -> mpsc::Receiver<T> {
+    let (sender, result) = mpsc::channel();
+    thread::spawn(move || sender.send(check()));
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn underprovisioned_gpu_gets_cpu_and_memory_hints() {
+        let hints =
+            |cpus, gib: u64, on_gpus| slot(cpus, gib << 30, on_gpus).map(|finding| finding.hint);
+        let [cpus, memory] = hints(1, 4, true);
+        assert!(cpus.contains("--cpus-per-gpu") && memory.contains("--mem-per-gpu"));
+        assert_eq!(hints(3, 8, true), ["", ""]);
+        assert_eq!(hints(1, 4, false), ["", ""]);
+    }
+}

@@ -1,0 +1,117 @@
+//! The result of a node check, and the merging of many nodes' results into a few lines.
+
+use std::collections::BTreeSet;
+
+use convoy_cli::formatting::one_line;
+use serde::{Deserialize, Serialize};
+
+/// A node's findings must fit into one message of the rendezvous.
+const MAX_CHARS: usize = 4_000;
+const MAX_NAMED_HOSTS: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Severity {
+    Ok,
+    /// Training works, but with missing features or reduced performance.
+    Note,
+    Problem,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Finding {
+    pub severity: Severity,
+    pub subject: String,
+    #[serde(rename = "found")]
+    pub message: String,
+    /// The fix; empty if all is well.
+    pub hint: String,
+}
+
+impl Finding {
+    pub fn new(subject: &str, message: impl AsRef<str>) -> Self {
+        Self {
+            severity: Severity::Ok,
+            subject: subject.to_owned(),
+            message: one_line(message.as_ref()).chars().take(MAX_CHARS).collect(),
+            hint: String::new(),
+        }
+    }
+
+    pub fn note(mut self, hint: &str) -> Self {
+        (self.severity, self.hint) = (Severity::Note, hint.to_owned());
+        self
+    }
+
+    pub fn problem(mut self, hint: &str) -> Self {
+        (self.severity, self.hint) = (Severity::Problem, hint.to_owned());
+        self
+    }
+
+    /// Prints a warning unless all is well.
+    pub(crate) fn warn(&self) {
+        if self.severity != Severity::Ok {
+            convoy_output::eprint_line(format_args!("warning: {}; {}", self.message, self.hint));
+        }
+    }
+}
+
+/// Merges (host, finding) pairs with the same severity, subject and hint, keeping the first message
+/// and appending the hosts. Problems sort last.
+pub(crate) fn merge(mut findings: Vec<(&str, Finding)>) -> Vec<Finding> {
+    let key = |entry: &Finding| {
+        (
+            entry.severity,
+            entry.subject.to_lowercase(),
+            entry.hint.clone(),
+        )
+    };
+    findings.sort_by_cached_key(|(_, finding)| key(finding));
+    let merge_group = |group: &[(&str, Finding)]| {
+        let mut first = group[0].1.clone();
+        let identical = group
+            .iter()
+            .filter(|(_, entry)| entry.message == first.message);
+        let identical = BTreeSet::from_iter(identical.map(|(host, _)| *host));
+        let others = &BTreeSet::from_iter(group.iter().map(|(host, _)| *host)) - &identical;
+        first.message += &match others.is_empty() {
+            true => format!(" [{}]", format_hosts(&identical)),
+            false => format!(
+                " [{}; details differ on {}]",
+                format_hosts(&identical),
+                format_hosts(&others)
+            ),
+        };
+        first
+    };
+    let groups = findings.chunk_by(|(_, entry), (_, other)| key(entry) == key(other));
+    groups.map(merge_group).collect()
+}
+
+fn format_hosts(hosts: &BTreeSet<&str>) -> String {
+    let named = Vec::from_iter(hosts.iter().copied().take(MAX_NAMED_HOSTS)).join(", ");
+    match hosts.len().saturating_sub(MAX_NAMED_HOSTS) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_findings_are_merged_and_a_problem_gets_its_own_line() {
+        let space = |message| Finding::new("space", message);
+        let mut findings = vec![("h", space("0 GB").problem("make room"))];
+        findings.extend(["a", "a", "b", "c", "d", "e", "f"].map(|host| (host, space("9 GB"))));
+        findings.push(("g", space("8 GB")));
+        let lines = Vec::from_iter(merge(findings).into_iter().map(|finding| finding.message));
+        assert_eq!(
+            lines,
+            [
+                "9 GB [a, b, c, d and 2 more; details differ on g]",
+                "0 GB [h]"
+            ]
+        );
+    }
+}

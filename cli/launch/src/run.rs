@@ -1,0 +1,144 @@
+//! `convoy run`: trains one job on an allocation, which may be just this machine.
+//!
+//! The coordinators keep their logs in the job's folder until the job is finished or cancelled. If
+//! the process exits earlier, or the job fails after training started, the logs stay and `--resume`
+//! continues from them (with the same Convoy version). A finished run replaces them with a summary
+//! (`finished`). An interrupted run first lets the workers save their state.
+//!
+//! `admission` checks the run and gives it a job number; `lifecycle` does everything after that.
+
+mod admission;
+mod data_digest;
+mod description;
+mod finished;
+mod follow;
+mod job_number;
+mod lifecycle;
+mod options;
+mod origin;
+mod preflight;
+mod report;
+mod run_result;
+mod submission;
+mod worker_exit;
+mod worker_host;
+
+use std::ops::ControlFlow;
+use std::process::ExitCode;
+use std::time::Instant;
+
+use anyhow::Context;
+use convoy_cli::display::Screen;
+use convoy_cli::failure::UsageError;
+use convoy_cli::{Interrupts, block_on, result_file, summary};
+use convoy_client::JobsClient;
+use convoy_common::ids::JobId;
+use convoy_output::eprint_line;
+
+pub use data_digest::hash_local_data;
+pub use description::ShardWarning;
+pub use finished::best_step;
+pub use job_number::find_running;
+pub use options::RunOptions;
+pub use preflight::SpecFile;
+
+use self::follow::JobFollower;
+use self::report::Reporter;
+use self::worker_host::WorkerHost;
+use crate::allocation::{LaunchConfig, LaunchFlags, SlurmStep};
+
+/// Runs the job until it finishes, fails or is interrupted. An error of `read_spec` is reported
+/// like any other failed check: in the `--summary` file, and once for all tasks of a Slurm step.
+pub fn run(
+    options: &RunOptions,
+    read_spec: impl FnOnce() -> anyhow::Result<SpecFile>,
+    shard_warning: ShardWarning,
+) -> anyhow::Result<ExitCode> {
+    let reporter = Reporter {
+        summary_file: options.summary.as_deref(),
+        started: Instant::now(),
+    };
+    let flags = LaunchFlags {
+        rendezvous: &options.rendezvous,
+        gpus: options.gpus,
+        cluster_key: options.cluster_key.as_deref(),
+        insecure: options.insecure,
+        port: options.listen.port(),
+        work_dir: &options.work_dir,
+    };
+    let mut launch = launch_config(options, &flags)?;
+    let is_secondary = launch.is_secondary_task();
+    let startup_reporter = reporter.with_summary_file_if(!is_secondary);
+    if let Some(file) = startup_reporter.summary_file {
+        result_file::check("--summary", file)?;
+        summary::remove_stale_summary(file)?;
+    }
+    let spec_file = read_spec();
+    let (mut local_workers, mut earlier_summary) = (options.workers, Ok(None));
+    if let Ok(file) = &spec_file {
+        if let Some(workers) = options.workers {
+            launch.slots = Some(workers * file.spec.training.gpus_per_worker());
+        }
+        // The logs of a run that had a rendezvous can only be continued through another one.
+        local_workers = local_workers.filter(|_| !origin::resumes_launch(options, &file.spec));
+        if options.resume_or_start {
+            earlier_summary = finished::newest_summary(file, &options.work_dir);
+        } else if local_workers.is_none() {
+            earlier_summary = Ok(finished::summary_before_requeue(file, &options.work_dir));
+        }
+    }
+    let spec_file = match earlier_summary {
+        Ok(Some(_)) if is_secondary => return Ok(ExitCode::SUCCESS),
+        Ok(Some(summary)) => return reporter.already_finished(&summary),
+        Ok(None) => spec_file,
+        Err(error) => Err(error),
+    };
+    block_on(async {
+        let admitted = match local_workers {
+            Some(workers) => {
+                admission::local(options, launch, spec_file, workers).map(ControlFlow::Continue)
+            }
+            None => admission::by_rendezvous(options, launch, spec_file).await,
+        };
+        match admitted.map_err(|error| startup_reporter.failure(None, error))? {
+            ControlFlow::Continue(run) => lifecycle::run(run, reporter, shard_warning).await,
+            ControlFlow::Break(code) => Ok(code),
+        }
+    })
+}
+
+fn launch_config(options: &RunOptions, flags: &LaunchFlags<'_>) -> anyhow::Result<LaunchConfig> {
+    let Some(workers) = options.workers else {
+        let hint = "add --workers N to train on this machine; on several, start this command with srun, or add --nnodes";
+        return LaunchConfig::detect(flags)?.ok_or_else(|| UsageError(hint.to_owned()).into());
+    };
+    if let Some(step) = SlurmStep::from_env().filter(|step| step.task == 0 && step.tasks > 1) {
+        eprint_line(format_args!(
+            "warning: with --workers, each of the {} tasks trains a job of its own; leave it out for one job on all",
+            step.tasks
+        ));
+    }
+    LaunchConfig::single_node(flags, workers)
+}
+
+/// Shows the progress and the result of a job on a standing cluster. An interrupt cancels the job.
+/// `started` is the command's start time.
+pub async fn follow_cluster_job(
+    jobs: JobsClient,
+    job: JobId,
+    mut interrupts: Interrupts,
+    plain: bool,
+    started: Instant,
+) -> anyhow::Result<ExitCode> {
+    let folder = std::env::current_dir().context("the working directory is gone")?;
+    let mut screen = Screen::new(plain, folder.clone(), started);
+    let workers = WorkerHost::Cluster;
+    let follower = JobFollower::watch(jobs, job.clone(), workers, &mut interrupts, &mut screen);
+    let result = follower.await?.follow().await;
+    screen.close();
+    let reporter = Reporter {
+        summary_file: None,
+        started,
+    };
+    reporter.result(job, &result, &folder)
+}

@@ -1,0 +1,128 @@
+//! The record that a finished run leaves beside its logs, so that rerunning a batch script does not
+//! train the job again.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf, absolute};
+
+use anyhow::{Context, bail};
+use convoy_cleanup::names::FINISHED_FILE;
+use convoy_cli::spec_file;
+use convoy_common::ids::{JobId, StepIndex};
+use convoy_common::spec::JobSpec;
+use convoy_common::summary::RunSummary;
+use convoy_files::FileError;
+use serde::{Deserialize, Serialize};
+
+use super::job_number::{JobClaim, coordinator_data_dir, newest_first};
+use super::preflight::{PreparedRun, SpecFile};
+use crate::allocation::SlurmStep;
+
+#[derive(Serialize, Deserialize)]
+struct FinishedRun {
+    /// The spec as submitted.
+    spec_json: String,
+    summary: RunSummary,
+    /// The Slurm job id and its restart count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slurm: Option<(u64, u64)>,
+}
+
+/// Records that the run finished. Returns `true` on success: the coordinators' logs can then be
+/// deleted.
+pub(super) fn record(prepared: &PreparedRun<'_>, summary: RunSummary) -> bool {
+    let finished = FinishedRun {
+        spec_json: prepared.setup.spec_json.clone(),
+        summary,
+        slurm: SlurmStep::from_env().map(|step| (step.job, step.restarts)),
+    };
+    // The spec may have secrets in `[env]`.
+    let path = record_path(&prepared.setup.work_dir, prepared.job());
+    let written = convoy_files::replace_private(&path, |file| {
+        writeln!(file, "{}", serde_json::to_string_pretty(&finished)?)
+    });
+    if let Err(error) = &written {
+        tracing::warn!(%error, "keeps the coordinator's log, to tell that the job finished");
+    }
+    written.is_ok()
+}
+
+/// Returns the summary of the newest run of this spec, if it finished.
+pub(super) fn newest_summary(
+    file: &SpecFile,
+    work_dir: &Path,
+) -> anyhow::Result<Option<RunSummary>> {
+    let (spec, folder) = (pinned_spec(file)?, &file.folder);
+    let work_dir = absolute(work_dir).context("--work-dir is no path")?;
+    if !work_dir.is_dir() {
+        return Ok(None);
+    }
+    // Forks and `--set` variants share the name, so compare the specs.
+    let mut variant = None;
+    let runs = newest_first(&spec.name, &work_dir)?;
+    for job in runs.iter().map(JobClaim::job) {
+        match read_record(&record_path(&work_dir, job))? {
+            Some(run) if spec_file::is_same_spec(&run.spec_json, &spec, folder) => {
+                return Ok(Some(run.summary));
+            }
+            Some(_) => variant = variant.or(Some(job)),
+            None if coordinator_data_dir(&work_dir, job).is_dir() => break,
+            None => {}
+        }
+    }
+    match variant {
+        Some(job) => bail!(
+            "job {job} finished, and began with another spec than this one: undo the changes, or leave out --resume-or-start to \
+             begin anew"
+        ),
+        None => Ok(None),
+    }
+}
+
+/// Returns the summary of a run of this spec that this Slurm job finished before it was requeued.
+/// Errors are ignored here and reported later.
+pub(super) fn summary_before_requeue(file: &SpecFile, work_dir: &Path) -> Option<RunSummary> {
+    let step = SlurmStep::from_env().filter(|step| step.restarts > 0)?;
+    let (spec, folder) = (pinned_spec(file).ok()?, &file.folder);
+    let jobs = newest_first(&spec.name, work_dir).ok()?;
+    let mut runs = jobs
+        .iter()
+        .filter_map(|run| read_record(&record_path(work_dir, run.job())).ok()?);
+    let is_earlier = |(job, restarts)| job == step.job && restarts < step.restarts;
+    let run = runs.find(|run| {
+        run.slurm.is_some_and(is_earlier) && spec_file::is_same_spec(&run.spec_json, &spec, folder)
+    });
+    Some(run?.summary)
+}
+
+/// The spec with absolute paths, and with its network named by content.
+fn pinned_spec(file: &SpecFile) -> anyhow::Result<JobSpec> {
+    let mut spec = file.spec.clone();
+    spec.resolve_paths(&file.folder);
+    spec_file::pin_network(&mut spec, &file.folder)?;
+    Ok(spec)
+}
+
+/// The step of the best checkpoint of the run in `work_folder`, if it finished and has one.
+pub fn best_step(work_folder: &Path) -> Option<StepIndex> {
+    let finished = read_record(&work_folder.join(FINISHED_FILE)).ok()??;
+    let manifest = convoy_checkpoint::read_manifest(&finished.summary.best_checkpoint?);
+    Some(manifest.ok()?.step)
+}
+
+fn record_path(work_dir: &Path, job: &JobId) -> PathBuf {
+    work_dir.join(job.as_str()).join(FINISHED_FILE)
+}
+
+fn read_record(file: &Path) -> anyhow::Result<Option<FinishedRun>> {
+    match fs::read(file) {
+        Ok(bytes) => {
+            let finished = serde_json::from_slice(&bytes);
+            finished
+                .map(Some)
+                .with_context(|| format!("{} is damaged: remove it", file.display()))
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(FileError::new("read", file, error).into()),
+    }
+}

@@ -1,0 +1,392 @@
+//! Follows a job until it ends: displays its progress, and handles signals and the exit of the
+//! local agent, if there is one.
+
+use std::time::Duration;
+
+use convoy_cli::audit::audit_job;
+use convoy_cli::display::Screen;
+use convoy_cli::{Interrupt, Interrupts};
+use convoy_client::{JobWatch, JobsClient};
+use convoy_common::ids::JobId;
+use convoy_common::summary::Outcome;
+use convoy_process::ExitDescription;
+use convoy_proto::v1;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
+
+use super::run_result::{RunResult, outcome, resume_hint};
+use super::worker_host::{StopScope, WorkerHost};
+
+/// After this a graceful stop becomes a kill, as on a second Ctrl-C. Slurm and Kubernetes kill
+/// after 30 s.
+const STOP_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// Timeout for fetching the job's state after the agent has exited.
+const FINAL_STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How often a node of a multi-node run checks the other nodes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Everything that can happen while a job runs.
+enum Event {
+    View(Box<v1::JobView>),
+    WatchEnded(String),
+    Interrupted(Interrupt),
+    StopTimedOut,
+    Poll,
+    AgentExited(ExitDescription),
+}
+
+/// A graceful stop in progress.
+#[derive(Clone, Copy)]
+struct PendingStop {
+    interrupt: Interrupt,
+    /// When to stop waiting and kill.
+    deadline: Instant,
+    /// `Cancelled` or `Interrupted`.
+    outcome: Outcome,
+    scope: StopScope,
+}
+
+impl PendingStop {
+    /// Whether all workers of an interrupted job have exited. A cancellation shows in the job's
+    /// state instead.
+    fn is_done(&self, view: &v1::JobView) -> bool {
+        self.outcome == Outcome::Interrupted && all_workers_exited(view)
+    }
+}
+
+pub(crate) struct JobFollower<'a> {
+    jobs: JobsClient,
+    job: JobId,
+    watch: JobWatch,
+    workers: WorkerHost<'a>,
+    interrupts: &'a mut Interrupts,
+    screen: &'a mut Screen,
+    /// Set by the first interrupt.
+    stop: Option<PendingStop>,
+    /// The run stops once this step has been evaluated.
+    pause_step: Option<u64>,
+    view: v1::JobView,
+    waiting_since: Option<Instant>,
+    polls: Interval,
+}
+
+impl<'a> JobFollower<'a> {
+    /// Starts to watch the job.
+    pub(crate) async fn watch(
+        jobs: JobsClient,
+        job: JobId,
+        workers: WorkerHost<'a>,
+        interrupts: &'a mut Interrupts,
+        screen: &'a mut Screen,
+    ) -> anyhow::Result<Self> {
+        let watch = jobs.watch(&job).await?;
+        // An interrupt before the first update must not cancel a resumed job as one that never
+        // trained.
+        let view = match workers.is_local() {
+            true => jobs.describe(&job).await?,
+            false => v1::JobView::default(),
+        };
+        let mut polls = interval(POLL_INTERVAL);
+        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Ok(Self {
+            waiting_since: None,
+            polls,
+            jobs,
+            job,
+            watch,
+            workers,
+            interrupts,
+            screen,
+            stop: None,
+            pause_step: None,
+            view,
+        })
+    }
+
+    /// Makes the run stop, as if interrupted, once `pause_step` has been evaluated.
+    pub(crate) fn with_pause_step(self, pause_step: Option<u64>) -> Self {
+        Self { pause_step, ..self }
+    }
+
+    /// Displays progress until the job ends, is stopped or can't continue.
+    pub(crate) async fn follow(mut self) -> RunResult {
+        loop {
+            let has_no_peers = self.workers.rendezvous_node().is_none();
+            if let Some(stop) = self
+                .stop
+                .filter(|stop| has_no_peers && stop.is_done(&self.view))
+            {
+                return self.finish_stop(stop);
+            }
+            match self.next_event().await {
+                Event::View(view) => {
+                    self.screen.show(&view);
+                    self.view = *view;
+                    if let Some(outcome) = outcome(&self.view) {
+                        let reason = self.view.reason.clone();
+                        let audit = match outcome {
+                            Outcome::Finished => audit_job(&self.jobs, &self.job).await.ok(),
+                            Outcome::Failed | Outcome::Cancelled | Outcome::Interrupted => None,
+                        };
+                        let result = self.into_result(outcome, reason);
+                        let audit = audit.map(|(_, verdict)| verdict);
+                        return RunResult { audit, ..result };
+                    }
+                    self.pause_if_due().await;
+                }
+                Event::Poll => {
+                    if let (true, Some(stop)) = (self.poll().await, self.stop) {
+                        return self.finish_stop(stop);
+                    }
+                }
+                Event::WatchEnded(reason) => return self.on_watch_ended(reason),
+                Event::AgentExited(exit) => return self.on_agent_exit(&exit).await,
+                Event::Interrupted(interrupt) if self.stop.is_none() => {
+                    self.request_stop(interrupt).await;
+                }
+                Event::Interrupted(_) | Event::StopTimedOut => {
+                    if let Some(stop) = self.stop {
+                        return self.kill(stop).await;
+                    }
+                }
+            }
+            if let Some((outcome, reason)) = self.check_stopped_or_stuck() {
+                return self.into_result(outcome, reason);
+            }
+        }
+    }
+
+    async fn pause_if_due(&mut self) {
+        let evaluated = self.view.evaluations.last().map(|last| last.step);
+        if self.stop.is_none() && self.pause_step.is_some() && evaluated >= self.pause_step {
+            self.request_stop(Interrupt::Planned).await;
+        }
+    }
+
+    /// Returns the outcome and reason if a multi-node job has paused, or if the job waits for nodes
+    /// that won't come.
+    fn check_stopped_or_stuck(&mut self) -> Option<(Outcome, String)> {
+        let is_paused = self.view.state() == v1::JobState::Paused && all_workers_exited(&self.view);
+        // Another node of the allocation may have paused the job.
+        if self.workers.rendezvous_node().is_some() && is_paused {
+            let reason = self
+                .stop
+                .map_or("stopped by another node, or by `convoy pause`", |stop| {
+                    stop.interrupt.reason()
+                });
+            return Some((
+                Outcome::Interrupted,
+                format!("{reason}; {}", resume_hint(&self.view)),
+            ));
+        }
+        if !self.workers.waits_for_nodes(&self.view) {
+            self.waiting_since = None;
+            return None;
+        }
+        let waited = self
+            .waiting_since
+            .get_or_insert_with(Instant::now)
+            .elapsed();
+        let reason = self
+            .workers
+            .stuck_reason(&self.view, waited)
+            .filter(|_| self.stop.is_none());
+        reason.map(|reason| (Outcome::Failed, reason))
+    }
+
+    /// Checks the state of the allocation's nodes. Returns whether this node has left the job.
+    async fn poll(&mut self) -> bool {
+        let Some(node) = self.workers.rendezvous_node() else {
+            return false;
+        };
+        let position = self
+            .view
+            .progress
+            .as_ref()
+            .and_then(|progress| progress.position);
+        node.record_step(position.map_or(0, |position| position.step));
+        if self.stop.is_some_and(|stop| stop.scope == StopScope::Node) {
+            return node.is_drained().await;
+        }
+        if self.stop.is_none()
+            && self.screen.is_silent()
+            && node.is_first_surviving_coordinator().await
+        {
+            // Take over the display, unless the job has ended: then the previous node printed the
+            // result.
+            let view = self.jobs.describe(&self.job).await;
+            let is_running =
+                |view| outcome(&view).is_none() && view.state() != v1::JobState::Paused;
+            self.screen.set_silent(!view.is_ok_and(is_running));
+            self.screen.print_line(&format!(
+                "node {} shows the progress from here on",
+                node.name()
+            ));
+        }
+        false
+    }
+
+    async fn next_event(&mut self) -> Event {
+        let deadline = self.stop.map(|stop| stop.deadline);
+        let should_poll = self.workers.rendezvous_node().is_some();
+        tokio::select! {
+            // Prefer job updates: if the job has ended, that explains the agent's exit.
+            biased;
+            view = self.watch.next() => match view {
+                Ok(Some(view)) => Event::View(Box::new(view)),
+                Ok(None) => Event::WatchEnded("the coordinator no longer answers".to_owned()),
+                Err(error) => Event::WatchEnded(error.to_string()),
+            },
+            interrupt = self.interrupts.next() => Event::Interrupted(interrupt),
+            exit = self.workers.exited() => Event::AgentExited(exit),
+            () = sleep_until_deadline(deadline) => Event::StopTimedOut,
+            _ = self.polls.tick(), if should_poll => Event::Poll,
+        }
+    }
+
+    /// Starts a graceful stop. A job of `convoy run` saves its state for `--resume`. A local
+    /// job that has not started is cancelled, as is a cluster job, which would otherwise keep
+    /// running.
+    async fn request_stop(&mut self, interrupt: Interrupt) {
+        let reason = interrupt.reason();
+        let owns_agent = self.workers.agent().is_some();
+        let (outcome, action) = if self.workers.is_resumable(&self.view) {
+            (Outcome::Interrupted, "saving the job's state")
+        } else {
+            (Outcome::Cancelled, "cancelling the job")
+        };
+        let again_suffix = if interrupt == Interrupt::Planned {
+            ""
+        } else {
+            " again"
+        };
+        let effect = if owns_agent {
+            "to kill it at once"
+        } else {
+            "to wait no longer"
+        };
+        self.screen.print_line(&format!(
+            "{reason}: {action}; press Ctrl-C{again_suffix} {effect}"
+        ));
+        let stop_result = if outcome == Outcome::Interrupted {
+            self.workers
+                .save_and_stop(&self.jobs, &self.job, interrupt)
+                .await
+        } else {
+            let cancelled = self.jobs.cancel(&self.job, reason).await;
+            cancelled
+                .map(|()| StopScope::Job)
+                .map_err(anyhow::Error::from)
+        };
+        let mut deadline = Instant::now() + STOP_TIMEOUT;
+        if let Err(error) = &stop_result {
+            self.screen.print_line(&format!("{error}"));
+            if owns_agent {
+                // Kill at once: the workers would keep training without saving.
+                deadline = Instant::now();
+            }
+        }
+        self.stop = Some(PendingStop {
+            interrupt,
+            deadline,
+            outcome,
+            scope: stop_result.unwrap_or(StopScope::Job),
+        });
+    }
+
+    async fn kill(mut self, stop: PendingStop) -> RunResult {
+        let reason = stop.interrupt.reason();
+        let reason = match self.workers.agent() {
+            Some(agent) => {
+                self.screen.print_line("killing the agent and its workers");
+                if let Err(error) = agent.kill().await {
+                    self.screen.print_line(&format!("{error}"));
+                }
+                if stop.outcome == Outcome::Interrupted {
+                    return self.finish_stop(stop);
+                }
+                format!("{reason}, and killed before it had ended in order")
+            }
+            None => format!(
+                "{reason}, and not waited for until it ended: `convoy describe {}` tells whether it did",
+                self.job
+            ),
+        };
+        self.into_result(stop.outcome, reason)
+    }
+
+    /// Builds the result once the workers have stopped.
+    fn finish_stop(self, stop: PendingStop) -> RunResult {
+        let mut reason = stop.interrupt.reason().to_owned();
+        if stop.scope == StopScope::Node {
+            reason += "; this node has left, and the others continue";
+        } else if stop.outcome == Outcome::Interrupted {
+            reason += &format!("; {}", resume_hint(&self.view));
+        }
+        RunResult {
+            is_node_only: stop.scope == StopScope::Node,
+            ..self.into_result(stop.outcome, reason)
+        }
+    }
+
+    async fn on_agent_exit(mut self, exit: &ExitDescription) -> RunResult {
+        // If the job ended first, its reason is more informative.
+        let view = timeout(FINAL_STATUS_TIMEOUT, self.jobs.describe(&self.job)).await;
+        if let Ok(Ok(view)) = view {
+            self.view = view;
+        }
+        if let Some(outcome) = outcome(&self.view) {
+            let reason = self.view.reason.clone();
+            return self.into_result(outcome, reason);
+        }
+        let agent = self.workers.agent();
+        let reason = agent.map_or_else(|| exit.to_string(), |agent| agent.exit_reason(exit));
+        self.give_up(reason)
+    }
+
+    fn on_watch_ended(self, mut reason: String) -> RunResult {
+        match self.workers {
+            WorkerHost::Node(ref node) if node.is_local() => {}
+            WorkerHost::Node(_) => {
+                reason += "; if a majority of the coordinators is lost, --resume continues the job"
+            }
+            WorkerHost::Cluster => reason += "; the job may continue all the same",
+        }
+        self.give_up(reason)
+    }
+
+    /// Ends the run after losing the agent or the coordinator, without a final job state.
+    fn give_up(self, reason: String) -> RunResult {
+        match self.stop {
+            Some(stop) => self.finish_stop(stop),
+            None => RunResult {
+                is_node_only: true,
+                ..self.into_result(Outcome::Failed, reason)
+            },
+        }
+    }
+
+    fn into_result(self, outcome: Outcome, reason: String) -> RunResult {
+        let interrupt = self.stop.map(|stop| stop.interrupt);
+        RunResult {
+            view: self.view,
+            outcome,
+            reason,
+            audit: None,
+            interrupt,
+            is_node_only: false,
+        }
+    }
+}
+
+fn all_workers_exited(view: &v1::JobView) -> bool {
+    view.workers.iter().all(|worker| worker.state == "exited")
+}
+
+async fn sleep_until_deadline(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}

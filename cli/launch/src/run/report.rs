@@ -1,0 +1,182 @@
+//! Reports the result of `convoy run`: writes the `--summary` file, prints the final table and
+//! chooses the exit code.
+
+use std::env::current_dir;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Instant;
+
+use anyhow::Context;
+use convoy_cli::Interrupt;
+use convoy_cli::display::{summary_rows, table};
+use convoy_cli::formatting::{self, grouped};
+use convoy_cli::{failure, result_file, summary};
+use convoy_common::ids::JobId;
+use convoy_common::summary::{Outcome, RunSummary, SkippedSteps};
+use convoy_output::{eprint_line, print_line};
+use convoy_proto::v1;
+
+use super::run_result::RunResult;
+
+#[derive(Clone, Copy)]
+pub(super) struct Reporter<'a> {
+    pub(super) summary_file: Option<&'a Path>,
+    /// The command's start time.
+    pub(super) started: Instant,
+}
+
+impl Reporter<'_> {
+    pub(super) fn with_summary_file_if(mut self, writes_file: bool) -> Self {
+        self.summary_file = self.summary_file.filter(|_| writes_file);
+        self
+    }
+
+    /// Writes and prints a job's result, showing paths relative to `folder`.
+    pub(super) fn result(
+        self,
+        job: JobId,
+        result: &RunResult,
+        folder: &Path,
+    ) -> anyhow::Result<ExitCode> {
+        let summary = self.summary(job, result);
+        let written = self.write(&summary);
+        print_line(table(&summary_rows(&summary, folder)));
+        if let Some(warning) = skipped_warning(&summary) {
+            eprint_line(format_args!("warning: {warning}"));
+        }
+        if result.outcome == Outcome::Failed {
+            eprint_line(format_args!("error: {}", result.reason));
+        }
+        written.map(|()| exit_code(result).into())
+    }
+
+    /// Only writes the result, for a Slurm task that shares its output with the printing task.
+    pub(super) fn silent_result(self, job: JobId, result: &RunResult) -> anyhow::Result<ExitCode> {
+        self.write(&self.summary(job, result))?;
+        Ok(exit_code(result).into())
+    }
+
+    /// Reports the stored summary of a run that had already finished.
+    pub(super) fn already_finished(self, finished: &RunSummary) -> anyhow::Result<ExitCode> {
+        let folder = current_dir().context("the working directory is gone")?;
+        let job = finished.job.as_ref().map_or("the job", JobId::as_str);
+        eprint_line(format_args!(
+            "{job} finished before: there is nothing left to do"
+        ));
+        print_line(table(&summary_rows(finished, &folder)));
+        self.write(finished).map(|()| ExitCode::SUCCESS)
+    }
+
+    /// Writes the summary of a run that failed before its job was followed. Returns `error`, for
+    /// the caller to print.
+    pub(super) fn failure(self, job: Option<JobId>, error: anyhow::Error) -> anyhow::Error {
+        let (message, view) = (failure::error_line(&error), v1::JobView::default());
+        let elapsed = self.started.elapsed();
+        let summary = summary::summarise(job, Outcome::Failed, message, &view, elapsed);
+        if let Err(error) = self.write(&summary) {
+            eprint_line(format_args!("error: {}", failure::error_text(&error)));
+        }
+        error
+    }
+
+    pub(super) fn summary(self, job: JobId, result: &RunResult) -> RunSummary {
+        let message = result.reason.lines().next().unwrap_or_default().to_owned();
+        let elapsed = self.started.elapsed();
+        RunSummary {
+            audit: result.audit.clone(),
+            ..summary::summarise(Some(job), result.outcome, message, &result.view, elapsed)
+        }
+    }
+
+    fn write(self, summary: &RunSummary) -> anyhow::Result<()> {
+        self.summary_file
+            .map_or(Ok(()), |file| result_file::write(file, summary))
+    }
+}
+
+/// Warns of steps skipped for non-finite gradients: such a job succeeds but may have learned
+/// nothing.
+fn skipped_warning(summary: &RunSummary) -> Option<String> {
+    let SkippedSteps { count, .. } = summary.skipped_steps;
+    (count > 0).then(|| {
+        format!(
+            "{} of {} changed no weights, as gradients were not finite: the training may diverge; a lower \
+             optimizer.learning_rate, a higher schedule.warmup_epochs or a set optimizer.clip_norm helps then",
+            grouped(count),
+            formatting::count(summary.steps, "step"),
+        )
+    })
+}
+
+fn exit_code(result: &RunResult) -> u8 {
+    if result.outcome == Outcome::Finished {
+        return 0;
+    }
+    result
+        .interrupt
+        .map_or(failure::EXIT_FAILURE, Interrupt::exit_code)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn run_result(outcome: Outcome, interrupt: Option<Interrupt>) -> RunResult {
+        RunResult {
+            view: v1::JobView::default(),
+            outcome,
+            reason: String::new(),
+            audit: None,
+            interrupt,
+            is_node_only: false,
+        }
+    }
+
+    #[test]
+    fn skipped_steps_cause_a_warning() {
+        let view = v1::JobView {
+            progress: Some(v1::Progress {
+                position: Some(v1::Position {
+                    step: 2_000,
+                    ..Default::default()
+                }),
+                skipped: 1_900,
+                skipped_steps: (100..200).collect(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let summary = |view| {
+            let reason = String::new();
+            summary::summarise(None, Outcome::Finished, reason, view, Duration::ZERO)
+        };
+        let warning = skipped_warning(&summary(&view)).unwrap();
+        assert!(
+            warning.starts_with("1,900 of 2,000 steps changed no weights"),
+            "{warning}"
+        );
+        assert!(
+            warning.contains("may diverge"),
+            "one step among many shows no more: {warning}"
+        );
+        assert_eq!(skipped_warning(&summary(&v1::JobView::default())), None);
+    }
+
+    #[test]
+    fn only_a_finished_job_has_exit_code_0() {
+        let code = |outcome, interrupt| exit_code(&run_result(outcome, interrupt));
+        assert_eq!(code(Outcome::Finished, None), 0);
+        assert_eq!(
+            code(Outcome::Finished, Some(Interrupt::Keyboard)),
+            0,
+            "it came too late"
+        );
+        assert_eq!(code(Outcome::Failed, None), 1);
+        assert_eq!(code(Outcome::Cancelled, Some(Interrupt::Keyboard)), 130);
+        assert_eq!(code(Outcome::Interrupted, Some(Interrupt::HangUp)), 129);
+        assert_eq!(code(Outcome::Failed, Some(Interrupt::Terminate)), 143);
+        assert_eq!(code(Outcome::Cancelled, None), 1);
+    }
+}

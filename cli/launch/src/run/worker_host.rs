@@ -1,0 +1,121 @@
+//! Where the workers of a followed job run, which determines how they are stopped and how long the
+//! job may wait for nodes.
+
+use std::time::Duration;
+
+use convoy_cli::Interrupt;
+use convoy_client::JobsClient;
+use convoy_common::ids::JobId;
+use convoy_process::ExitDescription;
+use convoy_proto::v1;
+
+use crate::allocation::{AllocationNode, LocalAgent};
+
+/// How long a multi-node job may wait for nodes. Slurm never restores a node, so its timeout only
+/// has to cover forming a generation.
+const SLURM_NODE_TIMEOUT: Duration = Duration::from_secs(180);
+const RENDEZVOUS_NODE_TIMEOUT: Duration = Duration::from_secs(600);
+
+pub(crate) enum WorkerHost<'a> {
+    /// The allocation that this node is part of.
+    Node(&'a mut AllocationNode),
+    /// A standing cluster, which runs independently of this process.
+    Cluster,
+}
+
+/// Which workers a stop affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StopScope {
+    Job,
+    /// Only this node's workers; the job continues on the others.
+    Node,
+}
+
+impl WorkerHost<'_> {
+    pub(super) fn agent(&mut self) -> Option<&mut LocalAgent> {
+        match self {
+            Self::Node(node) => Some(&mut node.agent),
+            Self::Cluster => None,
+        }
+    }
+
+    /// This node, if it joined through a rendezvous and so may have peers.
+    pub(super) fn rendezvous_node(&self) -> Option<&AllocationNode> {
+        match self {
+            Self::Node(node) if !node.is_local() => Some(node),
+            Self::Node(_) | Self::Cluster => None,
+        }
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        matches!(self, Self::Node(node) if node.is_local())
+    }
+
+    /// Waits for the local agent to exit. Never completes if there is none.
+    pub(super) async fn exited(&mut self) -> ExitDescription {
+        match self.agent() {
+            Some(agent) => agent.exited().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Whether an interrupt keeps the job for `--resume` instead of cancelling it.
+    pub(super) fn is_resumable(&self, view: &v1::JobView) -> bool {
+        match self {
+            Self::Node(node) => !node.is_local() || view.generation > 0,
+            Self::Cluster => false,
+        }
+    }
+
+    /// Makes the local workers leave without losing a step.
+    pub(super) async fn save_and_stop(
+        &self,
+        jobs: &JobsClient,
+        job: &JobId,
+        interrupt: Interrupt,
+    ) -> anyhow::Result<StopScope> {
+        let reason = interrupt.reason();
+        match self {
+            Self::Node(node) if node.is_local() => {
+                jobs.drain_node(node.name(), Some(reason)).await?
+            }
+            // `--pause-after-epoch` is meant for the whole job, and a signal only for this node.
+            Self::Node(node)
+                if interrupt != Interrupt::Planned && node.try_to_leave(reason).await? =>
+            {
+                return Ok(StopScope::Node);
+            }
+            Self::Node(_) | Self::Cluster => jobs.pause(job, reason).await?,
+        }
+        Ok(StopScope::Job)
+    }
+
+    /// Whether the job is waiting for nodes. Loading workers of a multi-node run don't count:
+    /// loading may be slow, and the leader detects stalls.
+    pub(super) fn waits_for_nodes(&self, view: &v1::JobView) -> bool {
+        view.state() == v1::JobState::Waiting
+            && !(self.rendezvous_node().is_some() && is_loading(view))
+    }
+
+    /// Returns why the job can't continue, if no suitable node can be expected after `waited`.
+    pub(super) fn stuck_reason(&self, view: &v1::JobView, waited: Duration) -> Option<String> {
+        let (job, reason) = (&view.job_id, &view.reason);
+        match self {
+            Self::Node(node) if node.is_local() => (!view.barred_nodes.is_empty()).then(|| {
+                format!("job {job} can't continue on this machine: {reason}; --resume continues it on a machine like the one that it ran on")
+            }),
+            Self::Node(node) => {
+                let timeout = node.launch.slurm.as_ref().map_or(RENDEZVOUS_NODE_TIMEOUT, |_| SLURM_NODE_TIMEOUT);
+                (waited >= timeout).then(|| {
+                    format!("job {job} has waited for {} s: {reason}; --resume continues it on other nodes", timeout.as_secs())
+                })
+            }
+            Self::Cluster => None,
+        }
+    }
+}
+
+fn is_loading(view: &v1::JobView) -> bool {
+    let mut live = view.workers.iter().filter(|worker| worker.gone.is_none());
+    live.any(|worker| matches!(worker.state.as_str(), "assigned" | "started"))
+}

@@ -1,0 +1,212 @@
+//! Validates a spec's network file (`model.file`) and starting weights (`model.init`) against each
+//! other and the data, without building the network.
+
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use convoy_checkpoint::{Dtype, WeightsFile};
+use convoy_common::best::{RankingMetric, is_reserved};
+use convoy_common::limits::MAX_CLASSES;
+use convoy_common::metrics;
+use convoy_common::schedule::Schedule;
+use convoy_common::spec::{
+    BestIs, Freeze, JobSpec, MemoryFormat, ModelSpec, NetworkSource, Reproducibility, WeightsSource,
+};
+use convoy_common::task::Task;
+use convoy_network::{
+    BuiltInNetwork, NetworkDescription, NetworkError, NetworkFile, WeightMapping,
+    standard_metric_names,
+};
+
+use crate::display::TransferBar;
+use crate::failure::UsageError;
+use crate::formatting::printable;
+use crate::spec_file::Workload;
+
+/// Validates the files, if the spec names any, and returns a one-line summary with any warnings.
+pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> {
+    let Workload { model, images, .. } = data;
+    let shape = [images.channels, images.height, images.width];
+    if let Some(task) = &data.task {
+        task.check_spec(spec)?;
+    }
+    let path = match model.network() {
+        NetworkSource::BuiltIn(_) => {
+            check_built_in_metric(spec, model)?;
+            return check_init(spec, data, shape);
+        }
+        NetworkSource::File(path) => path,
+    };
+    let file = open_custom_network(path, spec, (shape, model.outputs()));
+    let file = file.context("model.file can't be used")?;
+    let RankingMetric { metric, direction } = ranking_metric(spec, &file.network)?;
+    let mut summary = format!("network: {}", file.summary());
+    let freezes_initial_weights = spec.model.freeze == Freeze::Backbone && model.init.is_none();
+    if freezes_initial_weights && !file.network.is_trained {
+        summary += "; model.freeze keeps its weights: see that they are trained ones";
+    }
+    if spec.model.freeze_batch_norm && model.init.is_none() && !file.network.is_trained {
+        summary += "; model.freeze_batch_norm keeps its statistics: see that they are trained ones";
+    }
+    let trained = WeightsFile::open(path).and_then(|file| file.trained_model());
+    let has_other_classes = trained.is_ok_and(|trained| trained.classes != data.class_names);
+    if has_other_classes && model.init.is_none() && !data.class_names.is_empty() {
+        summary += "; warning: it was trained for other classes, and its outputs start with their old meanings: name it in model.init, and the untrained network in model.file";
+    }
+    let nondeterministic = Vec::from_iter(file.network.nondeterministic_gpu_operators());
+    if spec.training.reproducibility == Reproducibility::Bitwise && !nondeterministic.is_empty() {
+        let names = nondeterministic.join(", ");
+        summary += &format!(
+            "; GPUs have no deterministic kernel for {names}: set training.reproducibility = \"fast\" for them"
+        );
+    }
+    let is_channels_last = spec.training.memory_format == MemoryFormat::ChannelsLast;
+    if is_channels_last && file.network.writes_through_reshape() {
+        summary += "; warning: it writes to a tensor through a reshape, which may be lost in channels_last: export it again, or set training.memory_format = \"contiguous\"";
+    }
+    if !is_reserved(&metric) {
+        summary += &format!(
+            "; the epoch with the {} {metric} is the best",
+            direction.name()
+        );
+    }
+    if let Some(weights) = check_init(spec, data, shape)? {
+        summary += &format!("; {weights}");
+    }
+    Ok(Some(summary))
+}
+
+/// Fills the Hub's cache with `model.init`, for compute nodes that have no internet.
+pub fn prefetch(spec: &JobSpec) -> Result<(), convoy_hub::HubError> {
+    if let Some(WeightsSource::Hub(address)) = &spec.model.init {
+        let hub = convoy_hub::for_job(spec);
+        hub.check_available(address)?;
+        convoy_hub::pin_and_download(&hub, address, TransferBar::start(false).progress())?;
+    }
+    Ok(())
+}
+
+/// Rejects a `training.best_by` metric that a built-in network lacks. Needs no data: an unspecified
+/// class count is taken to be the maximum.
+pub fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result<(), UsageError> {
+    let NetworkSource::BuiltIn(_) = model.network() else {
+        return Ok(());
+    };
+    // The metrics don't depend on the images.
+    let classifier = || Task::classifier([0; 3], model.classes.unwrap_or(MAX_CLASSES));
+    let task = BuiltInNetwork::task(model).unwrap_or_else(classifier);
+    let names = metrics::names(&task, standard_metric_names(&task));
+    let ranking_metric = RankingMetric::from_spec(&spec.training, &names)
+        .map_err(|error| UsageError(error.to_string()))?;
+    check_direction(&ranking_metric)
+}
+
+fn ranking_metric(spec: &JobSpec, network: &NetworkDescription) -> anyhow::Result<RankingMetric> {
+    let task = network.task();
+    let best = RankingMetric::from_spec(
+        &spec.training,
+        &metrics::names(&task, network.metric_names()),
+    )?;
+    let mut custom = network
+        .metrics
+        .iter()
+        .flat_map(|metrics| &metrics.definitions);
+    if task.is_classifier && !custom.any(|metric| metric.name == best.metric) {
+        check_direction(&best)?;
+    }
+    Ok(best)
+}
+
+/// Rejects `best_is = "lowest"` for any standard metric other than the loss.
+fn check_direction(RankingMetric { metric, direction }: &RankingMetric) -> Result<(), UsageError> {
+    match *direction == BestIs::Lowest && metric != metrics::LOSS {
+        true => Err(UsageError(format!(
+            "training.best_is: the highest {metric} is the best; leave the key out"
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// Opens the network file and checks it against the data and the spec.
+fn open_custom_network(
+    path: &Path,
+    spec: &JobSpec,
+    (images, classes): ([usize; 3], u32),
+) -> Result<NetworkFile, NetworkError> {
+    let file = NetworkFile::open(path)?;
+    file.check_data(images, classes)?;
+    file.check_loss(spec.customizes_loss())?;
+    Ok(file)
+}
+
+/// Validates and describes the fork point or the weights of `model.init`, if there are any.
+fn check_init(
+    spec: &JobSpec,
+    data: &Workload,
+    images: [usize; 3],
+) -> anyhow::Result<Option<String>> {
+    let Workload { model, plan, .. } = data;
+    if let Some(fork) = &spec.fork {
+        spec.check_fork(plan.samples(), plan.steps())
+            .map_err(|error| UsageError(error.to_string()))?;
+        let rate = Schedule::from_spec(spec, plan.steps()).at(fork.step);
+        let (parent, step) = (printable(&fork.job), fork.step);
+        return Ok(Some(format!(
+            "fork: continues job {parent} after step {step}, at a learning rate of {rate:.3e}"
+        )));
+    }
+    let Some(source) = &model.init else {
+        return Ok(None);
+    };
+    let unusable = "model.init can't be used";
+    let path = match source {
+        WeightsSource::File(path) => path.clone(),
+        WeightsSource::Hub(address) => convoy_hub::for_job(spec)
+            .download(address, &mut |_| ControlFlow::Continue(()))
+            .context(unusable)?,
+    };
+    let mut file = WeightsFile::open(&path).context(unusable)?;
+    let mut weight_mapping = WeightMapping::new(model, images, &file).context(unusable)?;
+    weight_mapping.match_classes(&file, &data.class_names);
+    for name in weight_mapping.sources.values().map(|tensor| &tensor.name) {
+        let tensor = file.read(name).context(unusable)?;
+        ensure!(
+            are_finite(tensor.dtype, &tensor.bytes),
+            "{unusable}: {source} holds values in {} that are not finite: training that begins so cannot recover; take another file",
+            printable(name)
+        );
+    }
+    Ok(Some(format!(
+        "weights: start from {source}, {weight_mapping}"
+    )))
+}
+
+/// Infinity and NaN have all exponent bits set, and the exponent is in a value's last two bytes.
+fn are_finite(dtype: Dtype, bytes: &[u8]) -> bool {
+    let exponent = match dtype {
+        Dtype::F16 => 0x7c00,
+        Dtype::Bf16 | Dtype::F32 => 0x7f80,
+        Dtype::F64 => 0x7ff0,
+        Dtype::Bool | Dtype::U8 | Dtype::I32 | Dtype::I64 => return true,
+    };
+    let mut high_bytes = bytes.chunks(dtype.bytes()).filter_map(<[u8]>::last_chunk);
+    high_bytes.all(|pair| u16::from_le_bytes(*pair) & exponent != exponent)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn infinite_and_nan_weights_are_detected() {
+        for value in [0.0, f32::MAX, f32::NEG_INFINITY, f32::NAN] {
+            let double = f64::from(value).to_le_bytes();
+            assert_eq!(
+                are_finite(Dtype::F32, &value.to_le_bytes()),
+                value.is_finite()
+            );
+            assert_eq!(are_finite(Dtype::F64, &double), value.is_finite());
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Renders the screen of `convoy top` at any terminal size.
+
+mod heights;
+mod lists;
+mod sparkline;
+#[cfg(test)]
+mod tests;
+mod theme;
+
+use convoy_cli::formatting::one_line;
+use convoy_cli::timestamps::utc;
+use ratatui::Frame;
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::text::{Line, Span};
+use ratatui::widgets::{Block, Clear, Padding, Paragraph, Wrap};
+
+use super::state::{Dialog, TopState};
+use crate::commands::describe::format_progress;
+use theme::Theme;
+
+const KEY_HINTS: &str =
+    " q quit   \u{2191}\u{2193} move   tab next list   enter look at   c cancel job   ? help";
+
+const HELP: &str = "\
+\u{2191} \u{2193}, page up, page down  move in a list
+tab, shift-tab           next list, or the one before
+enter                    a job: look at its workers; others: all of a line
+c                        cancel the job, after a question
+q, escape                leave
+
+STEP MS is what a step takes of a worker itself, WAITING MS what it then waits for others. \
+Who takes much longer for a data shard than the others is marked as SLOW.";
+
+/// Draws one frame. `top` is mutable because the lists store their scroll offsets.
+pub(super) fn draw(top: &mut TopState, frame: &mut Frame<'_>) {
+    let theme = Theme::new(top.is_coloured);
+    let row_counts = [
+        top.nodes.items().len(),
+        top.jobs.items().len(),
+        top.workers.items().len(),
+    ];
+    let [nodes, jobs, workers] = heights::allocate(frame.area().height, row_counts);
+    let [head, nodes, jobs, job, workers, events, keys] = Layout::vertical([
+        Constraint::Length(1),
+        Constraint::Length(nodes),
+        Constraint::Length(jobs),
+        Constraint::Length(1),
+        Constraint::Length(workers),
+        Constraint::Fill(1),
+        Constraint::Length(1),
+    ])
+    .areas(frame.area());
+    frame.render_widget(headline(top, theme, head.width), head);
+    lists::nodes(top, theme, frame, nodes);
+    lists::jobs(top, theme, frame, jobs);
+    frame.render_widget(Line::from(job_line(top)).style(theme.title()), job);
+    lists::workers(top, theme, frame, workers);
+    lists::events(top, theme, frame, events);
+    frame.render_widget(Line::from(KEY_HINTS).style(theme.dim()), keys);
+    if let Some(dialog) = &top.dialog {
+        draw_dialog(dialog, frame);
+    }
+}
+
+/// The top line: leader, slot usage and time, or the connection error.
+fn headline(top: &TopState, theme: Theme, width: u16) -> Line<'static> {
+    if let Some(reason) = &top.connection_error {
+        return Line::from(format!(" NO ANSWER: {reason}")).style(theme.error());
+    }
+    let leader_status = match &top.cluster {
+        None => "asking the coordinators".to_owned(),
+        Some(cluster) => match cluster.leader {
+            Some(leader) => {
+                let total = cluster.coordinators.len();
+                format!("coordinator {leader} leads, {total} in all")
+            }
+            None => cluster.health.clone(),
+        },
+    };
+    let nodes = top.nodes.items().iter();
+    let (used, slots) = nodes.fold((0, 0), |(used, slots), node| {
+        (used + node.used.len(), slots + node.slots)
+    });
+    let by_user = convoy_cli::queue::slots_by_user(top.jobs.items());
+    let by_user = by_user.map_or_else(String::new, |users| format!(": {users}"));
+    let text = format!(" convoy top   {leader_status}   {used} of {slots} slots held{by_user}");
+    let timestamp = utc(top.now_unix_ms);
+    // Keep only the time of day.
+    let time = timestamp.get(11..).unwrap_or_default().to_owned();
+    let text_width = usize::from(width).saturating_sub(time.len() + 1);
+    Line::from(vec![
+        Span::raw(format!("{text:<text_width$.text_width$}")),
+        Span::raw(time),
+    ])
+    .style(theme.title())
+}
+
+/// The status line of the watched job.
+fn job_line(top: &TopState) -> String {
+    let Some(job) = &top.job else {
+        return " no job is looked at".to_owned();
+    };
+    let (id, state) = (&job.job, job.state);
+    let text = match job.progress.as_ref().filter(|_| !state.has_ended()) {
+        Some(job_progress) => format_progress(job_progress),
+        None => one_line(&job.reason),
+    };
+    // Some reasons already start with the state.
+    match text.starts_with(&state.to_string()) {
+        true => format!(" {id} {text}"),
+        false => format!(" {id} {state}: {text}"),
+    }
+}
+
+fn draw_dialog(dialog: &Dialog, frame: &mut Frame<'_>) {
+    let (title, text) = match dialog {
+        Dialog::Help => (" help ", HELP.to_owned()),
+        Dialog::Cancel(job) => {
+            let prompt = format!(
+                "Cancel job {job}? It can't be taken back.\n\ny: cancel it   any other key: leave it as it is"
+            );
+            (" cancel ", prompt)
+        }
+        Dialog::Text(text) => (" any key closes this ", text.clone()),
+    };
+    let area = centered_area(frame.area(), &text);
+    let block = Block::bordered()
+        .title(title)
+        .padding(Padding::horizontal(1));
+    let paragraph = Paragraph::new(text).wrap(Wrap { trim: false }).block(block);
+    frame.render_widget(Clear, area);
+    frame.render_widget(paragraph, area);
+}
+
+/// Returns a centered rectangle that fits `text`, limited to `area`.
+fn centered_area(area: Rect, text: &str) -> Rect {
+    /// Longer lines are hard to read.
+    const MAX_WIDTH: u16 = 76;
+    /// Border and padding on both sides.
+    const BORDER_WIDTH: u16 = 4;
+    let width = area.width.min(MAX_WIDTH);
+    let inner = usize::from(width.saturating_sub(BORDER_WIDTH)).max(1);
+    // Allow extra lines, because word wrapping breaks lines early.
+    let lines = text.lines().map(|line| {
+        line.chars().count().div_ceil(inner).max(1) + line.chars().count() / (2 * inner)
+    });
+    let height = u16::try_from(lines.sum::<usize>()).unwrap_or(u16::MAX);
+    let height = height.saturating_add(2).min(area.height);
+    area.centered(Constraint::Length(width), Constraint::Length(height))
+}
