@@ -19,16 +19,16 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use convoy_output::{eprint_line, print_line};
-use convoy_process::{Spawner, raise_open_files};
+use convoy_process::raise_open_files;
+use convoy_testbed::bench::arguments::developer::CoordinatorArguments;
+use convoy_testbed::bench::report::BenchReport;
+use convoy_testbed::certificates::Security;
+use convoy_testbed::scratch_folder::ScratchFolder;
+use convoy_testbed::statistics::rotation;
 use serde::Serialize;
 use serde_json::json;
 use tonic::transport::Endpoint;
 
-use super::arguments::CoordinatorArguments;
-use super::report::BenchReport;
-use crate::certificates::Security;
-use crate::statistics::rotation;
-use crate::support::ScratchFolder;
 use convoy_cluster::ConvoyCluster;
 use etcd::{Etcd, EtcdBinary};
 use load::{Client, Operation, TurnResult};
@@ -90,12 +90,12 @@ struct Competitors {
 }
 
 /// Runs the benchmark, prints the results and writes the JSON report.
-pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> anyhow::Result<()> {
+pub(super) async fn run(arguments: &CoordinatorArguments) -> anyhow::Result<()> {
     if arguments.tls {
-        return tls::run(arguments, spawner).await;
+        return tls::run(arguments).await;
     }
     if let Some(jobs) = arguments.queue {
-        return queue::run(jobs as usize, arguments, spawner).await;
+        return queue::run(jobs as usize, arguments).await;
     }
     let report = BenchReport::without_python(arguments.rounds.get(), &arguments.file)?;
     let etcd_binary = match arguments.etcd.without_etcd {
@@ -104,13 +104,13 @@ pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> 
     };
     ensure_file_limit(arguments.agents)?;
     let folder = ScratchFolder::create(&arguments.data_dir, "bench-coordinator")?;
-    let mut competitors = start(arguments, spawner, etcd_binary.clone(), &folder).await?;
+    let mut competitors = start(arguments, etcd_binary.clone(), &folder).await?;
     let mut rows = Vec::new();
     for case in cases(arguments) {
         rows.push(measure(&competitors, case, arguments).await?);
     }
     print_line(table::rows(&rows));
-    let gaps = measure_failovers(&mut competitors, arguments.kills, spawner).await?;
+    let gaps = measure_failovers(&mut competitors, arguments.kills).await?;
     if arguments.kills > 0 {
         print_line(table::gaps(&gaps));
     }
@@ -120,7 +120,7 @@ pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> 
     let mut agents = None;
     if arguments.agents > 0 {
         let (count, convoy) = (arguments.agents as usize, &mut competitors.convoy);
-        let results = storm::measure(convoy, count, spawner).await?;
+        let results = storm::measure(convoy, count).await?;
         print_line(table::storm(&results));
         storm = Some(results);
         convoy.cancel_all().await?;
@@ -156,17 +156,16 @@ fn cases(arguments: &CoordinatorArguments) -> Vec<Case> {
 
 async fn start(
     arguments: &CoordinatorArguments,
-    spawner: &Spawner,
     etcd_binary: Option<EtcdBinary>,
     folder: &ScratchFolder,
 ) -> anyhow::Result<Competitors> {
-    let mut convoy = ConvoyCluster::start(spawner, folder.path(), Security::Plaintext).await?;
+    let mut convoy = ConvoyCluster::start(folder.path(), Security::Plaintext).await?;
     let writers = arguments.writers.iter().copied();
     let max_clients = writers.chain([arguments.readers]).max().unwrap_or(1) as usize;
     convoy.prepare(max_clients).await?;
     let etcd = match etcd_binary {
         None => None,
-        Some(etcd_binary) => Some(Etcd::start(spawner, etcd_binary, folder.path()).await?),
+        Some(etcd_binary) => Some(Etcd::start(etcd_binary, folder.path()).await?),
     };
     let competitors = Competitors { convoy, etcd };
     // Every client writes once, so that later reads find a value.
@@ -216,14 +215,13 @@ async fn measure(
 async fn measure_failovers(
     competitors: &mut Competitors,
     kills: u32,
-    spawner: &Spawner,
 ) -> anyhow::Result<FailoverGaps> {
     let mut gaps = FailoverGaps::default();
     for number in 1..=kills {
         gaps.convoy
-            .push(failover::measure_convoy(&mut competitors.convoy, spawner).await?);
+            .push(failover::measure_convoy(&mut competitors.convoy).await?);
         if let Some(etcd) = &mut competitors.etcd {
-            gaps.etcd.push(failover::measure_etcd(etcd, spawner).await?);
+            gaps.etcd.push(failover::measure_etcd(etcd).await?);
         }
         eprint_line(format_args!("{number} of {kills} leaders killed"));
     }

@@ -13,15 +13,13 @@ use convoy_data::{
     LayoutChoices, PackOptions, Pipeline, SampleOrdering, Transform, pack, spec_lines,
 };
 use convoy_output::{eprint_line, print_line};
-use convoy_process::Spawner;
+use convoy_testbed::bench::arguments::developer::DataArguments;
+use convoy_testbed::bench::python::{self, StderrMode};
+use convoy_testbed::bench::report::{BenchReport, format_ratio, table_with_headers};
+use convoy_testbed::scratch_folder::ScratchFolder;
+use convoy_testbed::statistics::{Spread, rotation};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-
-use super::arguments::DataArguments;
-use super::python::{self, StderrMode};
-use super::report::{BenchReport, format_ratio, table_with_headers};
-use crate::statistics::{Spread, rotation};
-use crate::support::ScratchFolder;
 
 const SCRIPT: &str = include_str!("data.py");
 /// The release that matches the benchmarked PyTorch version.
@@ -66,14 +64,12 @@ struct EpochTiming {
 }
 
 /// Runs the benchmark, prints a table and writes the JSON report.
-pub(super) async fn run(arguments: &DataArguments, spawner: &Spawner) -> anyhow::Result<()> {
-    let report = BenchReport::start(&arguments.common, spawner).await?;
+pub(super) async fn run(arguments: &DataArguments) -> anyhow::Result<()> {
+    let report = BenchReport::start(&arguments.common).await?;
     let mut competitors = vec![Competitor::Convoy, Competitor::ConvoyPacked];
     if let Some(python) = report.python() {
-        python
-            .ensure_package(spawner, TORCHVISION, "pillow")
-            .await?;
-        python.ensure_package(spawner, WEBDATASET, "numpy").await?;
+        python.ensure_package(TORCHVISION, "pillow").await?;
+        python.ensure_package(WEBDATASET, "numpy").await?;
         competitors.extend([
             Competitor::TorchvisionPillow,
             Competitor::TorchvisionTensor,
@@ -97,7 +93,7 @@ pub(super) async fn run(arguments: &DataArguments, spawner: &Spawner) -> anyhow:
     };
     let mut outcomes: Vec<Outcome> = competitors.into_iter().map(outcome).collect();
     let run_pytorch = async |loader, images: &Path| {
-        run_pytorch_epoch(&report, spawner, (loader, images), arguments.threads).await
+        run_pytorch_epoch(&report, (loader, images), arguments.threads).await
     };
     for round in 0..arguments.common.rounds.get() {
         for index in rotation(outcomes.len(), round as usize) {
@@ -158,7 +154,6 @@ fn run_convoy_epoch(images: &Path, threads: usize) -> anyhow::Result<EpochTiming
 
 async fn run_pytorch_epoch(
     report: &BenchReport,
-    spawner: &Spawner,
     (loader, images): (&str, &Path),
     threads: usize,
 ) -> anyhow::Result<EpochTiming> {
@@ -173,7 +168,7 @@ async fn run_pytorch_epoch(
         &threads,
     ];
     let command = python.command(SCRIPT);
-    let text = python::run(spawner, command, &options, StderrMode::Capture).await?;
+    let text = python::run(command, &options, StderrMode::Capture).await?;
     let last = text.lines().last().unwrap_or_default();
     let timing: EpochTiming =
         serde_json::from_str(last).with_context(|| format!("the script said {text:?}"))?;

@@ -7,19 +7,19 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
-use convoy_process::Spawner;
 use convoy_proto::v1;
 use convoy_status::JobState;
+use convoy_testbed::agents::Node;
+use convoy_testbed::certificates::Security;
+use convoy_testbed::child_process::ChildProcess;
+use convoy_testbed::coordinators::LocalCoordinators;
+use convoy_testbed::hosts::{Host, Hosts};
+use convoy_testbed::polling::eventually;
+use convoy_testbed::small_job::{SmallJob, SyntheticDataset};
+use convoy_testbed::steps::{StepFormat, StepReader};
 
-use crate::agents::Node;
-use crate::certificates::Security;
-use crate::child_process::ChildProcess;
-use crate::coordinators::LocalCoordinators;
-use crate::hosts::{Host, Hosts};
 use crate::processes::children;
-use crate::small_job::{SmallJob, SyntheticDataset};
-use crate::steps::{StepFormat, StepReader, TrainingGroup};
-use crate::support::eventually;
+use crate::training_group::TrainingGroup;
 
 /// The global batch size.
 pub(super) const BATCH: u32 = 192;
@@ -61,14 +61,12 @@ impl ElasticJob {
     /// Starts a cluster on `hosts`, with its files under `folder`, and submits the job. Does not
     /// wait for the workers.
     pub(super) async fn start(
-        spawner: &Spawner,
         hosts: &Hosts,
         folder: &Path,
         dataset: &SyntheticDataset,
         config: ClusterConfig,
     ) -> anyhow::Result<Self> {
         let coordinators = LocalCoordinators::start(
-            spawner,
             hosts.hub(),
             folder,
             config.coordinators,
@@ -95,19 +93,13 @@ impl ElasticJob {
             steps: step_reader,
         };
         for (index, node) in nodes.iter().enumerate() {
-            let agent = elastic.start_agent(spawner, hosts.node(index), folder, node)?;
+            let agent = elastic.start_agent(hosts.node(index), folder, node)?;
             elastic.agents.push(agent);
         }
         Ok(elastic)
     }
 
-    fn start_agent(
-        &self,
-        spawner: &Spawner,
-        host: &Host,
-        folder: &Path,
-        node: &str,
-    ) -> anyhow::Result<ChildProcess> {
+    fn start_agent(&self, host: &Host, folder: &Path, node: &str) -> anyhow::Result<ChildProcess> {
         let node = Node {
             name: node,
             slots: 1,
@@ -116,7 +108,7 @@ impl ElasticJob {
             host,
             folder,
         };
-        node.start(spawner, &self.coordinators, &[])
+        node.start(&self.coordinators, &[])
     }
 
     /// Fetches the job's status from the coordinators.
@@ -151,7 +143,7 @@ impl TrainingGroup for ElasticJob {
         &mut self.steps
     }
 
-    async fn supervise(&mut self, _: &Spawner) -> anyhow::Result<()> {
+    async fn supervise(&mut self) -> anyhow::Result<()> {
         self.agents.iter().try_for_each(ChildProcess::check)?;
         // A leader may just have been killed; the client library finds the next.
         let view = self.view().await?;

@@ -16,22 +16,23 @@ use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use convoy_cli::formatting::count;
 use convoy_output::{eprint_line, print_line};
-use convoy_process::{Signal, Spawner, signal_process};
+use convoy_process::{Signal, signal_process};
+use convoy_testbed::bench::arguments::developer::GoodputArguments;
+use convoy_testbed::bench::report::BenchReport;
+use convoy_testbed::certificates::Security;
+use convoy_testbed::hosts::Hosts;
+use convoy_testbed::scratch_folder::ScratchFolder;
+use convoy_testbed::small_job::SyntheticDataset;
+use convoy_testbed::statistics::{Spread, quantile};
+use convoy_testbed::timeline::UnixMicros;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::arguments::GoodputArguments;
-use super::elastic::{BATCH, ClusterConfig, DATA_SHARDS, ElasticJob, write_dataset};
-use super::report::BenchReport;
-use crate::certificates::Security;
-use crate::hosts::Hosts;
+use crate::elastic::{BATCH, ClusterConfig, DATA_SHARDS, ElasticJob, write_dataset};
 use crate::processes::usage;
-use crate::small_job::SyntheticDataset;
-use crate::statistics::{Spread, quantile};
-use crate::steps::{TrainingGroup, wait_for_full_group, wait_until};
-use crate::support::{ScratchFolder, now};
-use crate::timeline::{Timeline, UnixMicros};
+use crate::timeline::Timeline;
+use crate::training_group::{TrainingGroup, wait_for_full_group, wait_until};
 
 const WORKERS: usize = 4;
 const COORDINATORS: usize = 3;
@@ -75,25 +76,25 @@ struct GoodputResults {
 }
 
 /// Runs the benchmark, prints a table and writes the JSON report.
-pub(super) async fn run(arguments: &GoodputArguments, spawner: &Spawner) -> anyhow::Result<()> {
+pub(super) async fn run(arguments: &GoodputArguments) -> anyhow::Result<()> {
     let rounds = arguments.rounds.get();
     let report = BenchReport::without_python(rounds, &arguments.file)?;
     let folder = ScratchFolder::create(&arguments.data_dir, "bench-goodput")?;
     let dataset = write_dataset(folder.path())?;
     let interval = Duration::from_secs(u64::from(arguments.every_s));
     let kills = kill_count(arguments.minutes, arguments.every_s);
-    let mut job = start(spawner, folder.path(), &dataset).await?;
+    let mut job = start(folder.path(), &dataset).await?;
     let (mut done, mut measured) = (0, Vec::new());
     for round in 0..rounds {
         let end = (u64::from(kills) * (u64::from(round) + 1)).div_ceil(u64::from(rounds)) as u32;
-        measured.push(run_round(&mut job, spawner, done..end, interval).await?);
+        measured.push(run_round(&mut job, done..end, interval).await?);
         done = end;
         eprint_line(format_args!(
             "{done} of {}",
             count(u64::from(kills), "kill")
         ));
     }
-    let after = run_undisturbed(&mut job, spawner, interval).await?;
+    let after = run_undisturbed(&mut job, interval).await?;
     let timeline = Timeline::from_completions(job.steps().poll()?);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let results = GoodputResults::from_rounds(&timeline, &measured, &after, cores);
@@ -113,35 +114,30 @@ fn kill_count(minutes: f64, every_s: u32) -> u32 {
     ((minutes * 60.0 / f64::from(every_s)) as u32).max(1)
 }
 
-async fn start(
-    spawner: &Spawner,
-    folder: &Path,
-    dataset: &SyntheticDataset,
-) -> anyhow::Result<ElasticJob> {
+async fn start(folder: &Path, dataset: &SyntheticDataset) -> anyhow::Result<ElasticJob> {
     let config = ClusterConfig {
         security: Security::Plaintext,
         coordinators: COORDINATORS,
         workers: WORKERS as u32,
     };
-    ElasticJob::start(spawner, &Hosts::local(), folder, dataset, config).await
+    ElasticJob::start(&Hosts::local(), folder, dataset, config).await
 }
 
 /// Runs an undisturbed period, then the kills numbered `kills`.
 async fn run_round(
     job: &mut ElasticJob,
-    spawner: &Spawner,
     kills: Range<u32>,
     interval: Duration,
 ) -> anyhow::Result<Round> {
-    let undisturbed = run_undisturbed(job, spawner, interval).await?;
+    let undisturbed = run_undisturbed(job, interval).await?;
     let mut kill = Vec::new();
-    let start = now();
+    let start = UnixMicros::now();
     for number in kills {
-        kill.push(kill_worker(job, spawner, number as usize % WORKERS, interval).await?);
+        kill.push(kill_worker(job, number as usize % WORKERS, interval).await?);
     }
     Ok(Round {
         undisturbed,
-        disturbed: start..now(),
+        disturbed: start..UnixMicros::now(),
         killed: kill,
     })
 }
@@ -149,34 +145,32 @@ async fn run_round(
 /// Waits for all workers, lets them train without kills, and returns that period.
 async fn run_undisturbed(
     job: &mut ElasticJob,
-    spawner: &Spawner,
     interval: Duration,
 ) -> anyhow::Result<Range<UnixMicros>> {
-    wait_for_full_group(job, spawner, (WORKERS, WARM_UP_STEPS), WARM_UP_TIMEOUT).await?;
-    let start = now();
+    wait_for_full_group(job, (WORKERS, WARM_UP_STEPS), WARM_UP_TIMEOUT).await?;
+    let start = UnixMicros::now();
     sleep(interval * UNDISTURBED_KILLS).await;
-    Ok(start..now())
+    Ok(start..UnixMicros::now())
 }
 
 /// Kills worker `index`, measures its replacement's startup CPU time, and waits until the next kill
 /// is due.
 async fn kill_worker(
     job: &mut ElasticJob,
-    spawner: &Spawner,
     index: usize,
     interval: Duration,
 ) -> anyhow::Result<Kill> {
     let pid = job.worker_pid(index).await?;
-    let (started, at) = (Instant::now(), now());
+    let (started, at) = (Instant::now(), UnixMicros::now());
     signal_process(pid, Signal::KILL)?;
     let remaining = || interval.saturating_sub(started.elapsed());
     let goal = ("a worker in the place of one that was killed", remaining());
-    let rejoin = wait_until(job, spawner, goal, |timeline| {
+    let rejoin = wait_until(job, goal, |timeline| {
         let (last, _) = timeline.newest_group()?;
         (last.at > at && last.members == WORKERS && timeline.recovery(at).is_some()).then_some(())
     });
     let has_rejoined = rejoin.await.is_ok();
-    job.supervise(spawner).await?;
+    job.supervise().await?;
     let start_cpu_seconds = match has_rejoined {
         true => Some(usage(job.worker_pid(index).await?)?.cpu_seconds),
         false => None,
@@ -281,7 +275,7 @@ fn table(results: &GoodputResults) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::timeline::StepCompletion;
+    use convoy_testbed::timeline::StepCompletion;
 
     /// A step every 100 ms for 20 s, with a one-second gap after a kill at 10 s.
     fn timeline() -> Timeline {

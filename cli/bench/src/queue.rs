@@ -3,25 +3,23 @@
 mod trace;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use clap::Args;
 use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::grouped;
 use convoy_common::ids::{JobId, NodeId, UserName};
-use convoy_common::limits::{MAX_DATA_SHARDS, MAX_SLOTS};
+use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::scheduling::JobRequest;
 use convoy_output::{eprint_line, print_line};
 use convoy_state_machine::Command;
 use convoy_state_machine::command::Resize;
+use convoy_testbed::bench::arguments::developer::QueueArguments;
+use convoy_testbed::bench::report::{BenchReport, table_with_headers};
+use convoy_testbed::statistics::quantile;
 use serde::Serialize;
 use serde_json::json;
 
-use super::arguments::FileArguments;
-use super::report::{BenchReport, table_with_headers};
 use crate::model_cluster::{ModelCluster, ModelJob};
-use crate::statistics::quantile;
 use trace::TraceEntry;
 
 /// Submissions and completions take effect at the next tick.
@@ -32,35 +30,6 @@ const RESIZE_MS: u64 = 30_000;
 /// Time per data shard of the slowest job; the fastest is 100 times faster.
 const SLOWEST_SHARD_MS: f64 = 5_000.0;
 const REPORT_PERIOD: Duration = Duration::from_secs(10);
-
-#[derive(Debug, Args)]
-pub struct QueueArguments {
-    /// A CSV file with the columns submit_minute, gpus and minutes.
-    trace: PathBuf,
-    /// Slots of the cluster.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=160_000))]
-    slots: u32,
-    /// Slots of each node.
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
-    node_slots: u32,
-    /// Multiply the size of each job by this.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_DATA_SHARDS)))]
-    scale: u32,
-    /// Give each job to one of this many users, at random.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    users: u32,
-    /// Submit jobs with a plain N instead of 1:N, so that none is shrunk.
-    #[arg(long)]
-    no_shrinking: bool,
-    /// Submit all jobs at the start, to time decisions with a long queue.
-    #[arg(long)]
-    at_once: bool,
-    /// Seed for the speed and the user of each job.
-    #[arg(long, default_value_t = 0)]
-    seed: u64,
-    #[command(flatten)]
-    file: FileArguments,
-}
 
 #[derive(Debug, Default, Serialize)]
 struct QueueResults {

@@ -12,17 +12,16 @@ use std::path::Path;
 use anyhow::bail;
 use convoy_cli::formatting::{count, one_line};
 use convoy_output::{eprint_line, print_line};
-use convoy_process::Spawner;
+use convoy_testbed::bench::arguments::developer::RecoveryArguments;
+use convoy_testbed::bench::report::BenchReport;
+use convoy_testbed::hosts::Hosts;
+use convoy_testbed::scratch_folder::ScratchFolder;
+use convoy_testbed::small_job::SyntheticDataset;
+use convoy_testbed::statistics::rotation;
 use serde::Serialize;
 use serde_json::json;
 
-use super::arguments::RecoveryArguments;
-use super::elastic::{BATCH, DATA_SHARDS, write_dataset};
-use super::report::BenchReport;
-use crate::hosts::Hosts;
-use crate::small_job::SyntheticDataset;
-use crate::statistics::rotation;
-use crate::support::ScratchFolder;
+use crate::elastic::{BATCH, DATA_SHARDS, write_dataset};
 use turn::{JoinSample, RecoverySample, TurnContext, TurnOutcome, WorkerFault};
 
 const WORKERS: usize = 3;
@@ -121,7 +120,6 @@ impl CompetitorResults {
 /// Settings and resources shared by all turns.
 #[derive(Clone, Copy)]
 struct RecoveryBench<'a> {
-    spawner: &'a Spawner,
     hosts: &'a Hosts,
     report: &'a BenchReport,
     dataset: &'a SyntheticDataset,
@@ -131,20 +129,15 @@ struct RecoveryBench<'a> {
 }
 
 /// Runs the requested measurements, prints tables and writes the JSON report.
-pub(super) async fn run(arguments: &RecoveryArguments, spawner: &Spawner) -> anyhow::Result<()> {
-    let report = BenchReport::start(&arguments.common, spawner).await?;
+pub(super) async fn run(arguments: &RecoveryArguments) -> anyhow::Result<()> {
+    let report = BenchReport::start(&arguments.common).await?;
     if let Some(python) = report.python() {
-        let torchft = python.ensure_package(
-            spawner,
-            ("torchft", TORCHFT_VERSION),
-            TORCHFT_DEPENDENCY_PIN,
-        );
+        let torchft = python.ensure_package(("torchft", TORCHFT_VERSION), TORCHFT_DEPENDENCY_PIN);
         torchft.await?;
     }
     let folder = ScratchFolder::create(&arguments.data_dir, "bench-recovery")?;
     let dataset = write_dataset(folder.path())?;
     let bench = RecoveryBench {
-        spawner,
         hosts: &Hosts::local(),
         report: &report,
         dataset: &dataset,
@@ -230,7 +223,7 @@ impl RecoveryBench<'_> {
         if fault_count == 0 {
             return Ok(Vec::new());
         }
-        let hosts = match Hosts::create_namespaces(self.spawner, self.root, WORKERS as u8).await {
+        let hosts = match Hosts::create_namespaces(self.root, WORKERS as u8).await {
             Ok(hosts) => hosts,
             Err(error) => {
                 let reason = format!("{error:#}").replace('\n', " ");
@@ -338,7 +331,6 @@ impl RecoveryBench<'_> {
 
     fn context<'a>(&'a self, folder: &'a Path) -> TurnContext<'a> {
         TurnContext {
-            spawner: self.spawner,
             hosts: self.hosts,
             folder,
             dataset: self.dataset,

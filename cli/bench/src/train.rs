@@ -12,18 +12,17 @@ use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_output::{eprint_line, print_line};
-use convoy_process::Spawner;
+use convoy_testbed::bench::arguments::developer::{ModelArgument, TrainArguments};
+use convoy_testbed::bench::group::{StepBreakdown, TurnResult};
+use convoy_testbed::bench::python::{self, Python, StderrMode};
+use convoy_testbed::bench::report::BenchReport;
+use convoy_testbed::statistics::{Spread, rotation, slowest};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::competitor::{Competitor, end_to_end_competitors, pytorch_variants, step_competitors};
 use self::groups::CompetitorGroups;
 use self::workload::Workload;
-use super::arguments::{ModelArgument, TrainArguments};
-use super::group::{StepBreakdown, TurnResult};
-use super::python::{self, Python, StderrMode};
-use super::report::BenchReport;
-use crate::statistics::{Spread, rotation, slowest};
 
 /// Untimed steps at the start of a turn, when caches still hold the previous competitor's data.
 const WARM_UP_STEPS: u32 = 1;
@@ -64,19 +63,19 @@ struct CompetitorResults {
 }
 
 /// Runs the requested cases, prints their tables and writes the JSON report.
-pub(super) async fn run(arguments: &TrainArguments, spawner: &Spawner) -> anyhow::Result<()> {
+pub(super) async fn run(arguments: &TrainArguments) -> anyhow::Result<()> {
     let workloads = workloads(arguments)?;
     if arguments.gpu {
         // Check for a usable GPU before installing PyTorch.
         let mut check = WorkerProgram::find_with_libtorch()?.command();
         check.args(["--check", "--gpu"]);
-        python::run(spawner, check, &[], StderrMode::Capture).await?;
+        python::run(check, &[], StderrMode::Capture).await?;
     }
-    let report = BenchReport::start(&arguments.common, spawner).await?;
+    let report = BenchReport::start(&arguments.common).await?;
     let mut cases = Vec::new();
     for workload in workloads {
         for workers in &arguments.workers {
-            let case = measure(arguments, spawner, report.python(), &workload, *workers).await?;
+            let case = measure(arguments, report.python(), &workload, *workers).await?;
             print_line(format_args!("\n{}", table::table(&case)));
             cases.push(case);
         }
@@ -137,7 +136,6 @@ fn workloads(arguments: &TrainArguments) -> anyhow::Result<Vec<Workload>> {
 
 async fn measure(
     arguments: &TrainArguments,
-    spawner: &Spawner,
     python: Option<&Python>,
     workload: &Workload,
     workers: u32,
@@ -157,8 +155,7 @@ async fn measure(
     };
     let steps = arguments.steps.unwrap_or(default_steps);
     let mut groups =
-        CompetitorGroups::start(spawner, python, workload, arguments, workers, &competitors)
-            .await?;
+        CompetitorGroups::start(python, workload, arguments, workers, &competitors).await?;
     eprint_line(format_args!(
         "{} with {workers} workers: ready",
         workload.name()

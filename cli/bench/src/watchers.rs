@@ -10,20 +10,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use convoy_output::print_line;
-use convoy_process::Spawner;
+use convoy_testbed::bench::arguments::developer::WatchersArguments;
+use convoy_testbed::bench::report::{BenchReport, table_with_headers};
+use convoy_testbed::certificates::Security;
+use convoy_testbed::hosts::Hosts;
+use convoy_testbed::scratch_folder::ScratchFolder;
+use convoy_testbed::statistics::{Spread, quantile, rotation};
+use convoy_testbed::timeline::UnixMicros;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::arguments::WatchersArguments;
-use super::elastic::{ClusterConfig, ElasticJob, write_dataset};
-use super::report::{BenchReport, table_with_headers};
-use crate::certificates::Security;
-use crate::hosts::Hosts;
-use crate::statistics::{ConfidenceInterval, Spread, quantile, rotation};
-use crate::steps::{TrainingGroup, wait_for_full_group};
-use crate::support::{ScratchFolder, now};
-use crate::timeline::{Timeline, UnixMicros};
+use crate::confidence::ConfidenceInterval;
+use crate::elastic::{ClusterConfig, ElasticJob, write_dataset};
+use crate::processes::usage;
+use crate::timeline::Timeline;
+use crate::training_group::{TrainingGroup, wait_for_full_group};
 use load::{LoadGenerator, LoadStats};
 
 const WARM_UP_STEPS: usize = 30;
@@ -42,7 +44,7 @@ struct Turn {
 }
 
 /// Runs the benchmark, prints a table and writes the JSON report.
-pub(super) async fn run(arguments: &WatchersArguments, spawner: &Spawner) -> anyhow::Result<()> {
+pub(super) async fn run(arguments: &WatchersArguments) -> anyhow::Result<()> {
     let rounds = arguments.rounds.get();
     let report = BenchReport::without_python(rounds, &arguments.file)?;
     let folder = ScratchFolder::create(&arguments.data_dir, "bench-watchers")?;
@@ -52,16 +54,15 @@ pub(super) async fn run(arguments: &WatchersArguments, spawner: &Spawner) -> any
         coordinators: 1,
         workers: arguments.workers,
     };
-    let mut job =
-        ElasticJob::start(spawner, &Hosts::local(), folder.path(), &dataset, config).await?;
+    let mut job = ElasticJob::start(&Hosts::local(), folder.path(), &dataset, config).await?;
     let members = arguments.workers as usize;
-    wait_for_full_group(&mut job, spawner, (members, WARM_UP_STEPS), WARM_UP_TIMEOUT).await?;
+    wait_for_full_group(&mut job, (members, WARM_UP_STEPS), WARM_UP_TIMEOUT).await?;
     let mut turns: [Vec<Turn>; 2] = [Vec::new(), Vec::new()];
     for round in 0..rounds as usize {
         for kind in rotation(2, round) {
             let is_watched = kind == 1;
             turns[kind].push(run_turn(&mut job, arguments, is_watched).await?);
-            job.supervise(spawner).await?;
+            job.supervise().await?;
         }
     }
     let [baseline, watched] = &turns;
@@ -93,16 +94,20 @@ async fn run_turn(
         false => None,
     };
     sleep(SETTLE_TIME).await;
-    let (started, start, cpu_seconds) = (Instant::now(), now(), coordinator.usage()?.cpu_seconds);
+    let (started, start, cpu_seconds) = (
+        Instant::now(),
+        UnixMicros::now(),
+        usage(coordinator.pid())?.cpu_seconds,
+    );
     if let Some(load) = &load {
         load.start_recording();
     }
     sleep(Duration::from_secs(arguments.turn_s.into())).await;
     let seconds = started.elapsed().as_secs_f64();
-    let cpu_seconds = coordinator.usage()?.cpu_seconds - cpu_seconds;
+    let cpu_seconds = usage(coordinator.pid())?.cpu_seconds - cpu_seconds;
     let load_stats = load.map_or_else(LoadStats::default, |load| load.finish(seconds));
     Ok(Turn {
-        step_seconds: step_intervals(job, &(start..now()))?,
+        step_seconds: step_intervals(job, &(start..UnixMicros::now()))?,
         coordinator_cores: cpu_seconds / seconds,
         load_stats,
     })

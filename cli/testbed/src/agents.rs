@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use convoy_process::{Spawner, sibling_binary};
+use convoy_process::sibling_binary;
 use convoy_telemetry::LOG_VARIABLE;
 
 use crate::child_process::ChildProcess;
@@ -30,25 +30,24 @@ const SHARED_GPU_NCCL_ENV: [(&str, &str); 8] = [
 ];
 
 /// The settings for starting or restarting a node's agent.
-pub(crate) struct Node<'a> {
+pub struct Node<'a> {
     /// Unique in the cluster.
-    pub(crate) name: &'a str,
+    pub name: &'a str,
     /// The number of workers that the node may run.
-    pub(crate) slots: u32,
+    pub slots: u32,
     /// Whether the workers compute on GPUs.
-    pub(crate) gpus: bool,
+    pub gpus: bool,
     /// Whether other nodes use the same GPUs. If not, NCCL keeps its fastest transports.
-    pub(crate) shares_gpus: bool,
-    pub(crate) host: &'a Host,
+    pub shares_gpus: bool,
+    pub host: &'a Host,
     /// Contains the agent's work folder and log, both named after the node.
-    pub(crate) folder: &'a Path,
+    pub folder: &'a Path,
 }
 
 impl Node<'_> {
     /// Starts the agent. Its workers log every step.
-    pub(crate) fn start(
+    pub fn start(
         &self,
-        spawner: &Spawner,
         coordinators: &LocalCoordinators,
         extra_args: &[&str],
     ) -> anyhow::Result<ChildProcess> {
@@ -87,6 +86,6 @@ impl Node<'_> {
         }
         let log = self.folder.join(format!("{}.log", self.name));
         let name = format!("the agent of {}", self.name);
-        ChildProcess::start_on(self.host, spawner, &name, &command, &log)
+        ChildProcess::start_in(&self.host.namespace, &name, &command, &log)
     }
 }

@@ -1,73 +1,67 @@
-//! `convoy bench`: benchmarks that compare Convoy with other systems on this machine.
+//! `convoy bench`: runs the benchmarks for operators, and hands those for developers to the program
+//! `convoy-bench`.
 //!
-//! The competitors take turns, so that noise on the machine affects them equally. In comparisons
-//! with PyTorch, this process only orchestrates: each competitor is a [`group`] of processes that
-//! run either a hidden `convoy-worker` command or one of the Python scripts in this module. In the
-//! comparison with etcd ([`coordinator`]), it is the client of both.
-//!
-//! Multi-node benchmarks run as jobs on a [`cluster`].
+//! The competitors of a benchmark take turns, so that noise on the machine affects them equally. In
+//! comparisons with PyTorch, each competitor is a [`group`] of processes that run either a hidden
+//! `convoy-worker` command or a Python script. Multi-node benchmarks run as jobs on a cluster.
 
 mod allreduce;
-mod arguments;
+pub mod arguments;
 mod cluster;
-mod coordinator;
-mod data;
-mod elastic;
-mod goodput;
-mod group;
+pub mod group;
 mod machine;
-mod python;
-mod queue;
-mod recovery;
-mod report;
+pub mod python;
+pub mod report;
 mod scaling;
-mod train;
-mod watchers;
 
-use std::path::Path;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use convoy_cli::Interrupts;
 use convoy_client::Caller;
 use convoy_output::eprint_line;
-use convoy_process::Spawner;
+use convoy_process::{SiblingError, sibling_binary};
 
-pub use arguments::BenchCommand;
-pub use cluster::ClusterArguments;
+use self::arguments::{BenchCommand, ClusterArguments};
+use crate::{block_on, child_process};
 
-use crate::child_process;
-
-/// Runs a benchmark until it completes or is interrupted. Leaves no processes behind.
+/// Runs a benchmark on this machine.
 pub fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the conductor")?;
-    runtime.block_on(async {
-        let mut interrupts = Interrupts::listen()?;
-        let spawner = Spawner::start()?;
-        let measure = async {
-            match command {
-                BenchCommand::Allreduce(arguments) => allreduce::run(arguments, &spawner).await,
-                BenchCommand::Coordinator(arguments) => coordinator::run(arguments, &spawner).await,
-                BenchCommand::Data(arguments) => data::run(arguments, &spawner).await,
-                BenchCommand::Goodput(arguments) => goodput::run(arguments, &spawner).await,
-                BenchCommand::Member(arguments) => {
-                    Err(child_process::exec_child(&arguments.command))
-                }
-                BenchCommand::Queue(arguments) => queue::run(arguments).await,
-                BenchCommand::Recovery(arguments) => recovery::run(arguments, &spawner).await,
-                BenchCommand::Scaling(_) => bail!("this benchmark needs a cluster"),
-                BenchCommand::Train(arguments) => train::run(arguments, &spawner).await,
-                BenchCommand::Watchers(arguments) => watchers::run(arguments, &spawner).await,
-            }
-        };
-        until_interrupted(measure, &mut interrupts).await
+    match command {
+        BenchCommand::Allreduce(arguments) => run_until_interrupted(allreduce::run(arguments)),
+        BenchCommand::Scaling(_) => bail!("this benchmark needs a cluster"),
+        BenchCommand::Developer(_) => {
+            let program = find_bench_program()?;
+            // Replace this process, so that signals and the exit code need no forwarding.
+            let after_convoy_bench = std::env::args_os().skip(2);
+            let error = Command::new(&program).args(after_convoy_bench).exec();
+            Err(error).with_context(|| format!("can't start {}", program.display()))
+        }
+        BenchCommand::Member(arguments) => Err(child_process::exec_child(&arguments.command)),
+    }
+}
+
+fn find_bench_program() -> anyhow::Result<PathBuf> {
+    sibling_binary("convoy-bench").map_err(|error| match error {
+        SiblingError::NotFound { path, .. } => anyhow!(
+            "this benchmark needs {}, which does not exist or can't be executed: install Convoy \
+             again, or in a source tree run `cargo build --release -p convoy-bench`",
+            path.display()
+        ),
+        SiblingError::UnknownCurrentExe { .. } => error.into(),
     })
 }
 
-/// Like [`bench()`], for a benchmark with a [`BenchCommand::cluster`]. Leaves no job running.
+/// Runs `measure` until it completes or a signal interrupts it. Leaves no processes behind.
+pub fn run_until_interrupted(
+    measure: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<ExitCode> {
+    block_on(async { until_interrupted(measure, &mut Interrupts::listen()?).await })
+}
+
+/// Runs a benchmark that has a [`BenchCommand::cluster`]. Leaves no job running.
 pub async fn bench_on_cluster(
     command: &BenchCommand,
     caller: &Caller,
@@ -125,5 +119,18 @@ impl BenchCommand {
             return None;
         };
         Some(&arguments.spec)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_bench_program_is_reported_with_the_command_that_builds_it() {
+        // No program is installed beside a test binary.
+        let error = find_bench_program().unwrap_err().to_string();
+        let hint = "`cargo build --release -p convoy-bench`";
+        assert!(error.contains(hint), "{error}");
     }
 }

@@ -12,14 +12,14 @@ use convoy_proto::v1::account_change::Change;
 
 /// The transport security between a cluster's processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Security {
+pub enum Security {
     Plaintext,
     Tls,
 }
 
 /// Issues certificates without a coordinator, so that thousands of nodes need not join one by one.
 #[derive(Clone, Debug)]
-pub(crate) struct Signer(Authority);
+pub struct Signer(Authority);
 
 impl Signer {
     /// Generates an authority and writes the coordinators' credentials to `folder`.
@@ -51,7 +51,7 @@ impl Signer {
     }
 
     /// Issues credentials for a node, and also writes them to `folder` if given.
-    pub(crate) fn node(&self, name: &str, folder: Option<&Path>) -> anyhow::Result<Credentials> {
+    pub fn node(&self, name: &str, folder: Option<&Path>) -> anyhow::Result<Credentials> {
         let (node, key) = (name.to_owned().try_into()?, generate_key()?);
         let chain = self
             .0

@@ -38,15 +38,13 @@ use anyhow::Context;
 use convoy_cli::audit::audit_job;
 use convoy_cli::display::Screen;
 use convoy_cli::failure::{self, EXIT_FAILURE};
-use convoy_cli::result_file;
-use convoy_cli::{Interrupt, Interrupts};
+use convoy_cli::{Interrupt, Interrupts, result_file};
 use convoy_common::ids::JobId;
 use convoy_common::scenario::{Scenario, ScenarioChecks};
 use convoy_common::scheduling::JobRequest;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
-pub use self::arguments::ChaosArguments;
 use self::checks::{Check, ReferenceWeights, ScenarioOutcome, run_checks};
 use self::driver::ChaosDriver;
 use self::fault_queue::FaultQueue;
@@ -54,7 +52,10 @@ use self::idle_jobs::IdleJobs;
 use self::local_cluster::LocalCluster;
 use self::record::ChaosRecord;
 use self::report::ChaosReport;
+use crate::block_on;
 use crate::submission::Submission;
+
+pub use self::arguments::ChaosArguments;
 
 /// Runs a scenario. The exit code is 0 only if all its checks pass.
 pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
@@ -64,11 +65,7 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
         }
     }
     let scenario = job::read_scenario(arguments)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the runtime")?;
-    runtime.block_on(async {
+    block_on(async {
         // Install signal handlers first, so that Ctrl-C always triggers cleanup.
         let mut interrupts = Interrupts::listen()?;
         let mut run = ChaosRun::default();

@@ -1,66 +1,79 @@
-//! Runs a testbed process, such as a coordinator, an agent or etcd, that logs to a file and dies
-//! with its parent.
+//! Starts the processes of a testbed, such as coordinators, agents or etcd, so that none outlives
+//! its handle or this process.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use convoy_process::{Child, PARENT_PID_FLAG, Signal, Spawner, die_with_parent};
+use convoy_process::{
+    Child, PARENT_PID_FLAG, Signal, SpawnError, Spawner, die_with_parent, sibling_binary,
+};
 
-use crate::hosts::Host;
-use crate::processes::{Usage, usage};
+use crate::namespace::Namespace;
 
 /// How long a killed process may take to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Log lines to report after an unexpected exit.
 const LOG_TAIL_LINES: usize = 8;
 
-/// A child process that is killed on drop.
-pub(crate) struct ChildProcess {
+/// Children die with the thread that forked them, so the whole process shares one spawner.
+static SPAWNER: LazyLock<Result<Spawner, SpawnError>> = LazyLock::new(Spawner::start);
+
+pub(crate) fn spawner() -> anyhow::Result<&'static Spawner> {
+    Ok(SPAWNER.as_ref()?)
+}
+
+/// Kills its process when dropped.
+pub(crate) struct KillOnDrop(pub(crate) Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        // Signalling fails only for processes that we don't own.
+        if self.0.signal(Signal::KILL).unwrap_or(false) {
+            let _ = self.0.wait_timeout(EXIT_TIMEOUT);
+        }
+    }
+}
+
+/// A process that logs to a file and is killed on drop.
+pub struct ChildProcess {
     name: String,
-    child: Child,
+    child: KillOnDrop,
     log: PathBuf,
 }
 
 impl ChildProcess {
     /// Starts `command` with its arguments and environment, appending its output to `log`.
-    pub(crate) fn start(
-        spawner: &Spawner,
-        name: &str,
-        command: &Command,
-        log: &Path,
-    ) -> anyhow::Result<Self> {
-        Self::start_on(&Host::local(), spawner, name, command, log)
+    pub fn start(name: &str, command: &Command, log: &Path) -> anyhow::Result<Self> {
+        Self::start_in(&Namespace::default(), name, command, log)
     }
 
-    /// Like [`Self::start`], in the namespaces of `host`.
-    pub(crate) fn start_on(
-        host: &Host,
-        spawner: &Spawner,
+    /// Like [`Self::start`], inside `namespace`.
+    pub fn start_in(
+        namespace: &Namespace,
         name: &str,
         command: &Command,
         log: &Path,
     ) -> anyhow::Result<Self> {
-        let current_exe =
-            std::env::current_exe().context("the path of this program is not known")?;
         let output = File::options()
             .create(true)
             .append(true)
             .open(log)
             .with_context(|| format!("can't write {}", log.display()))?;
-        let mut wrapper = Command::new(current_exe);
+        let mut wrapper = Command::new(sibling_binary("convoy")?);
         wrapper
             .args(["bench", "member"])
-            .args(host.command_prefix())
+            .args(namespace.command_prefix())
             .arg(command.get_program())
             .args(command.get_args())
-            .stdout(Stdio::from(output.try_clone()?))
-            .stderr(Stdio::from(output));
+            .stdout(output.try_clone()?)
+            .stderr(output);
         for (name, value) in command.get_envs() {
             match value {
                 Some(value) => wrapper.env(name, value),
@@ -69,24 +82,19 @@ impl ChildProcess {
         }
         Ok(Self {
             name: name.to_owned(),
-            child: spawner.spawn(wrapper, |_| {})?,
+            child: KillOnDrop(spawner()?.spawn(wrapper, |_| {})?),
             log: log.to_owned(),
         })
     }
 
-    pub(crate) fn pid(&self) -> u32 {
-        self.child.pid()
-    }
-
-    /// CPU time and resident memory.
-    pub(crate) fn usage(&self) -> anyhow::Result<Usage> {
-        usage(self.pid()).with_context(|| format!("of {}", self.name))
+    pub fn pid(&self) -> u32 {
+        self.child.0.pid()
     }
 
     /// Sends `SIGKILL` and waits for the exit.
-    pub(crate) fn kill(&self) -> anyhow::Result<()> {
-        self.child.signal(Signal::KILL)?;
-        if self.child.wait_timeout(EXIT_TIMEOUT).is_none() {
+    pub fn kill(&self) -> anyhow::Result<()> {
+        self.child.0.signal(Signal::KILL)?;
+        if self.child.0.wait_timeout(EXIT_TIMEOUT).is_none() {
             bail!("{} is still there after SIGKILL", self.name);
         }
         Ok(())
@@ -94,33 +102,25 @@ impl ChildProcess {
 
     /// # Errors
     /// If the process has exited. The error includes the end of its log.
-    pub(crate) fn check(&self) -> anyhow::Result<()> {
-        match self.child.exit() {
-            None => Ok(()),
-            Some(exit) => Err(anyhow!("{} ended ({exit}){}", self.name, self.log_tail())),
-        }
-    }
-
-    /// The end of the log, formatted as a suffix for an error message.
-    pub(crate) fn log_tail(&self) -> String {
+    pub fn check(&self) -> anyhow::Result<()> {
+        let Some(exit) = self.child.0.exit() else {
+            return Ok(());
+        };
         let log = fs::read(&self.log).unwrap_or_default();
-        let log = String::from_utf8_lossy(&log);
-        let lines: Vec<_> = log.lines().rev().take(LOG_TAIL_LINES).collect();
-        let lines: Vec<_> = lines.into_iter().rev().collect();
-        format!("; its last words:\n  {}", lines.join("\n  "))
+        let tail = last_lines(&String::from_utf8_lossy(&log), LOG_TAIL_LINES);
+        bail!("{} ended ({exit}); its last words:\n  {tail}", self.name)
     }
 }
 
-impl Drop for ChildProcess {
-    fn drop(&mut self) {
-        // An earlier exit has been reported already.
-        let _ = self.kill();
-    }
+/// The last `count` lines of `text`, with all but the first indented for an error message.
+pub(crate) fn last_lines(text: &str, count: usize) -> String {
+    let lines = Vec::from_iter(text.lines());
+    lines[lines.len().saturating_sub(count)..].join("\n  ")
 }
 
 /// Finds unused loopback ports. Another process may still take one first; the child then reports
 /// the error.
-pub(crate) fn free_addresses(count: usize) -> anyhow::Result<Vec<SocketAddr>> {
+pub fn free_addresses(count: usize) -> anyhow::Result<Vec<SocketAddr>> {
     let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
     // Keep all listeners open until the end, so that the ports are distinct.
     let listeners = (0..count).map(|_| bind()).collect::<Result<Vec<_>, _>>();

@@ -2,18 +2,18 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use convoy_client::{Caller, CoordinatorsClient, Endpoints};
-use convoy_process::{Spawner, sibling_binary};
+use convoy_process::sibling_binary;
 use convoy_proto::v1;
 
 use crate::certificates::{Security, Signer};
 use crate::child_process::ChildProcess;
+use crate::coordinator_files::CoordinatorFiles;
 use crate::hosts::Host;
-use crate::support::eventually;
+use crate::polling::eventually;
 
 /// Covers creating the log files and electing a leader.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,22 +22,20 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const CREDENTIALS_DIR: &str = "credentials";
 
 /// The coordinators of one cluster, each with its own data folder.
-pub(crate) struct LocalCoordinators {
-    program: PathBuf,
+pub struct LocalCoordinators {
     host: Host,
     folder: PathBuf,
     addresses: Vec<SocketAddr>,
     members: Vec<Option<ChildProcess>>,
     caller: Caller,
     /// `None` without TLS.
-    pub(crate) signer: Option<Signer>,
+    pub signer: Option<Signer>,
 }
 
 impl LocalCoordinators {
     /// Starts `count` coordinators on `host`, with their data under `folder`, and waits for a
     /// leader. `extra_config` is added to each TOML configuration.
-    pub(crate) async fn start(
-        spawner: &Spawner,
+    pub async fn start(
         host: &Host,
         folder: &Path,
         count: usize,
@@ -53,7 +51,6 @@ impl LocalCoordinators {
             endpoints = endpoints.with_credentials(signer.coordinator()?);
         }
         let mut coordinators = Self {
-            program: sibling_binary("convoy-coordinator")?,
             host: host.clone(),
             folder: folder.to_owned(),
             addresses,
@@ -63,7 +60,7 @@ impl LocalCoordinators {
         };
         for index in 0..count {
             coordinators.write_config(index, extra_config)?;
-            let child_process = coordinators.start_member(spawner, index, &["--create-cluster"])?;
+            let child_process = coordinators.start_member(index, &["--create-cluster"])?;
             coordinators.members.push(Some(child_process));
         }
         coordinators.leader().await?;
@@ -75,64 +72,54 @@ impl LocalCoordinators {
         Ok(coordinators)
     }
 
-    fn start_member(
-        &self,
-        spawner: &Spawner,
-        index: usize,
-        extra_args: &[&str],
-    ) -> anyhow::Result<ChildProcess> {
-        let mut command = Command::new(&self.program);
-        command
-            .arg("--config")
-            .arg(self.config_path(index))
-            .args(extra_args);
-        let name = format!("coordinator {}", index + 1);
-        let log = self.folder.join(format!("coordinator-{}.log", index + 1));
-        ChildProcess::start_on(&self.host, spawner, &name, &command, &log)
+    fn start_member(&self, index: usize, extra_args: &[&str]) -> anyhow::Result<ChildProcess> {
+        let files = self.files(index);
+        let mut command = files.command(&sibling_binary("convoy-coordinator")?);
+        command.args(extra_args);
+        let name = format!("coordinator {}", files.id);
+        ChildProcess::start_in(&self.host.namespace, &name, &command, &files.log())
     }
 
-    fn config_path(&self, index: usize) -> PathBuf {
-        self.folder.join(format!("coordinator-{}.toml", index + 1))
+    fn files(&self, index: usize) -> CoordinatorFiles<'_> {
+        CoordinatorFiles {
+            folder: &self.folder,
+            id: index as u64 + 1,
+        }
     }
 
     fn write_config(&self, index: usize, extra_config: &str) -> anyhow::Result<()> {
-        let (id, listen) = (index + 1, self.addresses[index]);
+        let files = self.files(index);
         let access = match self.signer {
             Some(_) => format!("credentials = \"{CREDENTIALS_DIR}\""),
             // Acceptable, because only processes on this machine can reach the cluster.
             None => "insecure = true".to_owned(),
         };
-        let mut text = format!(
-            "id = {id}\nlisten = \"{listen}\"\ndata_dir = \"coordinator-{id}\"\n{access}\n{extra_config}"
-        );
-        for (index, address) in self.addresses.iter().enumerate() {
-            let id = index + 1;
-            text += &format!("[[peers]]\nid = {id}\naddress = \"http://{address}\"\n");
-        }
-        let path = self.config_path(index);
-        std::fs::write(&path, text).with_context(|| format!("can't write {}", path.display()))
+        let data_dir = format!("coordinator-{}", files.id);
+        let settings = format!("data_dir = \"{data_dir}\"\n{access}\n{extra_config}");
+        let peers = (1..).zip(self.addresses.iter().copied());
+        files.write_config(self.addresses[index], &settings, peers)
     }
 
     /// # Errors
     /// If a coordinator has exited unexpectedly.
-    pub(crate) fn check(&self) -> anyhow::Result<()> {
+    pub fn check(&self) -> anyhow::Result<()> {
         self.members
             .iter()
             .flatten()
             .try_for_each(ChildProcess::check)
     }
 
-    pub(crate) fn endpoints(&self) -> &Endpoints {
+    pub fn endpoints(&self) -> &Endpoints {
         self.caller.endpoints()
     }
 
     /// A new, independent caller, which finds the leader as any client does.
-    pub(crate) fn caller(&self) -> Caller {
+    pub fn caller(&self) -> Caller {
         Caller::new(self.caller.endpoints().clone())
     }
 
     /// Waits until a coordinator reports itself as leader, and returns its index.
-    pub(crate) async fn leader(&self) -> anyhow::Result<usize> {
+    pub async fn leader(&self) -> anyhow::Result<usize> {
         let coordinators = CoordinatorsClient::new(self.caller());
         let leader = eventually("a coordinator to lead", START_TIMEOUT, async || {
             self.check()?;
@@ -145,7 +132,7 @@ impl LocalCoordinators {
     }
 
     /// The leader's address and process.
-    pub(crate) async fn leader_process(&self) -> anyhow::Result<(SocketAddr, &ChildProcess)> {
+    pub async fn leader_process(&self) -> anyhow::Result<(SocketAddr, &ChildProcess)> {
         let index = self.leader().await?;
         let child_process = self.members.get(index).and_then(Option::as_ref);
         let child_process =
@@ -153,7 +140,7 @@ impl LocalCoordinators {
         Ok((self.addresses[index], child_process))
     }
 
-    pub(crate) fn kill(&mut self, index: usize) -> anyhow::Result<()> {
+    pub fn kill(&mut self, index: usize) -> anyhow::Result<()> {
         match self.members[index].take() {
             Some(child_process) => child_process.kill(),
             None => Ok(()),
@@ -174,14 +161,14 @@ impl LocalCoordinators {
     }
 
     /// Restarts an exited coordinator without waiting for it.
-    pub(crate) fn respawn(&mut self, spawner: &Spawner, index: usize) -> anyhow::Result<()> {
-        self.members[index] = Some(self.start_member(spawner, index, &[])?);
+    pub(crate) fn respawn(&mut self, index: usize) -> anyhow::Result<()> {
+        self.members[index] = Some(self.start_member(index, &[])?);
         Ok(())
     }
 
     /// Restarts a killed coordinator and waits until it has caught up with the leader.
-    pub(crate) async fn restart(&mut self, spawner: &Spawner, index: usize) -> anyhow::Result<()> {
-        self.respawn(spawner, index)?;
+    pub async fn restart(&mut self, index: usize) -> anyhow::Result<()> {
+        self.respawn(index)?;
         let coordinators = CoordinatorsClient::new(self.caller());
         eventually("a coordinator to catch up", START_TIMEOUT, async || {
             self.check()?;

@@ -8,10 +8,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
-use convoy_process::Spawner;
 
 use crate::child_process::ChildProcess;
-use crate::support::eventually;
+use crate::polling::eventually;
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -29,7 +28,7 @@ impl SmallDisk {
     ///
     /// # Errors
     /// If the required tools or privileges are missing.
-    pub(crate) async fn mount(spawner: &Spawner, folder: &Path, mib: u32) -> anyhow::Result<Self> {
+    pub(crate) async fn mount(folder: &Path, mib: u32) -> anyhow::Result<Self> {
         let create = std::fs::create_dir_all(folder);
         create.with_context(|| format!("can't create {}", folder.display()))?;
         let mut command = Command::new("unshare");
@@ -38,7 +37,7 @@ impl SmallDisk {
             .arg(folder)
             .arg(mib.to_string());
         let log = folder.with_extension("log");
-        let holder = ChildProcess::start(spawner, "a small disk", &command, &log)?;
+        let holder = ChildProcess::start("a small disk", &command, &log)?;
         let namespace_root = Path::new("/proc")
             .join(holder.pid().to_string())
             .join("root");

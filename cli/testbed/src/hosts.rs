@@ -4,18 +4,17 @@
 //! **Invariant:** nothing outlives this process: each namespace is held by a child that dies with
 //! it, and a link vanishes with either of its namespaces.
 
-use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use convoy_process::Spawner;
 
 use crate::child_process::{ChildProcess, free_addresses};
 use crate::disk::SmallDisk;
-use crate::support::eventually;
+use crate::namespace::{Namespace, bridge_port};
+use crate::polling::eventually;
 
 /// An unrouted range reserved for benchmarks (RFC 2544).
 const NETWORK_PREFIX: [u8; 2] = [198, 18];
@@ -31,16 +30,15 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// This machine, or a simulated one.
 #[derive(Clone, Debug)]
-pub(crate) struct Host {
-    pub(crate) address: IpAddr,
+pub struct Host {
+    pub address: IpAddr,
     /// The process that holds the host's network namespace; `None` for this machine's.
     network_pid: Option<u32>,
-    /// The process that holds the host's mount namespace; `None` for this machine's.
-    mount_pid: Option<u32>,
+    pub namespace: Namespace,
 }
 
 /// A star network of hosts, which competitors use in turn.
-pub(crate) struct Hosts {
+pub struct Hosts {
     /// Has the bridge, and can't be partitioned.
     hub: Host,
     /// Each has its own link to the hub. Empty if everything runs on this machine.
@@ -51,44 +49,29 @@ pub(crate) struct Hosts {
 
 impl Host {
     /// This machine, on loopback.
-    pub(crate) fn local() -> Self {
+    pub fn local() -> Self {
         Self {
             address: Ipv4Addr::LOCALHOST.into(),
             network_pid: None,
-            mount_pid: None,
+            namespace: Namespace::default(),
         }
     }
 
     /// Makes `disk` visible to the host's processes.
-    pub(crate) fn with_disk(self, mount_pid: &SmallDisk) -> Self {
-        let mount_pid = Some(mount_pid.holder_pid());
-        Self { mount_pid, ..self }
+    pub(crate) fn with_disk(self, disk: &SmallDisk) -> Self {
+        let option = format!("--mount=/proc/{}/ns/mnt", disk.holder_pid());
+        Self {
+            namespace: self.namespace.with(&[&option]),
+            ..self
+        }
     }
 
     /// The network interface that has the host's address.
-    pub(crate) fn interface(&self) -> &'static str {
+    pub fn interface(&self) -> &'static str {
         match self.network_pid {
             None => "lo",
             Some(_) => INTERFACE,
         }
-    }
-
-    /// The `nsenter` arguments that run a program on this host without forking; empty if none are
-    /// needed.
-    pub(crate) fn command_prefix(&self) -> Vec<OsString> {
-        let namespaces = [
-            ("net", "net", self.network_pid),
-            ("mount", "mnt", self.mount_pid),
-        ];
-        let options = namespaces.iter().filter_map(|(option, name, holder)| {
-            let holder = (*holder)?;
-            Some(format!("--{option}=/proc/{holder}/ns/{name}").into())
-        });
-        let mut argv: Vec<OsString> = options.collect();
-        if !argv.is_empty() {
-            argv.insert(0, "nsenter".into());
-        }
-        argv
     }
 
     /// Returns `count` addresses with unused ports.
@@ -101,23 +84,11 @@ impl Host {
             }
         }
     }
-
-    /// Runs `ip` on this host.
-    fn ip(&self, arguments: &str) -> anyhow::Result<()> {
-        let mut argv = self.command_prefix();
-        argv.extend(["ip".into()]);
-        argv.extend(arguments.split(' ').map(OsString::from));
-        let output = Command::new(&argv[0]).args(&argv[1..]).output();
-        let output = output.with_context(|| format!("can't run {}", argv[0].display()))?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "ip {arguments}: {}", stderr.trim());
-        Ok(())
-    }
 }
 
 impl Hosts {
     /// Everything runs on this machine.
-    pub(crate) fn local() -> Self {
+    pub fn local() -> Self {
         Self {
             hub: Host::local(),
             nodes: Vec::new(),
@@ -129,19 +100,15 @@ impl Hosts {
     ///
     /// # Errors
     /// If the required tools or privileges are missing.
-    pub(crate) async fn create_namespaces(
-        spawner: &Spawner,
-        folder: &Path,
-        nodes: u8,
-    ) -> anyhow::Result<Self> {
-        let (hub, holder) = create_host(spawner, folder, HUB).await?;
+    pub async fn create_namespaces(folder: &Path, nodes: u8) -> anyhow::Result<Self> {
+        let (hub, holder) = create_host(folder, HUB).await?;
         let mut hosts = Self {
             hub,
             nodes: Vec::new(),
             holders: vec![holder],
         };
         for index in 0..nodes {
-            let (node, holder) = create_host(spawner, folder, FIRST_NODE + index).await?;
+            let (node, holder) = create_host(folder, FIRST_NODE + index).await?;
             hosts.nodes.push(node);
             hosts.holders.push(holder);
         }
@@ -151,14 +118,13 @@ impl Hosts {
 
     /// Creates the bridge, a link for each node, and an uplink for this process.
     fn connect(&self) -> anyhow::Result<()> {
-        let hub = &self.hub;
-        hub.ip("link set dev lo up")?;
-        hub.ip(&format!("link add name {INTERFACE} type bridge"))?;
-        hub.ip(&format!("address add {}/24 dev {INTERFACE}", hub.address))?;
-        hub.ip(&format!("link set dev {INTERFACE} up"))?;
+        let hub = &self.hub.namespace;
+        hub.set_up("lo")?;
+        hub.add_bridge(INTERFACE)?;
+        hub.assign_address(INTERFACE, self.hub.address)?;
         for (index, node) in self.nodes.iter().enumerate() {
-            node.ip("link set dev lo up")?;
-            self.add_link(node, INTERFACE, node.address, &port(index))?;
+            node.namespace.set_up("lo")?;
+            self.add_link(node, INTERFACE, node.address, &bridge_port(index))?;
         }
         let interface = format!("convoy{}", std::process::id());
         self.add_link(&Host::local(), &interface, address(THIS_MACHINE), "uplink")
@@ -167,22 +133,18 @@ impl Hosts {
     /// Creates a veth pair, called `name` on `host` and `port` on the bridge.
     fn add_link(&self, host: &Host, name: &str, address: IpAddr, port: &str) -> anyhow::Result<()> {
         let bridge_pid = self.hub.network_pid.context("there is no switch")?;
-        host.ip(&format!(
-            "link add name {name} type veth peer name {port} netns {bridge_pid}"
-        ))?;
-        host.ip(&format!("address add {address}/24 dev {name}"))?;
-        host.ip(&format!("link set dev {name} up"))?;
-        self.hub
-            .ip(&format!("link set dev {port} master {INTERFACE} up"))
+        host.namespace.add_veth(name, port, bridge_pid)?;
+        host.namespace.assign_address(name, address)?;
+        self.hub.namespace.attach(port, INTERFACE)
     }
 
     /// The host for coordinators and anything else that must stay reachable during a partition.
-    pub(crate) fn hub(&self) -> &Host {
+    pub fn hub(&self) -> &Host {
         &self.hub
     }
 
     /// The host of node `index`, or the hub if the node has no namespace.
-    pub(crate) fn node(&self, index: usize) -> &Host {
+    pub fn node(&self, index: usize) -> &Host {
         self.nodes.get(index).unwrap_or(&self.hub)
     }
 
@@ -192,34 +154,28 @@ impl Hosts {
     }
 
     /// Silently drops all traffic to and from node `index`.
-    pub(crate) fn cut(&self, index: usize) -> anyhow::Result<()> {
-        self.set_link_state(index, "down")
+    pub fn cut(&self, index: usize) -> anyhow::Result<()> {
+        self.hub.namespace.set_down(&self.port(index)?)
     }
 
     /// Restores the link of node `index`.
-    pub(crate) fn heal(&self, index: usize) -> anyhow::Result<()> {
-        self.set_link_state(index, "up")
+    pub fn heal(&self, index: usize) -> anyhow::Result<()> {
+        self.hub.namespace.set_up(&self.port(index)?)
     }
 
-    fn set_link_state(&self, index: usize, state: &str) -> anyhow::Result<()> {
+    fn port(&self, index: usize) -> anyhow::Result<String> {
         ensure!(index < self.nodes.len(), "there is no link {index}");
-        // Toggle the bridge's end, so that the node's end keeps its address.
-        self.hub
-            .ip(&format!("link set dev {} {state}", port(index)))
+        Ok(bridge_port(index))
     }
 }
 
 /// Creates an unconnected network namespace; returns its host and the process that holds it.
-async fn create_host(
-    spawner: &Spawner,
-    folder: &Path,
-    number: u8,
-) -> anyhow::Result<(Host, ChildProcess)> {
+async fn create_host(folder: &Path, number: u8) -> anyhow::Result<(Host, ChildProcess)> {
     let name = format!("network-{number}");
     let mut command = Command::new("unshare");
     command.args(["--net", "sleep", "infinity"]);
     let log = folder.join(format!("{name}.log"));
-    let holder = ChildProcess::start(spawner, &name, &command, &log)?;
+    let holder = ChildProcess::start(&name, &command, &log)?;
     let pid = holder.pid();
     eventually("a network of its own", START_TIMEOUT, async || {
         holder.check()?;
@@ -230,7 +186,7 @@ async fn create_host(
     let host = Host {
         address: address(number),
         network_pid: Some(pid),
-        mount_pid: None,
+        namespace: Namespace::default().with(&[&format!("--net=/proc/{pid}/ns/net")]),
     };
     Ok((host, holder))
 }
@@ -239,11 +195,6 @@ fn address(number: u8) -> IpAddr {
     let [first, second] = NETWORK_PREFIX;
     let [.., pid_byte] = std::process::id().to_be_bytes();
     [first, second, pid_byte, number].into()
-}
-
-/// The name of the bridge's end of a node's link.
-fn port(index: usize) -> String {
-    format!("port{index}")
 }
 
 /// The unique id of a process's network namespace.
@@ -259,7 +210,7 @@ mod tests {
     #[test]
     fn local_host_has_no_command_prefix_and_no_link_to_cut() {
         let local = Hosts::local();
-        assert_eq!(local.node(2).command_prefix(), [""; 0]);
+        assert_eq!(local.node(2).namespace.command_prefix().count(), 0);
         assert!(local.node(2).address.is_loopback());
         assert!(local.cut(0).is_err());
     }
@@ -269,10 +220,12 @@ mod tests {
         let host = Host {
             address: address(FIRST_NODE),
             network_pid: Some(7),
-            mount_pid: Some(8),
+            namespace: Namespace::default()
+                .with(&["--net=/proc/7/ns/net"])
+                .with(&["--mount=/proc/8/ns/mnt"]),
         };
         assert_eq!(
-            host.command_prefix(),
+            Vec::from_iter(host.namespace.command_prefix()),
             ["nsenter", "--net=/proc/7/ns/net", "--mount=/proc/8/ns/mnt"]
         );
         let addresses = host.free_addresses(2).unwrap();

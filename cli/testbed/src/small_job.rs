@@ -14,13 +14,13 @@ const CLASSES: u32 = 10;
 const SEED: u64 = 7;
 
 /// IDX files on disk, which several jobs can share.
-pub(crate) struct SyntheticDataset {
+pub struct SyntheticDataset {
     folder: PathBuf,
 }
 
 impl SyntheticDataset {
     /// Writes a dataset with `images` square training images under `folder`.
-    pub(crate) fn write(folder: &Path, images: u32, side_px: u32) -> anyhow::Result<Self> {
+    pub fn write(folder: &Path, images: u32, side_px: u32) -> anyhow::Result<Self> {
         let folder = folder.join("data");
         write_idx_dataset(&folder, images, TEST_IMAGES, side_px, CLASSES, SEED)
             .and_then(|_| sync_files(&folder))
@@ -38,19 +38,19 @@ fn sync_files(folder: &Path) -> io::Result<()> {
 }
 
 /// The configurable parts of the job's spec.
-pub(crate) struct SmallJob<'a> {
-    pub(crate) name: &'a str,
+pub struct SmallJob<'a> {
+    pub name: &'a str,
     /// The global batch size.
-    pub(crate) batch: u32,
-    pub(crate) data_shards: u32,
-    pub(crate) epochs: u32,
-    pub(crate) checkpoint_every_epochs: u32,
-    pub(crate) workers: u32,
+    pub batch: u32,
+    pub data_shards: u32,
+    pub epochs: u32,
+    pub checkpoint_every_epochs: u32,
+    pub workers: u32,
 }
 
 impl SmallJob<'_> {
     /// Returns the job spec as JSON.
-    pub(crate) fn spec(&self, checkpoints: &Path, dataset: &SyntheticDataset) -> String {
+    pub fn spec(&self, checkpoints: &Path, dataset: &SyntheticDataset) -> String {
         let file = |name: &str| dataset.folder.join(name);
         json!({
             "name": self.name,

@@ -9,13 +9,9 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use std::time::{Duration, Instant};
+use anyhow::Context;
 
-use anyhow::{Context, bail};
-use convoy_process::Spawner;
-use tokio::time::sleep;
-
-use crate::timeline::{StepCompletion, Timeline, UnixMicros};
+use crate::timeline::{StepCompletion, UnixMicros};
 
 /// The log filter that enables step logging in workers.
 pub(crate) const LOG_FILTER: &str = "info,convoy::step=trace";
@@ -26,61 +22,9 @@ const DAYS_BEFORE_MONTH: [u64; 12] = [0, 31, 61, 92, 122, 153, 184, 214, 245, 27
 /// Counted from 1 March of year 0.
 const DAYS_BEFORE_1970: u64 = 719_468;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Checking the processes and the job costs more than a poll, so it runs less often.
-const POLLS_PER_SUPERVISION: u32 = 20;
-
-/// Running workers whose steps are observed.
-pub(crate) trait TrainingGroup {
-    fn steps(&mut self) -> &mut StepReader;
-
-    /// Checks the group's processes; fails if a required one is not running.
-    async fn supervise(&mut self, spawner: &Spawner) -> anyhow::Result<()>;
-}
-
-/// Polls the steps until `condition` returns a value. `goal` is named in the timeout error.
-pub(crate) async fn wait_until<T>(
-    group: &mut impl TrainingGroup,
-    spawner: &Spawner,
-    (goal, timeout): (&str, Duration),
-    mut condition: impl FnMut(&Timeline) -> Option<T>,
-) -> anyhow::Result<T> {
-    let deadline = Instant::now() + timeout;
-    let mut polls = 0_u32;
-    loop {
-        let timeline = Timeline::from_completions(group.steps().poll()?);
-        if let Some(value) = condition(&timeline) {
-            return Ok(value);
-        }
-        polls += 1;
-        if polls.is_multiple_of(POLLS_PER_SUPERVISION) {
-            group.supervise(spawner).await?;
-        }
-        if Instant::now() >= deadline {
-            bail!("waited {timeout:?} in vain for {goal}");
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Waits until the newest group has `members` members and has completed `steps` steps.
-pub(crate) async fn wait_for_full_group(
-    group: &mut impl TrainingGroup,
-    spawner: &Spawner,
-    (members, steps): (usize, usize),
-    timeout: Duration,
-) -> anyhow::Result<()> {
-    let goal = ("all to train together", timeout);
-    wait_until(group, spawner, goal, |timeline| {
-        let (last, step_count) = timeline.newest_group()?;
-        (last.members == members && step_count >= steps).then_some(())
-    })
-    .await
-}
-
 /// How a process writes its steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StepFormat {
+pub enum StepFormat {
     /// `FOLDER/*.steps`: microseconds since 1970, group, step.
     Lines,
     /// `FOLDER/worker-*.log`: log lines.
@@ -117,7 +61,7 @@ impl StepFormat {
 }
 
 /// Accumulates the steps from all matching files in some folders.
-pub(crate) struct StepReader {
+pub struct StepReader {
     folders: Vec<PathBuf>,
     format: StepFormat,
     files: BTreeMap<PathBuf, FileCursor>,
@@ -134,7 +78,7 @@ struct FileCursor {
 
 impl StepReader {
     /// The folders need not exist yet.
-    pub(crate) fn new(folders: Vec<PathBuf>, format: StepFormat) -> Self {
+    pub fn new(folders: Vec<PathBuf>, format: StepFormat) -> Self {
         Self {
             folders,
             format,
@@ -153,7 +97,7 @@ impl StepReader {
     }
 
     /// Reads new lines and returns all completions so far.
-    pub(crate) fn poll(&mut self) -> anyhow::Result<&[StepCompletion]> {
+    pub fn poll(&mut self) -> anyhow::Result<&[StepCompletion]> {
         for folder in &self.folders {
             let entries = match fs::read_dir(folder) {
                 Ok(entries) => entries,

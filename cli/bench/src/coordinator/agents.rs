@@ -13,6 +13,7 @@ use convoy_proto::v1::agent_directive::Directive;
 use convoy_proto::v1::agent_report::Report;
 use convoy_proto::v1::agents_client::AgentsClient;
 use convoy_proto::{PROTOCOL_VERSION, v1};
+use convoy_testbed::statistics::quantile;
 use futures::{StreamExt, stream};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -21,7 +22,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tonic::Streaming;
 
 use super::convoy_cluster::{ConvoyCluster, spec_json};
-use crate::statistics::quantile;
+use crate::processes::usage;
 
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
 /// Heartbeats are spread over their period in this many batches.
@@ -73,9 +74,9 @@ pub(super) async fn measure(
     eprint_line(format_args!("{agents} agents are attached"));
     // Let the leader finish processing the registrations.
     sleep(HEARTBEAT_PERIOD).await;
-    let (watch_start, before) = (Instant::now(), leader.usage()?);
+    let (watch_start, before) = (Instant::now(), usage(leader.pid())?);
     sleep(watch_duration).await;
-    let (watched_seconds, after) = (watch_start.elapsed().as_secs_f64(), leader.usage()?);
+    let (watched_seconds, after) = (watch_start.elapsed().as_secs_f64(), usage(leader.pid())?);
     let submitted = Instant::now();
     submit(convoy, agents).await?;
     let mut directive_seconds = Vec::with_capacity(agents);

@@ -8,15 +8,14 @@ use anyhow::Context;
 use convoy_access::tls::{Opener, Target};
 use convoy_client::{Caller, ClientError, Connection, JobsClient, Origin, random_u64};
 use convoy_common::ids::JobId;
-use convoy_process::Spawner;
 use convoy_proto::v1;
 use convoy_proto::v1::jobs_client::JobsClient as Stub;
+use convoy_testbed::certificates::Security;
+use convoy_testbed::coordinators::LocalCoordinators;
+use convoy_testbed::hosts::Host;
 use futures::future::try_join_all;
 
-use super::{MEMBERS, VALUE_BYTES};
-use crate::certificates::Security;
-use crate::coordinators::LocalCoordinators;
-use crate::hosts::Host;
+use super::MEMBERS;
 
 /// Finding no leader for this long indicates a bug.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,21 +41,10 @@ pub(super) struct Client {
 
 impl ConvoyCluster {
     /// Starts the coordinators with their data in `folder`, and waits for a leader.
-    pub(super) async fn start(
-        spawner: &Spawner,
-        folder: &Path,
-        security: Security,
-    ) -> anyhow::Result<Self> {
+    pub(super) async fn start(folder: &Path, security: Security) -> anyhow::Result<Self> {
         Ok(Self {
-            coordinators: LocalCoordinators::start(
-                spawner,
-                &Host::local(),
-                folder,
-                MEMBERS,
-                security,
-                "",
-            )
-            .await?,
+            coordinators: LocalCoordinators::start(&Host::local(), folder, MEMBERS, security, "")
+                .await?,
             jobs: Vec::new(),
         })
     }

@@ -9,13 +9,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use convoy_process::Spawner;
+use convoy_testbed::child_process::{ChildProcess, free_addresses};
+use convoy_testbed::polling::eventually;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use super::{MEMBERS, VALUE_BYTES};
-use crate::child_process::{ChildProcess, free_addresses};
-use crate::support::eventually;
 use wire::KvClient;
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,11 +74,7 @@ impl EtcdBinary {
 
 impl Etcd {
     /// Starts the members with their data in `folder`, and waits for a leader.
-    pub(super) async fn start(
-        spawner: &Spawner,
-        etcd_binary: EtcdBinary,
-        folder: &Path,
-    ) -> anyhow::Result<Self> {
+    pub(super) async fn start(etcd_binary: EtcdBinary, folder: &Path) -> anyhow::Result<Self> {
         let mut addresses = free_addresses(2 * MEMBERS)?;
         let mut etcd = Self {
             program: etcd_binary,
@@ -89,14 +84,14 @@ impl Etcd {
             members: Vec::new(),
         };
         for index in 0..MEMBERS {
-            let child_process = etcd.start_member(spawner, index)?;
+            let child_process = etcd.start_member(index)?;
             etcd.members.push(Some(child_process));
         }
         etcd.leader().await?;
         Ok(etcd)
     }
 
-    fn start_member(&self, spawner: &Spawner, index: usize) -> anyhow::Result<ChildProcess> {
+    fn start_member(&self, index: usize) -> anyhow::Result<ChildProcess> {
         let name = |index| format!("etcd-{}", index + 1);
         let (client, peer) = (
             format!("http://{}", self.client_addresses[index]),
@@ -123,7 +118,7 @@ impl Etcd {
         }
         command.arg("--data-dir").arg(data);
         let log = self.folder.join(format!("{}.log", name(index)));
-        ChildProcess::start(spawner, &name(index), &command, &log)
+        ChildProcess::start(&name(index), &command, &log)
     }
 
     pub(super) fn check(&self) -> anyhow::Result<()> {
@@ -160,8 +155,8 @@ impl Etcd {
     }
 
     /// Restarts a killed member and waits until it has caught up with the leader.
-    pub(super) async fn restart(&mut self, spawner: &Spawner, index: usize) -> anyhow::Result<()> {
-        self.members[index] = Some(self.start_member(spawner, index)?);
+    pub(super) async fn restart(&mut self, index: usize) -> anyhow::Result<()> {
+        self.members[index] = Some(self.start_member(index)?);
         let leader = self.client_addresses[self.leader().await?];
         eventually("an etcd to catch up", START_TIMEOUT, async || {
             self.check()?;

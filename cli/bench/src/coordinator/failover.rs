@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use convoy_client::random_u64;
-use convoy_process::Spawner;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -24,10 +23,7 @@ const MIN_AFTER_KILL: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Convoy's failover gap in seconds, as seen through the client library.
-pub(super) async fn measure_convoy(
-    convoy: &mut ConvoyCluster,
-    spawner: &Spawner,
-) -> anyhow::Result<f64> {
+pub(super) async fn measure_convoy(convoy: &mut ConvoyCluster) -> anyhow::Result<f64> {
     let leader = convoy.coordinators.leader().await?;
     let caller = convoy.caller();
     let (ack_sender, acks) = mpsc::unbounded_channel();
@@ -43,13 +39,13 @@ pub(super) async fn measure_convoy(
         anyhow::Ok(())
     });
     let gap = longest_gap(acks, writer, || convoy.coordinators.kill(leader)).await?;
-    convoy.coordinators.restart(spawner, leader).await?;
+    convoy.coordinators.restart(leader).await?;
     Ok(gap)
 }
 
 /// etcd's failover gap in seconds. The client switches to the next member when one does not
 /// respond.
-pub(super) async fn measure_etcd(etcd: &mut Etcd, spawner: &Spawner) -> anyhow::Result<f64> {
+pub(super) async fn measure_etcd(etcd: &mut Etcd) -> anyhow::Result<f64> {
     let leader = etcd.leader().await?;
     let mut clients = etcd.client_per_member()?;
     let (ack_sender, acks) = mpsc::unbounded_channel();
@@ -64,7 +60,7 @@ pub(super) async fn measure_etcd(etcd: &mut Etcd, spawner: &Spawner) -> anyhow::
         }
     });
     let gap = longest_gap(acks, writer, || etcd.kill(leader)).await?;
-    etcd.restart(spawner, leader).await?;
+    etcd.restart(leader).await?;
     Ok(gap)
 }
 

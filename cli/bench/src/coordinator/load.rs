@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
+use convoy_testbed::statistics::quantile;
 use tokio::task::JoinSet;
 
 use super::{convoy_cluster, etcd};
-use crate::statistics::quantile;
 
 pub(super) enum Client {
     Convoy(convoy_cluster::Client),

@@ -6,19 +6,18 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use convoy_client::JobsClient;
 use convoy_output::{eprint_line, print_line};
-use convoy_process::Spawner;
+use convoy_testbed::bench::arguments::developer::CoordinatorArguments;
+use convoy_testbed::bench::report::{BenchReport, table_with_headers};
+use convoy_testbed::certificates::Security;
+use convoy_testbed::scratch_folder::ScratchFolder;
+use convoy_testbed::statistics::{quantile, rotation};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::super::arguments::CoordinatorArguments;
-use super::super::report::{BenchReport, table_with_headers};
 use super::convoy_cluster::{ConvoyCluster, spec_json};
 use super::load::{self, Client, Operation};
 use super::{agents, ensure_file_limit};
-use crate::certificates::Security;
-use crate::statistics::{quantile, rotation};
-use crate::support::ScratchFolder;
 
 const CLUSTER_NAMES: [&str; 2] = ["idle", "full"];
 const JOBS_PER_NODE: usize = 10;
@@ -32,7 +31,6 @@ const FILL_POLL_PERIOD: Duration = Duration::from_millis(100);
 pub(super) async fn run(
     waiting_jobs: usize,
     arguments: &CoordinatorArguments,
-    spawner: &Spawner,
 ) -> anyhow::Result<()> {
     let report = BenchReport::without_python(arguments.rounds.get(), &arguments.file)?;
     let nodes = waiting_jobs / JOBS_PER_NODE;
@@ -42,7 +40,7 @@ pub(super) async fn run(
     for name in CLUSTER_NAMES {
         let data_dir = folder.path().join(name);
         convoy_files::ensure_folder(&data_dir)?;
-        let mut convoy = ConvoyCluster::start(spawner, &data_dir, Security::Plaintext).await?;
+        let mut convoy = ConvoyCluster::start(&data_dir, Security::Plaintext).await?;
         convoy.prepare(1).await?;
         let (address, _) = convoy.coordinators.leader_process().await?;
         let ignore = |stream: tonic::Streaming<_>| async {

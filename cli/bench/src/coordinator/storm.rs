@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use convoy_client::{AgentSide, CoordinatorsClient, Link, LinkEvent};
-use convoy_process::Spawner;
+use convoy_testbed::coordinators::LocalCoordinators;
 use serde::Serialize;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
@@ -13,7 +13,6 @@ use tokio::time::timeout;
 
 use super::convoy_cluster::ConvoyCluster;
 use super::{agents, failover};
-use crate::coordinators::LocalCoordinators;
 
 /// How many times the leader is killed.
 const KILLS: usize = 3;
@@ -60,7 +59,6 @@ impl Drop for FakeAgents {
 pub(super) async fn measure(
     convoy: &mut ConvoyCluster,
     count: usize,
-    spawner: &Spawner,
 ) -> anyhow::Result<StormResults> {
     let mut results = StormResults {
         agents: count,
@@ -73,7 +71,7 @@ pub(super) async fn measure(
         let term_before = term(convoy).await?;
         results
             .gap_seconds
-            .push(failover::measure_convoy(convoy, spawner).await?);
+            .push(failover::measure_convoy(convoy).await?);
         results
             .back_seconds
             .push(fake_agents.wait_for_reconnects().await?);

@@ -2,12 +2,13 @@
 
 use comfy_table::Table;
 use convoy_cli::formatting::{count, grouped};
+use convoy_testbed::bench::report::table_with_headers;
+use convoy_testbed::statistics::Spread;
 
-use super::super::report::table_with_headers;
 use super::agents::AgentLoadResults;
 use super::load::Operation;
 use super::{Case, FailoverGaps, Measurements, Row, VALUE_BYTES};
-use crate::statistics::{ConfidenceInterval, Spread};
+use crate::confidence::ConfidenceInterval;
 
 /// Selects the per-round values of one metric.
 type MetricAccessor = fn(&Measurements) -> &[f64];

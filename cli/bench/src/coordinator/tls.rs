@@ -4,18 +4,18 @@
 use std::time::Duration;
 
 use convoy_output::{eprint_line, print_line};
-use convoy_process::Spawner;
+use convoy_testbed::bench::arguments::developer::CoordinatorArguments;
+use convoy_testbed::bench::report::{BenchReport, table_with_headers};
+use convoy_testbed::certificates::Security;
+use convoy_testbed::scratch_folder::ScratchFolder;
+use convoy_testbed::statistics::{Spread, rotation};
 use serde::Serialize;
 use serde_json::json;
 
-use super::super::arguments::CoordinatorArguments;
-use super::super::report::{BenchReport, table_with_headers};
 use super::convoy_cluster::ConvoyCluster;
 use super::load::{self, Client};
 use super::{Case, cases, ensure_file_limit, failover, storm, table};
-use crate::certificates::Security;
-use crate::statistics::{ConfidenceInterval, Spread, rotation};
-use crate::support::ScratchFolder;
+use crate::confidence::ConfidenceInterval;
 
 const MODES: [Security; 2] = [Security::Plaintext, Security::Tls];
 
@@ -28,7 +28,7 @@ struct Row {
 }
 
 /// Runs the benchmark, prints the results and writes the JSON report.
-pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> anyhow::Result<()> {
+pub(super) async fn run(arguments: &CoordinatorArguments) -> anyhow::Result<()> {
     let report = BenchReport::without_python(arguments.rounds.get(), &arguments.file)?;
     ensure_file_limit(arguments.agents)?;
     let folder = ScratchFolder::create(&arguments.data_dir, "bench-tls")?;
@@ -41,7 +41,7 @@ pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> 
     for security in MODES {
         let data_dir = folder.path().join(format!("{security:?}").to_lowercase());
         convoy_files::ensure_folder(&data_dir)?;
-        let mut convoy = ConvoyCluster::start(spawner, &data_dir, security).await?;
+        let mut convoy = ConvoyCluster::start(&data_dir, security).await?;
         convoy.prepare(max_clients).await?;
         clusters.push(convoy);
     }
@@ -51,7 +51,7 @@ pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> 
     }
     let mut gaps = [Vec::new(), Vec::new()];
     for index in (0..arguments.kills as usize).flat_map(|kill| rotation(MODES.len(), kill)) {
-        gaps[index].push(1e6 * failover::measure_convoy(&mut clusters[index], spawner).await?);
+        gaps[index].push(1e6 * failover::measure_convoy(&mut clusters[index]).await?);
     }
     rows.push(Row {
         label: "no write after the leader is killed".to_owned(),
@@ -62,7 +62,7 @@ pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> 
     let tls_cluster = clusters.into_iter().next_back();
     let mut storm = None;
     if let Some(mut convoy) = tls_cluster.filter(|_| arguments.agents > 0) {
-        let results = storm::measure(&mut convoy, arguments.agents as usize, spawner).await?;
+        let results = storm::measure(&mut convoy, arguments.agents as usize).await?;
         print_line(table::storm(&results));
         storm = Some(results);
     }

@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_output::eprint_line;
-use convoy_process::Spawner;
+use convoy_testbed::bench::python::Python;
+use convoy_testbed::certificates::Security;
+use convoy_testbed::child_process::ChildProcess;
+use convoy_testbed::hosts::{Host, Hosts};
+use convoy_testbed::polling::eventually;
+use convoy_testbed::steps::{StepFormat, StepReader};
 use serde_json::json;
 
-use super::super::elastic::{BATCH, ClusterConfig, ElasticJob};
-use super::super::python::Python;
 use super::turn::TurnContext;
 use super::{COORDINATORS, Competitor, Timeouts, WORKERS};
-use crate::certificates::Security;
-use crate::child_process::ChildProcess;
-use crate::hosts::{Host, Hosts};
+use crate::elastic::{BATCH, ClusterConfig, ElasticJob};
 use crate::processes::children;
-use crate::steps::{StepFormat, StepReader, TrainingGroup};
-use crate::support::eventually;
+use crate::training_group::TrainingGroup;
 
 const SCRIPT: &str = concat!(
     include_str!("../small_cnn.py"),
@@ -71,7 +71,6 @@ impl WorkerGroup {
         timeouts: Timeouts,
     ) -> anyhow::Result<Self> {
         let TurnContext {
-            spawner,
             hosts,
             folder,
             dataset,
@@ -92,13 +91,11 @@ impl WorkerGroup {
                     coordinators: COORDINATORS,
                     workers: WORKERS as u32,
                 };
-                let job = ElasticJob::start(spawner, hosts, folder, dataset, config).await?;
+                let job = ElasticJob::start(hosts, folder, dataset, config).await?;
                 Ok(Self::Convoy(Box::new(job)))
             }
-            Competitor::Torchrun => Ok(Self::Torchrun(Torchrun::start(spawner, &runner()?)?)),
-            Competitor::Torchft { .. } => {
-                Ok(Self::Torchft(Torchft::start(spawner, runner()?).await?))
-            }
+            Competitor::Torchrun => Ok(Self::Torchrun(Torchrun::start(&runner()?)?)),
+            Competitor::Torchft { .. } => Ok(Self::Torchft(Torchft::start(runner()?).await?)),
         }
     }
 
@@ -114,11 +111,11 @@ impl WorkerGroup {
     }
 
     /// Starts a replacement for the killed worker `index`, unless the competitor does that itself.
-    pub(super) fn replace(&mut self, spawner: &Spawner, index: usize) -> anyhow::Result<()> {
+    pub(super) fn replace(&mut self, index: usize) -> anyhow::Result<()> {
         match self {
             Self::Convoy(_) | Self::Torchrun(_) => Ok(()),
             Self::Torchft(torchft) => {
-                torchft.replicas[index] = torchft.runner.start_replica(spawner, index)?;
+                torchft.replicas[index] = torchft.runner.start_replica(index)?;
                 Ok(())
             }
         }
@@ -134,18 +131,18 @@ impl TrainingGroup for WorkerGroup {
         }
     }
 
-    async fn supervise(&mut self, spawner: &Spawner) -> anyhow::Result<()> {
+    async fn supervise(&mut self) -> anyhow::Result<()> {
         match self {
-            Self::Convoy(job) => job.supervise(spawner).await,
+            Self::Convoy(job) => job.supervise().await,
             Self::Torchrun(torchrun) => torchrun.launcher.check(),
-            Self::Torchft(torchft) => torchft.supervise(spawner),
+            Self::Torchft(torchft) => torchft.supervise(),
         }
     }
 }
 
 impl Torchrun {
-    fn start(spawner: &Spawner, runner: &ScriptRunner) -> anyhow::Result<Self> {
-        let launcher = runner.start_process(spawner, &runner.hub, "torchrun", 0)?;
+    fn start(runner: &ScriptRunner) -> anyhow::Result<Self> {
+        let launcher = runner.start_process(&runner.hub, "torchrun", 0)?;
         let program = runner.python.process_name();
         Ok(Self {
             launcher,
@@ -167,15 +164,15 @@ impl Torchrun {
 }
 
 impl Torchft {
-    async fn start(spawner: &Spawner, runner: ScriptRunner) -> anyhow::Result<Self> {
-        let lighthouse = runner.start_process(spawner, &runner.hub, "lighthouse", 0)?;
+    async fn start(runner: ScriptRunner) -> anyhow::Result<Self> {
+        let lighthouse = runner.start_process(&runner.hub, "lighthouse", 0)?;
         let address = runner.folder.join("lighthouse");
         eventually("torchft's lighthouse", START_TIMEOUT, async || {
             lighthouse.check()?;
             Ok(address.exists().then_some(()))
         })
         .await?;
-        let replicas = (0..WORKERS).map(|index| runner.start_replica(spawner, index));
+        let replicas = (0..WORKERS).map(|index| runner.start_replica(index));
         Ok(Self {
             lighthouse,
             replicas: replicas.collect::<anyhow::Result<_>>()?,
@@ -185,12 +182,12 @@ impl Torchft {
     }
 
     /// Restarts replicas that have exited, as a launcher would.
-    fn supervise(&mut self, spawner: &Spawner) -> anyhow::Result<()> {
+    fn supervise(&mut self) -> anyhow::Result<()> {
         self.lighthouse.check()?;
         for (index, replica) in self.replicas.iter_mut().enumerate() {
             if let Err(error) = replica.check() {
                 eprint_line(format_args!("started again: {error:#}"));
-                *replica = self.runner.start_replica(spawner, index)?;
+                *replica = self.runner.start_replica(index)?;
             }
         }
         Ok(())
@@ -229,17 +226,11 @@ impl ScriptRunner {
         })
     }
 
-    fn start_replica(&self, spawner: &Spawner, index: usize) -> anyhow::Result<ChildProcess> {
-        self.start_process(spawner, &self.nodes[index], "replica", index)
+    fn start_replica(&self, index: usize) -> anyhow::Result<ChildProcess> {
+        self.start_process(&self.nodes[index], "replica", index)
     }
 
-    fn start_process(
-        &self,
-        spawner: &Spawner,
-        host: &Host,
-        role: &str,
-        index: usize,
-    ) -> anyhow::Result<ChildProcess> {
+    fn start_process(&self, host: &Host, role: &str, index: usize) -> anyhow::Result<ChildProcess> {
         let script = self.folder.join("recovery.py");
         let mut command: Command = self.python.command_for_file(&script);
         command
@@ -255,7 +246,7 @@ impl ScriptRunner {
             // them forever.
             .env("TORCH_DISABLE_SHARE_RDZV_TCP_STORE", "1");
         let log = self.folder.join(format!("{role}-{index}.log"));
-        ChildProcess::start_on(host, spawner, &format!("{role} {index}"), &command, &log)
+        ChildProcess::start_in(&host.namespace, &format!("{role} {index}"), &command, &log)
     }
 
     fn steps(&self) -> StepReader {

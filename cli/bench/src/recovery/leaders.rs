@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use convoy_output::eprint_line;
+use convoy_testbed::certificates::Security;
+use convoy_testbed::polling::eventually;
+use convoy_testbed::statistics::{Spread, quantile};
+use convoy_testbed::timeline::UnixMicros;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::super::elastic::{ClusterConfig, ElasticJob};
 use super::turn::{TurnContext, WARM_UP_STEPS};
 use super::{COORDINATORS, WORKERS};
-use crate::certificates::Security;
-use crate::statistics::{Spread, quantile};
-use crate::steps::{TrainingGroup, wait_for_full_group};
-use crate::support::{eventually, now};
-use crate::timeline::{Timeline, UnixMicros};
+use crate::elastic::{ClusterConfig, ElasticJob};
+use crate::timeline::Timeline;
+use crate::training_group::{TrainingGroup, wait_for_full_group};
 
 /// Length of the compared windows before and after each kill.
 const WINDOW_S: f64 = 5.0;
@@ -52,29 +53,17 @@ pub(super) async fn measure(
         coordinators: COORDINATORS,
         workers: WORKERS as u32,
     };
-    let job = ElasticJob::start(
-        context.spawner,
-        context.hosts,
-        folder,
-        context.dataset,
-        config,
-    );
+    let job = ElasticJob::start(context.hosts, folder, context.dataset, config);
     let mut job = job.await?;
-    wait_for_full_group(
-        &mut job,
-        context.spawner,
-        (WORKERS, WARM_UP_STEPS),
-        START_TIMEOUT,
-    )
-    .await?;
+    wait_for_full_group(&mut job, (WORKERS, WARM_UP_STEPS), START_TIMEOUT).await?;
     let mut kill_times = Vec::new();
     for number in 1..=kills {
         sleep(SETTLE_TIME + WINDOW).await;
         let leader = job.coordinators.leader().await?;
-        kill_times.push(now());
+        kill_times.push(UnixMicros::now());
         job.coordinators.kill(leader)?;
         sleep(WINDOW).await;
-        job.coordinators.restart(context.spawner, leader).await?;
+        job.coordinators.restart(leader).await?;
         eprint_line(format_args!("{number} of {kills} leaders killed"));
     }
     let coordinator_waits = fetch_coordinator_waits(&job).await?;

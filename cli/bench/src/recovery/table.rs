@@ -1,12 +1,13 @@
 //! Formats the result tables of `convoy bench recovery`.
 
 use convoy_cli::formatting::count;
+use convoy_testbed::bench::report::table_with_headers;
+use convoy_testbed::statistics::{Spread, quantile};
 
-use super::super::report::table_with_headers;
 use super::leaders::{FailoverResults, median_and_p99};
 use super::turn::RecoverySample;
 use super::{Competitor, CompetitorResults};
-use crate::statistics::{ConfidenceInterval, Spread, quantile};
+use crate::confidence::ConfidenceInterval;
 
 /// Recovery times, net of the step that has to run anyway.
 pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {

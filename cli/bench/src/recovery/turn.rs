@@ -8,19 +8,19 @@ use anyhow::Context;
 use convoy_cli::formatting::one_line;
 use convoy_client::random_u64;
 use convoy_output::eprint_line;
-use convoy_process::{Signal, Spawner, signal_process};
+use convoy_process::{Signal, signal_process};
+use convoy_testbed::bench::python::Python;
+use convoy_testbed::hosts::Hosts;
+use convoy_testbed::small_job::SyntheticDataset;
+use convoy_testbed::statistics::Spread;
+use convoy_testbed::timeline::UnixMicros;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::super::python::Python;
 use super::group::WorkerGroup;
 use super::{Competitor, Timeouts, WORKERS};
-use crate::hosts::Hosts;
-use crate::small_job::SyntheticDataset;
-use crate::statistics::Spread;
-use crate::steps::{TrainingGroup, wait_for_full_group, wait_until};
-use crate::support::now;
-use crate::timeline::{Timeline, UnixMicros};
+use crate::timeline::Timeline;
+use crate::training_group::{TrainingGroup, wait_for_full_group, wait_until};
 
 /// Steps that the full group completes before a fault, to get past startup effects.
 pub(super) const WARM_UP_STEPS: usize = 15;
@@ -84,7 +84,6 @@ pub(super) struct TurnOutcome {
 
 #[derive(Clone, Copy)]
 pub(super) struct TurnContext<'a> {
-    pub(super) spawner: &'a Spawner,
     pub(super) hosts: &'a Hosts,
     pub(super) folder: &'a Path,
     pub(super) dataset: &'a SyntheticDataset,
@@ -141,7 +140,7 @@ async fn inject_faults(
         inject_fault(group, context, fault, *worker_index, fault_times).await?;
     }
     // Include the join of the last replacement in this turn.
-    wait_for_all_workers(group, context.spawner).await
+    wait_for_all_workers(group).await
 }
 
 fn measure_recovery(
@@ -177,15 +176,15 @@ async fn inject_fault(
     worker_index: usize,
     fault_times: &mut Vec<UnixMicros>,
 ) -> anyhow::Result<()> {
-    let TurnContext { spawner, hosts, .. } = context;
-    wait_for_all_workers(group, spawner).await?;
+    let TurnContext { hosts, .. } = context;
+    wait_for_all_workers(group).await?;
     let pid = group.worker_pid(worker_index).await?;
     sleep(Duration::from_millis(random_u64() % (MAX_JITTER_MS + 1))).await;
-    let at = now();
+    let at = UnixMicros::now();
     match fault {
         WorkerFault::Killed => {
             signal_process(pid, Signal::KILL)?;
-            group.replace(spawner, worker_index)?;
+            group.replace(worker_index)?;
         }
         WorkerFault::Silenced => signal_process(pid, Signal::STOP)?,
         // The few milliseconds that cutting takes count toward the recovery time.
@@ -193,7 +192,7 @@ async fn inject_fault(
     }
     fault_times.push(at);
     let goal = ("a step of a new group", RECOVERY_TIMEOUT);
-    let recovered = wait_until(group, spawner, goal, |timeline| {
+    let recovered = wait_until(group, goal, |timeline| {
         let (last, step_count) = timeline.newest_group()?;
         let recovered = timeline.recovery(at).is_some() && last.at > at;
         (recovered && step_count >= STEPS_AFTER).then_some(())
@@ -208,6 +207,6 @@ async fn inject_fault(
     recovered
 }
 
-async fn wait_for_all_workers(group: &mut WorkerGroup, spawner: &Spawner) -> anyhow::Result<()> {
-    wait_for_full_group(group, spawner, (WORKERS, WARM_UP_STEPS), RECOVERY_TIMEOUT).await
+async fn wait_for_all_workers(group: &mut WorkerGroup) -> anyhow::Result<()> {
+    wait_for_full_group(group, (WORKERS, WARM_UP_STEPS), RECOVERY_TIMEOUT).await
 }

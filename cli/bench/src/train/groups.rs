@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_cli::worker_program::WorkerProgram;
-use convoy_process::Spawner;
+use convoy_testbed::bench::arguments::developer::TrainArguments;
+use convoy_testbed::bench::group::{ProcessGroup, TurnResult};
+use convoy_testbed::bench::python::Python;
 use serde_json::Value;
 
 use super::competitor::{Competitor, Framework};
 use super::workload::Workload;
-use crate::bench::arguments::TrainArguments;
-use crate::bench::group::{ProcessGroup, TurnResult};
-use crate::bench::python::Python;
+use crate::processes::peak_resident_bytes;
 
 const SCRIPT: &str = concat!(include_str!("../small_cnn.py"), include_str!("../train.py"));
 /// Ample for a few ResNet steps on a slow core, or for one compilation.
@@ -26,7 +26,6 @@ pub(super) struct CompetitorGroups {
 
 impl CompetitorGroups {
     pub(super) async fn start(
-        spawner: &Spawner,
         python: Option<&Python>,
         workload: &Workload,
         arguments: &TrainArguments,
@@ -53,7 +52,7 @@ impl CompetitorGroups {
                             .env("CUBLAS_WORKSPACE_CONFIG", ":4096:8");
                         command
                     };
-                    ProcessGroup::start(spawner, "convoy", workers, command).await?
+                    ProcessGroup::start("convoy", workers, command).await?
                 }
                 Framework::Pytorch => {
                     let python = python.context("a contender without Python")?;
@@ -63,7 +62,7 @@ impl CompetitorGroups {
                         command.args(["--config", &config]);
                         command
                     };
-                    ProcessGroup::start(spawner, "pytorch", workers, command).await?
+                    ProcessGroup::start("pytorch", workers, command).await?
                 }
             };
             groups.push((framework, group));
@@ -80,8 +79,10 @@ impl CompetitorGroups {
         group.run_turn(turn, TURN_TIMEOUT).await
     }
 
+    /// The highest peak resident memory of any of the competitor's processes.
     pub(super) fn peak_bytes(&self, competitor: usize) -> Option<u64> {
-        self.groups[self.indexes[competitor]].1.peak_bytes()
+        let (_, group) = &self.groups[self.indexes[competitor]];
+        group.pids().filter_map(peak_resident_bytes).max()
     }
 
     pub(super) fn metadata(&self) -> Vec<Value> {

@@ -4,12 +4,12 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{ContentArrangement, Table};
 use convoy_cli::formatting::{count, grouped};
 use convoy_common::spec::Reproducibility;
+use convoy_testbed::bench::group::StepBreakdown;
+use convoy_testbed::bench::report::format_ratio;
+use convoy_testbed::statistics::Spread;
 
-use super::super::group::StepBreakdown;
-use super::super::report::format_ratio;
 use super::competitor::Framework;
 use super::{BenchCase, CompetitorResults, fastest};
-use crate::statistics::Spread;
 
 /// Formats the timings, followed by the step breakdown and peak memory if available.
 pub(super) fn table(case: &BenchCase) -> String {

@@ -5,10 +5,9 @@ use std::path::{Path, absolute};
 
 use convoy_common::spec::{Precision, Reproducibility};
 use convoy_network::{EXPORTER, NetworkFile};
+use convoy_testbed::bench::arguments::developer::ModelArgument;
 use serde::Serialize;
 use serde_json::{Value, json};
-
-use super::super::arguments::ModelArgument;
 
 /// Mean and standard deviation of Fashion-MNIST's training pixels.
 const MEAN: f64 = 0.2860;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::ensure;
+use convoy_testbed::bench::arguments::developer::WatchersArguments;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -15,8 +16,6 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::codegen::http::{Request, header::ACCEPT};
-
-use crate::bench::arguments::WatchersArguments;
 
 /// The number of simulated clients; each sends its requests sequentially.
 const POLLERS: u32 = 32;

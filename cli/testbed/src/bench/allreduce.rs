@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::ensure;
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_output::{eprint_line, print_line};
-use convoy_process::Spawner;
 use serde::Serialize;
 use serde_json::json;
 
-use super::arguments::{AllreduceArguments, size_text};
+use super::arguments::AllreduceArguments;
+use super::arguments::sizes::size_text;
 use super::group::{ProcessGroup, TurnResult};
 use super::python::Python;
 use super::report;
@@ -62,12 +62,12 @@ struct Measurement {
 }
 
 /// Runs the benchmark, prints the results and writes the JSON report.
-pub(super) async fn run(arguments: &AllreduceArguments, spawner: &Spawner) -> anyhow::Result<()> {
-    let report = report::BenchReport::start(&arguments.common, spawner).await?;
+pub(super) async fn run(arguments: &AllreduceArguments) -> anyhow::Result<()> {
+    let report = report::BenchReport::start(&arguments.common).await?;
     let (mut rows, mut descriptions) = (Vec::new(), Vec::new());
     for processes in &arguments.processes {
         let first_row = rows.len();
-        let mut competitors = start(spawner, *processes, report.python()).await?;
+        let mut competitors = start(*processes, report.python()).await?;
         eprint_line(format_args!("{processes} processes: ready"));
         for bytes in &arguments.sizes.0 {
             let rounds = arguments.common.rounds.get();
@@ -102,11 +102,7 @@ fn check_sums(rows: &[Row]) -> anyhow::Result<()> {
 
 type Competitors = Vec<(&'static str, ProcessGroup)>;
 
-async fn start(
-    spawner: &Spawner,
-    processes: u32,
-    python: Option<&Python>,
-) -> anyhow::Result<Competitors> {
+async fn start(processes: u32, python: Option<&Python>) -> anyhow::Result<Competitors> {
     let worker = WorkerProgram::find_with_libtorch()?;
     let convoy = || {
         let mut command = worker.command();
@@ -115,11 +111,10 @@ async fn start(
     };
     let mut competitors = vec![(
         "convoy",
-        ProcessGroup::start(spawner, "convoy", processes, convoy).await?,
+        ProcessGroup::start("convoy", processes, convoy).await?,
     )];
     if let Some(python) = python {
-        let gloo =
-            ProcessGroup::start(spawner, "gloo", processes, || python.command(SCRIPT)).await?;
+        let gloo = ProcessGroup::start("gloo", processes, || python.command(SCRIPT)).await?;
         competitors.push(("gloo", gloo));
     }
     Ok(competitors)

@@ -4,8 +4,6 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use clap::Args;
-use convoy_cli::arguments::{ClusterFlags, RendezvousFlags, label};
 use convoy_cli::formatting::one_line;
 use convoy_cli::inputs::InputUploader;
 use convoy_client::{Caller, JobWatch, JobsClient, RemovalsClient};
@@ -16,6 +14,7 @@ use convoy_output::eprint_line;
 use convoy_proto::v1;
 use tokio::time::timeout;
 
+use super::arguments::ClusterArguments;
 use crate::submission::Submission;
 
 /// The reason why a job waits is printed only after this long.
@@ -25,23 +24,6 @@ const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(3);
 const FIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a job's workers may take to exit, and its nodes to delete its files.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Selects the nodes of a multi-node benchmark.
-#[derive(Debug, Args)]
-pub struct ClusterArguments {
-    /// Use only nodes with this label, such as gpu=h100; may be repeated.
-    #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
-    require: Vec<(String, String)>,
-    /// With --nnodes: use the GPUs of each node.
-    #[arg(long)]
-    pub gpus: bool,
-    /// An existing cluster, used unless this command is started by srun or with --nnodes.
-    #[command(flatten)]
-    pub coordinators: ClusterFlags,
-    /// Makes the nodes that run this command a cluster of their own.
-    #[command(flatten)]
-    pub rendezvous: RendezvousFlags,
-}
 
 /// Runs one job at a time, and tracks it so that it can be cleaned up after an interrupt.
 pub(super) struct JobRunner {

@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
 use convoy_output::eprint_line;
-use convoy_process::{Child, Signal, Spawner};
 
 use super::arguments::PythonArguments;
+use crate::child_process::{KillOnDrop, last_lines, spawner};
 
 /// The version that Convoy links, and therefore the baseline.
 const TORCH_VERSION: &str = "2.11.0";
@@ -19,12 +19,12 @@ const ENVIRONMENT_SCRIPT: &str = include_str!("environment.py");
 
 /// A Python interpreter with the required PyTorch version.
 #[derive(Clone, Debug)]
-pub(super) struct Python {
+pub struct Python {
     program: PathBuf,
 }
 
 impl Python {
-    pub(super) fn torch_version() -> &'static str {
+    pub fn torch_version() -> &'static str {
         TORCH_VERSION
     }
 
@@ -33,10 +33,7 @@ impl Python {
     ///
     /// # Errors
     /// If the PyTorch version is wrong or the installation fails.
-    pub(super) async fn find(
-        arguments: &PythonArguments,
-        spawner: &Spawner,
-    ) -> anyhow::Result<Option<Self>> {
+    pub(super) async fn find(arguments: &PythonArguments) -> anyhow::Result<Option<Self>> {
         if arguments.without_python {
             return Ok(None);
         }
@@ -47,15 +44,15 @@ impl Python {
             None => venv.join("bin/python"),
         };
         let python = Self { program };
-        if arguments.python.is_none() && python.check_torch(spawner).await.is_err() {
-            install(spawner, &venv).await?;
+        if arguments.python.is_none() && python.check_torch().await.is_err() {
+            install(&venv).await?;
         }
-        python.check_torch(spawner).await?;
+        python.check_torch().await?;
         Ok(Some(python))
     }
 
     /// A command that runs the source text `script` after the shared protocol code.
-    pub(super) fn command(&self, script: &str) -> Command {
+    pub fn command(&self, script: &str) -> Command {
         let mut command = Command::new(&self.program);
         // Isolated mode keeps the user's Python settings from affecting the measurement.
         command.args(["-I", "-c"]).arg(Self::with_protocol(script));
@@ -63,18 +60,18 @@ impl Python {
     }
 
     /// A command that runs a file with the output of [`Self::with_protocol`].
-    pub(super) fn command_for_file(&self, script: &Path) -> Command {
+    pub fn command_for_file(&self, script: &Path) -> Command {
         let mut command = Command::new(&self.program);
         command.arg("-I").arg(script);
         command
     }
 
     /// Prepends `protocol.py`, which all scripts share.
-    pub(super) fn with_protocol(script: &str) -> String {
+    pub fn with_protocol(script: &str) -> String {
         format!("{PROTOCOL_SCRIPT}{script}")
     }
 
-    pub(super) fn process_name(&self) -> String {
+    pub fn process_name(&self) -> String {
         let name = self.program.file_name().unwrap_or_default();
         name.to_string_lossy().into_owned()
     }
@@ -84,22 +81,15 @@ impl Python {
     ///
     /// # Errors
     /// If a user-supplied interpreter lacks the package, or the installation fails.
-    pub(super) async fn ensure_package(
+    pub async fn ensure_package(
         &self,
-        spawner: &Spawner,
         (package, version): (&str, &str),
         extra_requirement: &str,
     ) -> anyhow::Result<()> {
         let program = self.program.display();
         let installed = async || {
             let command = self.command(ENVIRONMENT_SCRIPT);
-            let installed = run(
-                spawner,
-                command,
-                &["--version-of", package],
-                StderrMode::Capture,
-            )
-            .await;
+            let installed = run(command, &["--version-of", package], StderrMode::Capture).await;
             installed.map(|installed| installed.trim().to_owned())
         };
         if installed()
@@ -115,7 +105,7 @@ impl Python {
         );
         eprint_line(format_args!("first use: installing {package} {version}"));
         let requirement = format!("{package}=={version}");
-        install_into(spawner, &venv, &[&requirement, extra_requirement]).await?;
+        install_into(&venv, &[&requirement, extra_requirement]).await?;
         let installed = installed().await?;
         ensure!(
             installed == version,
@@ -124,16 +114,11 @@ impl Python {
         Ok(())
     }
 
-    async fn check_torch(&self, spawner: &Spawner) -> anyhow::Result<()> {
+    async fn check_torch(&self) -> anyhow::Result<()> {
         let program = self.program.display();
-        let output = run(
-            spawner,
-            self.command(ENVIRONMENT_SCRIPT),
-            &[],
-            StderrMode::Capture,
-        )
-        .await
-        .with_context(|| format!("{program} is no Python with PyTorch {TORCH_VERSION}"))?;
+        let output = run(self.command(ENVIRONMENT_SCRIPT), &[], StderrMode::Capture)
+            .await
+            .with_context(|| format!("{program} is no Python with PyTorch {TORCH_VERSION}"))?;
         let installed = output.trim();
         ensure!(
             installed.split('+').next() == Some(TORCH_VERSION),
@@ -143,7 +128,7 @@ impl Python {
     }
 }
 
-async fn install(spawner: &Spawner, folder: &Path) -> anyhow::Result<()> {
+async fn install(folder: &Path) -> anyhow::Result<()> {
     eprint_line(format_args!(
         "first use: installing PyTorch {TORCH_VERSION} and NumPy into {} (several GB); --python names one that is there already, \
          --without-python leaves it out",
@@ -152,21 +137,16 @@ async fn install(spawner: &Spawner, folder: &Path) -> anyhow::Result<()> {
     if let Some(tools) = folder.parent() {
         convoy_files::ensure_folder(tools)?;
     }
-    install_into(
-        spawner,
-        folder,
-        &[&format!("torch=={TORCH_VERSION}"), "numpy"],
-    )
-    .await
+    install_into(folder, &[&format!("torch=={TORCH_VERSION}"), "numpy"]).await
 }
 
-async fn install_into(spawner: &Spawner, folder: &Path, packages: &[&str]) -> anyhow::Result<()> {
+async fn install_into(folder: &Path, packages: &[&str]) -> anyhow::Result<()> {
     let system = Python {
         program: PathBuf::from("python3"),
     };
     let folder_name = folder.display().to_string();
     let arguments = [&["--install", folder_name.as_str()], packages].concat();
-    run(spawner, system.command(ENVIRONMENT_SCRIPT), &arguments, StderrMode::Inherit)
+    run(system.command(ENVIRONMENT_SCRIPT), &arguments, StderrMode::Inherit)
         .await
         .with_context(|| {
             format!(
@@ -179,14 +159,13 @@ async fn install_into(spawner: &Spawner, folder: &Path, packages: &[&str]) -> an
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StderrMode {
+pub enum StderrMode {
     Inherit,
     Capture,
 }
 
 /// Runs a program to completion and returns its output. Dropping the future kills the program.
-pub(super) async fn run(
-    spawner: &Spawner,
+pub async fn run(
     mut command: Command,
     arguments: &[&str],
     stderr: StderrMode,
@@ -199,7 +178,7 @@ pub(super) async fn run(
         StderrMode::Capture => command.stderr(Stdio::from(child_stdout.try_clone()?)),
     };
     command.args(arguments).stdout(Stdio::from(child_stdout));
-    let kill_on_drop = KillOnDrop(spawner.spawn(command, |_| {})?);
+    let kill_on_drop = KillOnDrop(spawner()?.spawn(command, |_| {})?);
     let child = kill_on_drop.0.clone();
     let read = move || {
         let mut text = Vec::new();
@@ -209,9 +188,7 @@ pub(super) async fn run(
     };
     let (text, exit) = tokio::task::spawn_blocking(read).await?;
     if !exit.success {
-        let tail: Vec<_> = text.trim().lines().rev().take(3).collect();
-        let tail: Vec<_> = tail.into_iter().rev().collect();
-        bail!("{program} ended ({exit})\n  {}", tail.join("\n  "));
+        bail!("{program} ended ({exit})\n  {}", last_lines(text.trim(), 3));
     }
     Ok(text)
 }
@@ -219,26 +196,16 @@ pub(super) async fn run(
 /// Enough for a traceback.
 const MAX_OUTPUT_BYTES: u64 = 64 << 10;
 
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        // Usually the process has exited already.
-        let _ = self.0.signal(Signal::KILL);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test]
     async fn script_completes_in_both_stderr_modes() {
-        let spawner = Spawner::start().unwrap();
         for stderr in [StderrMode::Inherit, StderrMode::Capture] {
             let mut command = Command::new("sh");
             command.args(["-c", "echo done"]);
-            let text = run(&spawner, command, &[], stderr).await.unwrap();
+            let text = run(command, &[], stderr).await.unwrap();
             assert_eq!(text.trim(), "done", "{stderr:?}");
         }
     }

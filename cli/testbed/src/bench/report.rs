@@ -7,7 +7,6 @@ use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use convoy_cli::result_file;
 use convoy_output::{eprint_line, print_line};
-use convoy_process::Spawner;
 use serde_json::{Value, json};
 
 use super::arguments::{CommonArguments, FileArguments};
@@ -16,7 +15,7 @@ use super::python::Python;
 use crate::statistics::Spread;
 
 /// The environment of a running benchmark, and where its results go.
-pub(super) struct BenchReport {
+pub struct BenchReport {
     /// None for a benchmark on other machines.
     machine: Option<Machine>,
     python: Option<Python>,
@@ -26,17 +25,14 @@ pub(super) struct BenchReport {
 
 impl BenchReport {
     /// Inspects the machine, finds Python, and checks that the `--json` file is writable.
-    pub(super) async fn start(
-        arguments: &CommonArguments,
-        spawner: &Spawner,
-    ) -> anyhow::Result<Self> {
+    pub async fn start(arguments: &CommonArguments) -> anyhow::Result<Self> {
         let mut report = Self::without_python(arguments.rounds.get(), &arguments.file)?;
-        report.python = Python::find(&arguments.python, spawner).await?;
+        report.python = Python::find(&arguments.python).await?;
         Ok(report)
     }
 
     /// Like [`Self::start`], for benchmarks without Python baselines.
-    pub(super) fn without_python(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
+    pub fn without_python(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
         let mut report = Self::for_cluster(rounds, file)?;
         eprint_line(report.machine.insert(Machine::detect()).summary());
         Ok(report)
@@ -57,12 +53,12 @@ impl BenchReport {
     }
 
     /// `None` if Python baselines are disabled.
-    pub(super) fn python(&self) -> Option<&Python> {
+    pub fn python(&self) -> Option<&Python> {
         self.python.as_ref()
     }
 
     /// Writes `results`, machine details and versions to the `--json` file, if one was requested.
-    pub(super) fn write(&self, mut results: Value) -> anyhow::Result<()> {
+    pub fn write(&self, mut results: Value) -> anyhow::Result<()> {
         let Some(file) = &self.file else {
             return Ok(());
         };
@@ -78,7 +74,7 @@ impl BenchReport {
     }
 }
 
-pub(super) fn table_with_headers(headers: &[&str]) -> Table {
+pub fn table_with_headers(headers: &[&str]) -> Table {
     let mut table = Table::new();
     table
         .load_style(UTF8_FULL_CONDENSED)
@@ -87,6 +83,6 @@ pub(super) fn table_with_headers(headers: &[&str]) -> Table {
 }
 
 /// Formats median, minimum and maximum as `1.25 [1.10 - 1.31]`.
-pub(super) fn format_ratio(ratio: Spread) -> String {
+pub fn format_ratio(ratio: Spread) -> String {
     format!("{:.2} [{:.2} - {:.2}]", ratio.median, ratio.min, ratio.max)
 }

@@ -3,24 +3,20 @@
 
 mod plot;
 
-use std::num::NonZeroU32;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use clap::Args;
 use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::{count, grouped, percent_roughly, rate};
 use convoy_cli::result_file;
-use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::spec::JobSpec;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 use serde::Serialize;
 use serde_json::json;
 
-use super::arguments::FileArguments;
-use super::cluster::{ClusterArguments, JobRunner, RunningJob, job_nodes};
+use super::arguments::ScalingArguments;
+use super::cluster::{JobRunner, RunningJob, job_nodes};
 use super::report::{BenchReport, table_with_headers};
 use crate::statistics::rotation;
 
@@ -33,28 +29,6 @@ const MAX_STEM_BYTES: usize = 56;
 
 /// The phases of a step, in the order of [`ScalingPoint::parts_ms`].
 const PARTS: [&str; 5] = ["data", "forward", "backward", "all-reduce", "update"];
-
-#[derive(Debug, Args)]
-pub struct ScalingArguments {
-    /// The job spec, a TOML file. Its global batch stays the same for all numbers of workers.
-    pub spec: PathBuf,
-    /// Numbers of workers, such as 1,2,4,8.
-    #[arg(long, required = true, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_DATA_SHARDS)))]
-    workers: Vec<u32>,
-    /// Seconds to measure each job, after a warm-up of a quarter of that time.
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3_600))]
-    seconds: u64,
-    /// Jobs for each number of workers, in rotated order; the median one is shown.
-    #[arg(long, default_value = "1")]
-    rounds: NonZeroU32,
-    /// Draw the result as SVG into this file.
-    #[arg(long, value_name = "FILE")]
-    plot: Option<PathBuf>,
-    #[command(flatten)]
-    file: FileArguments,
-    #[command(flatten)]
-    pub(super) cluster: ClusterArguments,
-}
 
 /// The measurements of one job.
 #[derive(Clone, Debug, Serialize)]

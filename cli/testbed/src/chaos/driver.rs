@@ -30,8 +30,8 @@ use super::schedule::Progress;
 use super::step_times::StepTimes;
 use super::urgent::UrgentJobs;
 use super::watcher::ClusterWatcher;
-use crate::support::{eventually, now};
-use crate::timeline::StepCompletion;
+use crate::polling::eventually;
+use crate::timeline::{StepCompletion, UnixMicros};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay before retrying a fault that could not be injected.
@@ -161,7 +161,7 @@ impl ChaosDriver {
                 update = watch.next() => {
                     view = update?.context("the coordinators no longer answer")?;
                     screen.show(&view);
-                    record.spans.observe_job(now(), &view);
+                    record.spans.observe_job(UnixMicros::now(), &view);
                     steps.observe(&view);
                     if let Some(progress) = view.progress.as_ref().filter(|_| !is_short) {
                         for PendingFault { planned: scheduled_fault, .. } in &pending {
@@ -193,7 +193,7 @@ impl ChaosDriver {
         }
         record.completions = steps.poll()?.to_vec();
         record.urgent_starts_s = std::mem::take(&mut self.urgent.starts_s);
-        record.spans.close_all(now());
+        record.spans.close_all(UnixMicros::now());
         record
             .missed
             .extend(pending.into_iter().map(PendingFault::into_missed));
@@ -206,7 +206,7 @@ impl ChaosDriver {
             // A stall at any point of the replacement counts as its recovery time.
             let mut faults = record.injected.iter_mut();
             if let Some(fault) = faults.rfind(|fault| fault.action == Action::ReplaceDisk) {
-                fault.confirmed_at = now();
+                fault.confirmed_at = UnixMicros::now();
             }
         }
         Ok(())
@@ -277,7 +277,7 @@ fn progress(completions: &[StepCompletion], view: &v1::JobView) -> Progress {
         .unwrap_or(0);
     let epochs = view.progress.as_ref();
     Progress {
-        seconds: first.map(|first| now().seconds_after(first)),
+        seconds: first.map(|first| UnixMicros::now().seconds_after(first)),
         steps,
         epochs: epochs.map_or(0, |progress| completed_epochs(steps, progress)),
     }

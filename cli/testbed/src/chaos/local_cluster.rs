@@ -10,7 +10,6 @@ use anyhow::Context;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::scenario::{Action, ClusterSize, Scenario};
 use convoy_output::eprint_line;
-use convoy_process::Spawner;
 use tokio::time::{Instant, interval};
 
 use super::arguments::ChaosArguments;
@@ -21,7 +20,7 @@ use crate::certificates::Security;
 use crate::child_process::ChildProcess;
 use crate::coordinators::LocalCoordinators;
 use crate::disk::SmallDisk;
-use crate::support::ScratchFolder;
+use crate::scratch_folder::ScratchFolder;
 
 /// Long enough for other processes to take over, as with a real service restart.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -43,7 +42,6 @@ pub(super) struct LocalCluster {
     disk: Option<SmallDisk>,
     network: Network,
     folder: ScratchFolder,
-    spawner: Spawner,
     slots: u32,
     /// Whether workers compute on GPUs.
     gpus: bool,
@@ -72,16 +70,14 @@ impl LocalCluster {
         scenario: &Scenario,
         size: ClusterSize,
     ) -> anyhow::Result<Self> {
-        let spawner = Spawner::start()?;
         let folder = ScratchFolder::create(&arguments.data_dir, "chaos")?;
         let mut disk = None;
         if scenario.fills_disk() {
             let mount_point = folder.path().join(CHECKPOINTS);
-            disk = Some(SmallDisk::mount(&spawner, &mount_point, DISK_MIB).await?);
+            disk = Some(SmallDisk::mount(&mount_point, DISK_MIB).await?);
         }
-        let network = Network::new(scenario, &spawner, folder.path(), size.nodes).await;
+        let network = Network::new(scenario, folder.path(), size.nodes).await;
         let coordinators = LocalCoordinators::start(
-            &spawner,
             network.hub(),
             folder.path(),
             size.coordinators as usize,
@@ -95,7 +91,6 @@ impl LocalCluster {
             disk,
             network,
             folder,
-            spawner,
             slots: size.slots,
             gpus: arguments.gpus,
             has_several_nodes: size.nodes > 1
@@ -155,7 +150,7 @@ impl LocalCluster {
             host: &host,
             folder: self.folder.path(),
         };
-        node.start(&self.spawner, &self.coordinators, &["--allow-chaos"])
+        node.start(&self.coordinators, &["--allow-chaos"])
     }
 
     /// Kills a node's agent and deletes its folder; [`Self::supervise`] restarts the agent.
@@ -249,7 +244,7 @@ impl LocalCluster {
                 }
                 ProcessId::Coordinator(index) => {
                     eprint_line(format_args!("coordinator {} is started again", index + 1));
-                    self.coordinators.respawn(&self.spawner, *index)?;
+                    self.coordinators.respawn(*index)?;
                 }
             }
         }

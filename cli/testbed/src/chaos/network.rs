@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use convoy_common::scenario::{Action, Links, Scenario};
-use convoy_process::Spawner;
 use tokio::time::Instant;
 
 use crate::hosts::{Host, Hosts};
@@ -20,15 +19,10 @@ pub(super) struct Network {
 impl Network {
     /// Creates a namespace per node if the scenario needs full partitions, and root and `ip` are
     /// available.
-    pub(super) async fn new(
-        scenario: &Scenario,
-        spawner: &Spawner,
-        folder: &Path,
-        nodes: u32,
-    ) -> Self {
+    pub(super) async fn new(scenario: &Scenario, folder: &Path, nodes: u32) -> Self {
         let mut hosts = Hosts::local();
         if let (true, Ok(nodes)) = (partitions_nodes(scenario), u8::try_from(nodes)) {
-            match Hosts::create_namespaces(spawner, folder, nodes).await {
+            match Hosts::create_namespaces(folder, nodes).await {
                 Ok(isolated) => hosts = isolated,
                 Err(error) => tracing::debug!("nodes have no networks of their own: {error:#}"),
             }

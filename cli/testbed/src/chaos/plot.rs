@@ -9,7 +9,7 @@ use super::report::ChaosReport;
 use super::spans::{Activity, Span};
 use super::targeting::Subject;
 use crate::svg::Svg;
-use crate::timeline::{Timeline, UnixMicros};
+use crate::timeline::{UnixMicros, group_steps};
 
 const WIDTH: f64 = 1_000.0;
 /// Space for the lane labels.
@@ -124,8 +124,7 @@ fn draw_time_axis(svg: &mut Svg, scale: TimeScale, bottom: f64) {
 
 /// Draws completed steps over time; the curve drops where the job rolled back to a checkpoint.
 fn draw_steps(svg: &mut Svg, report: &ChaosReport<'_>, scale: TimeScale) {
-    let timeline = Timeline::from_completions(&report.record.completions);
-    let completed = timeline.steps();
+    let completed = group_steps(&report.record.completions);
     let max_step = completed
         .iter()
         .map(|step| step.step + 1)

@@ -1,14 +1,13 @@
 //! The record of a chaos run (faults, steps and process activity), and the recovery times derived
 //! from it. Does no I/O.
 
-use serde::Serialize;
-
 use convoy_common::scenario::Action;
+use serde::Serialize;
 
 use super::spans::Spans;
 use super::targeting::Subject;
 use crate::statistics::quantile;
-use crate::timeline::{GroupStep, StepCompletion, Timeline, UnixMicros};
+use crate::timeline::{GroupStep, StepCompletion, UnixMicros, group_steps};
 
 /// Agents and coordinators respond before applying a fault that would silence them, and apply it
 /// within this time.
@@ -93,11 +92,11 @@ impl ChaosRecord {
 
     /// One entry per injected fault.
     pub(super) fn recoveries(&self) -> Vec<Recovery> {
-        let timeline = Timeline::from_completions(&self.completions);
+        let steps = group_steps(&self.completions);
         let injected = self.injected.iter().enumerate();
         let recovery = |(fault, injected): (usize, &InjectedFault)| Recovery {
             fault,
-            seconds: recovery_seconds(timeline.steps(), injected, self.max_lag_s),
+            seconds: recovery_seconds(&steps, injected, self.max_lag_s),
         };
         injected.map(recovery).collect()
     }

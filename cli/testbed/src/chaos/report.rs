@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::checks::Check;
 use super::record::{ChaosRecord, Percentiles, Recovery};
 use super::targeting::Subject;
-use crate::timeline::{Timeline, UnixMicros};
+use crate::timeline::{UnixMicros, group_steps};
 
 /// Raise when a JSON field is removed or changes its meaning, not when one is added.
 const FORMAT_VERSION: u32 = 1;
@@ -102,8 +102,7 @@ impl ChaosReport<'_> {
 
     /// All raw measurements. Times are Unix microseconds unless the key names another unit.
     pub(super) fn json(&self) -> Value {
-        let timeline = Timeline::from_completions(&self.record.completions);
-        let steps = timeline.steps().iter();
+        let steps = group_steps(&self.record.completions).into_iter();
         let steps = steps.map(|step| json!([step.at, step.group, step.step, step.members]));
         let spans = self.record.spans.by_subject().iter();
         let goodput: Option<Goodput> = convoy_cli::goodput::goodput(self.view);

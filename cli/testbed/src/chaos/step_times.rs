@@ -6,8 +6,7 @@ use convoy_proto::v1;
 
 use super::local_cluster::LocalCluster;
 use crate::steps::{StepFormat, StepReader};
-use crate::support::now;
-use crate::timeline::StepCompletion;
+use crate::timeline::{StepCompletion, UnixMicros};
 
 /// Workers report every half second, and delivery takes time too.
 const REPORT_LAG_S: f64 = 1.0;
@@ -62,7 +61,7 @@ impl StepTimes {
         let is_new = reports.last().is_none_or(|last| last.step != step);
         if is_new {
             reports.push(StepCompletion {
-                at: now(),
+                at: UnixMicros::now(),
                 process: 0,
                 group: view.generation,
                 step,

@@ -7,7 +7,6 @@ use convoy_proto::v1;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::support::now;
 use crate::timeline::UnixMicros;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,7 +34,7 @@ impl ClusterWatcher {
                     (jobs.list_nodes().await, coordinators.status().await)
                 {
                     let sample = ClusterSample {
-                        at: now(),
+                        at: UnixMicros::now(),
                         nodes,
                         coordinators,
                     };

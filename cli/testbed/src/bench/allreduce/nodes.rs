@@ -15,7 +15,8 @@ use convoy_output::{eprint_line, print_line};
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::super::arguments::{AllreduceArguments, size_text};
+use super::super::arguments::AllreduceArguments;
+use super::super::arguments::sizes::size_text;
 use super::super::cluster::{JobRunner, RunningJob, job_nodes};
 use super::super::report::BenchReport;
 use super::links::{self, Link};

@@ -17,14 +17,7 @@ const HANDSHAKE: &str =
     r#"echo '{"listening":"a:'$2'"}'; read peers; echo '{"ready":{"version":"7"}}'"#;
 
 async fn start_group(world: u32, script: &str) -> anyhow::Result<ProcessGroup> {
-    let spawner = Spawner::start()?;
-    ProcessGroup::start(
-        &spawner,
-        "test",
-        world,
-        shell(&format!("{HANDSHAKE}; {script}")),
-    )
-    .await
+    ProcessGroup::start("test", world, shell(&format!("{HANDSHAKE}; {script}"))).await
 }
 
 fn error_message(result: anyhow::Result<impl Sized>) -> String {
@@ -66,7 +59,7 @@ async fn crashed_member_is_reported_with_its_stderr() {
 #[tokio::test]
 async fn unresponsive_member_times_out_and_is_killed_on_drop() {
     let mut group = start_group(1, "read line; sleep 1000").await.unwrap();
-    let child = group.members[0].child.clone();
+    let child = group.members[0].child.0.clone();
     let message = error_message(group.run_turn(&json!({}), Duration::ZERO).await);
     assert!(message.contains("gave no answer within 0 s"), "{message}");
     drop(group);

@@ -21,7 +21,7 @@ use crate::chaos::schedule::ScheduledFault;
 use crate::chaos::targeting::{
     ClusterSnapshot, FaultCommand, FaultTarget, Subject, resolve_targets,
 };
-use crate::support::now;
+use crate::timeline::UnixMicros;
 
 /// Short, so that without a leader the fault is postponed and the driver keeps following the job.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ impl ChaosDriver {
             Ok(targets) => targets,
             Err(reason) => return Ok(Err(reason)),
         };
-        let at = now();
+        let at = UnixMicros::now();
         let (mut subjects, mut descriptions) = (Vec::new(), Vec::new());
         for target in &targets {
             if let Some((subject, description)) =
@@ -91,7 +91,7 @@ impl ChaosDriver {
         Ok(Ok(InjectionResult {
             injected: (!descriptions.is_empty()).then(|| InjectedFault {
                 at,
-                confirmed_at: now(),
+                confirmed_at: UnixMicros::now(),
                 action: scheduled_fault.fault.action,
                 subjects,
                 done: descriptions,

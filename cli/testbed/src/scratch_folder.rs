@@ -1,26 +1,14 @@
-//! Basics for local test clusters: the wall clock, a scratch folder, and polling with a timeout.
+//! A temporary folder for the files of a local cluster.
 
 use std::fs::{create_dir, create_dir_all};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use convoy_output::eprint_line;
-use tokio::time::sleep;
-
-use crate::timeline::UnixMicros;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The current wall-clock time, comparable with the timestamps in local logs.
-pub(crate) fn now() -> UnixMicros {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    UnixMicros(since.map_or(0, |since| since.as_micros() as u64))
-}
 
 /// A folder that is removed on drop, unless [`Self::keep`] was called.
-pub(crate) struct ScratchFolder {
+pub struct ScratchFolder {
     path: PathBuf,
     is_kept: bool,
 }
@@ -28,7 +16,7 @@ pub(crate) struct ScratchFolder {
 impl ScratchFolder {
     /// Creates `parent/PREFIX-PID`, and `parent` if needed. Adds a suffix if the name is taken,
     /// since PIDs repeat in containers.
-    pub(crate) fn create(parent: &Path, prefix: &str) -> anyhow::Result<Self> {
+    pub fn create(parent: &Path, prefix: &str) -> anyhow::Result<Self> {
         let parent = std::path::absolute(parent).context("the working directory is gone")?;
         let create = create_dir_all(&parent);
         create.with_context(|| format!("can't create {}", parent.display()))?;
@@ -52,7 +40,7 @@ impl ScratchFolder {
         self.is_kept = true;
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.path
     }
 }
@@ -68,24 +56,6 @@ impl Drop for ScratchFolder {
                 self.path.display()
             ));
         }
-    }
-}
-
-/// Polls `condition` until it returns a value. `goal` is named in the timeout error.
-pub(crate) async fn eventually<T>(
-    goal: &str,
-    timeout: Duration,
-    mut condition: impl AsyncFnMut() -> anyhow::Result<Option<T>>,
-) -> anyhow::Result<T> {
-    let deadline = Instant::now() + timeout;
-    loop {
-        if let Some(value) = condition().await? {
-            return Ok(value);
-        }
-        if Instant::now() >= deadline {
-            bail!("waited {timeout:?} in vain for {goal}");
-        }
-        sleep(POLL_INTERVAL).await;
     }
 }
 

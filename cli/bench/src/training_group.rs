@@ -1,0 +1,59 @@
+//! Waits for the steps of running workers, whichever system they belong to.
+
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use convoy_testbed::steps::StepReader;
+use tokio::time::sleep;
+
+use crate::timeline::Timeline;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Checking the processes and the job costs more than a poll, so it runs less often.
+const POLLS_PER_SUPERVISION: u32 = 20;
+
+/// Running workers whose steps are observed.
+pub(crate) trait TrainingGroup {
+    fn steps(&mut self) -> &mut StepReader;
+
+    /// Checks the group's processes; fails if a required one is not running.
+    async fn supervise(&mut self) -> anyhow::Result<()>;
+}
+
+/// Polls the steps until `condition` returns a value. `goal` is named in the timeout error.
+pub(crate) async fn wait_until<T>(
+    group: &mut impl TrainingGroup,
+    (goal, timeout): (&str, Duration),
+    mut condition: impl FnMut(&Timeline) -> Option<T>,
+) -> anyhow::Result<T> {
+    let deadline = Instant::now() + timeout;
+    let mut polls = 0_u32;
+    loop {
+        let timeline = Timeline::from_completions(group.steps().poll()?);
+        if let Some(value) = condition(&timeline) {
+            return Ok(value);
+        }
+        polls += 1;
+        if polls.is_multiple_of(POLLS_PER_SUPERVISION) {
+            group.supervise().await?;
+        }
+        if Instant::now() >= deadline {
+            bail!("waited {timeout:?} in vain for {goal}");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until the newest group has `members` members and has completed `steps` steps.
+pub(crate) async fn wait_for_full_group(
+    group: &mut impl TrainingGroup,
+    (members, steps): (usize, usize),
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    let goal = ("all to train together", timeout);
+    wait_until(group, goal, |timeline| {
+        let (last, step_count) = timeline.newest_group()?;
+        (last.members == members && step_count >= steps).then_some(())
+    })
+    .await
+}
