@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 
+use convoy_testbed::coordinator_files::CoordinatorFiles;
 use tempfile::TempDir;
 
 use crate::{binary, eventually, signal};
@@ -68,7 +69,7 @@ impl Coordinators {
             name: "test".to_owned(),
         };
         for id in cluster.ids() {
-            fs::write(cluster.config_path(id), cluster.config_text(id)).unwrap();
+            cluster.write_config(id, "");
         }
         cluster
     }
@@ -99,14 +100,13 @@ impl Coordinators {
         let stdout = String::from_utf8(output.stdout).unwrap();
         let name = stdout.lines().last().unwrap().strip_prefix("cluster = ");
         name.unwrap().trim_matches('"').clone_into(&mut self.name);
-        fs::write(self.config_path(id), self.config_text(id)).unwrap();
+        self.write_config(id, "");
         self.restart(id);
     }
 
     /// Starts a coordinator with `join = true`. It is not a member yet.
     pub fn join(&mut self, id: u64) {
-        let text = format!("join = true\n{}", self.config_text(id));
-        fs::write(self.config_path(id), text).unwrap();
+        self.write_config(id, "join = true\n");
         self.launch(id, &[]);
     }
 
@@ -135,17 +135,18 @@ impl Coordinators {
 
     #[must_use]
     pub fn config_path(&self, id: u64) -> PathBuf {
-        self.folder().join(format!("coordinator-{id}.toml"))
+        self.files(id).config()
     }
 
     /// A coordinator's stderr, across all restarts.
     #[must_use]
     pub fn log(&self, id: u64) -> String {
-        fs::read_to_string(self.log_path(id)).unwrap_or_default()
+        fs::read_to_string(self.files(id).log()).unwrap_or_default()
     }
 
-    fn log_path(&self, id: u64) -> PathBuf {
-        self.folder().join(format!("coordinator-{id}.log"))
+    fn files(&self, id: u64) -> CoordinatorFiles<'_> {
+        let folder = self.folder();
+        CoordinatorFiles { folder, id }
     }
 
     /// The URL of a coordinator: `http://HOST:PORT`.
@@ -169,30 +170,27 @@ impl Coordinators {
         (host, self.port).into()
     }
 
-    fn config_text(&self, id: u64) -> String {
-        let mut text = format!(
-            "id = {id}\ncluster = \"{}\"\nlisten = \"{}\"\ndata_dir = \"data-{id}\"\nallow_chaos = {}\n",
-            self.name,
-            self.address(id),
-            self.allows_chaos
+    fn write_config(&self, id: u64, extra_settings: &str) {
+        let settings = format!(
+            "cluster = \"{}\"\ndata_dir = \"data-{id}\"\nallow_chaos = {}\n{extra_settings}",
+            self.name, self.allows_chaos
         );
         let mut peers = self.ids();
         if !peers.contains(&id) {
             peers.push(id);
         }
         // A single coordinator lists no peers.
-        for peer in peers.into_iter().filter(|_| self.initial_count > 1) {
-            let endpoint = self.endpoint(peer);
-            text += &format!("[[peers]]\nid = {peer}\naddress = \"{endpoint}\"\n");
-        }
-        text
+        let peers = peers.into_iter().filter(|_| self.initial_count > 1);
+        let peers = peers.map(|peer| (peer, self.address(peer)));
+        self.files(id)
+            .write_config(self.address(id), &settings, peers)
+            .unwrap();
     }
 
     /// The command that runs a coordinator, without the flags for a first start.
     #[must_use]
     pub fn command(&self, id: u64) -> Command {
-        let mut command = Command::new(binary("convoy-coordinator"));
-        command.arg("--config").arg(self.config_path(id));
+        let mut command = self.files(id).command(&binary("convoy-coordinator"));
         command.stdin(Stdio::null()).stdout(Stdio::null());
         command
     }
@@ -203,7 +201,9 @@ impl Coordinators {
 
     pub(crate) fn launch(&mut self, id: u64, extra_args: &[&str]) {
         let mut command = self.command(id);
-        command.args(extra_args).stderr(append(&self.log_path(id)));
+        command
+            .args(extra_args)
+            .stderr(append(&self.files(id).log()));
         let previous = self.running.insert(id, command.spawn().unwrap());
         assert!(previous.is_none(), "coordinator {id} runs already");
     }

@@ -5,7 +5,9 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
+
+use convoy_testbed::namespace::{Namespace, bridge_port};
 
 use super::report_skipped;
 
@@ -26,17 +28,18 @@ const EXEC_IN_FOLDER: &str = "cd \"$0\" && exec setpriv --pdeathsig KILL \"$@\""
 const KEEP_ALIVE_SCRIPT: &str = "echo held && exec cat";
 
 const SUBNET: &str = "10.0.0";
+const BRIDGE: &str = "switch";
 
 /// Hosts connected by a switch. They disappear on drop, or when this process exits.
 pub struct Network {
-    switch: Namespace,
+    switch: NamespaceHolder,
     hosts: Vec<Host>,
 }
 
 /// A simulated host.
 pub struct Host {
     number: u8,
-    namespace: Namespace,
+    holder: NamespaceHolder,
     /// The host's private folder, as the test process sees it.
     outer_folder: PathBuf,
     /// The private folder, as processes on the host see it.
@@ -52,9 +55,9 @@ impl Network {
     #[must_use]
     pub fn new(hosts: u8, folder: &Path) -> Option<Self> {
         let flags = permitted_unshare_flags()?;
-        let switch = Namespace::new(flags);
-        switch.run(&["ip", "link", "add", "name", "switch", "type", "bridge"]);
-        switch.run(&["ip", "link", "set", "dev", "switch", "up"]);
+        let switch = NamespaceHolder::new(flags);
+        switch.namespace.add_bridge(BRIDGE).unwrap();
+        switch.namespace.set_up(BRIDGE).unwrap();
         let mut network = Self {
             switch,
             hosts: Vec::new(),
@@ -81,48 +84,42 @@ impl Network {
     /// killed when the spawning thread exits.
     #[must_use]
     pub fn on_switch(&self, program: &Path) -> Command {
-        let mut command = self.switch.enter();
-        command.args(["sh", "-c", EXEC_IN_FOLDER, "/"]).arg(program);
+        let mut command = self.switch.namespace.command("sh");
+        command.args(["-c", EXEC_IN_FOLDER, "/"]).arg(program);
         command
     }
 
     /// Disconnects a host: traffic in both directions is silently dropped.
     pub fn cut(&self, number: u8) {
         self.switch
-            .run(&["ip", "link", "set", "dev", &port(number), "down"]);
+            .namespace
+            .set_down(&bridge_port(number.into()))
+            .unwrap();
     }
 
     /// Reconnects a host after [`Self::cut`].
     pub fn heal(&self, number: u8) {
         self.switch
-            .run(&["ip", "link", "set", "dev", &port(number), "up"]);
+            .namespace
+            .set_up(&bridge_port(number.into()))
+            .unwrap();
     }
 
     fn attach(&self, host: &Host) {
-        let (port, holder) = (port(host.number), host.namespace.holder.id().to_string());
-        self.switch.run(&[
-            "ip", "link", "add", "name", &port, "type", "veth", "peer", "name", "eth0", "netns",
-            &holder,
-        ]);
-        self.switch
-            .run(&["ip", "link", "set", "dev", &port, "master", "switch", "up"]);
-        let address = format!("{}/24", host.address());
-        host.namespace
-            .run(&["ip", "address", "add", &address, "dev", "eth0"]);
-        host.namespace
-            .run(&["ip", "link", "set", "dev", "eth0", "up"]);
-        host.namespace
-            .run(&["ip", "link", "set", "dev", "lo", "up"]);
+        let (switch, holder) = (&self.switch.namespace, &host.holder);
+        let port = bridge_port(host.number.into());
+        switch.add_veth(&port, "eth0", holder.process.id()).unwrap();
+        switch.attach(&port, BRIDGE).unwrap();
+        holder
+            .namespace
+            .assign_address("eth0", host.address())
+            .unwrap();
+        holder.namespace.set_up("lo").unwrap();
     }
 }
 
-/// The name of the switch's end of a host's veth pair.
-fn port(number: u8) -> String {
-    format!("port{number}")
-}
-
 impl Host {
-    fn new(number: u8, namespace: Namespace, folder: &Path) -> Self {
+    fn new(number: u8, holder: NamespaceHolder, folder: &Path) -> Self {
         let inner_folder = folder.join("host");
         let outer_folder = folder.join("hosts").join(number.to_string());
         let shared = folder.join("shared");
@@ -130,18 +127,13 @@ impl Host {
             fs::create_dir_all(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         }
         let (source, mount_point) = (path_str(&outer_folder), path_str(&inner_folder));
-        namespace.run(&["mount", "--bind", source, mount_point]);
+        let mount = |arguments: &[&str]| holder.namespace.run("mount", arguments).unwrap();
+        mount(&["--bind", source, mount_point]);
         // Hide the other hosts' private folders.
-        namespace.run(&[
-            "mount",
-            "-t",
-            "tmpfs",
-            "none",
-            path_str(&folder.join("hosts")),
-        ]);
+        mount(&["-t", "tmpfs", "none", path_str(&folder.join("hosts"))]);
         Self {
             number,
-            namespace,
+            holder,
             outer_folder,
             inner_folder,
         }
@@ -169,9 +161,9 @@ impl Host {
     /// spawning thread exits.
     #[must_use]
     pub fn command(&self, program: &Path) -> Command {
-        let mut command = self.namespace.enter();
+        let mut command = self.holder.namespace.command("sh");
         command
-            .args(["sh", "-c", EXEC_IN_FOLDER])
+            .args(["-c", EXEC_IN_FOLDER])
             .arg(&self.inner_folder)
             .arg(program);
         command
@@ -198,13 +190,14 @@ fn permitted_unshare_flags() -> Option<&'static [&'static str]> {
     flags
 }
 
-/// A network and mount namespace, kept alive by the `holder` process.
-struct Namespace {
-    holder: Child,
+/// A process that keeps a network and mount namespace alive.
+struct NamespaceHolder {
+    process: Child,
+    namespace: Namespace,
     has_user_namespace: bool,
 }
 
-impl Namespace {
+impl NamespaceHolder {
     fn new(flags: &[&str]) -> Self {
         let mut unshare = Command::new("unshare");
         unshare.args(flags);
@@ -213,57 +206,42 @@ impl Namespace {
 
     /// Creates another namespace within the same user namespace.
     fn new_sibling(&self) -> Self {
-        let mut unshare = self.enter();
-        unshare.args(["unshare", "--net", "--mount"]);
+        let mut unshare = self.namespace.command("unshare");
+        unshare.args(["--net", "--mount"]);
         Self::spawn(unshare, self.has_user_namespace)
     }
 
     fn spawn(mut unshare: Command, has_user_namespace: bool) -> Self {
-        let holder = unshare
+        let process = unshare
             .args(["sh", "-c", KEEP_ALIVE_SCRIPT])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn();
-        let mut holder = holder.unwrap_or_else(|error| panic!("{unshare:?}: {error}"));
+        let mut process = process.unwrap_or_else(|error| panic!("{unshare:?}: {error}"));
         let mut line = String::new();
-        if let Some(stdout) = &mut holder.stdout {
+        if let Some(stdout) = &mut process.stdout {
             let read = BufReader::new(stdout).read_line(&mut line);
             assert!(
                 read.is_ok() && line == "held\n",
                 "{unshare:?} said {line:?}"
             );
         }
+        let mut namespace = Namespace::default().with(&["--target", &process.id().to_string()]);
+        if has_user_namespace {
+            namespace = namespace.with(&["--user", "--preserve-credentials"]);
+        }
         Self {
-            holder,
+            process,
+            namespace: namespace.with(&["--net", "--mount"]),
             has_user_namespace,
         }
     }
-
-    /// An `nsenter` command for this namespace. The caller appends the program to run.
-    fn enter(&self) -> Command {
-        let mut enter = Command::new("nsenter");
-        enter.arg("--target").arg(self.holder.id().to_string());
-        if self.has_user_namespace {
-            enter.args(["--user", "--preserve-credentials"]);
-        }
-        enter.args(["--net", "--mount"]);
-        enter
-    }
-
-    /// Runs a command in this namespace and asserts that it succeeds.
-    fn run(&self, tool: &[&str]) {
-        let output = self.enter().args(tool).output();
-        let Output { status, stderr, .. } =
-            output.unwrap_or_else(|error| panic!("{tool:?}: {error}"));
-        let message = String::from_utf8_lossy(&stderr);
-        assert!(status.success(), "{tool:?} ended with {status}: {message}");
-    }
 }
 
-impl Drop for Namespace {
+impl Drop for NamespaceHolder {
     fn drop(&mut self) {
         // The holder may already have exited. The namespace disappears with its last process.
-        let _ = self.holder.kill();
-        let _ = self.holder.wait();
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }
