@@ -36,7 +36,8 @@ pub(super) struct Scripts {
 
 impl Scripts {
     /// Finds all scripts under `root`. Fails if the exempt list has grown, or if it lists a missing
-    /// file, since a new file with that name would be exempt too.
+    /// file, since a new file with that name would be exempt too. A file stays exempt after a
+    /// committed move.
     pub(super) fn find(root: &Path) -> Result<Self> {
         let mut paths = BTreeSet::new();
         collect(root, "", &mut paths)?;
@@ -48,7 +49,8 @@ impl Scripts {
             "{missing:?} are gone: remove them from {EXEMPT_LIST}"
         );
         for earlier_list in committed_lists(root) {
-            let added: Vec<_> = exempt.difference(&earlier_list).collect();
+            let is_new = |path: &&String| earlier_list.is_disjoint(&former_paths(root, path));
+            let added: Vec<_> = exempt.difference(&earlier_list).filter(is_new).collect();
             ensure!(
                 added.is_empty(),
                 "{EXEMPT_LIST} may only shrink: remove {added:?} from it, and mend what the linters find"
@@ -83,15 +85,27 @@ fn parse_list(list: &str) -> BTreeSet<String> {
 
 /// Every committed version of the exempt list. Empty if there is no git history.
 fn committed_lists(root: &Path) -> Vec<BTreeSet<String>> {
-    let git = |arguments: &[&str]| {
-        let mut git = Command::new("git");
-        commands::capture(git.args(arguments).current_dir(root), "git").ok()
-    };
-    let commits = git(&["log", "--format=%H", "--", EXEMPT_LIST]).unwrap_or_default();
+    let commits = git(root, &["log", "--format=%H", "--", EXEMPT_LIST]).unwrap_or_default();
     let lists = commits
         .lines()
-        .filter_map(|commit| git(&["show", &format!("{commit}:./{EXEMPT_LIST}")]));
+        .filter_map(|commit| git(root, &["show", &format!("{commit}:./{EXEMPT_LIST}")]));
     lists.map(|list| parse_list(&list)).collect()
+}
+
+/// The paths that a file had before it was moved. A copy has none.
+fn former_paths(root: &Path, path: &str) -> BTreeSet<String> {
+    let log = ["log", "--follow", "--name-status", "--format=", "--", path];
+    let changes = git(root, &log).unwrap_or_default();
+    // A move is listed as `R100<tab>FROM<tab>TO`.
+    let changes = changes
+        .lines()
+        .take_while(|line| !line.starts_with(['A', 'C']));
+    let moves = changes.filter_map(|line| line.strip_prefix('R')?.split('\t').nth(1));
+    moves.map(str::to_owned).collect()
+}
+
+fn git(root: &Path, arguments: &[&str]) -> Option<String> {
+    commands::capture(Command::new("git").args(arguments).current_dir(root), "git").ok()
 }
 
 fn collect(root: &Path, prefix: &str, paths: &mut BTreeSet<String>) -> Result<()> {

@@ -160,4 +160,16 @@ fn list_of_exempt_files_may_only_shrink() {
         assert!(commit(grown).unwrap_err().contains("may only shrink"));
     }
     assert!(commit("a/gone.py\n").unwrap_err().contains("are gone"));
+    git("mv a/old.py a/moved.py");
+    commit("a/moved.py\n").unwrap();
+    fs::copy(
+        tree.path().join("a/moved.py"),
+        tree.path().join("a/copy.py"),
+    )
+    .unwrap();
+    assert!(
+        commit("a/copy.py\n")
+            .unwrap_err()
+            .contains("may only shrink")
+    );
 }
