@@ -171,7 +171,7 @@ fn pack_image(
 }
 
 fn build_command(workspace: &Workspace) -> Command {
-    let mut build = quickstart::build_command(workspace, PROFILE);
+    let mut build = quickstart::build_command(workspace, PROFILE, &PROGRAMS);
     build.env("CONVOY_DIST", "1");
     build
 }

@@ -13,7 +13,7 @@ use signal_hook::iterator::Signals;
 
 use crate::setup;
 use crate::steps::{StepOutcome, Steps};
-use crate::workspace::{PROGRAMS, Workspace};
+use crate::workspace::{BENCH_PROGRAM, PROGRAMS, Workspace};
 
 /// The exit codes of `convoy run` after SIGHUP, SIGINT and SIGTERM.
 const INTERRUPTED_EXIT_CODES: [u8; 3] = [129, 130, 143];
@@ -25,7 +25,9 @@ pub(crate) fn run(
     steps: &mut Steps,
 ) -> Result<()> {
     setup::install_all(workspace, custom_libtorch, steps)?;
-    let mut build = build_command(workspace, "release");
+    let mut programs = PROGRAMS.to_vec();
+    programs.retain(|program| *program != BENCH_PROGRAM);
+    let mut build = build_command(workspace, "release", &programs);
     steps.run(
         "build",
         "the programs, optimised; takes some minutes the first time",
@@ -45,17 +47,18 @@ pub(crate) fn run(
     })
 }
 
-/// Builds only the shipped programs: a workspace build would enable test-only features in them.
-pub(crate) fn build_command(workspace: &Workspace, profile: &str) -> Command {
+/// Builds only `programs`: a workspace build would enable test-only features in them.
+pub(crate) fn build_command(workspace: &Workspace, profile: &str, programs: &[&str]) -> Command {
     cargo_for_programs(
         workspace,
         &["build", "--locked", "--profile", profile, "--bins"],
+        programs,
     )
 }
 
-fn cargo_for_programs(workspace: &Workspace, arguments: &[&str]) -> Command {
+fn cargo_for_programs(workspace: &Workspace, arguments: &[&str], programs: &[&str]) -> Command {
     let mut command = workspace.cargo(arguments);
-    for program in PROGRAMS {
+    for program in programs {
         command.args(["--package", program]);
     }
     command
@@ -129,7 +132,7 @@ mod tests {
     fn programs_are_built_without_the_simulation_feature() {
         let workspace = Workspace::locate().unwrap();
         let features = ["tree", "--locked", "--edges", "normal,build,features"];
-        let mut tree = cargo_for_programs(&workspace, &features);
+        let mut tree = cargo_for_programs(&workspace, &features, &PROGRAMS);
         let output = commands::capture(&mut tree, "the features of the programs").unwrap();
         assert!(
             output.contains("convoy-journal feature \"default\""),

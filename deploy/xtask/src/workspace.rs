@@ -10,12 +10,16 @@ use convoy_setup::commands;
 
 /// The shipped executables, each built by the package of the same name. They expect to be installed
 /// in the same folder.
-pub(crate) const PROGRAMS: [&str; 4] = [
+pub(crate) const PROGRAMS: [&str; 5] = [
     "convoy",
     "convoy-agent",
+    BENCH_PROGRAM,
     "convoy-coordinator",
     "convoy-worker",
 ];
+
+/// Runs the benchmarks for developers, which a first job does not need.
+pub(crate) const BENCH_PROGRAM: &str = "convoy-bench";
 
 /// The checkout this run works on.
 pub(crate) struct Workspace {

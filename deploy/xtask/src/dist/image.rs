@@ -40,7 +40,7 @@ pub(crate) enum Variant {
 /// The contents of an image.
 pub(crate) struct Image<'a> {
     pub(crate) variant: Variant,
-    /// The folder that holds the four Convoy binaries.
+    /// The folder that holds the Convoy binaries.
     pub(crate) programs: &'a Path,
     /// The `torch` package folder. Its NVIDIA dependencies are in the sibling folder `nvidia`.
     pub(crate) torch: &'a Path,
