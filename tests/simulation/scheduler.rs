@@ -10,11 +10,11 @@ mod scenarios;
 
 use std::collections::BTreeMap;
 
+use convoy_bench::{ModelCluster, ModelJob};
 use convoy_common::ids::{JobId, NodeId, UserName};
 use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
 use convoy_state_machine::Command;
 use convoy_state_machine::command::Resize;
-use convoy_testbed::{ModelCluster, ModelJob};
 use harness::random::Random;
 
 use crate::record::{CheckResult, Recorder, Violation, catch_panic, violated};

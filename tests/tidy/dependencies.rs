@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::tree::{self, Finding};
 
 /// Each workspace crate, with the workspace crates that it may depend on directly.
-const ALLOWED: [(&str, &[&str]); 41] = [
+const ALLOWED: [(&str, &[&str]); 42] = [
     ("convoy-common", &[]),
     ("convoy-proto", &[]),
     ("convoy-files", &[]),
@@ -210,13 +210,29 @@ const ALLOWED: [(&str, &[&str]); 41] = [
             "convoy-data",
             "convoy-documents",
             "convoy-files",
+            "convoy-output",
+            "convoy-process",
+            "convoy-proto",
+            "convoy-status",
+            "convoy-telemetry",
+        ],
+    ),
+    (
+        "convoy-bench",
+        &[
+            "convoy-access",
+            "convoy-cli",
+            "convoy-client",
+            "convoy-common",
+            "convoy-data",
+            "convoy-files",
             "convoy-network",
             "convoy-output",
             "convoy-process",
             "convoy-proto",
             "convoy-state-machine",
             "convoy-status",
-            "convoy-telemetry",
+            "convoy-testbed",
         ],
     ),
     (
@@ -251,6 +267,7 @@ const ALLOWED: [(&str, &[&str]); 41] = [
     (
         "cluster-tests",
         &[
+            "convoy-bench",
             "convoy-checkpoint",
             "convoy-client",
             "convoy-common",

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use convoy_bench::ModelCluster;
 use convoy_state_machine::command::Resize;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::{Cluster, Command};
-use convoy_testbed::ModelCluster;
 
 use crate::record::{CheckResult, Recorder, violated};
 

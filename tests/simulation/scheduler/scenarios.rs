@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use convoy_bench::{ModelCluster, ModelJob};
 use convoy_common::ids::{JobId, NodeId, UserName};
 use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
 use convoy_state_machine::Command;
 use convoy_state_machine::command::Resize;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::scheduler::JobPlan;
-use convoy_testbed::{ModelCluster, ModelJob};
 
 use super::{RESIZE_MS, gpu_label};
 
