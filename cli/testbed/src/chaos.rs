@@ -22,6 +22,7 @@ mod network;
 mod plot;
 mod record;
 mod report;
+mod scenario;
 mod schedule;
 mod spans;
 mod stall;
@@ -64,7 +65,7 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
             result_file::check(option, file)?;
         }
     }
-    let scenario = job::read_scenario(arguments)?;
+    let scenario = scenario::read_scenario(arguments)?;
     block_on(async {
         // Install signal handlers first, so that Ctrl-C always triggers cleanup.
         let mut interrupts = Interrupts::listen()?;
@@ -89,7 +90,7 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
 
 /// Starts a local cluster for the scenario, or connects to the one named on the command line.
 async fn connect(scenario: &Scenario, arguments: &ChaosArguments) -> anyhow::Result<ChaosDriver> {
-    let is_local = job::starts_cluster(scenario, arguments);
+    let is_local = scenario::starts_cluster(scenario, arguments);
     let Some(size) = scenario.cluster.filter(|_| is_local) else {
         return Ok(ChaosDriver::new(arguments.coordinators.caller()?, None));
     };
@@ -123,7 +124,9 @@ impl ChaosRun {
         let job = match &arguments.job {
             Some(job) => job.clone(),
             None => {
-                let spec = job::upload_inputs(scenario, driver, arguments.plain, &screen).await?;
+                let (caller, local) = (&driver.caller, driver.local.as_ref());
+                let spec =
+                    job::upload_inputs(scenario, caller, local, arguments.plain, &screen).await?;
                 let workers = scenario.job.workers;
                 if scenario.replaces_disks() {
                     screen.print_line(

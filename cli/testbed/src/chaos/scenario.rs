@@ -1,0 +1,104 @@
+//! Loads a chaos scenario, and validates it against the command line and the length of its job.
+
+use std::path::Path;
+
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::count;
+use convoy_common::scenario::{FaultSpec, Scenario};
+use convoy_common::spec::JobSpec;
+
+use super::arguments::ChaosArguments;
+use super::job::{EPOCHS, no_job_error};
+
+macro_rules! built_in {
+    ($($name:literal),*) => {
+        [$(($name, include_str!(concat!("../../../../tests/scenarios/", $name, ".toml")))),*]
+    };
+}
+
+/// Name and text of the scenarios that come with the program.
+const BUILT_IN: &[(&str, &str)] = &built_in!(
+    "disk-full",
+    "disks-replaced",
+    "leader-lost",
+    "node-cut-off",
+    "nodes-replaced",
+    "slow-link",
+    "transfer-broken",
+    "urgent-job",
+    "workers-killed"
+);
+
+/// Reads the scenario, applies command-line overrides and validates it.
+pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenario> {
+    let mut scenario = find_scenario(&arguments.scenario)?;
+    if arguments.short {
+        scenario = scenario.shortened();
+    }
+    scenario.seed = arguments.seed.unwrap_or(scenario.seed);
+    if arguments.job.is_none() {
+        // Validate before starting a cluster.
+        let epochs = match &scenario.job.spec {
+            Some(spec) if !spec.exists() => {
+                let reason = format!("job.spec: there is no file {}", spec.display());
+                return Err(UsageError(reason).into());
+            }
+            Some(spec) => {
+                convoy_documents::read_unresolved::<JobSpec>(spec)?
+                    .training
+                    .epochs
+            }
+            None => EPOCHS,
+        };
+        for fault in &scenario.fault {
+            check_reachable(fault, scenario.job.epochs.unwrap_or(epochs), None)?;
+        }
+    }
+    let has_job = arguments.job.is_some() || scenario.job.spec.is_some();
+    if !has_job && !starts_cluster(&scenario, arguments) {
+        return Err(no_job_error());
+    }
+    if scenario.replaces_disks() && !starts_cluster(&scenario, arguments) {
+        let reason = "replace_disk deletes the files of nodes, so it needs the scenario's own cluster: write a [cluster], and leave out --attach and --job";
+        return Err(UsageError(reason.to_owned()).into());
+    }
+    Ok(scenario)
+}
+
+/// The file at this path, or else the built-in scenario of this name.
+fn find_scenario(path: &Path) -> anyhow::Result<Scenario> {
+    if path.exists() && !path.is_dir() {
+        return convoy_documents::read(path);
+    }
+    if let Some((name, text)) = BUILT_IN.iter().find(|(name, _)| path == Path::new(name)) {
+        return Ok(Scenario::parse(text, name)?);
+    }
+    let names = Vec::from_iter(BUILT_IN.iter().map(|(name, _)| *name)).join(", ");
+    let path = path.display();
+    Err(UsageError(format!(
+        "there is no scenario {path}: name a TOML file, or one of {names}"
+    ))
+    .into())
+}
+
+/// Rejects a fault scheduled after the job's last epoch or, if known, its last step.
+pub(super) fn check_reachable(
+    fault: &FaultSpec,
+    epochs: u32,
+    steps: Option<u64>,
+) -> Result<(), UsageError> {
+    let (unit, at, end) = match (fault.at_epoch, fault.at_step, steps) {
+        (Some(at), ..) if at > epochs => ("epoch", at.into(), epochs.into()),
+        (_, Some(at), Some(steps)) if at > steps => ("step", at, steps),
+        _ => return Ok(()),
+    };
+    Err(UsageError(format!(
+        "the fault with at_{unit} = {at} would never happen: the job has {}; lower it, or raise job.epochs",
+        count(end, unit)
+    )))
+}
+
+/// Whether the scenario runs on a local cluster that this process starts.
+pub(super) fn starts_cluster(scenario: &Scenario, arguments: &ChaosArguments) -> bool {
+    scenario.cluster.is_some() && !arguments.attach && arguments.job.is_none()
+}
