@@ -38,6 +38,16 @@ pub(super) enum Subject {
     Coordinator(u64),
 }
 
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Worker(id) => write!(f, "worker {id}"),
+            Self::Node(name) => f.write_str(name),
+            Self::Coordinator(id) => write!(f, "coordinator {id}"),
+        }
+    }
+}
+
 /// A concrete action that implements a fault.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum FaultCommand {
@@ -61,16 +71,11 @@ pub(super) struct FaultTarget {
 impl FaultTarget {
     /// The subject, if the command kills an agent or a coordinator.
     pub(super) fn killed_subject(&self) -> Option<&Subject> {
-        let is_kill = match &self.command {
-            FaultCommand::Node(_, fault) => matches!(fault, NodeFault::KillAgent(_)),
-            FaultCommand::Coordinator(_, fault) => matches!(fault, CoordinatorFault::Kill(_)),
-            FaultCommand::Drain(_)
-            | FaultCommand::EndDrain(_)
-            | FaultCommand::ReplaceDisk(_)
-            | FaultCommand::StartNode
-            | FaultCommand::CutLink(_)
-            | FaultCommand::UrgentJob { .. } => false,
-        };
+        let is_kill = matches!(
+            self.command,
+            FaultCommand::Node(_, NodeFault::KillAgent(_))
+                | FaultCommand::Coordinator(_, CoordinatorFault::Kill(_))
+        );
         self.subject.as_ref().filter(|_| is_kill)
     }
 }
@@ -175,40 +180,23 @@ fn select_workers<'a>(
         .workers
         .iter()
         .filter(|worker| worker.gone.is_none() && worker.pid > 0 && worker.state != "exited");
-    let (training, joining): (Vec<_>, Vec<_>) = live.partition(|worker| worker.state == "training");
-    match (fault.target, fault.rank) {
-        (Target::AllWorkers, _) if training.is_empty() => Err("no worker trains".to_owned()),
-        (Target::AllWorkers, _) => Ok([training, joining].concat()),
+    let (mut training, mut joining): (Vec<_>, Vec<_>) =
+        live.partition(|worker| worker.state == "training");
+    let worker = match (fault.target, fault.rank) {
+        (Target::AllWorkers, _) if training.is_empty() => return Err("no worker trains".to_owned()),
+        (Target::AllWorkers, _) => return Ok([training, joining].concat()),
         (Target::Newcomer, _) => {
-            let joining = match snapshot.job.generation {
-                0 => Vec::new(),
-                _ => joining,
-            };
-            pick(joining, draw, "worker that gets ready to join").map(|chosen| vec![chosen])
+            // The workers of the first generation are not newcomers.
+            joining.retain(|_| snapshot.job.generation > 0);
+            pick(joining, draw, "worker that gets ready to join")?
         }
-        (
-            Target::Worker
-            | Target::Node
-            | Target::Source
-            | Target::Receiver
-            | Target::Leader
-            | Target::Follower,
-            Some(rank),
-        ) => {
-            let with_rank = training.into_iter().filter(|worker| worker.rank == rank);
-            pick(with_rank.collect(), 0, &format!("worker of rank {rank}"))
-                .map(|chosen| vec![chosen])
+        (_, Some(rank)) => {
+            training.retain(|worker| worker.rank == rank);
+            pick(training, 0, &format!("worker of rank {rank}"))?
         }
-        (
-            Target::Worker
-            | Target::Node
-            | Target::Source
-            | Target::Receiver
-            | Target::Leader
-            | Target::Follower,
-            None,
-        ) => pick(training, draw, "worker that trains").map(|chosen| vec![chosen]),
-    }
+        (_, None) => pick(training, draw, "worker that trains")?,
+    };
+    Ok(vec![worker])
 }
 
 fn target_worker(
@@ -242,20 +230,10 @@ fn select_nodes(
 ) -> Result<Vec<NodeId>, String> {
     let names = match fault.target {
         Target::Node => {
-            let is_free =
-                |node: &v1::NodeView| fault.action != Action::Drain || node.drains.is_none();
-            let is_candidate = |node: &&v1::NodeView| {
-                let requested = fault.node.as_ref();
-                node.lost.is_none()
-                    && is_free(node)
-                    && requested.is_none_or(|name| name.as_str() == node.node_id)
-            };
-            let alive = snapshot.nodes.iter().filter(is_candidate);
-            vec![
-                pick(alive.collect(), draw, "such node that is alive")?
-                    .node_id
-                    .clone(),
-            ]
+            let candidates = live_nodes(fault, snapshot)
+                .filter(|node| fault.action != Action::Drain || node.drains.is_none());
+            let node = pick(candidates.collect(), draw, "such node that is alive")?;
+            vec![node.node_id.clone()]
         }
         Target::Source => vec![transfer_nodes(&snapshot.job)?.0],
         Target::Receiver => vec![transfer_nodes(&snapshot.job)?.1],
@@ -270,6 +248,16 @@ fn select_nodes(
         }
     };
     names.iter().map(|name| node_id(name)).collect()
+}
+
+/// The nodes that are not lost; only the one that `fault` names, if it names one.
+fn live_nodes<'a>(
+    fault: &FaultSpec,
+    snapshot: &'a ClusterSnapshot,
+) -> impl Iterator<Item = &'a v1::NodeView> {
+    let requested = fault.node.as_ref().map(NodeId::as_str);
+    let alive = snapshot.nodes.iter().filter(|node| node.lost.is_none());
+    alive.filter(move |node| requested.is_none_or(|name| name == node.node_id))
 }
 
 fn node_id(name: &str) -> Result<NodeId, String> {
@@ -334,13 +322,9 @@ fn target_node(
 
 /// Commands that clear the faults on the named node, or on all live nodes.
 fn clear_node_faults(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Vec<FaultTarget> {
-    let is_candidate = |node: &&v1::NodeView| {
-        let requested = fault.node.as_ref();
-        // The previous fault may have killed the agent, which also ends its faults.
-        let is_gone = node.lost.is_some() || (fault.at_start && node.silent_ms.is_none());
-        !is_gone && requested.is_none_or(|name| name.as_str() == node.node_id)
-    };
-    let nodes = snapshot.nodes.iter().filter(is_candidate);
+    // The previous fault may have killed the agent, which also ends its faults.
+    let nodes =
+        live_nodes(fault, snapshot).filter(|node| !fault.at_start || node.silent_ms.is_some());
     let ids = nodes.filter_map(|node| node_id(&node.node_id).ok());
     ids.map(|node| FaultTarget {
         subject: Some(Subject::Node(node.to_string())),
@@ -380,19 +364,9 @@ fn urgent_job(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Result<FaultTarg
 }
 
 /// Existing drains are left to their owners to end.
-fn is_draining(node: &NodeId, cluster: &ClusterSnapshot) -> bool {
-    let mut nodes = cluster.nodes.iter();
-    nodes.any(|cluster| cluster.node_id == node.as_str() && cluster.drains.is_some())
-}
-
-impl fmt::Display for Subject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Worker(id) => write!(f, "worker {id}"),
-            Self::Node(name) => f.write_str(name),
-            Self::Coordinator(id) => write!(f, "coordinator {id}"),
-        }
-    }
+fn is_draining(node: &NodeId, snapshot: &ClusterSnapshot) -> bool {
+    let mut nodes = snapshot.nodes.iter();
+    nodes.any(|view| view.node_id == node.as_str() && view.drains.is_some())
 }
 
 /// The source and the receiver of an input that one node fetches from another.
