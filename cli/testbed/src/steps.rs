@@ -17,10 +17,6 @@ use crate::timeline::{StepCompletion, UnixMicros};
 pub(crate) const LOG_FILTER: &str = "info,convoy::step=trace";
 /// The message before a step's fields; see `worker/src/replica/training.rs`.
 const LOG_MESSAGE: &str = "step completed ";
-/// For a year that starts in March.
-const DAYS_BEFORE_MONTH: [u64; 12] = [0, 31, 61, 92, 122, 153, 184, 214, 245, 275, 306, 337];
-/// Counted from 1 March of year 0.
-const DAYS_BEFORE_1970: u64 = 719_468;
 
 /// How a process writes its steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,31 +167,10 @@ impl FileCursor {
     }
 }
 
-/// Parses `2026-11-24T05:09:00.123456Z`, using Howard Hinnant's "chrono-Compatible Low-Level Date
-/// Algorithms".
+/// Parses `2026-11-24T05:09:00.123456Z`. Whole seconds would be too coarse to time a step.
 fn parse_timestamp(text: &str) -> Option<UnixMicros> {
-    let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
-    let (clock, fraction) = time.split_once('.')?;
-    let numbers = |text: &str, separator| {
-        let numbers: Vec<u64> = text
-            .split(separator)
-            .map_while(|n| n.parse().ok())
-            .collect();
-        <[u64; 3]>::try_from(numbers).ok()
-    };
-    let ([year, month, day], [hour, minute, second]) = (numbers(date, '-')?, numbers(clock, ':')?);
-    if fraction.len() != 6 || !(1..=12).contains(&month) || year == 0 {
-        return None;
-    }
-    // Years that begin with March end with the leap day.
-    let (year, since_march) = (year - u64::from(month <= 2), (month + 9) % 12);
-    let days_of_years = 365 * year + year / 4 - year / 100 + year / 400;
-    let days = days_of_years + DAYS_BEFORE_MONTH[since_march as usize] + day.checked_sub(1)?;
-    let days = days.checked_sub(DAYS_BEFORE_1970)?;
-    let seconds = ((days * 24 + hour) * 60 + minute) * 60 + second;
-    Some(UnixMicros(
-        seconds * 1_000_000 + fraction.parse::<u64>().ok()?,
-    ))
+    let time = humantime::parse_rfc3339(text).ok()?;
+    text.contains('.').then(|| time.into())
 }
 
 #[cfg(test)]

@@ -14,8 +14,7 @@ pub struct UnixMicros(pub u64);
 impl UnixMicros {
     /// The wall-clock time, comparable with the timestamps in local logs.
     pub fn now() -> Self {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH);
-        Self(since.map_or(0, |since| since.as_micros() as u64))
+        SystemTime::now().into()
     }
 
     /// `self - earlier` in seconds; may be negative.
@@ -26,6 +25,13 @@ impl UnixMicros {
     /// `seconds` may be negative.
     pub fn add_seconds(self, seconds: f64) -> Self {
         Self(self.0.saturating_add_signed((seconds * 1e6) as i64))
+    }
+}
+
+impl From<SystemTime> for UnixMicros {
+    fn from(time: SystemTime) -> Self {
+        let since = time.duration_since(UNIX_EPOCH);
+        Self(since.map_or(0, |since| since.as_micros() as u64))
     }
 }
 

@@ -1,8 +1,8 @@
 //! Records the machine and start time of a benchmark for its report.
 
 use std::fs;
-use std::time::{SystemTime, UNIX_EPOCH};
 
+use convoy_cli::timestamps::{now_unix_ms, utc};
 use serde::Serialize;
 
 /// The load average above which the machine counts as busy. A core that was just in use still
@@ -26,9 +26,6 @@ pub(super) struct Machine {
 impl Machine {
     pub(super) fn detect() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-        let seconds = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |since| since.as_secs());
         Self {
             cpu: cpu_model(&read("/proc/cpuinfo")),
             cores: std::thread::available_parallelism().map_or(1, usize::from),
@@ -37,7 +34,7 @@ impl Machine {
                 .next()
                 .and_then(|load| load.parse().ok()),
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
-            date: format_utc(seconds),
+            date: utc(now_unix_ms()),
         }
     }
 
@@ -63,34 +60,14 @@ fn cpu_model(cpuinfo: &str) -> String {
     model.unwrap_or_else(|| "unknown CPU".to_owned())
 }
 
-/// Formats as `2026-11-24T05:09:00Z`, using Howard Hinnant's "chrono-Compatible Low-Level Date
-/// Algorithms".
-fn format_utc(unix_seconds: u64) -> String {
-    let (days, seconds) = (unix_seconds / 86_400, unix_seconds % 86_400);
-    let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 {
-        month_from_march + 3
-    } else {
-        month_from_march - 9
-    };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn dates_are_right_around_leap_days() {
-        let dates = [0, 951_782_399, 951_782_400, 951_868_800, 1_795_496_940].map(format_utc);
+        let dates = [0, 951_782_399, 951_782_400, 951_868_800, 1_795_496_940]
+            .map(|seconds| utc(1_000 * seconds));
         assert_eq!(
             dates,
             [
