@@ -1,11 +1,10 @@
 //! Confidence intervals for the medians of measurements.
 
-use convoy_testbed::statistics::Spread;
-use serde::Serialize;
+use convoy_testbed::statistics::{median, ratios, sorted};
 
 /// A median with its distribution-free 95 % confidence interval, bounded by two order statistics.
 /// Fewer than six values can't reach that confidence, and give the full range.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct ConfidenceInterval {
     pub(crate) median: f64,
     pub(crate) low: f64,
@@ -18,9 +17,8 @@ const ALPHA: f64 = 0.05;
 impl ConfidenceInterval {
     /// `None` if `values` is empty.
     pub(crate) fn from_values(values: &[f64]) -> Option<Self> {
-        let median = Spread::from_values(values)?.median;
-        let mut sorted = values.to_vec();
-        sorted.sort_by(f64::total_cmp);
+        let median = median(values)?;
+        let sorted = sorted(values.iter().copied());
         let trim = trim_count(sorted.len());
         Some(Self {
             median,
@@ -31,13 +29,16 @@ impl ConfidenceInterval {
 
     /// The interval of the per-round ratios.
     pub(crate) fn from_ratios(numerators: &[f64], denominators: &[f64]) -> Option<Self> {
-        let ratios: Vec<f64> = numerators
-            .iter()
-            .zip(denominators)
-            .map(|(a, b)| a / b)
-            .collect();
-        Self::from_values(&ratios)
+        Self::from_values(&ratios(numerators, denominators))
     }
+}
+
+/// The table cell `1.25 [1.10 - 1.31]` for the interval of the per-round ratios; empty without any.
+pub(crate) fn format_ratio(numerators: &[f64], denominators: &[f64]) -> String {
+    let interval = ConfidenceInterval::from_ratios(numerators, denominators);
+    interval.map_or_else(String::new, |ConfidenceInterval { median, low, high }| {
+        format!("{median:.2} [{low:.2} - {high:.2}]")
+    })
 }
 
 /// How many of `count` sorted values the interval excludes at each end. The number of values below

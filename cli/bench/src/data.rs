@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use comfy_table::Cell;
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec};
@@ -15,9 +14,9 @@ use convoy_data::{
 use convoy_output::{eprint_line, print_line};
 use convoy_testbed::bench::arguments::developer::DataArguments;
 use convoy_testbed::bench::python::{self, StderrMode};
-use convoy_testbed::bench::report::{BenchReport, format_ratio, table_with_headers};
+use convoy_testbed::bench::report::{BenchReport, table_with_headers};
 use convoy_testbed::scratch_folder::ScratchFolder;
-use convoy_testbed::statistics::{Spread, rotation};
+use convoy_testbed::statistics::{Spread, median, rotation};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -196,14 +195,10 @@ fn table(outcomes: &[Outcome]) -> comfy_table::Table {
             }
         };
         let rates = &outcome.images_per_second;
-        let rate = Spread::from_values(rates).map_or(f64::NAN, |rate| rate.median);
+        let rate = median(rates).unwrap_or(f64::NAN);
         let ratio = fastest.and_then(|fastest| Spread::from_ratios(rates, fastest));
-        let ratio = ratio.map_or_else(String::new, format_ratio);
-        table.add_row([
-            Cell::new(name),
-            Cell::new(format!("{rate:.0}")),
-            Cell::new(ratio),
-        ]);
+        let ratio = ratio.map_or_else(String::new, |ratio| ratio.to_string());
+        table.add_row([name, &format!("{rate:.0}"), &ratio]);
     }
     table
 }

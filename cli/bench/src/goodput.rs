@@ -23,7 +23,7 @@ use convoy_testbed::certificates::Security;
 use convoy_testbed::hosts::Hosts;
 use convoy_testbed::scratch_folder::ScratchFolder;
 use convoy_testbed::small_job::SyntheticDataset;
-use convoy_testbed::statistics::{Spread, quantile};
+use convoy_testbed::statistics::{Spread, median, quantile, sorted};
 use convoy_testbed::timeline::UnixMicros;
 use serde::Serialize;
 use serde_json::json;
@@ -205,11 +205,9 @@ impl GoodputResults {
         let kill: Vec<_> = rounds.iter().flat_map(|round| &round.killed).collect();
         let startup_seconds = kill.iter().filter_map(|kill| kill.start_cpu_seconds);
         let contention = startup_seconds.sum::<f64>() / (disturbed_seconds * cores as f64);
-        let mut recovery_seconds: Vec<f64> = kill
+        let recovery_seconds = kill
             .iter()
-            .filter_map(|kill| net_recovery_seconds(timeline, kill.at))
-            .collect();
-        recovery_seconds.sort_by(f64::total_cmp);
+            .filter_map(|kill| net_recovery_seconds(timeline, kill.at));
         Self {
             cores,
             disturbed_seconds,
@@ -218,15 +216,14 @@ impl GoodputResults {
             undisturbed_rate: undisturbed,
             disturbed_rate: disturbed,
             contention,
-            recovery_seconds,
+            recovery_seconds: sorted(recovery_seconds),
         }
     }
 }
 
 fn net_recovery_seconds(timeline: &Timeline, at: UnixMicros) -> Option<f64> {
     let recovery = timeline.recovery(at)?;
-    let step = Spread::from_values(&timeline.step_seconds(recovery.members))?;
-    Some(recovery.seconds - step.median)
+    Some(recovery.seconds - median(&timeline.step_seconds(recovery.members))?)
 }
 
 fn table(results: &GoodputResults) -> String {
@@ -240,32 +237,24 @@ fn table(results: &GoodputResults) -> String {
     let percent = |share: f64| format!("{:.1} %", share * 100.0);
     let rate = |rates: &[f64]| format_spread(rates, |rate| format!("{rate:.0}"));
     let recovery = |share| format!("{:.0} ms", quantile(&results.recovery_seconds, share) * 1e3);
-    let corrected = 1.0 / (1.0 - results.contention);
-    let corrected: Vec<f64> = results
-        .goodput
-        .iter()
-        .map(|share| share * corrected)
-        .collect();
-    for (label, value) in [
-        ("undisturbed, samples/s", rate(&results.undisturbed_rate)),
-        ("with kills, samples/s", rate(&results.disturbed_rate)),
-        ("goodput", format_spread(&results.goodput, percent)),
-        (
-            "processor time of starting processes",
-            percent(results.contention),
-        ),
-        (
-            "goodput without that contention",
-            format_spread(&corrected, percent),
-        ),
-        (
+    let correction = 1.0 / (1.0 - results.contention);
+    let corrected = Vec::from_iter(results.goodput.iter().map(|share| share * correction));
+    let (contention, corrected) = (
+        percent(results.contention),
+        format_spread(&corrected, percent),
+    );
+    table.add_rows([
+        ["undisturbed, samples/s", &rate(&results.undisturbed_rate)],
+        ["with kills, samples/s", &rate(&results.disturbed_rate)],
+        ["goodput", &format_spread(&results.goodput, percent)],
+        ["processor time of starting processes", &contention],
+        ["goodput without that contention", &corrected],
+        [
             "a kill, until the next step less a step: p50",
-            recovery(0.5),
-        ),
-        ("max", recovery(1.0)),
-    ] {
-        table.add_row([label, &value]);
-    }
+            &recovery(0.5),
+        ],
+        ["max", &recovery(1.0)],
+    ]);
     let kills = count(results.kills as u64, "kill");
     let cores = count(results.cores as u64, "core");
     let seconds = results.disturbed_seconds;

@@ -15,7 +15,7 @@ use convoy_state_machine::Command;
 use convoy_state_machine::command::Resize;
 use convoy_testbed::bench::arguments::developer::QueueArguments;
 use convoy_testbed::bench::report::{BenchReport, table_with_headers};
-use convoy_testbed::statistics::quantile;
+use convoy_testbed::statistics::{quantile, sorted};
 use serde::Serialize;
 use serde_json::json;
 
@@ -72,8 +72,7 @@ pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
         .plans
         .iter()
         .filter(|(queue_length, _)| 10 * queue_length >= 9 * results.longest_queue);
-    let mut decisions_ms = Vec::from_iter(longest.map(|(_, ms)| *ms));
-    decisions_ms.sort_by(f64::total_cmp);
+    let decisions_ms = sorted(longest.map(|(_, ms)| *ms));
     print_line(table(&results, &entries, &decisions_ms));
     report.write(json!({"benchmark": "queue", "slots": arguments.slots, "figures": results, "decisions_ms": decisions_ms}))
 }
@@ -222,11 +221,9 @@ fn table(results: &QueueResults, entries: &[TraceEntry], decisions_ms: &[f64]) -
         .map(grouped)
         .join(", ");
     let mut table = table_with_headers(&["", &format!("{} jobs", grouped(entries.len() as u64))]);
-    for row in [
-        [
-            "mean from submission to end, min",
-            &format!("{:.0}", results.minutes.iter().sum::<f64>() / jobs),
-        ],
+    let mean = format!("{:.0}", results.minutes.iter().sum::<f64>() / jobs);
+    table.add_rows([
+        ["mean from submission to end, min", &mean],
         [
             "mean in the trace, without waiting, min",
             &format!("{trace_mean:.0}"),
@@ -238,8 +235,6 @@ fn table(results: &QueueResults, entries: &[TraceEntry], decisions_ms: &[f64]) -
             "a decision at that length, ms: median, 99 %, most",
             &decision,
         ],
-    ] {
-        table.add_row(row);
-    }
+    ]);
     table.to_string()
 }

@@ -22,7 +22,8 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::elastic::{BATCH, DATA_SHARDS, write_dataset};
-use turn::{JoinSample, RecoverySample, TurnContext, TurnOutcome, WorkerFault};
+use crate::timeline::Join;
+use turn::{RecoverySample, TurnContext, TurnOutcome, WorkerFault};
 
 const WORKERS: usize = 3;
 /// Enough to survive the loss of one.
@@ -112,7 +113,7 @@ impl CompetitorResults {
         self.turns.iter().flat_map(|turn| &turn.disturbed)
     }
 
-    fn joins(&self) -> impl Iterator<Item = &JoinSample> {
+    fn joins(&self) -> impl Iterator<Item = &Join> {
         self.turns.iter().flat_map(|turn| &turn.joined)
     }
 }

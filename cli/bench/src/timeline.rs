@@ -2,8 +2,9 @@
 
 use std::ops::Range;
 
-use convoy_testbed::statistics::Spread;
+use convoy_testbed::statistics::median;
 use convoy_testbed::timeline::{GroupStep, StepCompletion, UnixMicros, group_steps};
+use serde::Serialize;
 
 /// The recovery from a fault.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -15,11 +16,13 @@ pub(crate) struct Recovery {
 }
 
 /// Step times around a change to a larger group.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct Join {
     /// The longest interval between consecutive steps near the change.
+    #[serde(rename = "longest_step_seconds")]
     pub(crate) longest_seconds: f64,
     /// The median step time of the old or the new group size, whichever is slower.
+    #[serde(rename = "median_step_seconds")]
     pub(crate) median_seconds: f64,
 }
 
@@ -106,8 +109,7 @@ impl Timeline {
 
     /// Every change to a larger group that continued from the previous group's step.
     pub(crate) fn joins(&self) -> Vec<Join> {
-        let median =
-            |members| Spread::from_values(&self.step_seconds(members)).map(|spread| spread.median);
+        let median = |members| median(&self.step_seconds(members));
         let mut joins = Vec::new();
         for (index, pair) in self.steps.windows(2).enumerate() {
             let (before, after) = (pair[0], pair[1]);

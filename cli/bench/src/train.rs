@@ -16,7 +16,7 @@ use convoy_testbed::bench::arguments::developer::{ModelArgument, TrainArguments}
 use convoy_testbed::bench::group::{StepBreakdown, TurnResult};
 use convoy_testbed::bench::python::{self, Python, StderrMode};
 use convoy_testbed::bench::report::BenchReport;
-use convoy_testbed::statistics::{Spread, rotation, slowest};
+use convoy_testbed::statistics::{median, rotation, slowest};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -166,18 +166,17 @@ async fn measure(
         .collect();
     for round in 0..arguments.common.rounds.get() {
         for competitor_index in rotation(outcomes.len(), round as usize) {
-            let competitor_results = &mut outcomes[competitor_index];
-            let turn = competitor_results
+            let outcome = &mut outcomes[competitor_index];
+            let turn = outcome
                 .contender
                 .turn_request(steps, warm_up_steps(arguments));
             let results = groups.run_turn(competitor_index, &turn).await?;
-            competitor_results.record_turn(results);
+            outcome.record_turn(results);
         }
         eprint_line(format_args!("round {} done", round + 1));
     }
-    for (index, competitor_results) in outcomes.iter_mut().enumerate().filter(|_| arguments.memory)
-    {
-        competitor_results.peak_bytes = groups.peak_bytes(index);
+    for (index, outcome) in outcomes.iter_mut().enumerate().filter(|_| arguments.memory) {
+        outcome.peak_bytes = groups.peak_bytes(index);
     }
     let metadata = groups.metadata();
     groups.shutdown().await?;
@@ -227,7 +226,7 @@ impl CompetitorResults {
     }
 
     fn median(&self) -> f64 {
-        Spread::from_values(&self.round_seconds).map_or(f64::NAN, |spread| spread.median)
+        median(&self.round_seconds).unwrap_or(f64::NAN)
     }
 }
 
@@ -238,7 +237,7 @@ fn fastest(
 ) -> Option<&CompetitorResults> {
     outcomes
         .iter()
-        .filter(|competitor_results| predicate(&competitor_results.contender))
+        .filter(|outcome| predicate(&outcome.contender))
         .min_by(|a, b| a.median().total_cmp(&b.median()))
 }
 

@@ -15,7 +15,7 @@ use convoy_testbed::bench::report::{BenchReport, table_with_headers};
 use convoy_testbed::certificates::Security;
 use convoy_testbed::hosts::Hosts;
 use convoy_testbed::scratch_folder::ScratchFolder;
-use convoy_testbed::statistics::{Spread, quantile, rotation};
+use convoy_testbed::statistics::{median, quantile, rotation, sorted};
 use convoy_testbed::timeline::UnixMicros;
 use serde::Serialize;
 use serde_json::json;
@@ -66,9 +66,8 @@ pub(super) async fn run(arguments: &WatchersArguments) -> anyhow::Result<()> {
         }
     }
     let [baseline, watched] = &turns;
-    let median =
-        |turn: &Turn| Spread::from_values(&turn.step_seconds).map_or(0.0, |steps| steps.median);
-    let medians = |turns: &[Turn]| turns.iter().map(median).collect::<Vec<f64>>();
+    let turn_median = |turn: &Turn| median(&turn.step_seconds).unwrap_or(0.0);
+    let medians = |turns: &[Turn]| turns.iter().map(turn_median).collect::<Vec<f64>>();
     let slowdown = ConfidenceInterval::from_ratios(&medians(watched), &medians(baseline));
     let slowdown = slowdown.context("no step was measured")?;
     print_line(table(baseline, watched, slowdown));
@@ -120,70 +119,38 @@ fn step_intervals(job: &mut ElasticJob, span: &Range<UnixMicros>) -> anyhow::Res
 }
 
 fn table(baseline: &[Turn], watched: &[Turn], slowdown: ConfidenceInterval) -> String {
-    let sorted_samples = |turns: &[Turn], metric: fn(&Turn) -> Vec<f64>| {
-        let mut values: Vec<f64> = turns.iter().flat_map(metric).collect();
-        values.sort_by(f64::total_cmp);
-        values
-    };
-    let ms = |turns, metric, share| {
-        format!(
-            "{:.2} ms",
-            quantile(&sorted_samples(turns, metric), share) * 1e3
-        )
-    };
-    let mean = |turns: &[Turn], metric: fn(&Turn) -> f64| {
-        turns.iter().map(metric).sum::<f64>() / turns.len().max(1) as f64
-    };
-    let step = |turn: &Turn| turn.step_seconds.clone();
-    let latency = |turn: &Turn| turn.load_stats.latency_seconds.clone();
-    let cores = |turn: &Turn| turn.coordinator_cores;
+    let steps = |turns: &[Turn]| sorted(turns.iter().flat_map(|turn| turn.step_seconds.clone()));
+    let cores = |turns: &[Turn]| mean(turns.iter().map(|turn| turn.coordinator_cores));
+    let ms = |sorted: &[f64], share| format!("{:.2} ms", quantile(sorted, share) * 1e3);
     let mut table = table_with_headers(&["", "nobody looks", "watched"]);
-    let rows = [
-        (
-            "a step, p50",
-            ms(baseline, step, 0.5),
-            ms(watched, step, 0.5),
-        ),
-        (
-            "a step, p99",
-            ms(baseline, step, 0.99),
-            ms(watched, step, 0.99),
-        ),
-        (
-            "processors of the coordinator",
-            format!("{:.2}", mean(baseline, cores)),
-            format!("{:.2}", mean(watched, cores)),
-        ),
-        (
-            "answers a second",
-            "-".to_owned(),
-            format!(
-                "{:.0}",
-                mean(watched, |turn| turn.load_stats.answers_per_second)
-            ),
-        ),
-        ("an answer, p50", "-".to_owned(), ms(watched, latency, 0.5)),
-        ("an answer, p99", "-".to_owned(), ms(watched, latency, 0.99)),
-        (
-            "messages of streams a second",
-            "-".to_owned(),
-            format!(
-                "{:.0}",
-                mean(watched, |turn| turn.load_stats.messages_per_second)
-            ),
-        ),
-        (
-            "requests and streams that failed",
-            "-".to_owned(),
-            format!(
-                "{:.0}",
-                mean(watched, |turn| turn.load_stats.failures as f64)
-            ),
-        ),
-    ];
-    for (label, baseline, watched) in rows {
-        table.add_row([label, &baseline, &watched]);
+    for (label, share) in [("a step, p50", 0.5), ("a step, p99", 0.99)] {
+        table.add_row([
+            label,
+            &ms(&steps(baseline), share),
+            &ms(&steps(watched), share),
+        ]);
+    }
+    let [idle, busy] = [baseline, watched].map(|turns| format!("{:.2}", cores(turns)));
+    table.add_row(["processors of the coordinator", &idle, &busy]);
+    let loads = || watched.iter().map(|turn| &turn.load_stats);
+    let latencies = sorted(loads().flat_map(|load| load.latency_seconds.clone()));
+    let average = |metric: fn(&LoadStats) -> f64| format!("{:.0}", mean(loads().map(metric)));
+    let messages = average(|load| load.messages_per_second);
+    let failures = average(|load| load.failures as f64);
+    for (label, value) in [
+        ("answers a second", average(|load| load.answers_per_second)),
+        ("an answer, p50", ms(&latencies, 0.5)),
+        ("an answer, p99", ms(&latencies, 0.99)),
+        ("messages of streams a second", messages),
+        ("requests and streams that failed", failures),
+    ] {
+        table.add_row([label, "-", &value]);
     }
     let ConfidenceInterval { low, median, high } = slowdown;
     format!("{table}\nwatched steps take {median:.3} [{low:.3} - {high:.3}] of the time (aim 1.01)")
+}
+
+fn mean(values: impl ExactSizeIterator<Item = f64>) -> f64 {
+    let count = values.len().max(1);
+    values.sum::<f64>() / count as f64
 }

@@ -1,5 +1,7 @@
 //! Statistics for benchmark results: medians, ranges and quantiles.
 
+use std::fmt;
+
 use serde::Serialize;
 
 /// The median and range of a sample.
@@ -13,8 +15,7 @@ pub struct Spread {
 impl Spread {
     /// `None` if `values` is empty.
     pub fn from_values(values: &[f64]) -> Option<Self> {
-        let mut sorted = values.to_vec();
-        sorted.sort_by(f64::total_cmp);
+        let sorted = sorted(values.iter().copied());
         let (min, max) = (*sorted.first()?, *sorted.last()?);
         let middle = sorted.len() / 2;
         let median = if sorted.len().is_multiple_of(2) {
@@ -27,13 +28,35 @@ impl Spread {
 
     /// The spread of the per-round ratios. Pairing by round cancels noise that both sides share.
     pub fn from_ratios(numerators: &[f64], denominators: &[f64]) -> Option<Self> {
-        let ratios: Vec<f64> = numerators
-            .iter()
-            .zip(denominators)
-            .map(|(a, b)| a / b)
-            .collect();
-        Self::from_values(&ratios)
+        Self::from_values(&ratios(numerators, denominators))
     }
+}
+
+/// Formats as `1.25 [1.10 - 1.31]`.
+impl fmt::Display for Spread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.2} [{:.2} - {:.2}]", self.median, self.min, self.max)
+    }
+}
+
+/// In ascending order.
+pub fn sorted(values: impl IntoIterator<Item = f64>) -> Vec<f64> {
+    let mut sorted = Vec::from_iter(values);
+    sorted.sort_by(f64::total_cmp);
+    sorted
+}
+
+/// `None` if `values` is empty.
+pub fn median(values: &[f64]) -> Option<f64> {
+    Spread::from_values(values).map(|spread| spread.median)
+}
+
+/// Divides element by element.
+pub fn ratios(numerators: &[f64], denominators: &[f64]) -> Vec<f64> {
+    let pairs = numerators.iter().zip(denominators);
+    pairs
+        .map(|(numerator, denominator)| numerator / denominator)
+        .collect()
 }
 
 /// The nearest-rank quantile for a `fraction` from 0 to 1; 0 if `sorted` is empty.

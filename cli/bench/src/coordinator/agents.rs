@@ -13,7 +13,6 @@ use convoy_proto::v1::agent_directive::Directive;
 use convoy_proto::v1::agent_report::Report;
 use convoy_proto::v1::agents_client::AgentsClient;
 use convoy_proto::{PROTOCOL_VERSION, v1};
-use convoy_testbed::statistics::quantile;
 use futures::{StreamExt, stream};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -48,12 +47,6 @@ pub(super) struct AgentLoadResults {
     /// From the submission of jobs that need every agent to the arrival of each agent's directive,
     /// ascending.
     pub(super) directive_seconds: Vec<f64>,
-}
-
-impl AgentLoadResults {
-    pub(super) fn directive_p99_seconds(&self) -> f64 {
-        quantile(&self.directive_seconds, 0.99)
-    }
 }
 
 type ReportSender = mpsc::Sender<v1::AgentReport>;

@@ -1,17 +1,13 @@
 //! Formats the coordinator benchmark's results as tables.
 
-use comfy_table::Table;
 use convoy_cli::formatting::{count, grouped};
 use convoy_testbed::bench::report::table_with_headers;
-use convoy_testbed::statistics::Spread;
+use convoy_testbed::statistics::{Spread, median, quantile};
 
 use super::agents::AgentLoadResults;
 use super::load::Operation;
-use super::{Case, FailoverGaps, Measurements, Row, VALUE_BYTES};
-use crate::confidence::ConfidenceInterval;
-
-/// Selects the per-round values of one metric.
-type MetricAccessor = fn(&Measurements) -> &[f64];
+use super::{Case, FailoverGaps, Row, VALUE_BYTES, *};
+use crate::confidence::format_ratio;
 
 /// The label of a case, such as `64 writers`.
 pub(super) fn name(case: Case) -> String {
@@ -27,30 +23,26 @@ pub(super) fn rows(rows: &[Row]) -> String {
     let mut table = table_with_headers(&["", "", "Convoy", "etcd", "better by [95 %]"]);
     for row in rows {
         let label = case_name(row.operation == "write", row.clients);
+        let (convoy, etcd) = (&row.convoy, row.etcd.clone().unwrap_or_default());
+        let mut add_row = |unit: &str, convoy: &[f64], etcd: &[f64], factor: String| {
+            table.add_row([
+                &label,
+                unit,
+                &format_median(convoy),
+                &format_median(etcd),
+                &factor,
+            ]);
+        };
         // With one client, the throughput adds nothing to the median latency.
         if row.clients > 1 {
-            let ratio = row
-                .etcd
-                .as_ref()
-                .and_then(|etcd| ConfidenceInterval::from_ratios(&row.convoy.rate, &etcd.rate));
-            add_row(
-                &mut table,
-                row,
-                &label,
-                "answers/s",
-                |measurements| &measurements.rate,
-                ratio,
-            );
+            let factor = format_ratio(&convoy.rate, &etcd.rate);
+            add_row("answers/s", &convoy.rate, &etcd.rate, factor);
         }
-        let times: [(&str, MetricAccessor); 2] = [
-            ("p50, us", |measurements| &measurements.p50_us),
-            ("p99, us", |measurements| &measurements.p99_us),
-        ];
-        for (unit, values) in times {
-            let ratio = row.etcd.as_ref().and_then(|etcd| {
-                ConfidenceInterval::from_ratios(values(etcd), values(&row.convoy))
-            });
-            add_row(&mut table, row, &label, unit, values, ratio);
+        for (unit, convoy, etcd) in [
+            ("p50, us", &convoy.p50_us, &etcd.p50_us),
+            ("p99, us", &convoy.p99_us, &etcd.p99_us),
+        ] {
+            add_row(unit, convoy, etcd, format_ratio(etcd, convoy));
         }
     }
     format!(
@@ -58,35 +50,16 @@ pub(super) fn rows(rows: &[Row]) -> String {
     )
 }
 
-fn add_row(
-    table: &mut Table,
-    row: &Row,
-    label: &str,
-    unit: &str,
-    values: MetricAccessor,
-    ratio: Option<ConfidenceInterval>,
-) {
-    let median = |measurements: &Measurements| {
-        let spread = Spread::from_values(values(measurements));
-        spread.map_or_else(String::new, |spread| grouped(spread.median.round() as u64))
-    };
-    let etcd = row.etcd.as_ref().map_or_else(String::new, median);
-    let ratio = ratio.map_or_else(String::new, |ratio| {
-        format!("{:.2} [{:.2} - {:.2}]", ratio.median, ratio.low, ratio.high)
-    });
-    table.add_row([label, unit, &median(&row.convoy), &etcd, &ratio]);
+fn format_median(values: &[f64]) -> String {
+    median(values).map_or_else(String::new, |median| grouped(median.round() as u64))
 }
 
 /// The time without acknowledged writes after a leader is killed.
 pub(super) fn gaps(gaps: &FailoverGaps) -> String {
     let mut table = table_with_headers(&["", "median, s", "worst, s"]);
     for (label, gaps) in [("Convoy", &gaps.convoy), ("etcd", &gaps.etcd)] {
-        if let Some(spread) = Spread::from_values(gaps) {
-            let (median, worst) = (
-                format!("{:.3}", spread.median),
-                format!("{:.3}", spread.max),
-            );
-            table.add_row([label, &median, &worst]);
+        if let Some(Spread { median, max, .. }) = Spread::from_values(gaps) {
+            table.add_row([label, &format!("{median:.3}"), &format!("{max:.3}")]);
         }
     }
     let kills = count(gaps.convoy.len() as u64, "kill");
@@ -118,28 +91,22 @@ pub(super) fn storm(results: &super::storm::StormResults) -> String {
 /// The leader's load and directive latency with thousands of agents.
 pub(super) fn agents(results: &AgentLoadResults) -> String {
     let mut table = table_with_headers(&["", ""]);
-    let spread = Spread::from_values(&results.directive_seconds);
     let ms = |seconds: f64| format!("{:.0} ms", seconds * 1e3);
     table.add_row(["cores", &format!("{:.3}", results.cores)]);
     let mib = results.resident_bytes >> 20;
     table.add_row(["memory", &format!("{mib} MiB")]);
     table.add_row(["all attached", &format!("{:.1} s", results.attach_seconds)]);
-    table.add_row([
-        "a directive has reached half",
-        &spread.map_or_else(String::new, |spread| ms(spread.median)),
-    ]);
-    table.add_row(["99 %", &ms(results.directive_p99_seconds())]);
-    table.add_row([
-        "all",
-        &spread.map_or_else(String::new, |spread| ms(spread.max)),
-    ]);
+    if let Some(Spread { median, max, .. }) = Spread::from_values(&results.directive_seconds) {
+        table.add_row(["a directive has reached half", &ms(median)]);
+        table.add_row(["99 %", &ms(quantile(&results.directive_seconds, 0.99))]);
+        table.add_row(["all", &ms(max)]);
+    }
     let agents = grouped(results.directive_seconds.len() as u64);
     format!("\nthe leader with {agents} agents, each with a heartbeat every second\n{table}")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
 
     fn measurements(rate: f64) -> Measurements {
         Measurements {

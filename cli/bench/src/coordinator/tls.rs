@@ -8,14 +8,14 @@ use convoy_testbed::bench::arguments::developer::CoordinatorArguments;
 use convoy_testbed::bench::report::{BenchReport, table_with_headers};
 use convoy_testbed::certificates::Security;
 use convoy_testbed::scratch_folder::ScratchFolder;
-use convoy_testbed::statistics::{Spread, rotation};
+use convoy_testbed::statistics::{median, rotation};
 use serde::Serialize;
 use serde_json::json;
 
 use super::convoy_cluster::ConvoyCluster;
 use super::load::{self, Client};
 use super::{Case, cases, ensure_file_limit, failover, storm, table};
-use crate::confidence::ConfidenceInterval;
+use crate::confidence::format_ratio;
 
 const MODES: [Security; 2] = [Security::Plaintext, Security::Tls];
 
@@ -101,20 +101,17 @@ async fn measure(
 
 fn ratio_table(rows: &[Row]) -> String {
     let mut table = table_with_headers(&["", "plaintext, us", "TLS, us", "TLS / plaintext [95 %]"]);
-    for Row {
-        label,
-        plaintext_and_tls_us: [plaintext, tls],
-    } in rows
-    {
-        let median = |times| {
-            Spread::from_values(times)
-                .map_or_else(String::new, |spread| format!("{:.1}", spread.median))
-        };
-        let ratio = ConfidenceInterval::from_ratios(tls, plaintext);
-        let ratio = ratio.map_or_else(String::new, |ratio| {
-            format!("{:.2} [{:.2} - {:.2}]", ratio.median, ratio.low, ratio.high)
-        });
-        table.add_row([label, &median(plaintext), &median(tls), &ratio]);
+    let format_median =
+        |times: &[f64]| median(times).map_or_else(String::new, |median| format!("{median:.1}"));
+    for row in rows {
+        let [plaintext, tls] = &row.plaintext_and_tls_us;
+        let ratio = format_ratio(tls, plaintext);
+        table.add_row([
+            &row.label,
+            &format_median(plaintext),
+            &format_median(tls),
+            &ratio,
+        ]);
     }
     format!("\nmedians of all rounds\n{table}")
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use convoy_output::eprint_line;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::polling::eventually;
-use convoy_testbed::statistics::{Spread, quantile};
+use convoy_testbed::statistics::sorted;
 use convoy_testbed::timeline::UnixMicros;
 use serde::Serialize;
 use tokio::time::sleep;
@@ -35,11 +35,6 @@ pub(super) struct FailoverResults {
     pub(super) after_seconds: Vec<f64>,
     /// How often workers reported waiting for a coordinator.
     pub(super) coordinator_waits: u64,
-}
-
-pub(super) fn median_and_p99(sorted: &[f64]) -> (f64, f64) {
-    let median = Spread::from_values(sorted).map_or(0.0, |spread| spread.median);
-    (median, quantile(sorted, 0.99))
 }
 
 pub(super) async fn measure(
@@ -89,10 +84,7 @@ fn step_times_around(timeline: &Timeline, kills: &[UnixMicros]) -> (Vec<f64>, Ve
         before.extend(timeline.intervals(&(kill.add_seconds(-WINDOW_S)..*kill)));
         after.extend(timeline.intervals(&(*kill..kill.add_seconds(WINDOW_S))));
     }
-    for seconds in [&mut before, &mut after] {
-        seconds.sort_by(f64::total_cmp);
-    }
-    (before, after)
+    (sorted(before), sorted(after))
 }
 
 async fn fetch_coordinator_waits(job: &ElasticJob) -> anyhow::Result<u64> {

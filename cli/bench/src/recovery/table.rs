@@ -2,12 +2,12 @@
 
 use convoy_cli::formatting::count;
 use convoy_testbed::bench::report::table_with_headers;
-use convoy_testbed::statistics::{Spread, quantile};
+use convoy_testbed::statistics::{median, quantile, sorted};
 
-use super::leaders::{FailoverResults, median_and_p99};
+use super::leaders::FailoverResults;
 use super::turn::RecoverySample;
-use super::{Competitor, CompetitorResults};
-use crate::confidence::ConfidenceInterval;
+use super::{Competitor, CompetitorResults, *};
+use crate::confidence::format_ratio;
 
 /// Recovery times, net of the step that has to run anyway.
 pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {
@@ -24,39 +24,26 @@ pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {
     ]);
     let convoy = rows
         .iter()
-        .find(|competitor_results| competitor_results.contender == Competitor::Convoy);
-    for competitor_results in rows {
-        let (costs, totals) = (
-            sorted(net_seconds(competitor_results)),
-            total_seconds(competitor_results),
-        );
-        let ratio = convoy
-            .filter(|convoy| convoy.contender != competitor_results.contender)
-            .and_then(|convoy| ConfidenceInterval::from_ratios(&totals, &total_seconds(convoy)));
-        let steps = competitor_results
+        .find(|results| results.contender == Competitor::Convoy);
+    for results in rows {
+        let costs = sorted(results.recoveries().filter_map(RecoverySample::net_seconds));
+        let totals = total_seconds(results);
+        let convoy = convoy.filter(|convoy| convoy.contender != results.contender);
+        let convoy_totals = convoy.map(total_seconds).unwrap_or_default();
+        let steps = results
             .recoveries()
             .filter(|recovery| recovery.seconds.is_some());
         let steps: Vec<f64> = steps.map(|recovery| recovery.median_step_seconds).collect();
-        let spurious: usize = competitor_results
-            .turns
-            .iter()
-            .map(|turn| turn.spurious_losses)
-            .sum();
+        let spurious: usize = results.turns.iter().map(|turn| turn.spurious_losses).sum();
         table.add_row([
-            competitor_results.contender.name(),
-            format!(
-                "{} of {}",
-                costs.len(),
-                competitor_results.recoveries().count()
-            ),
-            format_ms(&costs, |costs| quantile(costs, 0.5)),
-            format_ms(&costs, |costs| quantile(costs, 0.95)),
-            format_ms(&costs, |costs| quantile(costs, 1.0)),
-            format_ms(&steps, median),
-            format_ms(&totals, median),
-            ratio.map_or_else(String::new, |ratio| {
-                format!("{:.2} [{:.2} - {:.2}]", ratio.median, ratio.low, ratio.high)
-            }),
+            results.contender.name(),
+            format!("{} of {}", costs.len(), results.recoveries().count()),
+            quantile_ms(&costs, 0.5),
+            quantile_ms(&costs, 0.95),
+            quantile_ms(&costs, 1.0),
+            median_ms(&steps),
+            median_ms(&totals),
+            format_ratio(&totals, &convoy_totals),
             spurious.to_string(),
         ]);
     }
@@ -75,22 +62,19 @@ pub(super) fn joins(rows: &[CompetitorResults]) -> Option<String> {
         "longest of 10 around it, of a step: p50",
         "max",
     ]);
-    for competitor_results in rows {
-        let join_stats: Vec<_> = competitor_results.joins().collect();
-        let ratios = join_stats
-            .iter()
-            .map(|join_stats| join_stats.longest_step_seconds / join_stats.median_step_seconds);
-        let ratios = sorted(ratios.collect());
+    for results in rows {
+        let ratios = results
+            .joins()
+            .map(|join| join.longest_seconds / join.median_seconds);
+        let ratios = sorted(ratios);
         if ratios.is_empty() {
             continue;
         }
-        let steps = join_stats
-            .iter()
-            .map(|join_stats| join_stats.median_step_seconds);
+        let steps = results.joins().map(|join| join.median_seconds);
         table.add_row([
-            competitor_results.contender.name(),
-            join_stats.len().to_string(),
-            format_ms(&steps.collect::<Vec<_>>(), median),
+            results.contender.name(),
+            ratios.len().to_string(),
+            median_ms(&steps.collect::<Vec<_>>()),
             format!("{:.2}", quantile(&ratios, 0.5)),
             format!("{:.2}", quantile(&ratios, 1.0)),
         ]);
@@ -105,13 +89,12 @@ pub(super) fn failovers(results: &FailoverResults) -> String {
         ("5 s before", &results.before_seconds),
         ("5 s after", &results.after_seconds),
     ] {
-        let (median, p99) = median_and_p99(seconds);
         let ms = |seconds: f64| format!("{:.1}", seconds * 1e3);
         table.add_row([
             label.to_owned(),
             seconds.len().to_string(),
-            ms(median),
-            ms(p99),
+            ms(median(seconds).unwrap_or(0.0)),
+            ms(quantile(seconds, 0.99)),
         ]);
     }
     let kills = count(u64::from(results.kills), "kill");
@@ -119,42 +102,30 @@ pub(super) fn failovers(results: &FailoverResults) -> String {
     format!("\nsteps around {kills} of the leading coordinator; {waits} for a coordinator\n{table}")
 }
 
-fn net_seconds(competitor_results: &CompetitorResults) -> Vec<f64> {
-    competitor_results
-        .recoveries()
-        .filter_map(RecoverySample::net_seconds)
-        .collect()
-}
-
 /// Recovery times including the step, in fault order so that competitors can be paired.
-fn total_seconds(competitor_results: &CompetitorResults) -> Vec<f64> {
-    competitor_results
+fn total_seconds(results: &CompetitorResults) -> Vec<f64> {
+    results
         .recoveries()
         .filter_map(|recovery| recovery.seconds)
         .collect()
 }
 
-fn sorted(mut seconds: Vec<f64>) -> Vec<f64> {
-    seconds.sort_by(f64::total_cmp);
-    seconds
-}
-
-fn median(seconds: &[f64]) -> f64 {
-    Spread::from_values(seconds).map_or(0.0, |spread| spread.median)
-}
-
-/// Formats `statistic(seconds)` in milliseconds; empty without samples.
-fn format_ms(seconds: &[f64], statistic: impl Fn(&[f64]) -> f64) -> String {
-    match seconds {
+/// Formats a nearest-rank quantile in milliseconds; empty without samples.
+fn quantile_ms(sorted_seconds: &[f64], fraction: f64) -> String {
+    match sorted_seconds {
         [] => String::new(),
-        seconds => format!("{:.0}", statistic(seconds) * 1e3),
+        _ => format!("{:.0}", quantile(sorted_seconds, fraction) * 1e3),
     }
+}
+
+/// Empty without samples.
+fn median_ms(seconds: &[f64]) -> String {
+    median(seconds).map_or_else(String::new, |median| format!("{:.0}", median * 1e3))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::turn::{JoinSample, TurnOutcome, WorkerFault};
-    use super::*;
+    use super::super::turn::{TurnOutcome, WorkerFault};
 
     fn row(competitor: Competitor, seconds: &[Option<f64>]) -> CompetitorResults {
         let samples = seconds.iter().map(|seconds| RecoverySample {
@@ -163,16 +134,16 @@ mod tests {
             members: 2,
             median_step_seconds: 0.050,
         });
-        let mut competitor_results = CompetitorResults::new(competitor, WorkerFault::Killed);
-        competitor_results.turns.push(TurnOutcome {
+        let mut results = CompetitorResults::new(competitor, WorkerFault::Killed);
+        results.turns.push(TurnOutcome {
             disturbed: samples.collect(),
-            joined: vec![JoinSample {
-                longest_step_seconds: 0.075,
-                median_step_seconds: 0.050,
+            joined: vec![Join {
+                longest_seconds: 0.075,
+                median_seconds: 0.050,
             }],
             ..TurnOutcome::default()
         });
-        competitor_results
+        results
     }
 
     #[test]

@@ -12,14 +12,14 @@ use convoy_process::{Signal, signal_process};
 use convoy_testbed::bench::python::Python;
 use convoy_testbed::hosts::Hosts;
 use convoy_testbed::small_job::SyntheticDataset;
-use convoy_testbed::statistics::Spread;
+use convoy_testbed::statistics::median;
 use convoy_testbed::timeline::UnixMicros;
 use serde::Serialize;
 use tokio::time::sleep;
 
 use super::group::WorkerGroup;
 use super::{Competitor, Timeouts, WORKERS};
-use crate::timeline::Timeline;
+use crate::timeline::{Join, Timeline};
 use crate::training_group::{TrainingGroup, wait_for_full_group, wait_until};
 
 /// Steps that the full group completes before a fault, to get past startup effects.
@@ -63,17 +63,10 @@ impl RecoverySample {
     }
 }
 
-/// Step times around the join of a replacement worker.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct JoinSample {
-    pub(super) longest_step_seconds: f64,
-    pub(super) median_step_seconds: f64,
-}
-
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct TurnOutcome {
     pub(super) disturbed: Vec<RecoverySample>,
-    pub(super) joined: Vec<JoinSample>,
+    pub(super) joined: Vec<Join>,
     /// Worker losses that no fault explains. Reported because hasty eviction makes recovery appear
     /// fast.
     #[serde(rename = "unasked_losses")]
@@ -124,7 +117,7 @@ pub(super) async fn run_turn(
                 measure_recovery(&timeline, *worker_index, fault_times.get(number))
             })
             .collect(),
-        joined: measure_joins(&timeline),
+        joined: timeline.joins(),
         spurious_losses: timeline.shrink_count().saturating_sub(fault_times.len()),
         failed: failed.map(|error| format!("{error:#}")),
     })
@@ -150,23 +143,13 @@ fn measure_recovery(
 ) -> RecoverySample {
     let recovery = at.and_then(|at| timeline.recovery(*at));
     let members = recovery.map_or(0, |recovery| recovery.members);
-    let median = Spread::from_values(&timeline.step_seconds(members));
+
     RecoverySample {
         worker_index,
         seconds: recovery.map(|recovery| recovery.seconds),
         members,
-        median_step_seconds: median.map_or(0.0, |median| median.median),
+        median_step_seconds: median(&timeline.step_seconds(members)).unwrap_or(0.0),
     }
-}
-
-fn measure_joins(timeline: &Timeline) -> Vec<JoinSample> {
-    let joins = timeline.joins().into_iter();
-    joins
-        .map(|join| JoinSample {
-            longest_step_seconds: join.longest_seconds,
-            median_step_seconds: join.median_seconds,
-        })
-        .collect()
 }
 
 async fn inject_fault(

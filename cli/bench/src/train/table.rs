@@ -1,12 +1,11 @@
 //! Formats the results of `convoy bench train` for one workload and worker count.
 
-use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{ContentArrangement, Table};
 use convoy_cli::formatting::{count, grouped};
 use convoy_common::spec::Reproducibility;
 use convoy_testbed::bench::group::StepBreakdown;
-use convoy_testbed::bench::report::format_ratio;
-use convoy_testbed::statistics::Spread;
+use convoy_testbed::bench::report::table_with_headers;
+use convoy_testbed::statistics::{Spread, median};
 
 use super::competitor::Framework;
 use super::{BenchCase, CompetitorResults, fastest};
@@ -24,40 +23,27 @@ pub(super) fn table(case: &BenchCase) -> String {
         case.workload.name(),
         case.workload.batch()
     );
-    let mut table = table_with_headers(if case.end_to_end {
+    let mut table = competitor_table(if case.end_to_end {
         END_TO_END_HEADERS
     } else {
         STEP_HEADERS
     });
-    for competitor_results in &case.outcomes {
-        table.add_row(row(case, competitor_results));
+    for outcome in &case.outcomes {
+        add_row(&mut table, outcome, timing_cells(case, outcome));
     }
     let mut text = format!("{title}\n{table}");
     text.extend(case.outcomes.iter().filter_map(repeated_steps_note));
-    if let Some(parts) = breakdown_table(case) {
+    let parts = breakdown_table(case);
+    if !parts.is_empty() {
         text += &format!(
             "\nwhere the time of a step goes: ms, median of all rounds and workers\n{parts}"
         );
     }
-    let mut memory = table_with_headers([
-        "contender",
-        "micro-batches\nper worker",
-        "peak memory of\na worker, MB",
-    ]);
-    for CompetitorResults {
-        contender: competitor,
-        peak_bytes,
-        ..
-    } in &case.outcomes
-    {
-        let row = |bytes: u64| {
-            [
-                competitor.label(),
-                competitor.micro_batches().to_string(),
-                grouped(bytes / 1_000_000),
-            ]
-        };
-        memory.add_rows(peak_bytes.map(row));
+    let mut memory = competitor_table(&["peak memory of\na worker, MB"]);
+    for outcome in &case.outcomes {
+        if let Some(bytes) = outcome.peak_bytes {
+            add_row(&mut memory, outcome, [grouped(bytes / 1_000_000)]);
+        }
     }
     if !memory.is_empty() {
         text += &format!("\n{memory}");
@@ -65,65 +51,61 @@ pub(super) fn table(case: &BenchCase) -> String {
     text
 }
 
-fn repeated_steps_note(competitor_results: &CompetitorResults) -> Option<String> {
-    let (competitor, repeated) = (
-        &competitor_results.contender,
-        competitor_results.repeated_steps,
-    );
+fn repeated_steps_note(outcome: &CompetitorResults) -> Option<String> {
+    let (competitor, repeated) = (&outcome.contender, outcome.repeated_steps);
     (repeated > 0).then(|| {
         format!(
             "\n{}, micro-batches per worker {}: {repeated} of {} steps were computed twice",
             competitor.label(),
             competitor.micro_batches(),
-            competitor_results.step_seconds.iter().flatten().count(),
+            outcome.step_seconds.iter().flatten().count(),
         )
     })
 }
 
-fn table_with_headers<const N: usize>(headers: [&str; N]) -> Table {
-    let mut table = Table::new();
+/// A table whose first two columns identify a competitor, followed by `headers`.
+fn competitor_table(headers: &[&str]) -> Table {
+    let mut table =
+        table_with_headers(&[&["contender", "micro-batches\nper worker"], headers].concat());
+    table.set_content_arrangement(ContentArrangement::Dynamic);
     table
-        .load_style(UTF8_FULL_CONDENSED)
-        .set_content_arrangement(ContentArrangement::Dynamic)
-        .set_header(headers);
-    table
+}
+
+fn add_row(
+    table: &mut Table,
+    outcome: &CompetitorResults,
+    cells: impl IntoIterator<Item = String>,
+) {
+    let competitor = &outcome.contender;
+    let identity = [competitor.label(), competitor.micro_batches().to_string()];
+    table.add_row(identity.into_iter().chain(cells));
 }
 
 /// One row for each competitor that reports the phases of its steps.
-fn breakdown_table(case: &BenchCase) -> Option<Table> {
-    let mut with_breakdown = case
-        .outcomes
-        .iter()
-        .filter(|competitor_results| !competitor_results.parts.is_empty())
-        .peekable();
-    with_breakdown.peek()?;
-    let mut table = table_with_headers(BREAKDOWN_HEADERS);
-    for competitor_results in with_breakdown {
-        let median = |part: fn(&StepBreakdown) -> f64| {
-            let values: Vec<f64> = competitor_results
-                .parts
-                .iter()
-                .map(|step_breakdown| part(step_breakdown) * 1e3)
-                .collect();
-            Spread::from_values(&values)
-                .map_or_else(String::new, |spread| format!("{:.2}", spread.median))
+fn breakdown_table(case: &BenchCase) -> Table {
+    let mut table = competitor_table(BREAKDOWN_HEADERS);
+    for outcome in &case.outcomes {
+        let median_ms = |part: fn(&StepBreakdown) -> f64| {
+            let values = Vec::from_iter(outcome.parts.iter().map(|parts| part(parts) * 1e3));
+            format!("{:.2}", median(&values).unwrap_or(f64::NAN))
         };
-        table.add_row([
-            competitor_results.contender.label(),
-            competitor_results.contender.micro_batches().to_string(),
-            median(|step_breakdown| step_breakdown.data),
-            median(|step_breakdown| step_breakdown.forward),
-            median(|step_breakdown| step_breakdown.backward),
-            median(|step_breakdown| step_breakdown.reduction),
-            median(|step_breakdown| step_breakdown.update),
-        ]);
+        if !outcome.parts.is_empty() {
+            add_row(&mut table, outcome, BREAKDOWN_PARTS.map(median_ms));
+        }
     }
-    Some(table)
+    table
 }
 
-const BREAKDOWN_HEADERS: [&str; 7] = [
-    "contender",
-    "micro-batches\nper worker",
+/// In the order of [`BREAKDOWN_HEADERS`].
+const BREAKDOWN_PARTS: [fn(&StepBreakdown) -> f64; 5] = [
+    |parts| parts.data,
+    |parts| parts.forward,
+    |parts| parts.backward,
+    |parts| parts.reduction,
+    |parts| parts.update,
+];
+
+const BREAKDOWN_HEADERS: &[&str] = &[
     "waiting\nfor data",
     "forward",
     "backward, with\nreduction behind it",
@@ -131,9 +113,7 @@ const BREAKDOWN_HEADERS: [&str; 7] = [
     "update",
 ];
 
-const STEP_HEADERS: [&str; 8] = [
-    "contender",
-    "micro-batches\nper worker",
+const STEP_HEADERS: &[&str] = &[
     "step ms\nmedian",
     "min",
     "max",
@@ -142,9 +122,7 @@ const STEP_HEADERS: [&str; 8] = [
     "time over\nfast",
 ];
 
-const END_TO_END_HEADERS: [&str; 8] = [
-    "contender",
-    "micro-batches\nper worker",
+const END_TO_END_HEADERS: &[&str] = &[
     "images/s\nmedian",
     "min",
     "max",
@@ -153,43 +131,26 @@ const END_TO_END_HEADERS: [&str; 8] = [
     "images/s over\nfast",
 ];
 
-fn row(case: &BenchCase, competitor_results: &CompetitorResults) -> [String; 8] {
-    let cells = if case.end_to_end {
+fn timing_cells(case: &BenchCase, outcome: &CompetitorResults) -> Vec<String> {
+    let spread = if case.end_to_end {
         let batch = f64::from(case.workload.batch());
-        let rates: Vec<f64> = competitor_results
-            .round_seconds
-            .iter()
-            .map(|step| batch / step)
-            .collect();
-        format_spread(&rates, |rate| grouped(rate.round() as u64))
+        let rates = outcome.round_seconds.iter().map(|step| batch / step);
+        format_spread(rates, |rate| grouped(rate.round() as u64))
     } else {
-        let steps: Vec<f64> = competitor_results
-            .step_seconds
-            .iter()
-            .flatten()
-            .map(|step| step * 1e3)
-            .collect();
-        format_spread(&steps, |step| format!("{step:.2}"))
+        let steps_ms = outcome.step_seconds.iter().flatten().map(|step| step * 1e3);
+        format_spread(steps_ms, |step| format!("{step:.2}"))
     };
-    let micro_batches = competitor_results.contender.micro_batches();
-    let equal = ratio_to_pytorch(case, competitor_results, Some(micro_batches));
-    let overall = ratio_to_pytorch(case, competitor_results, None);
-    let text = |ratio: Option<Spread>| ratio.map(format_ratio).unwrap_or_default();
-    let [median, min, max] = cells;
-    [
-        competitor_results.contender.label(),
-        micro_batches.to_string(),
-        median,
-        min,
-        max,
-        text(equal),
-        text(overall),
-        text(ratio_to_fast_mode(case, competitor_results)),
-    ]
+    let ratios = [
+        ratio_to_pytorch(case, outcome, Some(outcome.contender.micro_batches())),
+        ratio_to_pytorch(case, outcome, None),
+        ratio_to_fast_mode(case, outcome),
+    ];
+    let ratios = ratios.map(|ratio| ratio.map_or_else(String::new, |ratio| ratio.to_string()));
+    [spread, ratios].concat()
 }
 
-fn format_spread(values: &[f64], text: impl Fn(f64) -> String) -> [String; 3] {
-    Spread::from_values(values).map_or_else(Default::default, |spread| {
+fn format_spread(values: impl Iterator<Item = f64>, text: impl Fn(f64) -> String) -> [String; 3] {
+    Spread::from_values(&Vec::from_iter(values)).map_or_else(Default::default, |spread| {
         [spread.median, spread.min, spread.max].map(text)
     })
 }

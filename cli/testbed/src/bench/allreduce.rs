@@ -14,7 +14,7 @@ use super::arguments::sizes::size_text;
 use super::group::{ProcessGroup, TurnResult};
 use super::python::Python;
 use super::report;
-use crate::statistics::{Spread, rotation, slowest};
+use crate::statistics::{Spread, median, rotation, slowest};
 
 mod links;
 pub(super) mod nodes;
@@ -175,7 +175,7 @@ impl Row {
 
 impl Measurement {
     fn new(name: &'static str, seconds: Vec<f64>, wrong: u64, processes: u32, bytes: u64) -> Self {
-        let time = Spread::from_values(&seconds).map_or(f64::NAN, |spread| spread.median);
+        let time = median(&seconds).unwrap_or(f64::NAN);
         let algbw_gb_s = bytes as f64 / time / 1e9;
         let others = f64::from(processes - 1);
         Self {

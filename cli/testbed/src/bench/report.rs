@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use super::arguments::{CommonArguments, FileArguments};
 use super::machine::Machine;
 use super::python::Python;
-use crate::statistics::Spread;
 
 /// The environment of a running benchmark, and where its results go.
 pub struct BenchReport {
@@ -80,9 +79,4 @@ pub fn table_with_headers(headers: &[&str]) -> Table {
         .load_style(UTF8_FULL_CONDENSED)
         .set_header(headers.iter().copied());
     table
-}
-
-/// Formats median, minimum and maximum as `1.25 [1.10 - 1.31]`.
-pub fn format_ratio(ratio: Spread) -> String {
-    format!("{:.2} [{:.2} - {:.2}]", ratio.median, ratio.min, ratio.max)
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::spans::Spans;
 use super::targeting::Subject;
-use crate::statistics::quantile;
+use crate::statistics::{quantile, sorted};
 use crate::timeline::{GroupStep, StepCompletion, UnixMicros, group_steps};
 
 /// Agents and coordinators respond before applying a fault that would silence them, and apply it
@@ -70,11 +70,7 @@ pub(super) struct Percentiles {
 impl Percentiles {
     /// Ignores faults that no step followed; `None` if that leaves none.
     pub(super) fn from_recoveries(recoveries: &[Recovery]) -> Option<Self> {
-        let mut seconds: Vec<f64> = recoveries
-            .iter()
-            .filter_map(|entry| entry.seconds)
-            .collect();
-        seconds.sort_by(f64::total_cmp);
+        let seconds = sorted(recoveries.iter().filter_map(|entry| entry.seconds));
         (!seconds.is_empty()).then(|| Self {
             p50: quantile(&seconds, 0.5),
             p90: quantile(&seconds, 0.9),

@@ -2,7 +2,6 @@
 
 use std::fmt::Write;
 
-use super::super::report::format_ratio;
 use super::{Measurement, Row};
 
 /// One line for each size.
@@ -20,7 +19,7 @@ pub(super) fn table(rows: &[Row]) -> String {
         for measurement in &row.competitors {
             let _ = write!(text, " {}", result_columns(measurement));
         }
-        let ratio = row.ratio.map(|ratio| format!("  {}", format_ratio(ratio)));
+        let ratio = row.ratio.map(|ratio| format!("  {ratio}"));
         let _ = writeln!(text, "{}", ratio.unwrap_or_default());
     }
     text
