@@ -24,7 +24,7 @@ use convoy_testbed::bench::arguments::developer::CoordinatorArguments;
 use convoy_testbed::bench::report::BenchReport;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::scratch_folder::ScratchFolder;
-use convoy_testbed::statistics::rotation;
+use convoy_testbed::statistics::{quantile, rotation};
 use serde::Serialize;
 use serde_json::json;
 use tonic::transport::Endpoint;
@@ -50,6 +50,12 @@ struct Case {
     connections: usize,
 }
 
+const ONE_WRITER: Case = Case {
+    operation: Operation::Write,
+    clients: 1,
+    connections: 1,
+};
+
 /// One competitor's results for a case, with one entry per round.
 #[derive(Clone, Debug, Default, Serialize)]
 struct Measurements {
@@ -61,8 +67,8 @@ struct Measurements {
 impl Measurements {
     fn add(&mut self, turn: &TurnResult) {
         self.rate.push(turn.rate);
-        self.p50_us.push(turn.p50_us());
-        self.p99_us.push(turn.p99_us());
+        self.p50_us.push(quantile(&turn.latencies_us, 0.5));
+        self.p99_us.push(quantile(&turn.latencies_us, 0.99));
     }
 }
 
@@ -147,11 +153,16 @@ fn cases(arguments: &CoordinatorArguments) -> Vec<Case> {
         clients: clients as usize,
         connections: connections.min(clients as usize),
     };
-    let mut cases = vec![case(Operation::Write, 1)];
+    let mut cases = vec![ONE_WRITER];
     let writers = arguments.writers.iter();
     cases.extend(writers.map(|writers| case(Operation::Write, *writers)));
     cases.push(case(Operation::Read, arguments.readers));
     cases
+}
+
+fn max_clients(arguments: &CoordinatorArguments) -> usize {
+    let writers = arguments.writers.iter().copied();
+    writers.fold(arguments.readers, u32::max) as usize
 }
 
 async fn start(
@@ -159,10 +170,8 @@ async fn start(
     etcd_binary: Option<EtcdBinary>,
     folder: &ScratchFolder,
 ) -> anyhow::Result<Competitors> {
-    let mut convoy = ConvoyCluster::start(folder.path(), Security::Plaintext).await?;
-    let writers = arguments.writers.iter().copied();
-    let max_clients = writers.chain([arguments.readers]).max().unwrap_or(1) as usize;
-    convoy.prepare(max_clients).await?;
+    let max_clients = max_clients(arguments);
+    let convoy = ConvoyCluster::start(folder.path(), Security::Plaintext, max_clients).await?;
     let etcd = match etcd_binary {
         None => None,
         Some(etcd_binary) => Some(Etcd::start(etcd_binary, folder.path()).await?),
@@ -262,8 +271,10 @@ impl Competitors {
     ) -> anyhow::Result<TurnResult> {
         let mut tries = 1;
         loop {
-            self.convoy.coordinators.check()?;
-            self.etcd.as_ref().map_or(Ok(()), Etcd::check)?;
+            self.convoy.coordinators.members.check()?;
+            self.etcd
+                .as_ref()
+                .map_or(Ok(()), |etcd| etcd.members.check())?;
             if clients.len() < case.clients {
                 *clients = self.clients(index, case.clients, case.connections).await?;
             }

@@ -10,7 +10,7 @@ use convoy_process::sibling_binary;
 use convoy_proto::v1;
 
 use crate::certificates::{Security, Signer};
-use crate::child_process::ChildProcess;
+use crate::child_process::{ChildProcess, Replicas};
 use crate::coordinator_files::CoordinatorFiles;
 use crate::hosts::Host;
 use crate::polling::eventually;
@@ -26,7 +26,7 @@ pub struct LocalCoordinators {
     host: Host,
     folder: PathBuf,
     addresses: Vec<SocketAddr>,
-    members: Vec<Option<ChildProcess>>,
+    pub members: Replicas,
     caller: Caller,
     /// `None` without TLS.
     pub signer: Option<Signer>,
@@ -54,14 +54,14 @@ impl LocalCoordinators {
             host: host.clone(),
             folder: folder.to_owned(),
             addresses,
-            members: Vec::new(),
+            members: Replicas::default(),
             caller: Caller::new(endpoints),
             signer,
         };
         for index in 0..count {
             coordinators.write_config(index, extra_config)?;
-            let child_process = coordinators.start_member(index, &["--create-cluster"])?;
-            coordinators.members.push(Some(child_process));
+            let process = coordinators.start_member(index, &["--create-cluster"])?;
+            coordinators.members.0.push(Some(process));
         }
         coordinators.leader().await?;
         if let Some(signer) = &coordinators.signer {
@@ -100,15 +100,6 @@ impl LocalCoordinators {
         files.write_config(self.addresses[index], &settings, peers)
     }
 
-    /// # Errors
-    /// If a coordinator has exited unexpectedly.
-    pub fn check(&self) -> anyhow::Result<()> {
-        self.members
-            .iter()
-            .flatten()
-            .try_for_each(ChildProcess::check)
-    }
-
     pub fn endpoints(&self) -> &Endpoints {
         self.caller.endpoints()
     }
@@ -122,7 +113,7 @@ impl LocalCoordinators {
     pub async fn leader(&self) -> anyhow::Result<usize> {
         let coordinators = CoordinatorsClient::new(self.caller());
         let leader = eventually("a coordinator to lead", START_TIMEOUT, async || {
-            self.check()?;
+            self.members.check()?;
             let status = coordinators.status().await.ok();
             let leader_status =
                 status.filter(|status| status.role() == v1::CoordinatorRole::Leader);
@@ -134,25 +125,17 @@ impl LocalCoordinators {
     /// The leader's address and process.
     pub async fn leader_process(&self) -> anyhow::Result<(SocketAddr, &ChildProcess)> {
         let index = self.leader().await?;
-        let child_process = self.members.get(index).and_then(Option::as_ref);
-        let child_process =
-            child_process.with_context(|| format!("coordinator {} was stopped", index + 1))?;
-        Ok((self.addresses[index], child_process))
-    }
-
-    pub fn kill(&mut self, index: usize) -> anyhow::Result<()> {
-        match self.members[index].take() {
-            Some(child_process) => child_process.kill(),
-            None => Ok(()),
-        }
+        let process = self.members.0.get(index).and_then(Option::as_ref);
+        let process = process.with_context(|| format!("coordinator {} was stopped", index + 1))?;
+        Ok((self.addresses[index], process))
     }
 
     /// The index and exit reason of each coordinator that is not running.
     pub(crate) fn exited(&self) -> Vec<(usize, anyhow::Error)> {
-        let members = self.members.iter().enumerate();
-        let exited = members.filter_map(|(index, child_process)| {
-            let result = match child_process {
-                Some(child_process) => child_process.check(),
+        let members = self.members.0.iter().enumerate();
+        let exited = members.filter_map(|(index, process)| {
+            let result = match process {
+                Some(process) => process.check(),
                 None => Err(anyhow!("coordinator {} was stopped", index + 1)),
             };
             Some((index, result.err()?))
@@ -162,7 +145,7 @@ impl LocalCoordinators {
 
     /// Restarts an exited coordinator without waiting for it.
     pub(crate) fn respawn(&mut self, index: usize) -> anyhow::Result<()> {
-        self.members[index] = Some(self.start_member(index, &[])?);
+        self.members.0[index] = Some(self.start_member(index, &[])?);
         Ok(())
     }
 
@@ -171,7 +154,7 @@ impl LocalCoordinators {
         self.respawn(index)?;
         let coordinators = CoordinatorsClient::new(self.caller());
         eventually("a coordinator to catch up", START_TIMEOUT, async || {
-            self.check()?;
+            self.members.check()?;
             let Ok(status) = coordinators.status().await else {
                 return Ok(None);
             };

@@ -40,13 +40,27 @@ pub(super) struct Client {
 }
 
 impl ConvoyCluster {
-    /// Starts the coordinators with their data in `folder`, and waits for a leader.
-    pub(super) async fn start(folder: &Path, security: Security) -> anyhow::Result<Self> {
-        Ok(Self {
+    /// Starts the coordinators with their data in `folder`. Submits enough jobs for `clients`
+    /// writers, plus one for readers; none of them ever gets a worker.
+    pub(super) async fn start(
+        folder: &Path,
+        security: Security,
+        clients: usize,
+    ) -> anyhow::Result<Self> {
+        convoy_files::ensure_folder(folder)?;
+        let mut cluster = Self {
             coordinators: LocalCoordinators::start(&Host::local(), folder, MEMBERS, security, "")
                 .await?,
             jobs: Vec::new(),
-        })
+        };
+        let jobs = JobsClient::new(cluster.caller());
+        for _ in 0..=clients.div_ceil(ANNOTATIONS_PER_JOB) {
+            cluster.jobs.push(jobs.submit(spec_json(1), 1).await?);
+        }
+        let mut writer = cluster.clients(1, 1).await?.remove(0);
+        writer.job.clone_from(&writer.read_job);
+        writer.write().await?;
+        Ok(cluster)
     }
 
     /// A client that discovers the leader in the normal way.
@@ -54,20 +68,8 @@ impl ConvoyCluster {
         self.coordinators.caller()
     }
 
-    /// Submits enough jobs for `clients` writers, plus one for readers. None of them ever gets a
-    /// worker.
-    pub(super) async fn prepare(&mut self, clients: usize) -> anyhow::Result<()> {
-        let jobs = JobsClient::new(self.caller());
-        for _ in 0..=clients.div_ceil(ANNOTATIONS_PER_JOB) {
-            self.jobs.push(jobs.submit(spec_json(1), 1).await?);
-        }
-        let mut writer = self.clients(1, 1).await?.remove(0);
-        writer.job.clone_from(&writer.read_job);
-        writer.write().await
-    }
-
     /// Creates `count` clients that share `connections` connections to the leader. `count` must not
-    /// exceed the number passed to `prepare`.
+    /// exceed the number passed to `start`.
     pub(super) async fn clients(
         &self,
         count: usize,

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
-use convoy_testbed::child_process::{ChildProcess, free_addresses};
+use anyhow::{Context, anyhow, bail, ensure};
+use convoy_testbed::child_process::{ChildProcess, Replicas, free_addresses};
 use convoy_testbed::polling::eventually;
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -30,13 +30,13 @@ pub(super) struct EtcdBinary {
     pub(super) version: String,
 }
 
-/// A running etcd cluster. A killed member is `None`.
+/// A running etcd cluster.
 pub(super) struct Etcd {
     program: EtcdBinary,
     folder: PathBuf,
     client_addresses: Vec<SocketAddr>,
     peer_addresses: Vec<SocketAddr>,
-    members: Vec<Option<ChildProcess>>,
+    pub(super) members: Replicas,
 }
 
 /// One writer or reader.
@@ -81,11 +81,11 @@ impl Etcd {
             folder: folder.to_owned(),
             peer_addresses: addresses.split_off(MEMBERS),
             client_addresses: addresses,
-            members: Vec::new(),
+            members: Replicas::default(),
         };
         for index in 0..MEMBERS {
-            let child_process = etcd.start_member(index)?;
-            etcd.members.push(Some(child_process));
+            let process = etcd.start_member(index)?;
+            etcd.members.0.push(Some(process));
         }
         etcd.leader().await?;
         Ok(etcd)
@@ -121,19 +121,12 @@ impl Etcd {
         ChildProcess::start(&name(index), &command, &log)
     }
 
-    pub(super) fn check(&self) -> anyhow::Result<()> {
-        self.members
-            .iter()
-            .flatten()
-            .try_for_each(ChildProcess::check)
-    }
-
     /// Waits until a member reports that it is the leader, and returns its index.
     pub(super) async fn leader(&self) -> anyhow::Result<usize> {
         eventually("an etcd to lead", START_TIMEOUT, async || {
-            self.check()?;
+            self.members.check()?;
             for (index, address) in self.client_addresses.iter().enumerate() {
-                if self.members.get(index).is_none_or(Option::is_none) {
+                if self.members.0.get(index).is_none_or(Option::is_none) {
                     continue;
                 }
                 if let Ok(status) = status(*address).await
@@ -147,19 +140,12 @@ impl Etcd {
         .await
     }
 
-    pub(super) fn kill(&mut self, index: usize) -> anyhow::Result<()> {
-        match self.members[index].take() {
-            Some(child_process) => child_process.kill(),
-            None => Ok(()),
-        }
-    }
-
     /// Restarts a killed member and waits until it has caught up with the leader.
     pub(super) async fn restart(&mut self, index: usize) -> anyhow::Result<()> {
-        self.members[index] = Some(self.start_member(index)?);
+        self.members.0[index] = Some(self.start_member(index)?);
         let leader = self.client_addresses[self.leader().await?];
         eventually("an etcd to catch up", START_TIMEOUT, async || {
-            self.check()?;
+            self.members.check()?;
             let statuses = (
                 status(leader).await,
                 status(self.client_addresses[index]).await,
@@ -167,7 +153,7 @@ impl Etcd {
             let (Ok(leader), Ok(other)) = statuses else {
                 return Ok(None);
             };
-            Ok((other.applied() >= leader.applied()).then_some(()))
+            Ok((other.raft_applied_index >= leader.raft_applied_index).then_some(()))
         })
         .await
     }
@@ -218,12 +204,11 @@ impl Client {
     /// Does a linearizable read of this client's key. Fails if the key was never written.
     pub(super) async fn read(&mut self) -> anyhow::Result<()> {
         let value_bytes = self.kv.get(self.key.clone()).await?;
-        if value_bytes == VALUE_BYTES {
-            return Ok(());
-        }
-        Err(anyhow!(
+        ensure!(
+            value_bytes == VALUE_BYTES,
             "etcd's value has {value_bytes} bytes, {VALUE_BYTES} were written"
-        ))
+        );
+        Ok(())
     }
 }
 

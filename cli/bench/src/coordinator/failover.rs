@@ -38,7 +38,7 @@ pub(super) async fn measure_convoy(convoy: &mut ConvoyCluster) -> anyhow::Result
         }
         anyhow::Ok(())
     });
-    let gap = longest_gap(acks, writer, || convoy.coordinators.kill(leader)).await?;
+    let gap = longest_gap(acks, writer, || convoy.coordinators.members.kill(leader)).await?;
     convoy.coordinators.restart(leader).await?;
     Ok(gap)
 }
@@ -59,7 +59,7 @@ pub(super) async fn measure_etcd(etcd: &mut Etcd) -> anyhow::Result<f64> {
             }
         }
     });
-    let gap = longest_gap(acks, writer, || etcd.kill(leader)).await?;
+    let gap = longest_gap(acks, writer, || etcd.members.kill(leader)).await?;
     etcd.restart(leader).await?;
     Ok(gap)
 }

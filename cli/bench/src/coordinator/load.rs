@@ -3,10 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use convoy_testbed::statistics::quantile;
+use convoy_testbed::bench::arguments::developer::CoordinatorArguments;
+use convoy_testbed::statistics::rotation;
 use tokio::task::JoinSet;
 
-use super::{convoy_cluster, etcd};
+use super::convoy_cluster::ConvoyCluster;
+use super::{Case, convoy_cluster, etcd};
 
 pub(super) enum Client {
     Convoy(convoy_cluster::Client),
@@ -25,16 +27,6 @@ pub(super) struct TurnResult {
     pub(super) rate: f64,
     /// Request latencies in ascending order.
     pub(super) latencies_us: Vec<f64>,
-}
-
-impl TurnResult {
-    pub(super) fn p50_us(&self) -> f64 {
-        quantile(&self.latencies_us, 0.5)
-    }
-
-    pub(super) fn p99_us(&self) -> f64 {
-        quantile(&self.latencies_us, 0.99)
-    }
 }
 
 impl Client {
@@ -86,4 +78,26 @@ pub(super) async fn run_turn(
         rate: latencies_us.len() as f64 / seconds,
         latencies_us,
     })
+}
+
+/// Lets two clusters take turns, each time with new clients. Returns the turns of each.
+pub(super) async fn take_turns(
+    clusters: &[ConvoyCluster; 2],
+    case: Case,
+    arguments: &CoordinatorArguments,
+) -> anyhow::Result<[Vec<TurnResult>; 2]> {
+    let duration = Duration::from_millis(arguments.turn_ms.into());
+    let mut turns = [Vec::new(), Vec::new()];
+    // Round 0 is a warm-up that allocates memory.
+    for round in 0..=arguments.rounds.get() as usize {
+        for index in rotation(clusters.len(), round) {
+            let clients = clusters[index]
+                .clients(case.clients, case.connections)
+                .await?;
+            let mut clients = clients.into_iter().map(Client::Convoy).collect();
+            let turn = run_turn(&mut clients, case.operation, duration).await?;
+            turns[index].extend((round > 0).then_some(turn));
+        }
+    }
+    Ok(turns)
 }

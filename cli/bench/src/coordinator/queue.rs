@@ -10,16 +10,15 @@ use convoy_testbed::bench::arguments::developer::CoordinatorArguments;
 use convoy_testbed::bench::report::{BenchReport, table_with_headers};
 use convoy_testbed::certificates::Security;
 use convoy_testbed::scratch_folder::ScratchFolder;
-use convoy_testbed::statistics::{quantile, rotation};
+use convoy_testbed::statistics::{quantile, sorted};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::convoy_cluster::{ConvoyCluster, spec_json};
-use super::load::{self, Client, Operation};
-use super::{agents, ensure_file_limit};
+use super::load;
+use super::{ONE_WRITER, agents, ensure_file_limit};
 
-const CLUSTER_NAMES: [&str; 2] = ["idle", "full"];
 const JOBS_PER_NODE: usize = 10;
 /// Slots per node, and also workers per job.
 const SLOTS: u32 = 8;
@@ -34,20 +33,18 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let report = BenchReport::without_python(arguments.rounds.get(), &arguments.file)?;
     let nodes = waiting_jobs / JOBS_PER_NODE;
-    ensure_file_limit(u32::try_from(CLUSTER_NAMES.len() * nodes)?)?;
+    ensure_file_limit(u32::try_from(2 * nodes)?)?;
     let folder = ScratchFolder::create(&arguments.data_dir, "bench-queue")?;
-    let (mut clusters, mut sessions) = (Vec::new(), Vec::new());
-    for name in CLUSTER_NAMES {
-        let data_dir = folder.path().join(name);
-        convoy_files::ensure_folder(&data_dir)?;
-        let mut convoy = ConvoyCluster::start(&data_dir, Security::Plaintext).await?;
-        convoy.prepare(1).await?;
+    let start =
+        async |name| ConvoyCluster::start(&folder.path().join(name), Security::Plaintext, 1).await;
+    let clusters = [start("idle").await?, start("full").await?];
+    let mut sessions = Vec::new();
+    for convoy in &clusters {
         let (address, _) = convoy.coordinators.leader_process().await?;
         let ignore = |stream: tonic::Streaming<_>| async {
             Ok(stream.try_for_each(|_| async { Ok(()) }).await?)
         };
         sessions.push(agents::attach_all(address, nodes, SLOTS, ignore).await?);
-        clusters.push(convoy);
     }
     eprint_line(format_args!("submitting {} jobs", nodes + waiting_jobs));
     let submit = |_| async {
@@ -61,7 +58,9 @@ pub(super) async fn run(
         .await?;
     let filled = timeout(FILL_TIMEOUT, wait_until_full(&clusters[1])).await;
     filled.with_context(|| format!("the cluster was not full after {FILL_TIMEOUT:?}"))??;
-    let latencies_us = measure(&clusters, arguments).await?;
+    let turns = load::take_turns(&clusters, ONE_WRITER, arguments).await?;
+    let latencies_us =
+        turns.map(|turns| sorted(turns.into_iter().flat_map(|turn| turn.latencies_us)));
     for agents in &mut sessions {
         ensure!(
             agents.try_join_next().is_none(),
@@ -88,30 +87,6 @@ async fn wait_until_full(convoy: &ConvoyCluster) -> anyhow::Result<()> {
         sleep(FILL_POLL_PERIOD).await;
     }
     Ok(())
-}
-
-/// Returns each cluster's write latencies in microseconds, in ascending order.
-async fn measure(
-    clusters: &[ConvoyCluster],
-    arguments: &CoordinatorArguments,
-) -> anyhow::Result<[Vec<f64>; 2]> {
-    let duration = Duration::from_millis(arguments.turn_ms.into());
-    let mut latencies_us = [Vec::new(), Vec::new()];
-    // Round 0 is a warm-up that allocates memory.
-    for round in 0..=arguments.rounds.get() as usize {
-        for index in rotation(CLUSTER_NAMES.len(), round) {
-            let clients = clusters[index].clients(1, 1).await?;
-            let mut clients = clients.into_iter().map(Client::Convoy).collect();
-            let turn = load::run_turn(&mut clients, Operation::Write, duration).await?;
-            if round > 0 {
-                latencies_us[index].extend(turn.latencies_us);
-            }
-        }
-    }
-    for latencies in &mut latencies_us {
-        latencies.sort_by(f64::total_cmp);
-    }
-    Ok(latencies_us)
 }
 
 fn table(latencies_us: &[Vec<f64>; 2], nodes: usize, waiting_jobs: usize) -> String {

@@ -1,8 +1,6 @@
 //! Measures the overhead of TLS: two clusters of three coordinators take turns, one with TLS and
 //! one in plaintext.
 
-use std::time::Duration;
-
 use convoy_output::{eprint_line, print_line};
 use convoy_testbed::bench::arguments::developer::CoordinatorArguments;
 use convoy_testbed::bench::report::{BenchReport, table_with_headers};
@@ -13,13 +11,11 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::convoy_cluster::ConvoyCluster;
-use super::load::{self, Client};
-use super::{Case, cases, ensure_file_limit, failover, storm, table};
+use super::load::{self, TurnResult};
+use super::{cases, ensure_file_limit, failover, max_clients, storm, table};
 use crate::confidence::format_ratio;
 
-const MODES: [Security; 2] = [Security::Plaintext, Security::Tls];
-
-/// The time of each round in microseconds, in the order of [`MODES`].
+/// The time of each round in microseconds.
 #[derive(Debug, Serialize)]
 struct Row {
     #[serde(rename = "what")]
@@ -32,25 +28,25 @@ pub(super) async fn run(arguments: &CoordinatorArguments) -> anyhow::Result<()> 
     let report = BenchReport::without_python(arguments.rounds.get(), &arguments.file)?;
     ensure_file_limit(arguments.agents)?;
     let folder = ScratchFolder::create(&arguments.data_dir, "bench-tls")?;
-    let max_clients = cases(arguments)
-        .iter()
-        .map(|case| case.clients)
-        .max()
-        .unwrap_or(1);
-    let mut clusters = Vec::new();
-    for security in MODES {
-        let data_dir = folder.path().join(format!("{security:?}").to_lowercase());
-        convoy_files::ensure_folder(&data_dir)?;
-        let mut convoy = ConvoyCluster::start(&data_dir, security).await?;
-        convoy.prepare(max_clients).await?;
-        clusters.push(convoy);
-    }
+    let start = async |name, security| {
+        ConvoyCluster::start(&folder.path().join(name), security, max_clients(arguments)).await
+    };
+    let mut clusters = [
+        start("plaintext", Security::Plaintext).await?,
+        start("tls", Security::Tls).await?,
+    ];
     let mut rows = Vec::new();
     for case in cases(arguments) {
-        rows.push(measure(&clusters, case, arguments).await?);
+        let turns = load::take_turns(&clusters, case, arguments).await?;
+        let times_us = |turns: Vec<TurnResult>| turns.iter().map(|turn| 1e6 / turn.rate).collect();
+        rows.push(Row {
+            label: format!("{}, for each answer", table::name(case)),
+            plaintext_and_tls_us: turns.map(times_us),
+        });
+        eprint_line(format_args!("{}: done", table::name(case)));
     }
     let mut gaps = [Vec::new(), Vec::new()];
-    for index in (0..arguments.kills as usize).flat_map(|kill| rotation(MODES.len(), kill)) {
+    for index in (0..arguments.kills as usize).flat_map(|kill| rotation(2, kill)) {
         gaps[index].push(1e6 * failover::measure_convoy(&mut clusters[index]).await?);
     }
     rows.push(Row {
@@ -59,9 +55,10 @@ pub(super) async fn run(arguments: &CoordinatorArguments) -> anyhow::Result<()> 
     });
     print_line(ratio_table(&rows));
     // Drop the plaintext cluster, so that it takes no CPU time from the other.
-    let tls_cluster = clusters.into_iter().next_back();
+    let [plaintext, mut convoy] = clusters;
+    drop(plaintext);
     let mut storm = None;
-    if let Some(mut convoy) = tls_cluster.filter(|_| arguments.agents > 0) {
+    if arguments.agents > 0 {
         let results = storm::measure(&mut convoy, arguments.agents as usize).await?;
         print_line(table::storm(&results));
         storm = Some(results);
@@ -72,31 +69,6 @@ pub(super) async fn run(arguments: &CoordinatorArguments) -> anyhow::Result<()> 
         "rows": rows,
         "leader_killed_with_agents": storm,
     }))
-}
-
-async fn measure(
-    clusters: &[ConvoyCluster],
-    case: Case,
-    arguments: &CoordinatorArguments,
-) -> anyhow::Result<Row> {
-    let duration = Duration::from_millis(arguments.turn_ms.into());
-    let mut times = [Vec::new(), Vec::new()];
-    // Round 0 is a warm-up that allocates memory.
-    for round in 0..=arguments.rounds.get() as usize {
-        for index in rotation(MODES.len(), round) {
-            let clients = clusters[index]
-                .clients(case.clients, case.connections)
-                .await?;
-            let mut clients = clients.into_iter().map(Client::Convoy).collect();
-            let turn = load::run_turn(&mut clients, case.operation, duration).await?;
-            times[index].extend((round > 0).then_some(1e6 / turn.rate));
-        }
-    }
-    eprint_line(format_args!("{}: done", table::name(case)));
-    Ok(Row {
-        label: format!("{}, for each answer", table::name(case)),
-        plaintext_and_tls_us: times,
-    })
 }
 
 fn ratio_table(rows: &[Row]) -> String {

@@ -56,7 +56,7 @@ pub(super) async fn measure(
         sleep(SETTLE_TIME + WINDOW).await;
         let leader = job.coordinators.leader().await?;
         kill_times.push(UnixMicros::now());
-        job.coordinators.kill(leader)?;
+        job.coordinators.members.kill(leader)?;
         sleep(WINDOW).await;
         job.coordinators.restart(leader).await?;
         eprint_line(format_args!("{number} of {kills} leaders killed"));

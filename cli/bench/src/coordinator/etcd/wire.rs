@@ -48,7 +48,7 @@ pub(super) struct StatusResponse {
     #[prost(uint64, tag = "4")]
     leader: u64,
     #[prost(uint64, tag = "7")]
-    raft_applied_index: u64,
+    pub(super) raft_applied_index: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -62,11 +62,6 @@ impl StatusResponse {
     pub(super) fn is_leader(&self) -> bool {
         let member_id = self.header.as_ref().map(|header| header.member_id);
         self.leader != 0 && member_id == Some(self.leader)
-    }
-
-    /// The index of the last log entry that the member applied.
-    pub(super) fn applied(&self) -> u64 {
-        self.raft_applied_index
     }
 }
 
