@@ -13,12 +13,13 @@ use convoy_testbed::agents::Node;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::child_process::ChildProcess;
 use convoy_testbed::coordinators::LocalCoordinators;
-use convoy_testbed::hosts::{Host, Hosts};
+use convoy_testbed::hosts::Hosts;
 use convoy_testbed::polling::eventually;
 use convoy_testbed::small_job::{SmallJob, SyntheticDataset};
 use convoy_testbed::steps::{StepFormat, StepReader};
 
 use crate::processes::children;
+use crate::timeline::Timeline;
 use crate::training_group::TrainingGroup;
 
 /// The global batch size.
@@ -77,38 +78,27 @@ impl ElasticJob {
         let jobs = JobsClient::new(coordinators.caller());
         let job = jobs.submit(spec(folder, dataset, config.workers), config.workers);
         let job = job.await.context("the job was not taken")?;
-        let nodes: Vec<_> = (1..=config.workers)
-            .map(|node| format!("node-{node}"))
-            .collect();
-        let logs = nodes.iter().map(|node| {
-            let work_dir = folder.join(node);
-            work_dir.join(job.as_str()).join("logs")
-        });
-        let step_reader = StepReader::new(logs.collect(), StepFormat::Log);
-        let mut elastic = Self {
-            agents: Vec::new(),
+        let (mut agents, mut logs) = (Vec::new(), Vec::new());
+        for index in 0..config.workers as usize {
+            let name = format!("node-{}", index + 1);
+            let node = Node {
+                name: &name,
+                slots: 1,
+                gpus: false,
+                shares_gpus: false,
+                host: hosts.node(index),
+                folder,
+            };
+            agents.push(node.start(&coordinators, &[])?);
+            logs.push(folder.join(name).join(job.as_str()).join("logs"));
+        }
+        Ok(Self {
+            agents,
             coordinators,
             jobs,
             job,
-            steps: step_reader,
-        };
-        for (index, node) in nodes.iter().enumerate() {
-            let agent = elastic.start_agent(hosts.node(index), folder, node)?;
-            elastic.agents.push(agent);
-        }
-        Ok(elastic)
-    }
-
-    fn start_agent(&self, host: &Host, folder: &Path, node: &str) -> anyhow::Result<ChildProcess> {
-        let node = Node {
-            name: node,
-            slots: 1,
-            gpus: false,
-            shares_gpus: false,
-            host,
-            folder,
-        };
-        node.start(&self.coordinators, &[])
+            steps: StepReader::new(logs, StepFormat::Log),
+        })
     }
 
     /// Fetches the job's status from the coordinators.
@@ -122,25 +112,19 @@ impl ElasticJob {
         let Some(agent) = self.agents.get(index) else {
             bail!("there are {} agents, none at {index}", self.agents.len());
         };
-        eventually(
-            "a worker in an agent's slot",
-            WORKER_RESTART_TIMEOUT,
-            async || {
-                let workers = children(agent.pid(), WORKER_NAME)?;
-                match workers[..] {
-                    [worker_pid] => Ok(Some(worker_pid)),
-                    // An exiting worker and its replacement may briefly coexist.
-                    _ => Ok(None),
-                }
-            },
-        )
+        let goal = "a worker in an agent's slot";
+        eventually(goal, WORKER_RESTART_TIMEOUT, async || {
+            // An exiting worker and its replacement may briefly coexist.
+            let workers = children(agent.pid(), WORKER_NAME)?;
+            Ok((workers.len() == 1).then(|| workers[0]))
+        })
         .await
     }
 }
 
 impl TrainingGroup for ElasticJob {
-    fn steps(&mut self) -> &mut StepReader {
-        &mut self.steps
+    fn timeline(&mut self) -> anyhow::Result<Timeline> {
+        Ok(Timeline::from_completions(self.steps.poll()?))
     }
 
     async fn supervise(&mut self) -> anyhow::Result<()> {

@@ -9,7 +9,6 @@
 //! contention is reported separately.
 
 use std::ops::Range;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use comfy_table::Table;
@@ -22,7 +21,6 @@ use convoy_testbed::bench::report::BenchReport;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::hosts::Hosts;
 use convoy_testbed::scratch_folder::ScratchFolder;
-use convoy_testbed::small_job::SyntheticDataset;
 use convoy_testbed::statistics::{Spread, median, quantile, sorted};
 use convoy_testbed::timeline::UnixMicros;
 use serde::Serialize;
@@ -83,7 +81,12 @@ pub(super) async fn run(arguments: &GoodputArguments) -> anyhow::Result<()> {
     let dataset = write_dataset(folder.path())?;
     let interval = Duration::from_secs(u64::from(arguments.every_s));
     let kills = kill_count(arguments.minutes, arguments.every_s);
-    let mut job = start(folder.path(), &dataset).await?;
+    let config = ClusterConfig {
+        security: Security::Plaintext,
+        coordinators: COORDINATORS,
+        workers: WORKERS as u32,
+    };
+    let mut job = ElasticJob::start(&Hosts::local(), folder.path(), &dataset, config).await?;
     let (mut done, mut measured) = (0, Vec::new());
     for round in 0..rounds {
         let end = (u64::from(kills) * (u64::from(round) + 1)).div_ceil(u64::from(rounds)) as u32;
@@ -95,7 +98,7 @@ pub(super) async fn run(arguments: &GoodputArguments) -> anyhow::Result<()> {
         ));
     }
     let after = run_undisturbed(&mut job, interval).await?;
-    let timeline = Timeline::from_completions(job.steps().poll()?);
+    let timeline = job.timeline()?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let results = GoodputResults::from_rounds(&timeline, &measured, &after, cores);
     print_line(table(&results));
@@ -112,15 +115,6 @@ pub(super) async fn run(arguments: &GoodputArguments) -> anyhow::Result<()> {
 
 fn kill_count(minutes: f64, every_s: u32) -> u32 {
     ((minutes * 60.0 / f64::from(every_s)) as u32).max(1)
-}
-
-async fn start(folder: &Path, dataset: &SyntheticDataset) -> anyhow::Result<ElasticJob> {
-    let config = ClusterConfig {
-        security: Security::Plaintext,
-        coordinators: COORDINATORS,
-        workers: WORKERS as u32,
-    };
-    ElasticJob::start(&Hosts::local(), folder, dataset, config).await
 }
 
 /// Runs an undisturbed period, then the kills numbered `kills`.
@@ -147,7 +141,7 @@ async fn run_undisturbed(
     job: &mut ElasticJob,
     interval: Duration,
 ) -> anyhow::Result<Range<UnixMicros>> {
-    wait_for_full_group(job, (WORKERS, WARM_UP_STEPS), WARM_UP_TIMEOUT).await?;
+    wait_for_full_group(job, WORKERS, WARM_UP_STEPS, WARM_UP_TIMEOUT).await?;
     let start = UnixMicros::now();
     sleep(interval * UNDISTURBED_KILLS).await;
     Ok(start..UnixMicros::now())
@@ -164,8 +158,8 @@ async fn kill_worker(
     let (started, at) = (Instant::now(), UnixMicros::now());
     signal_process(pid, Signal::KILL)?;
     let remaining = || interval.saturating_sub(started.elapsed());
-    let goal = ("a worker in the place of one that was killed", remaining());
-    let rejoin = wait_until(job, goal, |timeline| {
+    let goal = "a worker in the place of one that was killed";
+    let rejoin = wait_until(job, goal, remaining(), |timeline| {
         let (last, _) = timeline.newest_group()?;
         (last.at > at && last.members == WORKERS && timeline.recovery(at).is_some()).then_some(())
     });

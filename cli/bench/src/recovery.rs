@@ -7,13 +7,15 @@ mod leaders;
 mod table;
 mod turn;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use convoy_cli::formatting::{count, one_line};
 use convoy_output::{eprint_line, print_line};
 use convoy_testbed::bench::arguments::developer::RecoveryArguments;
+use convoy_testbed::bench::python::Python;
 use convoy_testbed::bench::report::BenchReport;
+use convoy_testbed::certificates::Security;
 use convoy_testbed::hosts::Hosts;
 use convoy_testbed::scratch_folder::ScratchFolder;
 use convoy_testbed::small_job::SyntheticDataset;
@@ -21,9 +23,9 @@ use convoy_testbed::statistics::rotation;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::elastic::{BATCH, DATA_SHARDS, write_dataset};
+use crate::elastic::{BATCH, ClusterConfig, DATA_SHARDS, ElasticJob, write_dataset};
 use crate::timeline::Join;
-use turn::{RecoverySample, TurnContext, TurnOutcome, WorkerFault};
+use turn::{RecoverySample, TurnOutcome, WorkerFault};
 
 const WORKERS: usize = 3;
 /// Enough to survive the loss of one.
@@ -104,8 +106,9 @@ impl CompetitorResults {
         }
     }
 
-    fn folder_name(&self) -> String {
-        let name = format!("{:?}-{}", self.disturbance, self.contender.name());
+    fn next_folder_name(&self) -> String {
+        let (fault, number) = (self.disturbance, self.turns.len());
+        let name = format!("{fault:?}-{}-{number}", self.contender.name());
         name.to_lowercase().replace([',', ' '], "")
     }
 
@@ -122,8 +125,9 @@ impl CompetitorResults {
 #[derive(Clone, Copy)]
 struct RecoveryBench<'a> {
     hosts: &'a Hosts,
-    report: &'a BenchReport,
     dataset: &'a SyntheticDataset,
+    python: Option<&'a Python>,
+    /// Has a subfolder for each turn.
     root: &'a Path,
     rounds: u32,
     with_tls: bool,
@@ -140,7 +144,7 @@ pub(super) async fn run(arguments: &RecoveryArguments) -> anyhow::Result<()> {
     let dataset = write_dataset(folder.path())?;
     let bench = RecoveryBench {
         hosts: &Hosts::local(),
-        report: &report,
+        python: report.python(),
         dataset: &dataset,
         root: folder.path(),
         rounds: arguments.common.rounds.get(),
@@ -173,8 +177,7 @@ pub(super) async fn run(arguments: &RecoveryArguments) -> anyhow::Result<()> {
     let cut = bench.run_partitions(arguments.cuts).await?;
     let mut leaders = None;
     if arguments.leader_kills > 0 {
-        let folder = bench.root.join("leaders");
-        let results = leaders::measure(bench.context(&folder), arguments.leader_kills).await?;
+        let results = leaders::measure(&bench, arguments.leader_kills).await?;
         print_line(table::failovers(&results));
         leaders = Some(results);
     }
@@ -196,22 +199,13 @@ pub(super) async fn run(arguments: &RecoveryArguments) -> anyhow::Result<()> {
 /// # Errors
 /// If Convoy failed to recover from a fault, which is a bug rather than a result.
 fn ensure_convoy_recovered<'a>(
-    mut rows: impl Iterator<Item = &'a CompetitorResults>,
+    rows: impl Iterator<Item = &'a CompetitorResults>,
 ) -> anyhow::Result<()> {
+    let convoy = [Competitor::Convoy, Competitor::ConvoyTls];
     let failure = rows
-        .by_ref()
-        .filter(|competitor_results| {
-            matches!(
-                competitor_results.contender,
-                Competitor::Convoy | Competitor::ConvoyTls
-            )
-        })
-        .find_map(|competitor_results| {
-            competitor_results
-                .turns
-                .iter()
-                .find_map(|turn| turn.failed.as_ref())
-        });
+        .filter(|row| convoy.contains(&row.contender))
+        .flat_map(|row| &row.turns)
+        .find_map(|turn| turn.failed.as_ref());
     match failure {
         Some(failure) => bail!("Convoy did not go on: {}", one_line(failure)),
         None => Ok(()),
@@ -256,7 +250,7 @@ impl RecoveryBench<'_> {
         fault_count: u32,
         heartbeats_ms: &[u32],
     ) -> anyhow::Result<Vec<CompetitorResults>> {
-        let competitors = self.competitors(fault, heartbeats_ms);
+        let competitors = self.competitors(fault, heartbeats_ms).into_iter();
         let mut rows: Vec<_> = competitors
             .map(|competitor| CompetitorResults::new(competitor, fault))
             .collect();
@@ -281,62 +275,46 @@ impl RecoveryBench<'_> {
     /// next fault.
     async fn run_round(
         &self,
-        competitor_results: &mut CompetitorResults,
+        results: &mut CompetitorResults,
         targets: &[usize],
     ) -> anyhow::Result<()> {
         let mut remaining = targets;
         while !remaining.is_empty() {
-            let number = competitor_results.turns.len();
-            let folder = self
-                .root
-                .join(format!("{}-{number}", competitor_results.folder_name()));
-            let context = self.context(&folder);
-            let outcome = turn::run_turn(
-                context,
-                competitor_results.contender,
-                competitor_results.disturbance,
-                remaining,
-            )
-            .await?;
+            let folder = self.create_folder(&results.next_folder_name())?;
+            let (competitor, fault) = (results.contender, results.disturbance);
+            let outcome = turn::run_turn(self, &folder, competitor, fault, remaining).await?;
             remaining = &remaining[outcome.disturbed.len()..];
-            competitor_results.turns.push(outcome);
+            results.turns.push(outcome);
         }
         Ok(())
     }
 
-    fn competitors(
-        &self,
-        fault: WorkerFault,
-        heartbeats_ms: &[u32],
-    ) -> impl Iterator<Item = Competitor> {
-        let torchrun = match fault {
-            WorkerFault::Killed | WorkerFault::Silenced => Some(Competitor::Torchrun),
+    fn competitors(&self, fault: WorkerFault, heartbeats_ms: &[u32]) -> Vec<Competitor> {
+        let mut competitors = vec![Competitor::Convoy];
+        competitors.extend(self.with_tls.then_some(Competitor::ConvoyTls));
+        if self.python.is_some() {
+            let torchft = |&heartbeat_ms| Competitor::Torchft { heartbeat_ms };
+            competitors.extend(heartbeats_ms.iter().map(torchft));
             // torchrun starts all workers on one host, so there is no link to cut.
-            WorkerFault::Cut => None,
-        };
-        let baselines = heartbeats_ms
-            .iter()
-            .map(|heartbeat_ms| Competitor::Torchft {
-                heartbeat_ms: *heartbeat_ms,
-            })
-            .chain(torchrun);
-        let count = match self.report.python() {
-            Some(_) => usize::MAX,
-            None => 0,
-        };
-        [Competitor::Convoy]
-            .into_iter()
-            .chain(self.with_tls.then_some(Competitor::ConvoyTls))
-            .chain(baselines.take(count))
+            competitors.extend((fault != WorkerFault::Cut).then_some(Competitor::Torchrun));
+        }
+        competitors
     }
 
-    fn context<'a>(&'a self, folder: &'a Path) -> TurnContext<'a> {
-        TurnContext {
-            hosts: self.hosts,
-            folder,
-            dataset: self.dataset,
-            python: self.report.python(),
-        }
+    /// Creates the folder of a turn.
+    fn create_folder(&self, name: &str) -> anyhow::Result<PathBuf> {
+        let folder = self.root.join(name);
+        convoy_files::ensure_folder(&folder)?;
+        Ok(folder)
+    }
+
+    async fn start_convoy(&self, folder: &Path, security: Security) -> anyhow::Result<ElasticJob> {
+        let config = ClusterConfig {
+            security,
+            coordinators: COORDINATORS,
+            workers: WORKERS as u32,
+        };
+        ElasticJob::start(self.hosts, folder, self.dataset, config).await
     }
 }
 

@@ -109,7 +109,7 @@ fn workloads(arguments: &TrainArguments) -> anyhow::Result<Vec<Workload>> {
     };
     for workload in &workloads {
         for shards in &arguments.shards {
-            let batch = workload.batch();
+            let batch = workload.batch;
             ensure!(
                 batch.is_multiple_of(*shards),
                 "a batch of {batch} can't be cut into {shards} equal micro-batches"
@@ -151,14 +151,14 @@ async fn measure(
     let default_steps = if arguments.end_to_end {
         END_TO_END_STEPS
     } else {
-        workload.steps_per_turn()
+        workload.steps_per_turn
     };
     let steps = arguments.steps.unwrap_or(default_steps);
     let mut groups =
         CompetitorGroups::start(python, workload, arguments, workers, &competitors).await?;
     eprint_line(format_args!(
         "{} with {workers} workers: ready",
-        workload.name()
+        workload.name
     ));
     let mut outcomes: Vec<_> = competitors
         .into_iter()

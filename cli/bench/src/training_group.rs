@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use convoy_testbed::steps::StepReader;
 use tokio::time::sleep;
 
 use crate::timeline::Timeline;
@@ -14,7 +13,8 @@ const POLLS_PER_SUPERVISION: u32 = 20;
 
 /// Running workers whose steps are observed.
 pub(crate) trait TrainingGroup {
-    fn steps(&mut self) -> &mut StepReader;
+    /// Reads all steps so far.
+    fn timeline(&mut self) -> anyhow::Result<Timeline>;
 
     /// Checks the group's processes; fails if a required one is not running.
     async fn supervise(&mut self) -> anyhow::Result<()>;
@@ -23,13 +23,14 @@ pub(crate) trait TrainingGroup {
 /// Polls the steps until `condition` returns a value. `goal` is named in the timeout error.
 pub(crate) async fn wait_until<T>(
     group: &mut impl TrainingGroup,
-    (goal, timeout): (&str, Duration),
+    goal: &str,
+    timeout: Duration,
     mut condition: impl FnMut(&Timeline) -> Option<T>,
 ) -> anyhow::Result<T> {
     let deadline = Instant::now() + timeout;
     let mut polls = 0_u32;
     loop {
-        let timeline = Timeline::from_completions(group.steps().poll()?);
+        let timeline = group.timeline()?;
         if let Some(value) = condition(&timeline) {
             return Ok(value);
         }
@@ -47,11 +48,11 @@ pub(crate) async fn wait_until<T>(
 /// Waits until the newest group has `members` members and has completed `steps` steps.
 pub(crate) async fn wait_for_full_group(
     group: &mut impl TrainingGroup,
-    (members, steps): (usize, usize),
+    members: usize,
+    steps: usize,
     timeout: Duration,
 ) -> anyhow::Result<()> {
-    let goal = ("all to train together", timeout);
-    wait_until(group, goal, |timeline| {
+    wait_until(group, "all to train together", timeout, |timeline| {
         let (last, step_count) = timeline.newest_group()?;
         (last.members == members && step_count >= steps).then_some(())
     })

@@ -24,7 +24,6 @@ use tokio::time::sleep;
 use crate::confidence::ConfidenceInterval;
 use crate::elastic::{ClusterConfig, ElasticJob, write_dataset};
 use crate::processes::usage;
-use crate::timeline::Timeline;
 use crate::training_group::{TrainingGroup, wait_for_full_group};
 use load::{LoadGenerator, LoadStats};
 
@@ -56,7 +55,7 @@ pub(super) async fn run(arguments: &WatchersArguments) -> anyhow::Result<()> {
     };
     let mut job = ElasticJob::start(&Hosts::local(), folder.path(), &dataset, config).await?;
     let members = arguments.workers as usize;
-    wait_for_full_group(&mut job, (members, WARM_UP_STEPS), WARM_UP_TIMEOUT).await?;
+    wait_for_full_group(&mut job, members, WARM_UP_STEPS, WARM_UP_TIMEOUT).await?;
     let mut turns: [Vec<Turn>; 2] = [Vec::new(), Vec::new()];
     for round in 0..rounds as usize {
         for kind in rotation(2, round) {
@@ -113,7 +112,7 @@ async fn run_turn(
 }
 
 fn step_intervals(job: &mut ElasticJob, span: &Range<UnixMicros>) -> anyhow::Result<Vec<f64>> {
-    let steps = Timeline::from_completions(job.steps().poll()?).intervals(span);
+    let steps = job.timeline()?.intervals(span);
     ensure!(!steps.is_empty(), "no step was completed in a whole turn");
     Ok(steps)
 }

@@ -15,10 +15,10 @@ use convoy_testbed::polling::eventually;
 use convoy_testbed::steps::{StepFormat, StepReader};
 use serde_json::json;
 
-use super::turn::TurnContext;
-use super::{COORDINATORS, Competitor, Timeouts, WORKERS};
-use crate::elastic::{BATCH, ClusterConfig, ElasticJob};
+use super::{Competitor, RecoveryBench, Timeouts, WORKERS};
+use crate::elastic::{BATCH, ElasticJob};
 use crate::processes::children;
+use crate::timeline::Timeline;
 use crate::training_group::TrainingGroup;
 
 const SCRIPT: &str = concat!(
@@ -66,37 +66,22 @@ struct ScriptRunner {
 
 impl WorkerGroup {
     pub(super) async fn start(
-        context: TurnContext<'_>,
+        bench: &RecoveryBench<'_>,
+        folder: &Path,
         competitor: Competitor,
         timeouts: Timeouts,
     ) -> anyhow::Result<Self> {
-        let TurnContext {
-            hosts,
-            folder,
-            dataset,
-            python,
-        } = context;
         let runner = || {
-            let python = python.context("contenders of Python need one")?;
-            ScriptRunner::create(python, hosts, folder, timeouts)
+            let python = bench.python.context("contenders of Python need one")?;
+            ScriptRunner::create(python, bench.hosts, folder, timeouts)
         };
-        match competitor {
-            Competitor::Convoy | Competitor::ConvoyTls => {
-                let config = ClusterConfig {
-                    security: if competitor == Competitor::ConvoyTls {
-                        Security::Tls
-                    } else {
-                        Security::Plaintext
-                    },
-                    coordinators: COORDINATORS,
-                    workers: WORKERS as u32,
-                };
-                let job = ElasticJob::start(hosts, folder, dataset, config).await?;
-                Ok(Self::Convoy(Box::new(job)))
-            }
-            Competitor::Torchrun => Ok(Self::Torchrun(Torchrun::start(&runner()?)?)),
-            Competitor::Torchft { .. } => Ok(Self::Torchft(Torchft::start(runner()?).await?)),
-        }
+        let convoy = async |security| bench.start_convoy(folder, security).await.map(Box::new);
+        Ok(match competitor {
+            Competitor::Convoy => Self::Convoy(convoy(Security::Plaintext).await?),
+            Competitor::ConvoyTls => Self::Convoy(convoy(Security::Tls).await?),
+            Competitor::Torchrun => Self::Torchrun(Torchrun::start(&runner()?)?),
+            Competitor::Torchft { .. } => Self::Torchft(Torchft::start(runner()?).await?),
+        })
     }
 
     pub(super) async fn worker_pid(&self, index: usize) -> anyhow::Result<u32> {
@@ -123,11 +108,12 @@ impl WorkerGroup {
 }
 
 impl TrainingGroup for WorkerGroup {
-    fn steps(&mut self) -> &mut StepReader {
+    fn timeline(&mut self) -> anyhow::Result<Timeline> {
         match self {
-            Self::Convoy(job) => job.steps(),
-            Self::Torchrun(torchrun) => &mut torchrun.steps,
-            Self::Torchft(torchft) => &mut torchft.steps,
+            Self::Convoy(job) => job.timeline(),
+            Self::Torchrun(Torchrun { steps, .. }) | Self::Torchft(Torchft { steps, .. }) => {
+                Ok(Timeline::from_completions(steps.poll()?))
+            }
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use convoy_output::eprint_line;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::polling::eventually;
@@ -12,15 +12,15 @@ use convoy_testbed::timeline::UnixMicros;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::turn::{TurnContext, WARM_UP_STEPS};
-use super::{COORDINATORS, WORKERS};
-use crate::elastic::{ClusterConfig, ElasticJob};
+use super::turn::WARM_UP_STEPS;
+use super::{RecoveryBench, WORKERS};
+use crate::elastic::ElasticJob;
 use crate::timeline::Timeline;
 use crate::training_group::{TrainingGroup, wait_for_full_group};
 
 /// Length of the compared windows before and after each kill.
 const WINDOW_S: f64 = 5.0;
-const WINDOW: Duration = Duration::from_secs(5);
+const WINDOW: Duration = Duration::from_secs(WINDOW_S as u64);
 /// Keeps a coordinator's startup, which slows the workers, out of both windows.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -38,19 +38,12 @@ pub(super) struct FailoverResults {
 }
 
 pub(super) async fn measure(
-    context: TurnContext<'_>,
+    bench: &RecoveryBench<'_>,
     kills: u32,
 ) -> anyhow::Result<FailoverResults> {
-    let folder = context.folder;
-    std::fs::create_dir_all(folder).with_context(|| format!("can't make {}", folder.display()))?;
-    let config = ClusterConfig {
-        security: Security::Plaintext,
-        coordinators: COORDINATORS,
-        workers: WORKERS as u32,
-    };
-    let job = ElasticJob::start(context.hosts, folder, context.dataset, config);
-    let mut job = job.await?;
-    wait_for_full_group(&mut job, (WORKERS, WARM_UP_STEPS), START_TIMEOUT).await?;
+    let folder = bench.create_folder("leaders")?;
+    let mut job = bench.start_convoy(&folder, Security::Plaintext).await?;
+    wait_for_full_group(&mut job, WORKERS, WARM_UP_STEPS, START_TIMEOUT).await?;
     let mut kill_times = Vec::new();
     for number in 1..=kills {
         sleep(SETTLE_TIME + WINDOW).await;
@@ -62,7 +55,7 @@ pub(super) async fn measure(
         eprint_line(format_args!("{number} of {kills} leaders killed"));
     }
     let coordinator_waits = fetch_coordinator_waits(&job).await?;
-    let timeline = Timeline::from_completions(job.steps().poll()?);
+    let timeline = job.timeline()?;
     let generation = timeline.newest_group().map(|(last, _)| last.group);
     ensure!(
         timeline.shrink_count() == 0,

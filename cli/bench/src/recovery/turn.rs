@@ -4,21 +4,18 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context;
 use convoy_cli::formatting::one_line;
 use convoy_client::random_u64;
 use convoy_output::eprint_line;
 use convoy_process::{Signal, signal_process};
-use convoy_testbed::bench::python::Python;
 use convoy_testbed::hosts::Hosts;
-use convoy_testbed::small_job::SyntheticDataset;
 use convoy_testbed::statistics::median;
 use convoy_testbed::timeline::UnixMicros;
 use serde::Serialize;
 use tokio::time::sleep;
 
 use super::group::WorkerGroup;
-use super::{Competitor, Timeouts, WORKERS};
+use super::{Competitor, RecoveryBench, Timeouts, WORKERS};
 use crate::timeline::{Join, Timeline};
 use crate::training_group::{TrainingGroup, wait_for_full_group, wait_until};
 
@@ -75,35 +72,29 @@ pub(super) struct TurnOutcome {
     pub(super) failed: Option<String>,
 }
 
-#[derive(Clone, Copy)]
-pub(super) struct TurnContext<'a> {
-    pub(super) hosts: &'a Hosts,
-    pub(super) folder: &'a Path,
-    pub(super) dataset: &'a SyntheticDataset,
-    pub(super) python: Option<&'a Python>,
-}
-
 /// Starts a group and injects `fault` into each of `targets` in order. A failure ends the turn and
 /// is recorded in the outcome, which has one sample per injected fault, and at least one.
 pub(super) async fn run_turn(
-    context: TurnContext<'_>,
+    bench: &RecoveryBench<'_>,
+    folder: &Path,
     competitor: Competitor,
     fault: WorkerFault,
     targets: &[usize],
 ) -> anyhow::Result<TurnOutcome> {
     let timeouts = Timeouts::new(competitor, fault);
-    let folder = context.folder;
-    std::fs::create_dir_all(folder).with_context(|| format!("can't make {}", folder.display()))?;
     let mut fault_times = Vec::new();
-    let (timeline, failed) = match WorkerGroup::start(context, competitor, timeouts).await {
+    let (timeline, failed) = match WorkerGroup::start(bench, folder, competitor, timeouts).await {
         Err(error) => (Timeline::default(), Some(error)),
         Ok(mut group) => {
-            let faults = (fault, targets);
-            let failed = inject_faults(&mut group, context, faults, &mut fault_times).await;
-            (
-                Timeline::from_completions(group.steps().poll()?),
-                failed.err(),
-            )
+            let inject_all = async {
+                for target in targets {
+                    inject_fault(&mut group, bench.hosts, fault, *target, &mut fault_times).await?;
+                }
+                // Include the join of the last replacement in this turn.
+                wait_for_all_workers(&mut group).await
+            };
+            let failed = inject_all.await.err();
+            (group.timeline()?, failed)
         }
     };
     if let Some(error) = &failed {
@@ -121,19 +112,6 @@ pub(super) async fn run_turn(
         spurious_losses: timeline.shrink_count().saturating_sub(fault_times.len()),
         failed: failed.map(|error| format!("{error:#}")),
     })
-}
-
-async fn inject_faults(
-    group: &mut WorkerGroup,
-    context: TurnContext<'_>,
-    (fault, targets): (WorkerFault, &[usize]),
-    fault_times: &mut Vec<UnixMicros>,
-) -> anyhow::Result<()> {
-    for worker_index in targets {
-        inject_fault(group, context, fault, *worker_index, fault_times).await?;
-    }
-    // Include the join of the last replacement in this turn.
-    wait_for_all_workers(group).await
 }
 
 fn measure_recovery(
@@ -154,12 +132,11 @@ fn measure_recovery(
 
 async fn inject_fault(
     group: &mut WorkerGroup,
-    context: TurnContext<'_>,
+    hosts: &Hosts,
     fault: WorkerFault,
     worker_index: usize,
     fault_times: &mut Vec<UnixMicros>,
 ) -> anyhow::Result<()> {
-    let TurnContext { hosts, .. } = context;
     wait_for_all_workers(group).await?;
     let pid = group.worker_pid(worker_index).await?;
     sleep(Duration::from_millis(random_u64() % (MAX_JITTER_MS + 1))).await;
@@ -174,8 +151,8 @@ async fn inject_fault(
         WorkerFault::Cut => hosts.cut(worker_index)?,
     }
     fault_times.push(at);
-    let goal = ("a step of a new group", RECOVERY_TIMEOUT);
-    let recovered = wait_until(group, goal, |timeline| {
+    let goal = "a step of a new group";
+    let recovered = wait_until(group, goal, RECOVERY_TIMEOUT, |timeline| {
         let (last, step_count) = timeline.newest_group()?;
         let recovered = timeline.recovery(at).is_some() && last.at > at;
         (recovered && step_count >= STEPS_AFTER).then_some(())
@@ -191,5 +168,5 @@ async fn inject_fault(
 }
 
 async fn wait_for_all_workers(group: &mut WorkerGroup) -> anyhow::Result<()> {
-    wait_for_full_group(group, (WORKERS, WARM_UP_STEPS), RECOVERY_TIMEOUT).await
+    wait_for_full_group(group, WORKERS, WARM_UP_STEPS, RECOVERY_TIMEOUT).await
 }

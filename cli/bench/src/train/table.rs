@@ -20,8 +20,7 @@ pub(super) fn table(case: &BenchCase) -> String {
     };
     let title = format!(
         "{}, batch {}, {workers} with one thread each: {mode}",
-        case.workload.name(),
-        case.workload.batch()
+        case.workload.name, case.workload.batch
     );
     let mut table = competitor_table(if case.end_to_end {
         END_TO_END_HEADERS
@@ -133,7 +132,7 @@ const END_TO_END_HEADERS: &[&str] = &[
 
 fn timing_cells(case: &BenchCase, outcome: &CompetitorResults) -> Vec<String> {
     let spread = if case.end_to_end {
-        let batch = f64::from(case.workload.batch());
+        let batch = f64::from(case.workload.batch);
         let rates = outcome.round_seconds.iter().map(|step| batch / step);
         format_spread(rates, |rate| grouped(rate.round() as u64))
     } else {

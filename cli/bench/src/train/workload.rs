@@ -18,12 +18,14 @@ const STD: f64 = 0.3530;
 #[serde(transparent)]
 pub(super) struct Workload {
     config: Value,
+    /// Timed steps per measurement, chosen to take one to a few seconds.
     #[serde(skip)]
-    steps_per_turn: u32,
+    pub(super) steps_per_turn: u32,
+    /// The global batch size.
     #[serde(skip)]
-    batch: u32,
+    pub(super) batch: u32,
     #[serde(skip)]
-    name: String,
+    pub(super) name: String,
 }
 
 impl Workload {
@@ -112,20 +114,6 @@ impl Workload {
         config["reproducibility"] = json!(mode);
         config["data_shards"] = json!(data_shards);
         config
-    }
-
-    pub(super) fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// The global batch size.
-    pub(super) fn batch(&self) -> u32 {
-        self.batch
-    }
-
-    /// Timed steps per measurement, chosen to take one to a few seconds.
-    pub(super) fn steps_per_turn(&self) -> u32 {
-        self.steps_per_turn
     }
 }
 

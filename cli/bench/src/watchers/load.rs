@@ -1,8 +1,7 @@
 //! Generates HTTP load for `convoy bench watchers`: event streams, and requests at a fixed rate.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -15,6 +14,7 @@ use prost::bytes::Bytes;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tonic::body::Body;
 use tonic::codegen::http::{Request, header::ACCEPT};
 
 /// The number of simulated clients; each sends its requests sequentially.
@@ -28,34 +28,43 @@ pub(super) struct LoadStats {
     pub(super) failures: u64,
 }
 
+/// What the clients have seen since recording started.
 #[derive(Debug, Default)]
 struct Counters {
-    is_recording: AtomicBool,
-    latency_seconds: Mutex<Vec<f64>>,
-    messages: AtomicU64,
-    failures: AtomicU64,
+    latency_seconds: Vec<f64>,
+    messages: u64,
+    failures: u64,
+}
+
+#[derive(Clone, Default)]
+struct SharedCounters(Arc<Mutex<Counters>>);
+
+impl SharedCounters {
+    fn lock(&self) -> MutexGuard<'_, Counters> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Owns the client tasks; dropping it aborts them.
 pub(super) struct LoadGenerator {
     tasks: JoinSet<()>,
-    counters: Arc<Counters>,
+    counters: SharedCounters,
 }
 
 #[derive(Clone)]
 struct LoadClient {
     client: Client<HttpConnector, Empty<Bytes>>,
     address: SocketAddr,
-    counters: Arc<Counters>,
+    counters: SharedCounters,
 }
 
 impl LoadGenerator {
     pub(super) fn start(address: SocketAddr, job: &str, arguments: &WatchersArguments) -> Self {
-        let counters = Arc::<Counters>::default();
+        let counters = SharedCounters::default();
         let client = LoadClient {
             client: Client::builder(TokioExecutor::new()).build_http(),
             address,
-            counters: Arc::clone(&counters),
+            counters: counters.clone(),
         };
         let mut tasks = JoinSet::new();
         let live = format!("/v1/jobs/{job}/live");
@@ -88,66 +97,42 @@ impl LoadGenerator {
     }
 
     pub(super) fn start_recording(&self) {
-        self.counters.is_recording.store(true, Ordering::Relaxed);
+        *self.counters.lock() = Counters::default();
     }
 
     /// Stops the load and returns statistics for the `seconds` since recording started.
     pub(super) fn finish(mut self, seconds: f64) -> LoadStats {
         self.tasks.abort_all();
-        let latency = &self.counters.latency_seconds;
-        let latency = std::mem::take(&mut *latency.lock().unwrap_or_else(PoisonError::into_inner));
+        let counters = std::mem::take(&mut *self.counters.lock());
         LoadStats {
-            answers_per_second: latency.len() as f64 / seconds,
-            latency_seconds: latency,
-            messages_per_second: self.counters.messages.load(Ordering::Relaxed) as f64 / seconds,
-            failures: self.counters.failures.load(Ordering::Relaxed),
-        }
-    }
-}
-
-impl Counters {
-    fn increment(&self, count: &AtomicU64) {
-        if self.is_recording.load(Ordering::Relaxed) {
-            count.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    fn record_response(&self, latency: Duration) {
-        if self.is_recording.load(Ordering::Relaxed) {
-            let mut latencies = self
-                .latency_seconds
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            latencies.push(latency.as_secs_f64());
+            answers_per_second: counters.latency_seconds.len() as f64 / seconds,
+            latency_seconds: counters.latency_seconds,
+            messages_per_second: counters.messages as f64 / seconds,
+            failures: counters.failures,
         }
     }
 }
 
 impl LoadClient {
-    fn request(&self, path: &str, accept: &str) -> anyhow::Result<Request<Empty<Bytes>>> {
+    /// Returns the body of a successful response.
+    async fn get(&self, path: &str, accept: &str) -> anyhow::Result<Body> {
         let request = Request::get(format!("http://{}{path}", self.address));
-        Ok(request.header(ACCEPT, accept).body(Empty::new())?)
+        let request = request.header(ACCEPT, accept).body(Empty::new())?;
+        let response = self.client.request(request).await?;
+        let status = response.status();
+        ensure!(status.is_success(), "refused: {status}");
+        Ok(Body::new(response.into_body()))
     }
 
     /// Counts the frames of an endless event stream.
     async fn read_stream(self, path: String) {
-        let stream = async {
-            let request = self.request(&path, "text/event-stream")?;
-            let mut response = self.client.request(request).await?;
-            ensure!(
-                response.status().is_success(),
-                "refused: {}",
-                response.status()
-            );
-            while let Some(frame) = response.frame().await {
-                frame?;
-                self.counters.increment(&self.counters.messages);
+        if let Ok(mut body) = self.get(&path, "text/event-stream").await {
+            while let Some(Ok(_)) = body.frame().await {
+                self.counters.lock().messages += 1;
             }
-            anyhow::Ok(())
-        };
+        }
         // The stream should never end, so even a clean end is a failure.
-        let _ = stream.await;
-        self.counters.increment(&self.counters.failures);
+        self.counters.lock().failures += 1;
     }
 
     /// Requests `paths` in a cycle. Missed ticks are not made up, so a slow server lowers the
@@ -157,22 +142,14 @@ impl LoadClient {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for path in paths.iter().cycle() {
             let due = ticks.tick().await;
-            let request = async {
-                let response = self
-                    .client
-                    .request(self.request(path, "application/json")?)
-                    .await?;
-                ensure!(
-                    response.status().is_success(),
-                    "refused: {}",
-                    response.status()
-                );
-                response.into_body().collect().await?;
-                anyhow::Ok(())
+            let is_answered = match self.get(path, "application/json").await {
+                Ok(body) => body.collect().await.is_ok(),
+                Err(_) => false,
             };
-            match request.await {
-                Ok(()) => self.counters.record_response(due.elapsed()),
-                Err(_) => self.counters.increment(&self.counters.failures),
+            let (latency, mut counters) = (due.elapsed(), self.counters.lock());
+            match is_answered {
+                true => counters.latency_seconds.push(latency.as_secs_f64()),
+                false => counters.failures += 1,
             }
         }
     }
