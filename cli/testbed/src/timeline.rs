@@ -83,3 +83,9 @@ pub fn group_steps(completions: &[StepCompletion]) -> Vec<GroupStep> {
     steps.sort_by_key(|step| (step.at, step.group, step.step));
     steps
 }
+
+/// The furthest that any process got, in steps from the start of the job.
+pub(crate) fn step_count(completions: &[StepCompletion]) -> u64 {
+    let counts = completions.iter().map(|completion| completion.step + 1);
+    counts.max().unwrap_or(0)
+}

@@ -12,7 +12,7 @@ use super::arguments::PythonArguments;
 use crate::child_process::{KillOnDrop, last_lines, spawner};
 
 /// The version that Convoy links, and therefore the baseline.
-const TORCH_VERSION: &str = "2.11.0";
+pub(super) const TORCH_VERSION: &str = "2.11.0";
 const VENV_DIR: &str = ".tools/bench-venv";
 const PROTOCOL_SCRIPT: &str = include_str!("protocol.py");
 const ENVIRONMENT_SCRIPT: &str = include_str!("environment.py");
@@ -24,10 +24,6 @@ pub struct Python {
 }
 
 impl Python {
-    pub fn torch_version() -> &'static str {
-        TORCH_VERSION
-    }
-
     /// Returns the requested interpreter, or `None` with `--without-python`. Creates the default
     /// virtual environment on first use.
     ///
@@ -87,11 +83,7 @@ impl Python {
         extra_requirement: &str,
     ) -> anyhow::Result<()> {
         let program = self.program.display();
-        let installed = async || {
-            let command = self.command(ENVIRONMENT_SCRIPT);
-            let installed = run(command, &["--version-of", package], StderrMode::Capture).await;
-            installed.map(|installed| installed.trim().to_owned())
-        };
+        let installed = async || self.query(&["--version-of", package]).await;
         if installed()
             .await
             .is_ok_and(|installed| installed == version)
@@ -114,12 +106,19 @@ impl Python {
         Ok(())
     }
 
+    /// Returns the version that `environment.py` prints for `arguments`.
+    async fn query(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let command = self.command(ENVIRONMENT_SCRIPT);
+        let output = run(command, arguments, StderrMode::Capture).await?;
+        Ok(output.trim().to_owned())
+    }
+
     async fn check_torch(&self) -> anyhow::Result<()> {
         let program = self.program.display();
-        let output = run(self.command(ENVIRONMENT_SCRIPT), &[], StderrMode::Capture)
+        let installed = self
+            .query(&[])
             .await
             .with_context(|| format!("{program} is no Python with PyTorch {TORCH_VERSION}"))?;
-        let installed = output.trim();
         ensure!(
             installed.split('+').next() == Some(TORCH_VERSION),
             "{program} has PyTorch {installed}, the comparison is with {TORCH_VERSION}: name another with --python"

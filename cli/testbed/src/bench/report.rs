@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::arguments::{CommonArguments, FileArguments};
 use super::machine::Machine;
-use super::python::Python;
+use super::python::{Python, TORCH_VERSION};
 
 /// The environment of a running benchmark, and where its results go.
 pub struct BenchReport {
@@ -65,7 +65,7 @@ impl BenchReport {
         results["rounds"] = json!(self.rounds);
         results["versions"] = json!({
             "convoy": env!("CARGO_PKG_VERSION"),
-            "torch": self.python.as_ref().map(|_| Python::torch_version()),
+            "torch": self.python.as_ref().map(|_| TORCH_VERSION),
         });
         result_file::write(file, &results)?;
         print_line(format_args!("every time is in {}", file.display()));

@@ -29,9 +29,9 @@ use super::scenario::check_reachable;
 use super::schedule::Progress;
 use super::step_times::StepTimes;
 use super::urgent::UrgentJobs;
-use super::watcher::ClusterWatcher;
+use super::watcher::watch_cluster;
 use crate::polling::eventually;
-use crate::timeline::{StepCompletion, UnixMicros};
+use crate::timeline::{StepCompletion, UnixMicros, step_count};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay before retrying a fault that could not be injected.
@@ -152,7 +152,7 @@ impl ChaosDriver {
         } = fault_queue;
         record.max_lag_s = steps.max_lag_s();
         let mut watch = self.jobs.watch(job).await?;
-        let mut watcher = ClusterWatcher::start(&self.caller);
+        let mut samples = watch_cluster(&self.caller);
         let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut view = v1::JobView::default();
@@ -169,7 +169,7 @@ impl ChaosDriver {
                         }
                     }
                 }
-                Some(update) = watcher.next() => {
+                Some(update) = samples.recv() => {
                     record.spans.observe_cluster(update.at, &update.nodes, &update.coordinators);
                 }
                 _ = ticks.tick() => {
@@ -266,15 +266,8 @@ impl ChaosDriver {
 }
 
 fn progress(completions: &[StepCompletion], view: &v1::JobView) -> Progress {
-    let first = completions
-        .iter()
-        .map(|step| step.at)
-        .min_by(|a, b| a.cmp(b));
-    let steps = completions
-        .iter()
-        .map(|step| step.step + 1)
-        .max()
-        .unwrap_or(0);
+    let first = completions.iter().map(|step| step.at).min();
+    let steps = step_count(completions);
     let epochs = view.progress.as_ref();
     Progress {
         seconds: first.map(|first| UnixMicros::now().seconds_after(first)),

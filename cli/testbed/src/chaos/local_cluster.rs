@@ -78,7 +78,7 @@ impl LocalCluster {
         }
         let network = Network::new(scenario, folder.path(), size.nodes).await;
         let coordinators = LocalCoordinators::start(
-            network.hub(),
+            network.hosts.hub(),
             folder.path(),
             size.coordinators as usize,
             Security::Plaintext,
@@ -138,7 +138,7 @@ impl LocalCluster {
     }
 
     fn start_agent(&self, name: &str) -> anyhow::Result<ChildProcess> {
-        let mut host = self.network.node(node_index(name)).clone();
+        let mut host = self.network.hosts.node(node_index(name)).clone();
         if let Some(disk) = &self.disk {
             host = host.with_disk(disk);
         }
@@ -175,7 +175,7 @@ impl LocalCluster {
     /// Nodes whose links this process can cut.
     pub(super) fn partitionable(&self) -> Vec<NodeId> {
         let names = self.agents.keys().cloned();
-        let partitionable = names.filter(|name| self.network.has_link(node_index(name)));
+        let partitionable = names.filter(|name| node_index(name) < self.network.hosts.link_count());
         partitionable
             .filter_map(|name| name.try_into().ok())
             .collect()

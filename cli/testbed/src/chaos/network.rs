@@ -8,10 +8,10 @@ use std::time::Duration;
 use convoy_common::scenario::{Action, Links, Scenario};
 use tokio::time::Instant;
 
-use crate::hosts::{Host, Hosts};
+use crate::hosts::Hosts;
 
 pub(super) struct Network {
-    hosts: Hosts,
+    pub(super) hosts: Hosts,
     /// When each partition ends, by node index.
     cuts: BTreeMap<usize, Instant>,
 }
@@ -31,19 +31,6 @@ impl Network {
             hosts,
             cuts: BTreeMap::new(),
         }
-    }
-
-    /// The host of the coordinators.
-    pub(super) fn hub(&self) -> &Host {
-        self.hosts.hub()
-    }
-
-    pub(super) fn node(&self, index: usize) -> &Host {
-        self.hosts.node(index)
-    }
-
-    pub(super) fn has_link(&self, index: usize) -> bool {
-        index < self.hosts.link_count()
     }
 
     /// Partitions node `index` for `duration`. Never shortens an existing partition.

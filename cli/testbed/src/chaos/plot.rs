@@ -9,7 +9,7 @@ use super::report::ChaosReport;
 use super::spans::{Activity, Span};
 use super::targeting::Subject;
 use crate::svg::Svg;
-use crate::timeline::{UnixMicros, group_steps};
+use crate::timeline::{UnixMicros, group_steps, step_count};
 
 const WIDTH: f64 = 1_000.0;
 /// Space for the lane labels.
@@ -98,8 +98,7 @@ fn draw_title(svg: &mut Svg, report: &ChaosReport<'_>) {
         false => "a check failed",
     };
     svg.text((16.0, 28.0), "title", report.scenario);
-    let steps = report.record.completions.iter().map(|step| step.step + 1);
-    let steps = steps.max().unwrap_or(0);
+    let steps = step_count(&report.record.completions);
     let summary = format!(
         "{}, {}, {}: {verdict}",
         count(steps, "step"),

@@ -49,11 +49,7 @@ impl ChaosReport<'_> {
     pub(super) fn start_time(&self) -> UnixMicros {
         let steps = self.record.completions.iter().map(|step| step.at);
         let spans = self.record.spans.by_subject().values().flatten();
-        let earliest = |times: &mut dyn Iterator<Item = UnixMicros>| {
-            times.min_by(|a, b| a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal))
-        };
-        let start = earliest(&mut steps.into_iter());
-        let start = start.or_else(|| earliest(&mut spans.map(|span| span.from)));
+        let start = steps.min().or_else(|| spans.map(|span| span.from).min());
         start.unwrap_or(UnixMicros(0))
     }
 

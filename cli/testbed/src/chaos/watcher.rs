@@ -17,39 +17,28 @@ pub(super) struct ClusterSample {
     pub(super) coordinators: v1::StatusReply,
 }
 
-/// Polls until dropped.
-pub(super) struct ClusterWatcher(mpsc::Receiver<ClusterSample>);
-
-impl ClusterWatcher {
-    pub(super) fn start(caller: &Caller) -> Self {
-        let (jobs, coordinators) = (
-            JobsClient::new(caller.with_new_client_id()),
-            CoordinatorsClient::new(caller.with_new_client_id()),
-        );
-        let (sender, samples) = mpsc::channel(1);
-        tokio::spawn(async move {
-            while !sender.is_closed() {
-                // Skip the sample on errors, as when there is no leader.
-                if let (Ok(nodes), Ok(coordinators)) =
-                    (jobs.list_nodes().await, coordinators.status().await)
-                {
-                    let sample = ClusterSample {
-                        at: UnixMicros::now(),
-                        nodes,
-                        coordinators,
-                    };
-                    if sender.send(sample).await.is_err() {
-                        return;
-                    }
+/// Samples the cluster until the receiver is dropped.
+pub(super) fn watch_cluster(caller: &Caller) -> mpsc::Receiver<ClusterSample> {
+    let jobs = JobsClient::new(caller.with_new_client_id());
+    let coordinators = CoordinatorsClient::new(caller.with_new_client_id());
+    let (sender, samples) = mpsc::channel(1);
+    tokio::spawn(async move {
+        while !sender.is_closed() {
+            // Skip the sample on errors, as when there is no leader.
+            if let (Ok(nodes), Ok(coordinators)) =
+                (jobs.list_nodes().await, coordinators.status().await)
+            {
+                let sample = ClusterSample {
+                    at: UnixMicros::now(),
+                    nodes,
+                    coordinators,
+                };
+                if sender.send(sample).await.is_err() {
+                    return;
                 }
-                sleep(POLL_INTERVAL).await;
             }
-        });
-        Self(samples)
-    }
-
-    /// Waits for the next sample. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Option<ClusterSample> {
-        self.0.recv().await
-    }
+            sleep(POLL_INTERVAL).await;
+        }
+    });
+    samples
 }

@@ -6,10 +6,9 @@ use super::{Measurement, Row};
 
 /// One line for each size.
 pub(super) fn table(rows: &[Row]) -> String {
-    let mut text = String::new();
+    let competitors = rows.first().map_or(&[][..], |row| &row.competitors);
+    let mut text = header(competitors);
     // Writing to a String never fails.
-    let _ = writeln!(text, "{}", competitor_header(rows.first()));
-    let _ = writeln!(text, "{}", column_header(rows.first()));
     for row in rows {
         let _ = write!(
             text,
@@ -25,43 +24,25 @@ pub(super) fn table(rows: &[Row]) -> String {
     text
 }
 
-fn competitor_header(row: Option<&Row>) -> String {
-    let competitors = row
-        .map(|row| row.competitors.as_slice())
-        .unwrap_or_default();
-    let names: Vec<_> = competitors
-        .iter()
-        .map(|measurement| format!("{:^38}", measurement.name))
-        .collect();
-    let ratio = if competitors.len() > 1 {
-        "  gloo time / convoy time"
-    } else {
-        ""
-    };
-    format!("{:37} {}{ratio}", "", names.join(" "))
-        .trim_end()
-        .to_owned()
-}
-
-fn column_header(row: Option<&Row>) -> String {
-    let competitors = row.map_or(0, |row| row.competitors.len());
-    let columns = format!(
-        " {:>11} {:>8} {:>8} {:>8}",
-        "time (us)", "algbw", "busbw", "#wrong"
+/// Two lines: the competitors' names, and the titles of the columns.
+fn header(competitors: &[Measurement]) -> String {
+    let mut names = " ".repeat(37);
+    let mut titles = format!(
+        "{:>11} {:>11} {:>6} {:>6}",
+        "size (B)", "count", "type", "redop"
     );
-    let ratio = if competitors > 1 {
-        "  median [min - max]"
-    } else {
-        ""
-    };
-    format!(
-        "{:>11} {:>11} {:>6} {:>6}{}{ratio}",
-        "size (B)",
-        "count",
-        "type",
-        "redop",
-        columns.repeat(competitors)
-    )
+    for Measurement { name, .. } in competitors {
+        names += &format!(" {name:^38}");
+        titles += &format!(
+            " {:>11} {:>8} {:>8} {:>8}",
+            "time (us)", "algbw", "busbw", "#wrong"
+        );
+    }
+    if competitors.len() > 1 {
+        names += "  gloo time / convoy time";
+        titles += "  median [min - max]";
+    }
+    format!("{}\n{titles}\n", names.trim_end())
 }
 
 fn result_columns(measurement: &Measurement) -> String {
