@@ -50,7 +50,8 @@ enum Competitor {
 
 #[derive(Debug, Serialize)]
 struct Outcome {
-    contender: Competitor,
+    #[serde(rename = "contender")]
+    competitor: Competitor,
     /// One value per round.
     images_per_second: Vec<f64>,
 }
@@ -87,7 +88,7 @@ pub(super) async fn run(arguments: &DataArguments) -> anyhow::Result<()> {
     let shards = spec_lines(&packed, &splits);
     let (_, shards) = shards.first().context("there are no images")?;
     let outcome = |competitor| Outcome {
-        contender: competitor,
+        competitor,
         images_per_second: Vec::new(),
     };
     let mut outcomes: Vec<Outcome> = competitors.into_iter().map(outcome).collect();
@@ -96,7 +97,7 @@ pub(super) async fn run(arguments: &DataArguments) -> anyhow::Result<()> {
     };
     for round in 0..arguments.common.rounds.get() {
         for index in rotation(outcomes.len(), round as usize) {
-            let competitor = outcomes[index].contender;
+            let competitor = outcomes[index].competitor;
             let timing = match competitor {
                 Competitor::Convoy => run_convoy_epoch(&arguments.images, arguments.threads)?,
                 Competitor::ConvoyPacked => run_convoy_epoch(shards, arguments.threads)?,
@@ -179,13 +180,13 @@ fn table(outcomes: &[Outcome]) -> comfy_table::Table {
     let rates_for = |competitor| {
         let matching = outcomes
             .iter()
-            .find(|outcome| outcome.contender == competitor);
+            .find(|outcome| outcome.competitor == competitor);
         matching.map(|outcome| &outcome.images_per_second)
     };
     let fastest = rates_for(Competitor::TorchvisionTensor);
     let mut table = table_with_headers(&["", "images/s", "beside torchvision's fastest"]);
     for outcome in outcomes {
-        let name = match outcome.contender {
+        let name = match outcome.competitor {
             Competitor::Convoy => "Convoy",
             Competitor::ConvoyPacked => "Convoy, packed with a longest side of 400",
             Competitor::TorchvisionPillow => "torchvision with Pillow (ImageFolder)",

@@ -27,7 +27,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::elastic::{BATCH, ClusterConfig, DATA_SHARDS, ElasticJob, write_dataset};
+use crate::elastic_job::{BATCH, ClusterConfig, DATA_SHARDS, ElasticJob, write_dataset};
 use crate::processes::usage;
 use crate::timeline::Timeline;
 use crate::training_group::{TrainingGroup, wait_for_full_group, wait_until};
@@ -38,7 +38,7 @@ const COORDINATORS: usize = 3;
 const WARM_UP_STEPS: usize = 15;
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Length of an undisturbed period, in kill intervals.
-const UNDISTURBED_KILLS: u32 = 2;
+const UNDISTURBED_INTERVALS: u32 = 2;
 
 #[derive(Clone, Copy, Debug, Serialize)]
 struct Kill {
@@ -87,13 +87,14 @@ pub(super) async fn run(arguments: &GoodputArguments) -> anyhow::Result<()> {
         workers: WORKERS as u32,
     };
     let mut job = ElasticJob::start(&Hosts::local(), folder.path(), &dataset, config).await?;
-    let (mut done, mut measured) = (0, Vec::new());
+    let (mut kills_done, mut measured) = (0, Vec::new());
     for round in 0..rounds {
+        // Spread the kills evenly over the rounds.
         let end = (u64::from(kills) * (u64::from(round) + 1)).div_ceil(u64::from(rounds)) as u32;
-        measured.push(run_round(&mut job, done..end, interval).await?);
-        done = end;
+        measured.push(run_round(&mut job, kills_done..end, interval).await?);
+        kills_done = end;
         eprint_line(format_args!(
-            "{done} of {}",
+            "{kills_done} of {}",
             count(u64::from(kills), "kill")
         ));
     }
@@ -124,15 +125,15 @@ async fn run_round(
     interval: Duration,
 ) -> anyhow::Result<Round> {
     let undisturbed = run_undisturbed(job, interval).await?;
-    let mut kill = Vec::new();
+    let mut killed = Vec::new();
     let start = UnixMicros::now();
     for number in kills {
-        kill.push(kill_worker(job, number as usize % WORKERS, interval).await?);
+        killed.push(kill_worker(job, number as usize % WORKERS, interval).await?);
     }
     Ok(Round {
         undisturbed,
         disturbed: start..UnixMicros::now(),
-        killed: kill,
+        killed,
     })
 }
 
@@ -143,7 +144,7 @@ async fn run_undisturbed(
 ) -> anyhow::Result<Range<UnixMicros>> {
     wait_for_full_group(job, WORKERS, WARM_UP_STEPS, WARM_UP_TIMEOUT).await?;
     let start = UnixMicros::now();
-    sleep(interval * UNDISTURBED_KILLS).await;
+    sleep(interval * UNDISTURBED_INTERVALS).await;
     Ok(start..UnixMicros::now())
 }
 
@@ -196,16 +197,16 @@ impl GoodputResults {
             .iter()
             .map(|round| round.disturbed.end.seconds_after(round.disturbed.start));
         let disturbed_seconds: f64 = seconds.sum();
-        let kill: Vec<_> = rounds.iter().flat_map(|round| &round.killed).collect();
-        let startup_seconds = kill.iter().filter_map(|kill| kill.start_cpu_seconds);
+        let kills: Vec<_> = rounds.iter().flat_map(|round| &round.killed).collect();
+        let startup_seconds = kills.iter().filter_map(|kill| kill.start_cpu_seconds);
         let contention = startup_seconds.sum::<f64>() / (disturbed_seconds * cores as f64);
-        let recovery_seconds = kill
+        let recovery_seconds = kills
             .iter()
             .filter_map(|kill| net_recovery_seconds(timeline, kill.at));
         Self {
             cores,
             disturbed_seconds,
-            kills: kill.len(),
+            kills: kills.len(),
             goodput: goodput.map(|(rate, baseline)| rate / baseline).collect(),
             undisturbed_rate: undisturbed,
             disturbed_rate: disturbed,

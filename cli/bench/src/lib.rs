@@ -8,7 +8,7 @@
 mod confidence;
 mod coordinator;
 mod data;
-mod elastic;
+mod elastic_job;
 mod goodput;
 mod model_cluster;
 mod processes;

@@ -28,7 +28,7 @@ const EPOCH_UNIX_MS: u64 = 1_000_000_000_000;
 /// A job to submit.
 #[derive(Clone, Debug)]
 pub struct ModelJob {
-    /// Submits as an admin. See [`ModelCluster::add_user`].
+    /// The user who submits the job, with the role of an admin. See [`ModelCluster::add_user`].
     pub owner: Option<UserName>,
     /// The maximum worker count, and the number of data shards.
     pub workers: u32,
@@ -49,8 +49,9 @@ struct JobRun {
     shard_ms: f64,
     completed_steps: f64,
     step_seconds: f64,
-    /// (progress records in the current generation, time of the last one in ms).
-    records: (u32, u64),
+    /// The number of progress records in the current generation.
+    records: u32,
+    last_record_ms: u64,
 }
 
 /// A cluster in simulated time.
@@ -187,7 +188,8 @@ impl ModelCluster {
             shard_ms,
             completed_steps: 0.0,
             step_seconds: 0.0,
-            records: (0, 0),
+            records: 0,
+            last_record_ms: 0,
         };
         self.runs.insert(id.clone(), run);
         Ok(id)

@@ -134,6 +134,7 @@ async fn replay(
 }
 
 fn job(number: usize, entry: &TraceEntry, arguments: &QueueArguments) -> anyhow::Result<ModelJob> {
+    // The seed and the number of the job determine its speed and its user.
     let hash = blake3::hash(
         [arguments.seed, number as u64]
             .map(u64::to_le_bytes)

@@ -23,7 +23,7 @@ use convoy_testbed::statistics::rotation;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::elastic::{BATCH, ClusterConfig, DATA_SHARDS, ElasticJob, write_dataset};
+use crate::elastic_job::{BATCH, ClusterConfig, DATA_SHARDS, ElasticJob, write_dataset};
 use crate::timeline::Join;
 use turn::{RecoverySample, TurnOutcome, WorkerFault};
 
@@ -92,32 +92,34 @@ impl Timeouts {
 /// One competitor's results for one kind of fault, over all rounds.
 #[derive(Clone, Debug, Serialize)]
 struct CompetitorResults {
-    contender: Competitor,
-    disturbance: WorkerFault,
+    #[serde(rename = "contender")]
+    competitor: Competitor,
+    #[serde(rename = "disturbance")]
+    fault: WorkerFault,
     turns: Vec<TurnOutcome>,
 }
 
 impl CompetitorResults {
     fn new(competitor: Competitor, fault: WorkerFault) -> Self {
         Self {
-            contender: competitor,
-            disturbance: fault,
+            competitor,
+            fault,
             turns: Vec::new(),
         }
     }
 
     fn next_folder_name(&self) -> String {
-        let (fault, number) = (self.disturbance, self.turns.len());
-        let name = format!("{fault:?}-{}-{number}", self.contender.name());
+        let (fault, number) = (self.fault, self.turns.len());
+        let name = format!("{fault:?}-{}-{number}", self.competitor.name());
         name.to_lowercase().replace([',', ' '], "")
     }
 
     fn recoveries(&self) -> impl Iterator<Item = &RecoverySample> {
-        self.turns.iter().flat_map(|turn| &turn.disturbed)
+        self.turns.iter().flat_map(|turn| &turn.recoveries)
     }
 
     fn joins(&self) -> impl Iterator<Item = &Join> {
-        self.turns.iter().flat_map(|turn| &turn.joined)
+        self.turns.iter().flat_map(|turn| &turn.joins)
     }
 }
 
@@ -203,7 +205,7 @@ fn ensure_convoy_recovered<'a>(
 ) -> anyhow::Result<()> {
     let convoy = [Competitor::Convoy, Competitor::ConvoyTls];
     let failure = rows
-        .filter(|row| convoy.contains(&row.contender))
+        .filter(|row| convoy.contains(&row.competitor))
         .flat_map(|row| &row.turns)
         .find_map(|turn| turn.failed.as_ref());
     match failure {
@@ -281,9 +283,9 @@ impl RecoveryBench<'_> {
         let mut remaining = targets;
         while !remaining.is_empty() {
             let folder = self.create_folder(&results.next_folder_name())?;
-            let (competitor, fault) = (results.contender, results.disturbance);
+            let (competitor, fault) = (results.competitor, results.fault);
             let outcome = turn::run_turn(self, &folder, competitor, fault, remaining).await?;
-            remaining = &remaining[outcome.disturbed.len()..];
+            remaining = &remaining[outcome.recoveries.len()..];
             results.turns.push(outcome);
         }
         Ok(())

@@ -45,7 +45,8 @@ pub(super) struct BenchCase {
 /// One competitor's results within a case.
 #[derive(Clone, Debug, Serialize)]
 struct CompetitorResults {
-    contender: Competitor,
+    #[serde(rename = "contender")]
+    competitor: Competitor,
     /// The slowest member's time for each timed step, by round.
     step_seconds: Vec<Vec<f64>>,
     /// Mean step time per round. Unlike a median, it includes occasional data waits and repeated
@@ -168,7 +169,7 @@ async fn measure(
         for competitor_index in rotation(outcomes.len(), round as usize) {
             let outcome = &mut outcomes[competitor_index];
             let turn = outcome
-                .contender
+                .competitor
                 .turn_request(steps, warm_up_steps(arguments));
             let results = groups.run_turn(competitor_index, &turn).await?;
             outcome.record_turn(results);
@@ -201,7 +202,7 @@ fn warm_up_steps(arguments: &TrainArguments) -> u32 {
 impl CompetitorResults {
     fn new(competitor: Competitor) -> Self {
         Self {
-            contender: competitor,
+            competitor,
             step_seconds: Vec::new(),
             round_seconds: Vec::new(),
             repeated_steps: 0,
@@ -237,7 +238,7 @@ fn fastest(
 ) -> Option<&CompetitorResults> {
     outcomes
         .iter()
-        .filter(|outcome| predicate(&outcome.contender))
+        .filter(|outcome| predicate(&outcome.competitor))
         .min_by(|a, b| a.median().total_cmp(&b.median()))
 }
 

@@ -22,7 +22,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::confidence::ConfidenceInterval;
-use crate::elastic::{ClusterConfig, ElasticJob, write_dataset};
+use crate::elastic_job::{ClusterConfig, ElasticJob, write_dataset};
 use crate::processes::usage;
 use crate::training_group::{TrainingGroup, wait_for_full_group};
 use load::{LoadGenerator, LoadStats};

@@ -114,17 +114,24 @@ impl ChildProcess {
 
 /// The members of a replicated service, by index. One that was killed on purpose is `None`.
 #[derive(Default)]
-pub struct Replicas(pub Vec<Option<ChildProcess>>);
+pub struct Replicas {
+    pub processes: Vec<Option<ChildProcess>>,
+}
 
 impl Replicas {
     /// # Errors
     /// If a member has exited without being killed.
     pub fn check(&self) -> anyhow::Result<()> {
-        self.0.iter().flatten().try_for_each(ChildProcess::check)
+        self.processes
+            .iter()
+            .flatten()
+            .try_for_each(ChildProcess::check)
     }
 
     pub fn kill(&mut self, index: usize) -> anyhow::Result<()> {
-        self.0[index].take().map_or(Ok(()), |member| member.kill())
+        self.processes[index]
+            .take()
+            .map_or(Ok(()), |member| member.kill())
     }
 }
 

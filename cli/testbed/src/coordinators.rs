@@ -61,7 +61,7 @@ impl LocalCoordinators {
         for index in 0..count {
             coordinators.write_config(index, extra_config)?;
             let process = coordinators.start_member(index, &["--create-cluster"])?;
-            coordinators.members.0.push(Some(process));
+            coordinators.members.processes.push(Some(process));
         }
         coordinators.leader().await?;
         if let Some(signer) = &coordinators.signer {
@@ -125,14 +125,14 @@ impl LocalCoordinators {
     /// The leader's address and process.
     pub async fn leader_process(&self) -> anyhow::Result<(SocketAddr, &ChildProcess)> {
         let index = self.leader().await?;
-        let process = self.members.0.get(index).and_then(Option::as_ref);
+        let process = self.members.processes.get(index).and_then(Option::as_ref);
         let process = process.with_context(|| format!("coordinator {} was stopped", index + 1))?;
         Ok((self.addresses[index], process))
     }
 
     /// The index and exit reason of each coordinator that is not running.
     pub(crate) fn exited(&self) -> Vec<(usize, anyhow::Error)> {
-        let members = self.members.0.iter().enumerate();
+        let members = self.members.processes.iter().enumerate();
         let exited = members.filter_map(|(index, process)| {
             let result = match process {
                 Some(process) => process.check(),
@@ -145,7 +145,7 @@ impl LocalCoordinators {
 
     /// Restarts an exited coordinator without waiting for it.
     pub(crate) fn respawn(&mut self, index: usize) -> anyhow::Result<()> {
-        self.members.0[index] = Some(self.start_member(index, &[])?);
+        self.members.processes[index] = Some(self.start_member(index, &[])?);
         Ok(())
     }
 

@@ -85,7 +85,7 @@ impl Etcd {
         };
         for index in 0..MEMBERS {
             let process = etcd.start_member(index)?;
-            etcd.members.0.push(Some(process));
+            etcd.members.processes.push(Some(process));
         }
         etcd.leader().await?;
         Ok(etcd)
@@ -126,7 +126,12 @@ impl Etcd {
         eventually("an etcd to lead", START_TIMEOUT, async || {
             self.members.check()?;
             for (index, address) in self.client_addresses.iter().enumerate() {
-                if self.members.0.get(index).is_none_or(Option::is_none) {
+                if self
+                    .members
+                    .processes
+                    .get(index)
+                    .is_none_or(Option::is_none)
+                {
                     continue;
                 }
                 if let Ok(status) = status(*address).await
@@ -142,7 +147,7 @@ impl Etcd {
 
     /// Restarts a killed member and waits until it has caught up with the leader.
     pub(super) async fn restart(&mut self, index: usize) -> anyhow::Result<()> {
-        self.members.0[index] = Some(self.start_member(index)?);
+        self.members.processes[index] = Some(self.start_member(index)?);
         let leader = self.client_addresses[self.leader().await?];
         eventually("an etcd to catch up", START_TIMEOUT, async || {
             self.members.check()?;

@@ -27,7 +27,8 @@ pub(super) struct StormResults {
     /// Seconds without an acknowledged write.
     pub(super) gap_seconds: Vec<f64>,
     /// From the first agent's disconnect to the last agent's reconnect.
-    pub(super) back_seconds: Vec<f64>,
+    #[serde(rename = "back_seconds")]
+    pub(super) reconnect_seconds: Vec<f64>,
     /// How far the Raft term advanced; at least 1.
     pub(super) terms: Vec<u64>,
 }
@@ -73,7 +74,7 @@ pub(super) async fn measure(
             .gap_seconds
             .push(failover::measure_convoy(convoy).await?);
         results
-            .back_seconds
+            .reconnect_seconds
             .push(fake_agents.wait_for_reconnects().await?);
         results.terms.push(term(convoy).await? - term_before);
     }

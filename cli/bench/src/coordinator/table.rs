@@ -74,7 +74,7 @@ pub(super) fn storm(results: &super::storm::StormResults) -> String {
         "all agents back, s",
         "terms",
     ]);
-    let seconds = results.gap_seconds.iter().zip(&results.back_seconds);
+    let seconds = results.gap_seconds.iter().zip(&results.reconnect_seconds);
     for (kill, ((gap, reconnect), terms)) in seconds.zip(&results.terms).enumerate() {
         let cells = [
             format!("{}", kill + 1),

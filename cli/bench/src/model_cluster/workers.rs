@@ -39,8 +39,9 @@ impl ModelCluster {
             }
             run.completed_steps += elapsed_ms as f64 / step_ms;
             run.step_seconds += elapsed_ms as f64 / 1e3;
-            if run.records.0 < 2 || now_ms - run.records.1 >= RECORD_INTERVAL_MS {
-                run.records = (run.records.0 + 1, now_ms);
+            if run.records < 2 || now_ms - run.last_record_ms >= RECORD_INTERVAL_MS {
+                run.records += 1;
+                run.last_record_ms = now_ms;
                 commands.extend(progress(job, run));
             }
         }
@@ -82,7 +83,7 @@ impl ModelCluster {
             .filter_map(|job| self.next_formation(job));
         for formation in Vec::from_iter(formations) {
             if let Some(run) = self.runs.get_mut(&formation.job) {
-                run.records.0 = 0;
+                run.records = 0;
             }
             let id = formation.job.clone();
             self.apply(Command::FormGeneration(formation))?;

@@ -16,7 +16,7 @@ use convoy_testbed::steps::{StepFormat, StepReader};
 use serde_json::json;
 
 use super::{Competitor, RecoveryBench, Timeouts, WORKERS};
-use crate::elastic::{BATCH, ElasticJob};
+use crate::elastic_job::{BATCH, ElasticJob};
 use crate::processes::children;
 use crate::timeline::Timeline;
 use crate::training_group::TrainingGroup;
@@ -29,8 +29,9 @@ const SCRIPT: &str = concat!(
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// The default poll interval of torchft's lighthouse; lowered for short heartbeat timeouts.
 const TICK_MS: u32 = 100;
-/// The minimum; otherwise torchft's default of one heartbeat per 100 ms applies.
+/// Short timeouts get more frequent heartbeats, so that at least this many fit into one.
 const HEARTBEATS_PER_TIMEOUT: u32 = 10;
+/// torchft's default interval between heartbeats.
 const HEARTBEAT_MS: u32 = 100;
 
 /// Workers that train together until this is dropped.

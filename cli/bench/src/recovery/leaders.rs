@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::turn::WARM_UP_STEPS;
 use super::{RecoveryBench, WORKERS};
-use crate::elastic::ElasticJob;
+use crate::elastic_job::ElasticJob;
 use crate::timeline::Timeline;
 use crate::training_group::{TrainingGroup, wait_for_full_group};
 

@@ -24,11 +24,11 @@ pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {
     ]);
     let convoy = rows
         .iter()
-        .find(|results| results.contender == Competitor::Convoy);
+        .find(|results| results.competitor == Competitor::Convoy);
     for results in rows {
         let costs = sorted(results.recoveries().filter_map(RecoverySample::net_seconds));
         let totals = total_seconds(results);
-        let convoy = convoy.filter(|convoy| convoy.contender != results.contender);
+        let convoy = convoy.filter(|convoy| convoy.competitor != results.competitor);
         let convoy_totals = convoy.map(total_seconds).unwrap_or_default();
         let steps = results
             .recoveries()
@@ -36,7 +36,7 @@ pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {
         let steps: Vec<f64> = steps.map(|recovery| recovery.median_step_seconds).collect();
         let spurious: usize = results.turns.iter().map(|turn| turn.spurious_losses).sum();
         table.add_row([
-            results.contender.name(),
+            results.competitor.name(),
             format!("{} of {}", costs.len(), results.recoveries().count()),
             quantile_ms(&costs, 0.5),
             quantile_ms(&costs, 0.95),
@@ -72,7 +72,7 @@ pub(super) fn joins(rows: &[CompetitorResults]) -> Option<String> {
         }
         let steps = results.joins().map(|join| join.median_seconds);
         table.add_row([
-            results.contender.name(),
+            results.competitor.name(),
             ratios.len().to_string(),
             median_ms(&steps.collect::<Vec<_>>()),
             format!("{:.2}", quantile(&ratios, 0.5)),
@@ -136,8 +136,8 @@ mod tests {
         });
         let mut results = CompetitorResults::new(competitor, WorkerFault::Killed);
         results.turns.push(TurnOutcome {
-            disturbed: samples.collect(),
-            joined: vec![Join {
+            recoveries: samples.collect(),
+            joins: vec![Join {
                 longest_seconds: 0.075,
                 median_seconds: 0.050,
             }],

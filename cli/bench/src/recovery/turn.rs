@@ -62,8 +62,10 @@ impl RecoverySample {
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct TurnOutcome {
-    pub(super) disturbed: Vec<RecoverySample>,
-    pub(super) joined: Vec<Join>,
+    #[serde(rename = "disturbed")]
+    pub(super) recoveries: Vec<RecoverySample>,
+    #[serde(rename = "joined")]
+    pub(super) joins: Vec<Join>,
     /// Worker losses that no fault explains. Reported because hasty eviction makes recovery appear
     /// fast.
     #[serde(rename = "unasked_losses")]
@@ -103,12 +105,12 @@ pub(super) async fn run_turn(
     }
     let attempted = targets.iter().enumerate().take(fault_times.len().max(1));
     Ok(TurnOutcome {
-        disturbed: attempted
+        recoveries: attempted
             .map(|(number, worker_index)| {
                 measure_recovery(&timeline, *worker_index, fault_times.get(number))
             })
             .collect(),
-        joined: timeline.joins(),
+        joins: timeline.joins(),
         spurious_losses: timeline.shrink_count().saturating_sub(fault_times.len()),
         failed: failed.map(|error| format!("{error:#}")),
     })

@@ -51,7 +51,7 @@ pub(super) fn table(case: &BenchCase) -> String {
 }
 
 fn repeated_steps_note(outcome: &CompetitorResults) -> Option<String> {
-    let (competitor, repeated) = (&outcome.contender, outcome.repeated_steps);
+    let (competitor, repeated) = (&outcome.competitor, outcome.repeated_steps);
     (repeated > 0).then(|| {
         format!(
             "\n{}, micro-batches per worker {}: {repeated} of {} steps were computed twice",
@@ -75,7 +75,7 @@ fn add_row(
     outcome: &CompetitorResults,
     cells: impl IntoIterator<Item = String>,
 ) {
-    let competitor = &outcome.contender;
+    let competitor = &outcome.competitor;
     let identity = [competitor.label(), competitor.micro_batches().to_string()];
     table.add_row(identity.into_iter().chain(cells));
 }
@@ -140,7 +140,7 @@ fn timing_cells(case: &BenchCase, outcome: &CompetitorResults) -> Vec<String> {
         format_spread(steps_ms, |step| format!("{step:.2}"))
     };
     let ratios = [
-        ratio_to_pytorch(case, outcome, Some(outcome.contender.micro_batches())),
+        ratio_to_pytorch(case, outcome, Some(outcome.competitor.micro_batches())),
         ratio_to_pytorch(case, outcome, None),
         ratio_to_fast_mode(case, outcome),
     ];
@@ -161,7 +161,7 @@ pub(super) fn ratio_to_pytorch(
     convoy: &CompetitorResults,
     micro_batches: Option<u32>,
 ) -> Option<Spread> {
-    if convoy.contender.framework() == Framework::Pytorch {
+    if convoy.competitor.framework() == Framework::Pytorch {
         return None;
     }
     let baseline = fastest(&case.outcomes, |competitor| {
@@ -173,12 +173,12 @@ pub(super) fn ratio_to_pytorch(
 
 /// Compares bitwise mode with fast mode at the same number of micro-batches.
 pub(super) fn ratio_to_fast_mode(case: &BenchCase, convoy: &CompetitorResults) -> Option<Spread> {
-    if convoy.contender.framework() != Framework::Convoy(Reproducibility::Bitwise) {
+    if convoy.competitor.framework() != Framework::Convoy(Reproducibility::Bitwise) {
         return None;
     }
     let fast = case.outcomes.iter().find(|other| {
-        other.contender.framework() == Framework::Convoy(Reproducibility::Fast)
-            && other.contender.micro_batches() == convoy.contender.micro_batches()
+        other.competitor.framework() == Framework::Convoy(Reproducibility::Fast)
+            && other.competitor.micro_batches() == convoy.competitor.micro_batches()
     })?;
     ratio_between(case, convoy, fast)
 }

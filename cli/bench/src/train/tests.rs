@@ -120,7 +120,7 @@ fn step_of_the_slowest_member_counts() {
 }
 
 #[test]
-fn table_shows_each_contender() {
+fn table_shows_each_competitor() {
     let text = table(&case(false));
     for part in [
         "small_cnn, batch 256, 1 worker with one thread each",
