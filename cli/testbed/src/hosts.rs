@@ -18,7 +18,7 @@ use crate::polling::eventually;
 
 /// An unrouted range reserved for benchmarks (RFC 2544).
 const NETWORK_PREFIX: [u8; 2] = [198, 18];
-/// The last octets of addresses. The third comes from the PID, to keep concurrent benchmarks apart.
+/// The last octet of each address. The third comes from the PID, to keep concurrent runs apart.
 const HUB: u8 = 1;
 const THIS_MACHINE: u8 = 254;
 const FIRST_NODE: u8 = 10;
@@ -37,7 +37,7 @@ pub struct Host {
     pub namespace: Namespace,
 }
 
-/// A star network of hosts, which competitors use in turn.
+/// A star network: a hub, and a host for each node.
 pub struct Hosts {
     /// Has the bridge, and can't be partitioned.
     hub: Host,

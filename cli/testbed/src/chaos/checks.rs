@@ -17,7 +17,9 @@ pub(super) struct Check {
     pub(super) name: &'static str,
     /// `None` if the check was not requested or had nothing to compare with.
     pub(super) passed: Option<bool>,
-    pub(super) found: String,
+    /// What the check found, for people.
+    #[serde(rename = "found")]
+    pub(super) details: String,
 }
 
 /// The expected final weights.
@@ -54,7 +56,7 @@ pub(super) fn run_checks(outcome: &ScenarioOutcome<'_>, limits: &ScenarioChecks)
         Check {
             name: "audit",
             passed: Some(is_proven),
-            found: verdict,
+            details: verdict,
         },
         check_weights(outcome),
         check_crashes(outcome.crashes),
@@ -78,7 +80,7 @@ fn check_urgent_jobs(starts_s: &[Option<f64>]) -> Check {
     Check {
         name: "urgent jobs",
         passed: Some(starts_s.iter().all(Option::is_some)),
-        found: format!(
+        details: format!(
             "from submission to a reported step: {}",
             Vec::from_iter(starts).join(", ")
         ),
@@ -94,7 +96,7 @@ fn check_inputs(view: &v1::JobView, min: usize) -> Check {
     Check {
         name: "inputs",
         passed: Some(copies >= Some(min)),
-        found: format!("{details} (at least {min})"),
+        details: format!("{details} (at least {min})"),
     }
 }
 
@@ -104,7 +106,7 @@ fn check_job(view: &v1::JobView) -> Check {
     Check {
         name: "job",
         passed: Some(is_finished),
-        found: match is_finished {
+        details: match is_finished {
             true => format!("{state} in generation {}", view.generation),
             false => format!("{state}: {}", view.reason),
         },
@@ -128,7 +130,7 @@ fn check_faults(record: &ChaosRecord) -> Check {
     Check {
         name: "faults",
         passed: Some(missed.is_empty() && !record.injected.is_empty()),
-        found: details,
+        details,
     }
 }
 
@@ -158,7 +160,7 @@ fn check_weights(outcome: &ScenarioOutcome<'_>) -> Check {
     Check {
         name: "weights",
         passed,
-        found: details,
+        details,
     }
 }
 
@@ -176,7 +178,7 @@ fn check_crashes(crashes: Option<&[String]>) -> Check {
     Check {
         name: "crashes",
         passed: crashes.map(<[String]>::is_empty),
-        found: details,
+        details,
     }
 }
 
@@ -188,7 +190,7 @@ fn check_goodput(view: &v1::JobView, min: Option<f64>) -> Check {
     Check {
         name: "goodput",
         passed: min.map(|min| share.is_some_and(|share| share >= min)),
-        found: match min {
+        details: match min {
             Some(min) => format!("{details} (at least {})", percent_roughly(min)),
             None => details,
         },
@@ -207,7 +209,7 @@ fn check_recovery(recoveries: &[Recovery], longest_s: Option<f64>) -> Check {
     Check {
         name: "recovery",
         passed: longest_s.map(|longest| max.is_some_and(|max| max <= longest)),
-        found: match longest_s {
+        details: match longest_s {
             Some(longest) => format!("{details} (at most {longest} s)"),
             None => details,
         },
@@ -288,13 +290,13 @@ mod tests {
             }],
             ..ChaosRecord::default()
         };
-        let details = check_faults(&missed(false)).found;
+        let details = check_faults(&missed(false)).details;
         assert!(
             details.contains("fill_disk failed: there is no checkpoint"),
             "{details}"
         );
         assert_eq!(
-            check_faults(&missed(true)).found,
+            check_faults(&missed(true)).details,
             "0 faults caused; 1 by chance did not happen: there is no checkpoint"
         );
     }
@@ -321,7 +323,7 @@ mod tests {
     fn crash_and_missing_measurement_fail() {
         let crash = ["coordinator 1 ended (signal 6); its last words:\n  oh".to_owned()];
         let check = check_crashes(Some(&crash));
-        assert_eq!(check.found, "coordinator 1 ended (signal 6)");
+        assert_eq!(check.details, "coordinator 1 ended (signal 6)");
         assert_eq!(check.passed, Some(false));
         assert_eq!(check_crashes(None).passed, None);
         assert_eq!(check_recovery(&[], Some(1.0)).passed, Some(false));

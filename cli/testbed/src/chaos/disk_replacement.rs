@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// A replacement in progress.
 pub(super) struct DiskReplacement {
     node: NodeId,
-    is_emptied: bool,
+    is_wiped: bool,
     started: Instant,
     /// The node's latest status, or why it is unknown.
     status: String,
@@ -27,7 +27,7 @@ impl DiskReplacement {
     pub(super) fn new(node: NodeId) -> Self {
         Self {
             node,
-            is_emptied: false,
+            is_wiped: false,
             started: Instant::now(),
             status: "it is not drained yet".to_owned(),
         }
@@ -59,11 +59,12 @@ impl DiskReplacement {
         cluster.supervise()?;
         let is_connected =
             cluster.is_running(&self.node) && view.lost.is_none() && view.silent_ms.is_some();
-        let drain_reason = match (self.is_emptied, view.drains.is_some()) {
+        // The drain to request next: `Some` starts it, and `None` ends it.
+        let drain_reason = match (self.is_wiped, view.drains.is_some()) {
             (false, false) => Some("a chaos scenario replaces its disk"),
             (false, true) if view.is_drained => {
                 cluster.wipe_disk(&self.node)?;
-                self.is_emptied = true;
+                self.is_wiped = true;
                 return Ok(Some(self));
             }
             (true, true) if is_connected => None,

@@ -53,13 +53,13 @@ impl Drains {
 
     /// Ends the drains of `nodes`; returns the failed nodes and their errors.
     async fn end(&mut self, jobs: &JobsClient, nodes: Vec<NodeId>) -> Vec<(NodeId, String)> {
-        let undrain = nodes.into_iter().map(async |node| {
-            let undrain = jobs.drain_node(&node, None).await;
-            (node, undrain)
+        let requests = nodes.into_iter().map(async |node| {
+            let result = jobs.drain_node(&node, None).await;
+            (node, result)
         });
         let mut failed = Vec::new();
-        for (node, undrain) in join_all(undrain).await {
-            match undrain {
+        for (node, result) in join_all(requests).await {
+            match result {
                 Ok(()) => self.remove(&node),
                 Err(error) => failed.push((node, error.to_string())),
             }

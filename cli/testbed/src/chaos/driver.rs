@@ -164,8 +164,8 @@ impl ChaosDriver {
                     record.spans.observe_job(UnixMicros::now(), &view);
                     steps.observe(&view);
                     if let Some(progress) = view.progress.as_ref().filter(|_| !is_short) {
-                        for PendingFault { planned: scheduled_fault, .. } in &pending {
-                            check_reachable(&scheduled_fault.fault, progress.epochs, Some(progress.steps))?;
+                        for PendingFault { scheduled, .. } in &pending {
+                            check_reachable(&scheduled.fault, progress.epochs, Some(progress.steps))?;
                         }
                     }
                 }
@@ -220,16 +220,17 @@ impl ChaosDriver {
         record: &mut ChaosRecord,
         screen: &Screen,
     ) -> anyhow::Result<()> {
+        // Faults with `at_start` are injected in their order, so each waits for those before it.
         let mut index = 0;
         while let Some((before, [next, ..])) = pending.split_at_mut_checked(index) {
             let is_queued = next.is_at_start() && before.iter().any(PendingFault::is_at_start);
-            if is_queued || !next.planned.is_due(progress) || Instant::now() < next.next_try {
+            if is_queued || !next.scheduled.is_due(progress) || Instant::now() < next.next_try {
                 index += 1;
                 continue;
             }
-            match self.inject(&next.planned, job).await? {
+            match self.inject(&next.scheduled, job).await? {
                 Ok(injection) => {
-                    let scheduled_fault = pending.remove(index).planned;
+                    let scheduled_fault = pending.remove(index).scheduled;
                     if scheduled_fault.fault.at_start
                         && scheduled_fault.fault.action == Action::Kill
                     {
@@ -249,10 +250,10 @@ impl ChaosDriver {
                         .extend(failed.map(|reason| scheduled_fault.to_missed(reason)));
                 }
                 // Random faults are not retried, or they would pile up.
-                Err(reason) if next.planned.is_random => {
+                Err(reason) if next.scheduled.is_random => {
                     record
                         .missed
-                        .push(pending.remove(index).planned.to_missed(reason));
+                        .push(pending.remove(index).scheduled.to_missed(reason));
                 }
                 Err(reason) => {
                     next.reason = reason;

@@ -29,7 +29,7 @@ impl FaultQueue {
 
 /// A fault that is not due yet or awaits a retry.
 pub(super) struct PendingFault {
-    pub(super) planned: ScheduledFault,
+    pub(super) scheduled: ScheduledFault,
     /// Why the fault has not been injected.
     pub(super) reason: String,
     pub(super) next_try: Instant,
@@ -38,7 +38,7 @@ pub(super) struct PendingFault {
 impl PendingFault {
     fn new(scheduled_fault: ScheduledFault) -> Self {
         Self {
-            planned: scheduled_fault,
+            scheduled: scheduled_fault,
             reason: "the job was over before its time came; job.epochs makes the job longer"
                 .to_owned(),
             next_try: Instant::now(),
@@ -46,12 +46,12 @@ impl PendingFault {
     }
 
     pub(super) fn is_at_start(&self) -> bool {
-        self.planned.fault.at_start
+        self.scheduled.fault.at_start
     }
 
     /// For a fault that is still pending when the job ends.
     pub(super) fn into_missed(self) -> MissedFault {
-        self.planned.to_missed(self.reason)
+        self.scheduled.to_missed(self.reason)
     }
 }
 

@@ -58,7 +58,7 @@ impl IdleJobs {
         let check = |name, result: anyhow::Result<String>| Check {
             name,
             passed: Some(result.is_ok()),
-            found: result.unwrap_or_else(|error| failure::error_line(&error)),
+            details: result.unwrap_or_else(|error| failure::error_line(&error)),
         };
         vec![
             check("finished job", self.finished.fetch(driver).await),

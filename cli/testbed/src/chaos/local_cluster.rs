@@ -199,8 +199,8 @@ impl LocalCluster {
     }
 
     pub(super) fn cancel_expected_exit(&mut self, subject: &Subject) {
-        if let Some(subject) = ProcessId::from_subject(subject) {
-            self.expected_exits.remove(&subject);
+        if let Some(process) = ProcessId::from_subject(subject) {
+            self.expected_exits.remove(&process);
         }
     }
 
@@ -222,21 +222,21 @@ impl LocalCluster {
             coordinators.map(|(index, error)| (ProcessId::Coordinator(index), error));
         let exited: Vec<_> = agents.chain(coordinators).collect();
         let now = Instant::now();
-        for (exited, error) in exited {
-            let is_new = !self.restarts.contains_key(&exited);
-            if is_new && !self.expected_exits.remove(&exited) {
+        for (process, error) in exited {
+            let is_new = !self.restarts.contains_key(&process);
+            if is_new && !self.expected_exits.remove(&process) {
                 eprint_line(format_args!("{error}"));
                 self.crashes.push(error.to_string());
             }
             let due = *self
                 .restarts
-                .entry(exited.clone())
+                .entry(process.clone())
                 .or_insert(now + RESTART_DELAY);
             if now < due {
                 continue;
             }
-            self.restarts.remove(&exited);
-            match &exited {
+            self.restarts.remove(&process);
+            match &process {
                 ProcessId::Agent(name) => {
                     eprint_line(format_args!("the agent of {name} is started again"));
                     let agent = self.start_agent(name)?;
@@ -284,7 +284,7 @@ pub(super) async fn while_supervising<T>(
     let mut ticks = interval(POLL_INTERVAL);
     loop {
         tokio::select! {
-            request = &mut request => return Ok(request),
+            response = &mut request => return Ok(response),
             _ = ticks.tick() => {
                 if let Some(local) = local {
                     local.supervise()?;

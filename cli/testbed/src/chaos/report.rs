@@ -90,7 +90,7 @@ impl ChaosReport<'_> {
                 Some(false) => "FAILED: ",
                 None => "",
             };
-            (check.name, format!("{verdict}{}", check.found))
+            (check.name, format!("{verdict}{}", check.details))
         });
         let job = ("scenario", format!("{}, job {}", self.scenario, self.job));
         table(&std::iter::once(job).chain(rows).collect::<Vec<_>>())

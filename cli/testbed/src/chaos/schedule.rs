@@ -4,7 +4,7 @@
 use convoy_common::order::SplitMix64;
 use convoy_common::scenario::{FaultSpec, RandomFaults, Scenario};
 
-/// A scenario that needs more has a wrong `mean_between_s`.
+/// Bounds the schedule if `mean_between_s` is far too small.
 const MAX_RANDOM_FAULTS: usize = 10_000;
 
 /// The job's progress, which determines when faults are due.

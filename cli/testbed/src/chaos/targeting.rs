@@ -363,7 +363,7 @@ fn urgent_job(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Result<FaultTarg
     })
 }
 
-/// Existing drains are left to their owners to end.
+/// Such a node is not targeted, because the end of the fault would end someone else's drain.
 fn is_draining(node: &NodeId, snapshot: &ClusterSnapshot) -> bool {
     let mut nodes = snapshot.nodes.iter();
     nodes.any(|view| view.node_id == node.as_str() && view.drains.is_some())

@@ -26,7 +26,7 @@ type Partners<'a> = Vec<(f64, &'a str)>;
 /// also slow when paired with a slow one.
 pub(super) struct Summary<'a>(Vec<(&'a str, Partners<'a>)>);
 
-fn best(partners: &Partners<'_>) -> f64 {
+fn best_bandwidth(partners: &Partners<'_>) -> f64 {
     partners.last().map_or(0.0, |(rate, _)| *rate)
 }
 
@@ -45,20 +45,20 @@ impl<'a> Summary<'a> {
         for (_, partners) in &mut nodes {
             partners.sort_by(|left, right| left.0.total_cmp(&right.0));
         }
-        nodes.sort_by(|left, right| best(&left.1).total_cmp(&best(&right.1)));
+        nodes.sort_by(|left, right| best_bandwidth(&left.1).total_cmp(&best_bandwidth(&right.1)));
         Self(nodes)
     }
 
     fn median(&self) -> f64 {
         self.0
             .get(self.0.len() / 2)
-            .map_or(0.0, |(_, partners)| best(partners))
+            .map_or(0.0, |(_, partners)| best_bandwidth(partners))
     }
 
     fn slow(&self) -> impl Iterator<Item = &(&'a str, Partners<'a>)> {
         self.0
             .iter()
-            .filter(|(_, partners)| best(partners) < SLOW_SHARE * self.median())
+            .filter(|(_, partners)| best_bandwidth(partners) < SLOW_SHARE * self.median())
     }
 
     pub(super) fn slow_nodes(&self) -> Vec<&'a str> {
@@ -85,7 +85,7 @@ impl fmt::Display for Summary<'_> {
         write!(f, "{table}")?;
         let median = self.median();
         for (node, partners) in self.slow() {
-            let (node, best) = (one_line(node), best(partners));
+            let (node, best) = (one_line(node), best_bandwidth(partners));
             write!(
                 f,
                 "\nslow node: {node} reaches {best:.3} GB/s at best, a typical node {median:.3}; check its network link"
