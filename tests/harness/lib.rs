@@ -2,17 +2,17 @@
 //! processes and files that they leave behind.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
-mod built_in;
+mod built_in_tasks;
 mod commands;
 pub mod coordinators;
 mod daemon;
-mod hosted;
+mod hosted_cluster;
 pub mod linearizability;
 mod network;
 pub mod random;
 mod site;
 mod team;
-mod thread;
+mod thread_freezer;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -27,11 +27,11 @@ pub use convoy_skip::report_skipped;
 use tempfile::TempDir;
 
 pub use daemon::Daemon;
-pub use hosted::{AGENTS, COORDINATORS, HostedCluster};
+pub use hosted_cluster::{AGENTS, COORDINATORS, HostedCluster};
 pub use network::{Host, Network};
 pub use site::Site;
 pub use team::Team;
-pub use thread::ThreadFreezer;
+pub use thread_freezer::ThreadFreezer;
 
 /// Long enough that only a hang exceeds it.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);

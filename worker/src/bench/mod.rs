@@ -2,17 +2,17 @@
 //! standard input, runs it, and replies with one line of JSON on standard output.
 //!
 //! A member prints its listen address, reads its peers' addresses, reports that it is ready, and
-//! then blocks on requests: `{"do": "..."}`. It exits when its input closes. The Python baselines
-//! use the same protocol (`cli/testbed/src/bench/protocol.py`).
+//! then waits for requests. It exits when its input closes. The Python baselines use the same
+//! protocol (`cli/testbed/src/bench/protocol.py`).
 
 mod allreduce;
 mod arguments;
 mod ring;
-mod sums;
+mod timed_allreduce;
 mod train;
 
 pub(crate) use arguments::BenchCommand;
-pub(crate) use sums::AllreduceBench;
+pub(crate) use timed_allreduce::AllreduceBench;
 
 /// Serves requests until standard input closes.
 ///
