@@ -281,7 +281,7 @@ impl Competitors {
             match load::run_turn(clients, case.operation, duration).await {
                 Ok(turn) => return Ok(turn),
                 Err(error) if tries < MAX_TRIES => {
-                    eprint_line(format_args!("{}: once more: {error:#}", table::name(case)));
+                    eprint_line(format_args!("{}: retrying: {error:#}", table::name(case)));
                     clients.clear();
                     tries += 1;
                 }

@@ -157,7 +157,7 @@ async fn run_pytorch_epoch(
     (loader, images): (&str, &Path),
     threads: usize,
 ) -> anyhow::Result<EpochTiming> {
-    let python = report.python().context("a contender without Python")?;
+    let python = report.python().context("this competitor needs Python")?;
     let (folder, threads) = (images.display().to_string(), threads.to_string());
     let options = [
         "--folder",
@@ -171,7 +171,7 @@ async fn run_pytorch_epoch(
     let text = python::run(command, &options, StderrMode::Capture).await?;
     let last = text.lines().last().unwrap_or_default();
     let timing: EpochTiming =
-        serde_json::from_str(last).with_context(|| format!("the script said {text:?}"))?;
+        serde_json::from_str(last).with_context(|| format!("the script printed {text:?}"))?;
     ensure!(timing.images > 0, "PyTorch found no JPEG files in {folder}");
     Ok(timing)
 }
@@ -184,7 +184,7 @@ fn table(outcomes: &[Outcome]) -> comfy_table::Table {
         matching.map(|outcome| &outcome.images_per_second)
     };
     let fastest = rates_for(Competitor::TorchvisionTensor);
-    let mut table = table_with_headers(&["", "images/s", "beside torchvision's fastest"]);
+    let mut table = table_with_headers(&["", "images/s", "relative to torchvision's fastest"]);
     for outcome in outcomes {
         let name = match outcome.competitor {
             Competitor::Convoy => "Convoy",

@@ -77,7 +77,7 @@ impl ElasticJob {
         let coordinators = coordinators.await?;
         let jobs = JobsClient::new(coordinators.caller());
         let job = jobs.submit(spec(folder, dataset, config.workers), config.workers);
-        let job = job.await.context("the job was not taken")?;
+        let job = job.await.context("the job was rejected")?;
         let (mut agents, mut logs) = (Vec::new(), Vec::new());
         for index in 0..config.workers as usize {
             let name = format!("node-{}", index + 1);
@@ -104,7 +104,7 @@ impl ElasticJob {
     /// Fetches the job's status from the coordinators.
     pub(super) async fn view(&self) -> anyhow::Result<v1::JobView> {
         let view = self.jobs.describe(&self.job).await;
-        view.context("the job can't be looked at")
+        view.context("can't get the status of the job")
     }
 
     /// Waits until agent `index` has exactly one worker, and returns that worker's PID.

@@ -159,7 +159,7 @@ async fn kill_worker(
     let (started, at) = (Instant::now(), UnixMicros::now());
     signal_process(pid, Signal::KILL)?;
     let remaining = || interval.saturating_sub(started.elapsed());
-    let goal = "a worker in the place of one that was killed";
+    let goal = "the replacement of a killed worker";
     let rejoin = wait_until(job, goal, remaining(), |timeline| {
         let (last, _) = timeline.newest_group()?;
         (last.at > at && last.members == WORKERS && timeline.recovery(at).is_some()).then_some(())
@@ -242,7 +242,7 @@ fn table(results: &GoodputResults) -> String {
         ["undisturbed, samples/s", &rate(&results.undisturbed_rate)],
         ["with kills, samples/s", &rate(&results.disturbed_rate)],
         ["goodput", &format_spread(&results.goodput, percent)],
-        ["processor time of starting processes", &contention],
+        ["CPU time of starting processes", &contention],
         ["goodput without that contention", &corrected],
         [
             "a kill, until the next step less a step: p50",

@@ -31,7 +31,7 @@ pub(crate) fn peak_resident_bytes(pid: u32) -> Option<u64> {
 
 /// The PIDs of the running children of `parent` that are called `name`.
 pub(crate) fn children(parent: u32, name: &str) -> anyhow::Result<Vec<u32>> {
-    let processes = all_processes().context("can't look into /proc")?;
+    let processes = all_processes().context("can't list /proc")?;
     // A process may have exited since the listing.
     let stats = processes.filter_map(|process| process.ok()?.stat().ok());
     let children = stats.filter(|stat| is_child(stat, parent, name));

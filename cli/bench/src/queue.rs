@@ -229,11 +229,11 @@ fn table(results: &QueueResults, entries: &[TraceEntry], decisions_ms: &[f64]) -
             "mean in the trace, without waiting, min",
             &format!("{trace_mean:.0}"),
         ],
-        ["slowdown: median, 99 %, most", &slowdown],
+        ["slowdown: median, 99 %, max", &slowdown],
         ["times that a job shrank, paused, grew", &changes],
         ["longest queue", &grouped(results.longest_queue as u64)],
         [
-            "a decision at that length, ms: median, 99 %, most",
+            "a decision at that length, ms: median, 99 %, max",
             &decision,
         ],
     ]);

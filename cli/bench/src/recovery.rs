@@ -171,9 +171,8 @@ pub(super) async fn run(arguments: &RecoveryArguments) -> anyhow::Result<()> {
         )
         .await?;
     if arguments.silences > 0 {
-        let title = format!(
-            "a worker falls silent (SIGSTOP), which all bear for {HEARTBEAT_TIMEOUT_MS} ms"
-        );
+        let title =
+            format!("a worker falls silent (SIGSTOP), with a timeout of {HEARTBEAT_TIMEOUT_MS} ms");
         print_line(table::recoveries(&title, &silenced));
     }
     let cut = bench.run_partitions(arguments.cuts).await?;
@@ -209,7 +208,7 @@ fn ensure_convoy_recovered<'a>(
         .flat_map(|row| &row.turns)
         .find_map(|turn| turn.failed.as_ref());
     match failure {
-        Some(failure) => bail!("Convoy did not go on: {}", one_line(failure)),
+        Some(failure) => bail!("Convoy did not recover: {}", one_line(failure)),
         None => Ok(()),
     }
 }
@@ -226,7 +225,7 @@ impl RecoveryBench<'_> {
                 let reason = format!("{error:#}").replace('\n', " ");
                 let reason = one_line(&reason);
                 eprint_line(format_args!(
-                    "cut links are left out, which need root and `ip`: {reason}"
+                    "skipping cut links, which need root and `ip`: {reason}"
                 ));
                 return Ok(Vec::new());
             }
@@ -239,7 +238,7 @@ impl RecoveryBench<'_> {
             .run_rounds(WorkerFault::Cut, fault_count, &[HEARTBEAT_TIMEOUT_MS])
             .await?;
         let title = format!(
-            "a worker's machine is cut off, which all bear for {HEARTBEAT_TIMEOUT_MS} ms (torchrun is left out: its workers share one)"
+            "a worker's machine is cut off, with a timeout of {HEARTBEAT_TIMEOUT_MS} ms (torchrun is left out: its workers share one)"
         );
         print_line(table::recoveries(&title, &cut));
         Ok(cut)

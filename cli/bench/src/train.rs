@@ -98,7 +98,7 @@ fn workloads(arguments: &TrainArguments) -> anyhow::Result<Vec<Workload>> {
         arguments.model.as_slice()
     };
     let data = if arguments.end_to_end {
-        Some(absolute(&arguments.data).context("--data is no path")?)
+        Some(absolute(&arguments.data).context("--data is not a valid path")?)
     } else {
         None
     };

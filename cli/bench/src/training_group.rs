@@ -39,7 +39,7 @@ pub(crate) async fn wait_until<T>(
             group.supervise().await?;
         }
         if Instant::now() >= deadline {
-            bail!("waited {timeout:?} in vain for {goal}");
+            bail!("timed out after {timeout:?} waiting for {goal}");
         }
         sleep(POLL_INTERVAL).await;
     }

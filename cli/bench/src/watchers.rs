@@ -121,7 +121,7 @@ fn table(baseline: &[Turn], watched: &[Turn], slowdown: ConfidenceInterval) -> S
     let steps = |turns: &[Turn]| sorted(turns.iter().flat_map(|turn| turn.step_seconds.clone()));
     let cores = |turns: &[Turn]| mean(turns.iter().map(|turn| turn.coordinator_cores));
     let ms = |sorted: &[f64], share| format!("{:.2} ms", quantile(sorted, share) * 1e3);
-    let mut table = table_with_headers(&["", "nobody looks", "watched"]);
+    let mut table = table_with_headers(&["", "unwatched", "watched"]);
     for (label, share) in [("a step, p50", 0.5), ("a step, p99", 0.99)] {
         table.add_row([
             label,
@@ -130,7 +130,7 @@ fn table(baseline: &[Turn], watched: &[Turn], slowdown: ConfidenceInterval) -> S
         ]);
     }
     let [idle, busy] = [baseline, watched].map(|turns| format!("{:.2}", cores(turns)));
-    table.add_row(["processors of the coordinator", &idle, &busy]);
+    table.add_row(["CPU cores of the coordinator", &idle, &busy]);
     let loads = || watched.iter().map(|turn| &turn.load_stats);
     let latencies = sorted(loads().flat_map(|load| load.latency_seconds.clone()));
     let average = |metric: fn(&LoadStats) -> f64| format!("{:.0}", mean(loads().map(metric)));

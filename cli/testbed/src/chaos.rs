@@ -77,7 +77,7 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
             interrupt = interrupts.next() => interrupt,
         };
         eprint_line(format_args!(
-            "{}: ending all faults; press Ctrl-C again to leave them to their own ends",
+            "{}: ending all faults; press Ctrl-C again to let them expire instead",
             interrupt.reason()
         ));
         tokio::select! {
@@ -185,7 +185,7 @@ impl ChaosRun {
         }
         if !checks.reference {
             return Ok(ReferenceWeights::Skipped(
-                "not compared, as checks.reference has it",
+                "not compared: checks.reference is false",
             ));
         }
         if view.state() != v1::JobState::Finished {
@@ -208,7 +208,7 @@ impl ChaosRun {
         if let Some(IdleJobs { finished, .. }) = &self.idle_jobs {
             return Ok(ReferenceWeights::Weights(finished.weights_sha256.clone()));
         }
-        screen.print_line("the same once more without faults, to compare the weights");
+        screen.print_line("running the job again without faults, to compare the weights");
         let (jobs, spec) = (&driver.jobs, submitted.spec_json);
         let request = convoy_client::parse_request(submitted.request)?;
         let rerun = self
@@ -276,7 +276,7 @@ impl ChaosRun {
     /// debugging.
     async fn finish(mut self, result: anyhow::Result<bool>) -> anyhow::Result<ExitCode> {
         if result.is_err() {
-            self.cancel_job("its chaos scenario could not go on").await;
+            self.cancel_job("its chaos scenario failed").await;
             self.clear_faults().await;
         }
         let local = self
@@ -313,7 +313,7 @@ impl ChaosRun {
             Ok(None) => {}
             Ok(Some(job)) => {
                 if let Err(error) = driver.jobs.cancel(&job, reason).await {
-                    eprint_line(format_args!("job {job} goes on: {error}"));
+                    eprint_line(format_args!("job {job} was not cancelled: {error}"));
                 }
             }
             Err(error) => eprint_line(error),

@@ -95,7 +95,7 @@ impl ChildProcess {
     pub fn kill(&self) -> anyhow::Result<()> {
         self.child.0.signal(Signal::KILL)?;
         if self.child.0.wait_timeout(EXIT_TIMEOUT).is_none() {
-            bail!("{} is still there after SIGKILL", self.name);
+            bail!("{} is still running after SIGKILL", self.name);
         }
         Ok(())
     }
@@ -108,7 +108,7 @@ impl ChildProcess {
         };
         let log = fs::read(&self.log).unwrap_or_default();
         let tail = last_lines(&String::from_utf8_lossy(&log), LOG_TAIL_LINES);
-        bail!("{} ended ({exit}); its last words:\n  {tail}", self.name)
+        bail!("{} ended ({exit}); its last output:\n  {tail}", self.name)
     }
 }
 

@@ -49,7 +49,7 @@ impl SmallDisk {
             Ok(marker.exists().then_some(()))
         })
         .await
-        .context("a disk that can be full needs root, `unshare` and `nsenter`")?;
+        .context("filling a disk needs root, `unshare` and `nsenter`")?;
         Ok(Self { holder })
     }
 

@@ -132,7 +132,7 @@ impl Hosts {
 
     /// Creates a veth pair, called `name` on `host` and `port` on the bridge.
     fn add_link(&self, host: &Host, name: &str, address: IpAddr, port: &str) -> anyhow::Result<()> {
-        let bridge_pid = self.hub.network_pid.context("there is no switch")?;
+        let bridge_pid = self.hub.network_pid.context("there is no bridge")?;
         host.namespace.add_veth(name, port, bridge_pid)?;
         host.namespace.assign_address(name, address)?;
         self.hub.namespace.attach(port, INTERFACE)
@@ -177,7 +177,7 @@ async fn create_host(folder: &Path, number: u8) -> anyhow::Result<(Host, ChildPr
     let log = folder.join(format!("{name}.log"));
     let holder = ChildProcess::start(&name, &command, &log)?;
     let pid = holder.pid();
-    eventually("a network of its own", START_TIMEOUT, async || {
+    eventually("a network namespace", START_TIMEOUT, async || {
         holder.check()?;
         let is_unshared = network_namespace(&pid.to_string())? != network_namespace("self")?;
         Ok(is_unshared.then_some(()))

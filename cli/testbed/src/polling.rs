@@ -19,7 +19,7 @@ pub async fn eventually<T>(
             return Ok(value);
         }
         if Instant::now() >= deadline {
-            bail!("waited {timeout:?} in vain for {goal}");
+            bail!("timed out after {timeout:?} waiting for {goal}");
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -99,7 +99,7 @@ impl StepReader {
                 Ok(entries) => entries,
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 Err(error) => {
-                    return Err(error).context(format!("can't look into {}", folder.display()));
+                    return Err(error).context(format!("can't list {}", folder.display()));
                 }
             };
             for entry in entries {

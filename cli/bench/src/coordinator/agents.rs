@@ -76,7 +76,9 @@ pub(super) async fn measure(
     while directive_seconds.len() < agents {
         let Ok(Some(arrival)) = timeout(TIMEOUT, directives.recv()).await else {
             let reached = directive_seconds.len();
-            bail!("{reached} of {agents} agents were told to start a worker within {TIMEOUT:?}");
+            bail!(
+                "{reached} of {agents} agents were instructed to start a worker within {TIMEOUT:?}"
+            );
         };
         let arrived_at: Instant = arrival?;
         directive_seconds.push((arrived_at - submitted).as_secs_f64());
@@ -138,7 +140,7 @@ async fn attach(
     let first = first.and_then(|first| first.directive);
     ensure!(
         matches!(first, Some(Directive::Welcome(_))),
-        "agent {number} was not welcomed, it was told {first:?}"
+        "agent {number} was not welcomed, but received {first:?}"
     );
     Ok((reports, directives))
 }
@@ -196,7 +198,7 @@ async fn listen(
         let result = match message.map(|message| message.map(|message| message.directive)) {
             Ok(Some(Some(Directive::Desired(desired)))) if desired.workers.is_empty() => continue,
             Ok(Some(Some(Directive::Desired(_)))) => Ok(Instant::now()),
-            Ok(Some(directive)) => Err(anyhow::anyhow!("an agent was told {directive:?}")),
+            Ok(Some(directive)) => Err(anyhow::anyhow!("an agent received {directive:?}")),
             Ok(None) => Err(anyhow::anyhow!("the coordinator ended an agent's session")),
             Err(error) => Err(error),
         };

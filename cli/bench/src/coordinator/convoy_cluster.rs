@@ -82,7 +82,7 @@ impl ConvoyCluster {
             |_| credentials.connect(&endpoint, Target::Coordinator(&leader), Opener::tcp());
         let channels = try_join_all((0..connections).map(connect)).await;
         let channels = channels.with_context(|| format!("can't connect to {address}"))?;
-        let read_job = self.jobs.last().context("nothing is prepared")?;
+        let read_job = self.jobs.last().context("no job was submitted")?;
         let client = |number: usize| Client {
             stub: Stub::new(channels[number % channels.len()].clone()),
             job: self.jobs[number / ANNOTATIONS_PER_JOB].to_string(),
@@ -106,7 +106,7 @@ impl ConvoyCluster {
     pub(super) async fn cancel_all(&mut self) -> anyhow::Result<()> {
         let jobs = JobsClient::new(self.caller());
         for job in std::mem::take(&mut self.jobs) {
-            match jobs.cancel(&job, "the benchmark goes on without it").await {
+            match jobs.cancel(&job, "the benchmark no longer needs it").await {
                 // A job whose workers never started may have failed already.
                 Ok(()) | Err(ClientError::Rejected { .. }) => {}
                 Err(error) => return Err(error.into()),
@@ -118,7 +118,7 @@ impl ConvoyCluster {
     /// A job to write to.
     pub(super) fn first_job(&self) -> anyhow::Result<JobId> {
         let first = self.jobs.first().cloned();
-        first.context("nothing is prepared")
+        first.context("no job was submitted")
     }
 }
 
@@ -139,7 +139,7 @@ pub(super) async fn write_annotation(
         async move { Stub::new(connection).annotate(request).await }
     };
     caller
-        .command("note something", CALL_TIMEOUT, annotate)
+        .command("annotate a job", CALL_TIMEOUT, annotate)
         .await?;
     Ok(())
 }

@@ -65,7 +65,7 @@ impl EtcdBinary {
                 version: version.to_owned(),
             }),
             None => bail!(
-                "{} --version says {line:?}, so it is no etcd",
+                "{} --version prints {line:?}, so it is not etcd",
                 path.display()
             ),
         }

@@ -120,7 +120,9 @@ impl FakeAgents {
     async fn next_welcome(&mut self) -> anyhow::Result<Instant> {
         match self.next().await? {
             AgentEvent::Welcomed(time) => Ok(time),
-            AgentEvent::Lost(_) => bail!("an agent's session broke although nobody was killed"),
+            AgentEvent::Lost(_) => {
+                bail!("an agent's session broke although no coordinator was killed")
+            }
             AgentEvent::GaveUp(reason) => bail!("an agent gave up: {reason}"),
         }
     }
@@ -143,8 +145,7 @@ impl FakeAgents {
 
     async fn next(&mut self) -> anyhow::Result<AgentEvent> {
         let event = timeout(TIMEOUT, self.events.recv()).await;
-        let event =
-            event.with_context(|| format!("nothing came of an agent within {TIMEOUT:?}"))?;
+        let event = event.with_context(|| format!("no agent reported within {TIMEOUT:?}"))?;
         event.context("all agents are gone")
     }
 }

@@ -73,7 +73,7 @@ impl WorkerGroup {
         timeouts: Timeouts,
     ) -> anyhow::Result<Self> {
         let runner = || {
-            let python = bench.python.context("contenders of Python need one")?;
+            let python = bench.python.context("this competitor needs Python")?;
             ScriptRunner::create(python, bench.hosts, folder, timeouts)
         };
         let convoy = async |security| bench.start_convoy(folder, security).await.map(Box::new);

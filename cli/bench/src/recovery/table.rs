@@ -20,7 +20,7 @@ pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {
         "step, ms",
         "with the step: p50, ms",
         "Convoy is faster by [95 %]",
-        "lost unasked",
+        "spurious losses",
     ]);
     let convoy = rows
         .iter()
@@ -48,7 +48,7 @@ pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {
         ]);
     }
     format!(
-        "\n{title}: until the others have completed their next step, less a step in the middle with so many\n{table}"
+        "\n{title}: until the others have completed their next step, minus the median step at that group size\n{table}"
     )
 }
 
@@ -79,7 +79,7 @@ pub(super) fn joins(rows: &[CompetitorResults]) -> Option<String> {
             format!("{:.2}", quantile(&ratios, 1.0)),
         ]);
     }
-    Some(format!("\na worker joins those who train\n{table}"))
+    Some(format!("\na worker joins a running group\n{table}"))
 }
 
 /// Step times before and after the leader is killed.

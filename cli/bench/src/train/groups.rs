@@ -55,7 +55,7 @@ impl CompetitorGroups {
                     ProcessGroup::start("convoy", workers, command).await?
                 }
                 Framework::Pytorch => {
-                    let python = python.context("a contender without Python")?;
+                    let python = python.context("this competitor needs Python")?;
                     let config = workload.torch_config().to_string();
                     let command = || {
                         let mut command = python.command(SCRIPT);

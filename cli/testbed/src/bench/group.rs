@@ -211,7 +211,7 @@ impl RankProcess {
         let Ok(read) = timeout(limit, limited.read_line(&mut line)).await else {
             return Err(self.error(&format!("gave no answer within {} s", limit.as_secs())));
         };
-        let read = read.with_context(|| format!("cannot hear {}", self.name))?;
+        let read = read.with_context(|| format!("cannot read from {}", self.name))?;
         if read == 0 {
             return Err(self.exit_error().await);
         }
@@ -237,7 +237,7 @@ impl RankProcess {
         match self.wait_for_exit().await {
             Some(exit) if exit.success => Ok(()),
             Some(_) => Err(self.exit_error().await),
-            None => Err(self.error("did not end with its input")),
+            None => Err(self.error("did not exit when its input was closed")),
         }
     }
 
@@ -254,7 +254,7 @@ impl RankProcess {
             return anyhow!("{name} {problem}");
         }
         anyhow!(
-            "{name} {problem}; its last words:\n  {}",
+            "{name} {problem}; its last output:\n  {}",
             lines.join("\n  ")
         )
     }

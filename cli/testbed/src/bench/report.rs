@@ -68,7 +68,7 @@ impl BenchReport {
             "torch": self.python.as_ref().map(|_| TORCH_VERSION),
         });
         result_file::write(file, &results)?;
-        print_line(format_args!("every time is in {}", file.display()));
+        print_line(format_args!("all measurements are in {}", file.display()));
         Ok(())
     }
 }

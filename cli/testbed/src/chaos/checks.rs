@@ -167,7 +167,7 @@ fn check_weights(outcome: &ScenarioOutcome<'_>) -> Check {
 /// Checked explicitly, because automatic restarts would hide crashes.
 fn check_crashes(crashes: Option<&[String]>) -> Check {
     let details = match crashes {
-        None => "not looked for: the cluster is not the scenario's own".to_owned(),
+        None => "not checked: the cluster is not the scenario's own".to_owned(),
         Some([]) => "none".to_owned(),
         Some(crashes) => {
             // Omit the log tails, which were printed when the processes exited.
@@ -321,7 +321,7 @@ mod tests {
 
     #[test]
     fn crash_and_missing_measurement_fail() {
-        let crash = ["coordinator 1 ended (signal 6); its last words:\n  oh".to_owned()];
+        let crash = ["coordinator 1 ended (signal 6); its last output:\n  oh".to_owned()];
         let check = check_crashes(Some(&crash));
         assert_eq!(check.details, "coordinator 1 ended (signal 6)");
         assert_eq!(check.passed, Some(false));

@@ -7,7 +7,7 @@ use tonic::Code;
 use super::targeting::FaultCommand;
 
 /// Shown in the status of nodes that the scenario drains.
-const DRAIN_REASON: &str = "as a chaos scenario has it";
+const DRAIN_REASON: &str = "drained by a chaos scenario";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DispatchResult {

@@ -91,7 +91,8 @@ impl ChaosDriver {
         let coordinators = status.members.into_iter().map(async |member| {
             let id = member.id;
             let address = member.address.parse();
-            let address = address.with_context(|| format!("where is coordinator {id}?"))?;
+            let address =
+                address.with_context(|| format!("the address of coordinator {id} is invalid"))?;
             let clear = CoordinatorFault::Mend(v1::Mend {});
             let result = self.chaos.inject_coordinator_fault(&address, clear).await;
             result.with_context(|| format!("coordinator {id} takes no part in chaos"))
@@ -118,7 +119,7 @@ impl ChaosDriver {
         if let Err(error) = healed.and(self.clear_faults().await) {
             let reason = failure::error_line(&error);
             eprint_line(format_args!(
-                "what could not be mended ends by itself: {reason}"
+                "faults that could not be cleared will expire: {reason}"
             ));
         }
     }

@@ -39,7 +39,7 @@ impl PendingFault {
     fn new(scheduled_fault: ScheduledFault) -> Self {
         Self {
             scheduled: scheduled_fault,
-            reason: "the job was over before its time came; job.epochs makes the job longer"
+            reason: "the job ended before the fault was due; job.epochs makes the job longer"
                 .to_owned(),
             next_try: Instant::now(),
         }

@@ -85,7 +85,7 @@ fn synthetic_spec(scenario: &Scenario, local: &LocalCluster) -> anyhow::Result<J
         workers: scenario.job.workers,
     };
     let spec = JobSpec::from_json(&job.spec(&local.checkpoints(scenario), &dataset));
-    spec.context("the job on made-up images is wrong")
+    spec.context("the spec of the synthetic job is invalid")
 }
 
 /// Whether the spec trains with bitwise reproducibility.

@@ -24,7 +24,7 @@ impl Network {
         if let (true, Ok(nodes)) = (partitions_nodes(scenario), u8::try_from(nodes)) {
             match Hosts::create_namespaces(folder, nodes).await {
                 Ok(isolated) => hosts = isolated,
-                Err(error) => tracing::debug!("nodes have no networks of their own: {error:#}"),
+                Err(error) => tracing::debug!("nodes have no network namespaces: {error:#}"),
             }
         }
         Self {

@@ -142,8 +142,8 @@ fn target_coordinator(
         is_leader == wants_leader && (is_leader || is_active)
     };
     let kind = match wants_leader {
-        true => "leader that is known",
-        false => "follower that is heard",
+        true => "known leader",
+        false => "active follower",
     };
     let members = status.members.iter().filter(is_candidate);
     let member = pick(members.collect(), draw, kind)?;
@@ -162,7 +162,7 @@ fn target_coordinator(
         | Action::Drain
         | Action::UrgentJob
         | Action::ReplaceDisk
-        | Action::Add => return Err("this does not happen to coordinators".to_owned()),
+        | Action::Add => return Err("this action does not apply to coordinators".to_owned()),
     };
     Ok(FaultTarget {
         subject: Some(Subject::Coordinator(member.id)),
@@ -309,12 +309,12 @@ fn target_node(
             leave_bytes: fault.leave_mib.unwrap_or(0) << 20,
         }),
         Action::Drain | Action::ReplaceDisk if is_draining(&node, snapshot) => {
-            return Err(format!("{node} drains already"));
+            return Err(format!("{node} is already draining"));
         }
         Action::Drain => return target(FaultCommand::Drain(node)),
         Action::ReplaceDisk => return target(FaultCommand::ReplaceDisk(node)),
         Action::Pause | Action::Resume | Action::Add | Action::UrgentJob => {
-            return Err("this does not happen to nodes".to_owned());
+            return Err("this action does not apply to nodes".to_owned());
         }
     };
     target(FaultCommand::Node(node, node_fault))

@@ -97,7 +97,7 @@ impl UrgentJobs {
         };
         match jobs.cancel(job, CANCEL_REASON).await {
             Err(error) if error.is_connection_loss() => {
-                eprint_line(format_args!("job {job} goes on: {error}"))
+                eprint_line(format_args!("job {job} was not cancelled: {error}"))
             }
             Ok(()) | Err(_) => self.open = None,
         }

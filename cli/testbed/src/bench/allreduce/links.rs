@@ -69,10 +69,7 @@ impl<'a> Summary<'a> {
 impl fmt::Display for Summary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.len() < 3 {
-            return write!(
-                f,
-                "a slow node can be told from the others only among three hosts or more"
-            );
+            return write!(f, "finding a slow node takes at least three hosts");
         }
         let mut table =
             table_with_headers(&["node", "best busbw in a pair", "with", "worst", "with"]);

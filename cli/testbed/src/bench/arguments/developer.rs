@@ -299,11 +299,11 @@ impl TrainArguments {
 }
 
 fn parse_minutes(text: &str) -> Result<f64, String> {
-    let minutes = f64::from_str(text).map_err(|_| format!("{text} is no number"))?;
+    let minutes = f64::from_str(text).map_err(|_| format!("{text} is not a number"))?;
     if minutes > 0.0 && minutes <= MAX_MINUTES {
         Ok(minutes)
     } else {
-        Err(format!("{text} is not more than 0 and up to {MAX_MINUTES}"))
+        Err(format!("{text} must be above 0 and at most {MAX_MINUTES}"))
     }
 }
 

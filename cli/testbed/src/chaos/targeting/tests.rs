@@ -132,7 +132,7 @@ fn fault_is_postponed_until_it_has_a_target() {
     );
     snapshot.coordinators.leader = None;
     let leader = "action = \"kill\"\ntarget = \"leader\"";
-    assert_postponed(&snapshot, leader, "there is no leader that is known");
+    assert_postponed(&snapshot, leader, "there is no known leader");
 }
 
 #[test]
