@@ -15,7 +15,7 @@ use convoy_testbed::coordinators::LocalCoordinators;
 use convoy_testbed::hosts::Host;
 use futures::future::try_join_all;
 
-use super::MEMBERS;
+use super::{MEMBERS, VALUE_BYTES};
 
 /// Finding no leader for this long indicates a bug.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use convoy_testbed::child_process::{ChildProcess, Replicas, free_addresses};
 use convoy_testbed::polling::eventually;
 use tokio::time::timeout;

@@ -6,7 +6,7 @@ use convoy_testbed::statistics::{Spread, median, quantile};
 
 use super::agents::AgentLoadResults;
 use super::load::Operation;
-use super::{Case, FailoverGaps, Row, VALUE_BYTES, *};
+use super::{Case, FailoverGaps, Row, VALUE_BYTES};
 use crate::confidence::format_ratio;
 
 /// The label of a case, such as `64 writers`.
@@ -107,6 +107,8 @@ pub(super) fn agents(results: &AgentLoadResults) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::Measurements;
+    use super::*;
 
     fn measurements(rate: f64) -> Measurements {
         Measurements {

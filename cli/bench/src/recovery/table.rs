@@ -6,7 +6,7 @@ use convoy_testbed::statistics::{median, quantile, sorted};
 
 use super::leaders::FailoverResults;
 use super::turn::RecoverySample;
-use super::{Competitor, CompetitorResults, *};
+use super::{Competitor, CompetitorResults};
 use crate::confidence::format_ratio;
 
 /// Recovery times, net of the step that has to run anyway.
@@ -126,6 +126,8 @@ fn median_ms(seconds: &[f64]) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::turn::{TurnOutcome, WorkerFault};
+    use super::*;
+    use crate::timeline::Join;
 
     fn row(competitor: Competitor, seconds: &[Option<f64>]) -> CompetitorResults {
         let samples = seconds.iter().map(|seconds| RecoverySample {
