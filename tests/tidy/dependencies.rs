@@ -230,13 +230,29 @@ const ALLOWED: [(&str, &[&str]); 42] = [
             "convoy-data",
             "convoy-documents",
             "convoy-files",
+            "convoy-output",
+            "convoy-process",
+            "convoy-proto",
+            "convoy-status",
+            "convoy-telemetry",
+        ],
+    ),
+    (
+        "convoy-bench",
+        &[
+            "convoy-access",
+            "convoy-cli",
+            "convoy-client",
+            "convoy-common",
+            "convoy-data",
+            "convoy-files",
             "convoy-network",
             "convoy-output",
             "convoy-process",
             "convoy-proto",
             "convoy-state-machine",
             "convoy-status",
-            "convoy-telemetry",
+            "convoy-testbed",
         ],
     ),
     (
@@ -270,6 +286,7 @@ const ALLOWED: [(&str, &[&str]); 42] = [
     (
         "cluster-tests",
         &[
+            "convoy-bench",
             "convoy-checkpoint",
             "convoy-client",
             "convoy-common",

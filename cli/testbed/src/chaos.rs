@@ -22,6 +22,7 @@ mod network;
 mod plot;
 mod record;
 mod report;
+mod scenario;
 mod schedule;
 mod spans;
 mod stall;
@@ -38,15 +39,13 @@ use anyhow::Context;
 use convoy_cli::audit::audit_job;
 use convoy_cli::display::Screen;
 use convoy_cli::failure::{self, EXIT_FAILURE};
-use convoy_cli::result_file;
-use convoy_cli::{Interrupt, Interrupts};
+use convoy_cli::{Interrupt, Interrupts, result_file};
 use convoy_common::ids::JobId;
 use convoy_common::scenario::{Scenario, ScenarioChecks};
 use convoy_common::scheduling::JobRequest;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
-pub use self::arguments::ChaosArguments;
 use self::checks::{Check, ReferenceWeights, ScenarioOutcome, run_checks};
 use self::driver::ChaosDriver;
 use self::fault_queue::FaultQueue;
@@ -54,7 +53,10 @@ use self::idle_jobs::IdleJobs;
 use self::local_cluster::LocalCluster;
 use self::record::ChaosRecord;
 use self::report::ChaosReport;
+use crate::block_on;
 use crate::submission::Submission;
+
+pub use self::arguments::ChaosArguments;
 
 /// Runs a scenario. The exit code is 0 only if all its checks pass.
 pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
@@ -63,12 +65,8 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
             result_file::check(option, file)?;
         }
     }
-    let scenario = job::read_scenario(arguments)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the runtime")?;
-    runtime.block_on(async {
+    let scenario = scenario::read_scenario(arguments)?;
+    block_on(async {
         // Install signal handlers first, so that Ctrl-C always triggers cleanup.
         let mut interrupts = Interrupts::listen()?;
         let mut run = ChaosRun::default();
@@ -79,7 +77,7 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
             interrupt = interrupts.next() => interrupt,
         };
         eprint_line(format_args!(
-            "{}: ending all faults; press Ctrl-C again to leave them to their own ends",
+            "{}: ending all faults; press Ctrl-C again to let them expire instead",
             interrupt.reason()
         ));
         tokio::select! {
@@ -92,7 +90,7 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
 
 /// Starts a local cluster for the scenario, or connects to the one named on the command line.
 async fn connect(scenario: &Scenario, arguments: &ChaosArguments) -> anyhow::Result<ChaosDriver> {
-    let is_local = job::starts_cluster(scenario, arguments);
+    let is_local = scenario::starts_cluster(scenario, arguments);
     let Some(size) = scenario.cluster.filter(|_| is_local) else {
         return Ok(ChaosDriver::new(arguments.coordinators.caller()?, None));
     };
@@ -126,7 +124,9 @@ impl ChaosRun {
         let job = match &arguments.job {
             Some(job) => job.clone(),
             None => {
-                let spec = job::upload_inputs(scenario, driver, arguments.plain, &screen).await?;
+                let (caller, local) = (&driver.caller, driver.local.as_ref());
+                let spec =
+                    job::upload_inputs(scenario, caller, local, arguments.plain, &screen).await?;
                 let workers = scenario.job.workers;
                 if scenario.replaces_disks() {
                     screen.print_line(
@@ -185,7 +185,7 @@ impl ChaosRun {
         }
         if !checks.reference {
             return Ok(ReferenceWeights::Skipped(
-                "not compared, as checks.reference has it",
+                "not compared: checks.reference is false",
             ));
         }
         if view.state() != v1::JobState::Finished {
@@ -208,7 +208,7 @@ impl ChaosRun {
         if let Some(IdleJobs { finished, .. }) = &self.idle_jobs {
             return Ok(ReferenceWeights::Weights(finished.weights_sha256.clone()));
         }
-        screen.print_line("the same once more without faults, to compare the weights");
+        screen.print_line("running the job again without faults, to compare the weights");
         let (jobs, spec) = (&driver.jobs, submitted.spec_json);
         let request = convoy_client::parse_request(submitted.request)?;
         let rerun = self
@@ -276,7 +276,7 @@ impl ChaosRun {
     /// debugging.
     async fn finish(mut self, result: anyhow::Result<bool>) -> anyhow::Result<ExitCode> {
         if result.is_err() {
-            self.cancel_job("its chaos scenario could not go on").await;
+            self.cancel_job("its chaos scenario failed").await;
             self.clear_faults().await;
         }
         let local = self
@@ -313,7 +313,7 @@ impl ChaosRun {
             Ok(None) => {}
             Ok(Some(job)) => {
                 if let Err(error) = driver.jobs.cancel(&job, reason).await {
-                    eprint_line(format_args!("job {job} goes on: {error}"));
+                    eprint_line(format_args!("job {job} was not cancelled: {error}"));
                 }
             }
             Err(error) => eprint_line(error),

@@ -23,15 +23,15 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::disk_replacement::DiskReplacement;
 use super::drains::Drains;
 use super::fault_queue::{FaultQueue, PendingFault};
-use super::job::check_reachable;
 use super::local_cluster::{LocalCluster, while_supervising};
 use super::record::{ChaosRecord, MAX_FAULT_DELAY_S};
+use super::scenario::check_reachable;
 use super::schedule::Progress;
 use super::step_times::StepTimes;
 use super::urgent::UrgentJobs;
-use super::watcher::ClusterWatcher;
-use crate::support::{eventually, now};
-use crate::timeline::StepCompletion;
+use super::watcher::watch_cluster;
+use crate::polling::eventually;
+use crate::timeline::{StepCompletion, UnixMicros, step_count};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay before retrying a fault that could not be injected.
@@ -91,7 +91,8 @@ impl ChaosDriver {
         let coordinators = status.members.into_iter().map(async |member| {
             let id = member.id;
             let address = member.address.parse();
-            let address = address.with_context(|| format!("where is coordinator {id}?"))?;
+            let address =
+                address.with_context(|| format!("the address of coordinator {id} is invalid"))?;
             let clear = CoordinatorFault::Mend(v1::Mend {});
             let result = self.chaos.inject_coordinator_fault(&address, clear).await;
             result.with_context(|| format!("coordinator {id} takes no part in chaos"))
@@ -118,7 +119,7 @@ impl ChaosDriver {
         if let Err(error) = healed.and(self.clear_faults().await) {
             let reason = failure::error_line(&error);
             eprint_line(format_args!(
-                "what could not be mended ends by itself: {reason}"
+                "faults that could not be cleared will expire: {reason}"
             ));
         }
     }
@@ -152,7 +153,7 @@ impl ChaosDriver {
         } = fault_queue;
         record.max_lag_s = steps.max_lag_s();
         let mut watch = self.jobs.watch(job).await?;
-        let mut watcher = ClusterWatcher::start(&self.caller);
+        let mut samples = watch_cluster(&self.caller);
         let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut view = v1::JobView::default();
@@ -161,15 +162,15 @@ impl ChaosDriver {
                 update = watch.next() => {
                     view = update?.context("the coordinators no longer answer")?;
                     screen.show(&view);
-                    record.spans.observe_job(now(), &view);
+                    record.spans.observe_job(UnixMicros::now(), &view);
                     steps.observe(&view);
                     if let Some(progress) = view.progress.as_ref().filter(|_| !is_short) {
-                        for PendingFault { planned: scheduled_fault, .. } in &pending {
-                            check_reachable(&scheduled_fault.fault, progress.epochs, Some(progress.steps))?;
+                        for PendingFault { scheduled, .. } in &pending {
+                            check_reachable(&scheduled.fault, progress.epochs, Some(progress.steps))?;
                         }
                     }
                 }
-                Some(update) = watcher.next() => {
+                Some(update) = samples.recv() => {
                     record.spans.observe_cluster(update.at, &update.nodes, &update.coordinators);
                 }
                 _ = ticks.tick() => {
@@ -193,7 +194,7 @@ impl ChaosDriver {
         }
         record.completions = steps.poll()?.to_vec();
         record.urgent_starts_s = std::mem::take(&mut self.urgent.starts_s);
-        record.spans.close_all(now());
+        record.spans.close_all(UnixMicros::now());
         record
             .missed
             .extend(pending.into_iter().map(PendingFault::into_missed));
@@ -206,7 +207,7 @@ impl ChaosDriver {
             // A stall at any point of the replacement counts as its recovery time.
             let mut faults = record.injected.iter_mut();
             if let Some(fault) = faults.rfind(|fault| fault.action == Action::ReplaceDisk) {
-                fault.confirmed_at = now();
+                fault.confirmed_at = UnixMicros::now();
             }
         }
         Ok(())
@@ -220,16 +221,17 @@ impl ChaosDriver {
         record: &mut ChaosRecord,
         screen: &Screen,
     ) -> anyhow::Result<()> {
+        // Faults with `at_start` are injected in their order, so each waits for those before it.
         let mut index = 0;
         while let Some((before, [next, ..])) = pending.split_at_mut_checked(index) {
             let is_queued = next.is_at_start() && before.iter().any(PendingFault::is_at_start);
-            if is_queued || !next.planned.is_due(progress) || Instant::now() < next.next_try {
+            if is_queued || !next.scheduled.is_due(progress) || Instant::now() < next.next_try {
                 index += 1;
                 continue;
             }
-            match self.inject(&next.planned, job).await? {
+            match self.inject(&next.scheduled, job).await? {
                 Ok(injection) => {
-                    let scheduled_fault = pending.remove(index).planned;
+                    let scheduled_fault = pending.remove(index).scheduled;
                     if scheduled_fault.fault.at_start
                         && scheduled_fault.fault.action == Action::Kill
                     {
@@ -249,10 +251,10 @@ impl ChaosDriver {
                         .extend(failed.map(|reason| scheduled_fault.to_missed(reason)));
                 }
                 // Random faults are not retried, or they would pile up.
-                Err(reason) if next.planned.is_random => {
+                Err(reason) if next.scheduled.is_random => {
                     record
                         .missed
-                        .push(pending.remove(index).planned.to_missed(reason));
+                        .push(pending.remove(index).scheduled.to_missed(reason));
                 }
                 Err(reason) => {
                     next.reason = reason;
@@ -266,18 +268,11 @@ impl ChaosDriver {
 }
 
 fn progress(completions: &[StepCompletion], view: &v1::JobView) -> Progress {
-    let first = completions
-        .iter()
-        .map(|step| step.at)
-        .min_by(|a, b| a.cmp(b));
-    let steps = completions
-        .iter()
-        .map(|step| step.step + 1)
-        .max()
-        .unwrap_or(0);
+    let first = completions.iter().map(|step| step.at).min();
+    let steps = step_count(completions);
     let epochs = view.progress.as_ref();
     Progress {
-        seconds: first.map(|first| now().seconds_after(first)),
+        seconds: first.map(|first| UnixMicros::now().seconds_after(first)),
         steps,
         epochs: epochs.map_or(0, |progress| completed_epochs(steps, progress)),
     }

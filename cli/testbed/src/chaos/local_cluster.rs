@@ -10,7 +10,6 @@ use anyhow::Context;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::scenario::{Action, ClusterSize, Scenario};
 use convoy_output::eprint_line;
-use convoy_process::Spawner;
 use tokio::time::{Instant, interval};
 
 use super::arguments::ChaosArguments;
@@ -21,7 +20,7 @@ use crate::certificates::Security;
 use crate::child_process::ChildProcess;
 use crate::coordinators::LocalCoordinators;
 use crate::disk::SmallDisk;
-use crate::support::ScratchFolder;
+use crate::scratch_folder::ScratchFolder;
 
 /// Long enough for other processes to take over, as with a real service restart.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -43,7 +42,6 @@ pub(super) struct LocalCluster {
     disk: Option<SmallDisk>,
     network: Network,
     folder: ScratchFolder,
-    spawner: Spawner,
     slots: u32,
     /// Whether workers compute on GPUs.
     gpus: bool,
@@ -72,17 +70,15 @@ impl LocalCluster {
         scenario: &Scenario,
         size: ClusterSize,
     ) -> anyhow::Result<Self> {
-        let spawner = Spawner::start()?;
         let folder = ScratchFolder::create(&arguments.data_dir, "chaos")?;
         let mut disk = None;
         if scenario.fills_disk() {
             let mount_point = folder.path().join(CHECKPOINTS);
-            disk = Some(SmallDisk::mount(&spawner, &mount_point, DISK_MIB).await?);
+            disk = Some(SmallDisk::mount(&mount_point, DISK_MIB).await?);
         }
-        let network = Network::new(scenario, &spawner, folder.path(), size.nodes).await;
+        let network = Network::new(scenario, folder.path(), size.nodes).await;
         let coordinators = LocalCoordinators::start(
-            &spawner,
-            network.hub(),
+            network.hosts.hub(),
             folder.path(),
             size.coordinators as usize,
             Security::Plaintext,
@@ -95,7 +91,6 @@ impl LocalCluster {
             disk,
             network,
             folder,
-            spawner,
             slots: size.slots,
             gpus: arguments.gpus,
             has_several_nodes: size.nodes > 1
@@ -143,7 +138,7 @@ impl LocalCluster {
     }
 
     fn start_agent(&self, name: &str) -> anyhow::Result<ChildProcess> {
-        let mut host = self.network.node(node_index(name)).clone();
+        let mut host = self.network.hosts.node(node_index(name)).clone();
         if let Some(disk) = &self.disk {
             host = host.with_disk(disk);
         }
@@ -155,7 +150,7 @@ impl LocalCluster {
             host: &host,
             folder: self.folder.path(),
         };
-        node.start(&self.spawner, &self.coordinators, &["--allow-chaos"])
+        node.start(&self.coordinators, &["--allow-chaos"])
     }
 
     /// Kills a node's agent and deletes its folder; [`Self::supervise`] restarts the agent.
@@ -180,7 +175,7 @@ impl LocalCluster {
     /// Nodes whose links this process can cut.
     pub(super) fn partitionable(&self) -> Vec<NodeId> {
         let names = self.agents.keys().cloned();
-        let partitionable = names.filter(|name| self.network.has_link(node_index(name)));
+        let partitionable = names.filter(|name| node_index(name) < self.network.hosts.link_count());
         partitionable
             .filter_map(|name| name.try_into().ok())
             .collect()
@@ -204,8 +199,8 @@ impl LocalCluster {
     }
 
     pub(super) fn cancel_expected_exit(&mut self, subject: &Subject) {
-        if let Some(subject) = ProcessId::from_subject(subject) {
-            self.expected_exits.remove(&subject);
+        if let Some(process) = ProcessId::from_subject(subject) {
+            self.expected_exits.remove(&process);
         }
     }
 
@@ -227,21 +222,21 @@ impl LocalCluster {
             coordinators.map(|(index, error)| (ProcessId::Coordinator(index), error));
         let exited: Vec<_> = agents.chain(coordinators).collect();
         let now = Instant::now();
-        for (exited, error) in exited {
-            let is_new = !self.restarts.contains_key(&exited);
-            if is_new && !self.expected_exits.remove(&exited) {
+        for (process, error) in exited {
+            let is_new = !self.restarts.contains_key(&process);
+            if is_new && !self.expected_exits.remove(&process) {
                 eprint_line(format_args!("{error}"));
                 self.crashes.push(error.to_string());
             }
             let due = *self
                 .restarts
-                .entry(exited.clone())
+                .entry(process.clone())
                 .or_insert(now + RESTART_DELAY);
             if now < due {
                 continue;
             }
-            self.restarts.remove(&exited);
-            match &exited {
+            self.restarts.remove(&process);
+            match &process {
                 ProcessId::Agent(name) => {
                     eprint_line(format_args!("the agent of {name} is started again"));
                     let agent = self.start_agent(name)?;
@@ -249,7 +244,7 @@ impl LocalCluster {
                 }
                 ProcessId::Coordinator(index) => {
                     eprint_line(format_args!("coordinator {} is started again", index + 1));
-                    self.coordinators.respawn(&self.spawner, *index)?;
+                    self.coordinators.respawn(*index)?;
                 }
             }
         }
@@ -289,7 +284,7 @@ pub(super) async fn while_supervising<T>(
     let mut ticks = interval(POLL_INTERVAL);
     loop {
         tokio::select! {
-            request = &mut request => return Ok(request),
+            response = &mut request => return Ok(response),
             _ = ticks.tick() => {
                 if let Some(local) = local {
                     local.supervise()?;

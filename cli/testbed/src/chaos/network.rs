@@ -6,13 +6,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use convoy_common::scenario::{Action, Links, Scenario};
-use convoy_process::Spawner;
 use tokio::time::Instant;
 
-use crate::hosts::{Host, Hosts};
+use crate::hosts::Hosts;
 
 pub(super) struct Network {
-    hosts: Hosts,
+    pub(super) hosts: Hosts,
     /// When each partition ends, by node index.
     cuts: BTreeMap<usize, Instant>,
 }
@@ -20,36 +19,18 @@ pub(super) struct Network {
 impl Network {
     /// Creates a namespace per node if the scenario needs full partitions, and root and `ip` are
     /// available.
-    pub(super) async fn new(
-        scenario: &Scenario,
-        spawner: &Spawner,
-        folder: &Path,
-        nodes: u32,
-    ) -> Self {
+    pub(super) async fn new(scenario: &Scenario, folder: &Path, nodes: u32) -> Self {
         let mut hosts = Hosts::local();
         if let (true, Ok(nodes)) = (partitions_nodes(scenario), u8::try_from(nodes)) {
-            match Hosts::create_namespaces(spawner, folder, nodes).await {
+            match Hosts::create_namespaces(folder, nodes).await {
                 Ok(isolated) => hosts = isolated,
-                Err(error) => tracing::debug!("nodes have no networks of their own: {error:#}"),
+                Err(error) => tracing::debug!("nodes have no network namespaces: {error:#}"),
             }
         }
         Self {
             hosts,
             cuts: BTreeMap::new(),
         }
-    }
-
-    /// The host of the coordinators.
-    pub(super) fn hub(&self) -> &Host {
-        self.hosts.hub()
-    }
-
-    pub(super) fn node(&self, index: usize) -> &Host {
-        self.hosts.node(index)
-    }
-
-    pub(super) fn has_link(&self, index: usize) -> bool {
-        index < self.hosts.link_count()
     }
 
     /// Partitions node `index` for `duration`. Never shortens an existing partition.

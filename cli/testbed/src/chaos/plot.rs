@@ -9,7 +9,7 @@ use super::report::ChaosReport;
 use super::spans::{Activity, Span};
 use super::targeting::Subject;
 use crate::svg::Svg;
-use crate::timeline::{Timeline, UnixMicros};
+use crate::timeline::{UnixMicros, group_steps, step_count};
 
 const WIDTH: f64 = 1_000.0;
 /// Space for the lane labels.
@@ -98,8 +98,7 @@ fn draw_title(svg: &mut Svg, report: &ChaosReport<'_>) {
         false => "a check failed",
     };
     svg.text((16.0, 28.0), "title", report.scenario);
-    let steps = report.record.completions.iter().map(|step| step.step + 1);
-    let steps = steps.max().unwrap_or(0);
+    let steps = step_count(&report.record.completions);
     let summary = format!(
         "{}, {}, {}: {verdict}",
         count(steps, "step"),
@@ -124,8 +123,7 @@ fn draw_time_axis(svg: &mut Svg, scale: TimeScale, bottom: f64) {
 
 /// Draws completed steps over time; the curve drops where the job rolled back to a checkpoint.
 fn draw_steps(svg: &mut Svg, report: &ChaosReport<'_>, scale: TimeScale) {
-    let timeline = Timeline::from_completions(&report.record.completions);
-    let completed = timeline.steps();
+    let completed = group_steps(&report.record.completions);
     let max_step = completed
         .iter()
         .map(|step| step.step + 1)

@@ -1,14 +1,13 @@
 //! The record of a chaos run (faults, steps and process activity), and the recovery times derived
 //! from it. Does no I/O.
 
-use serde::Serialize;
-
 use convoy_common::scenario::Action;
+use serde::Serialize;
 
 use super::spans::Spans;
 use super::targeting::Subject;
-use crate::statistics::quantile;
-use crate::timeline::{GroupStep, StepCompletion, Timeline, UnixMicros};
+use crate::statistics::{quantile, sorted};
+use crate::timeline::{GroupStep, StepCompletion, UnixMicros, group_steps};
 
 /// Agents and coordinators respond before applying a fault that would silence them, and apply it
 /// within this time.
@@ -71,11 +70,7 @@ pub(super) struct Percentiles {
 impl Percentiles {
     /// Ignores faults that no step followed; `None` if that leaves none.
     pub(super) fn from_recoveries(recoveries: &[Recovery]) -> Option<Self> {
-        let mut seconds: Vec<f64> = recoveries
-            .iter()
-            .filter_map(|entry| entry.seconds)
-            .collect();
-        seconds.sort_by(f64::total_cmp);
+        let seconds = sorted(recoveries.iter().filter_map(|entry| entry.seconds));
         (!seconds.is_empty()).then(|| Self {
             p50: quantile(&seconds, 0.5),
             p90: quantile(&seconds, 0.9),
@@ -93,11 +88,11 @@ impl ChaosRecord {
 
     /// One entry per injected fault.
     pub(super) fn recoveries(&self) -> Vec<Recovery> {
-        let timeline = Timeline::from_completions(&self.completions);
+        let steps = group_steps(&self.completions);
         let injected = self.injected.iter().enumerate();
         let recovery = |(fault, injected): (usize, &InjectedFault)| Recovery {
             fault,
-            seconds: recovery_seconds(timeline.steps(), injected, self.max_lag_s),
+            seconds: recovery_seconds(&steps, injected, self.max_lag_s),
         };
         injected.map(recovery).collect()
     }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::checks::Check;
 use super::record::{ChaosRecord, Percentiles, Recovery};
 use super::targeting::Subject;
-use crate::timeline::{Timeline, UnixMicros};
+use crate::timeline::{UnixMicros, group_steps};
 
 /// Raise when a JSON field is removed or changes its meaning, not when one is added.
 const FORMAT_VERSION: u32 = 1;
@@ -49,11 +49,7 @@ impl ChaosReport<'_> {
     pub(super) fn start_time(&self) -> UnixMicros {
         let steps = self.record.completions.iter().map(|step| step.at);
         let spans = self.record.spans.by_subject().values().flatten();
-        let earliest = |times: &mut dyn Iterator<Item = UnixMicros>| {
-            times.min_by(|a, b| a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal))
-        };
-        let start = earliest(&mut steps.into_iter());
-        let start = start.or_else(|| earliest(&mut spans.map(|span| span.from)));
+        let start = steps.min().or_else(|| spans.map(|span| span.from).min());
         start.unwrap_or(UnixMicros(0))
     }
 
@@ -94,7 +90,7 @@ impl ChaosReport<'_> {
                 Some(false) => "FAILED: ",
                 None => "",
             };
-            (check.name, format!("{verdict}{}", check.found))
+            (check.name, format!("{verdict}{}", check.details))
         });
         let job = ("scenario", format!("{}, job {}", self.scenario, self.job));
         table(&std::iter::once(job).chain(rows).collect::<Vec<_>>())
@@ -102,8 +98,7 @@ impl ChaosReport<'_> {
 
     /// All raw measurements. Times are Unix microseconds unless the key names another unit.
     pub(super) fn json(&self) -> Value {
-        let timeline = Timeline::from_completions(&self.record.completions);
-        let steps = timeline.steps().iter();
+        let steps = group_steps(&self.record.completions).into_iter();
         let steps = steps.map(|step| json!([step.at, step.group, step.step, step.members]));
         let spans = self.record.spans.by_subject().iter();
         let goodput: Option<Goodput> = convoy_cli::goodput::goodput(self.view);

@@ -1,0 +1,153 @@
+//! A local Convoy cluster with one long-running job, shared by several benchmarks. Each agent has
+//! one slot, and step times are read from the workers' logs.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use convoy_client::JobsClient;
+use convoy_common::ids::JobId;
+use convoy_proto::v1;
+use convoy_status::JobState;
+use convoy_testbed::agents::Node;
+use convoy_testbed::certificates::Security;
+use convoy_testbed::child_process::ChildProcess;
+use convoy_testbed::coordinators::LocalCoordinators;
+use convoy_testbed::hosts::Hosts;
+use convoy_testbed::polling::eventually;
+use convoy_testbed::small_job::{SmallJob, SyntheticDataset};
+use convoy_testbed::steps::{StepFormat, StepReader};
+
+use crate::processes::children;
+use crate::timeline::Timeline;
+use crate::training_group::TrainingGroup;
+
+/// The global batch size.
+pub(super) const BATCH: u32 = 192;
+/// Divides evenly among one to four workers.
+pub(super) const DATA_SHARDS: u32 = 12;
+/// The size of Fashion-MNIST, so epochs are long and evaluations rare.
+const TRAIN_IMAGES: u32 = 60_000;
+const SIDE_PX: u32 = 28;
+/// Enough to outlast any benchmark.
+const EPOCHS: u32 = 100_000;
+/// How long an agent may take to replace a killed worker.
+const WORKER_RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+/// The process name in `/proc`.
+const WORKER_NAME: &str = "convoy-worker";
+
+/// Writes the synthetic dataset that all jobs of a benchmark share.
+pub(super) fn write_dataset(folder: &Path) -> anyhow::Result<SyntheticDataset> {
+    SyntheticDataset::write(folder, TRAIN_IMAGES, SIDE_PX)
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClusterConfig {
+    pub(super) coordinators: usize,
+    pub(super) workers: u32,
+    pub(super) security: Security,
+}
+
+/// A job and its cluster; trains until dropped.
+pub(super) struct ElasticJob {
+    // Declared first so that agents, and with them their workers, are dropped first.
+    agents: Vec<ChildProcess>,
+    pub(super) coordinators: LocalCoordinators,
+    jobs: JobsClient,
+    job: JobId,
+    steps: StepReader,
+}
+
+impl ElasticJob {
+    /// Starts a cluster on `hosts`, with its files under `folder`, and submits the job. Does not
+    /// wait for the workers.
+    pub(super) async fn start(
+        hosts: &Hosts,
+        folder: &Path,
+        dataset: &SyntheticDataset,
+        config: ClusterConfig,
+    ) -> anyhow::Result<Self> {
+        let coordinators = LocalCoordinators::start(
+            hosts.hub(),
+            folder,
+            config.coordinators,
+            config.security,
+            "",
+        );
+        let coordinators = coordinators.await?;
+        let jobs = JobsClient::new(coordinators.caller());
+        let job = jobs.submit(spec(folder, dataset, config.workers), config.workers);
+        let job = job.await.context("the job was rejected")?;
+        let (mut agents, mut logs) = (Vec::new(), Vec::new());
+        for index in 0..config.workers as usize {
+            let name = format!("node-{}", index + 1);
+            let node = Node {
+                name: &name,
+                slots: 1,
+                gpus: false,
+                shares_gpus: false,
+                host: hosts.node(index),
+                folder,
+            };
+            agents.push(node.start(&coordinators, &[])?);
+            logs.push(folder.join(name).join(job.as_str()).join("logs"));
+        }
+        Ok(Self {
+            agents,
+            coordinators,
+            jobs,
+            job,
+            steps: StepReader::new(logs, StepFormat::Log),
+        })
+    }
+
+    /// Fetches the job's status from the coordinators.
+    pub(super) async fn view(&self) -> anyhow::Result<v1::JobView> {
+        let view = self.jobs.describe(&self.job).await;
+        view.context("can't get the status of the job")
+    }
+
+    /// Waits until agent `index` has exactly one worker, and returns that worker's PID.
+    pub(super) async fn worker_pid(&self, index: usize) -> anyhow::Result<u32> {
+        let Some(agent) = self.agents.get(index) else {
+            bail!("there are {} agents, none at {index}", self.agents.len());
+        };
+        let goal = "a worker in an agent's slot";
+        eventually(goal, WORKER_RESTART_TIMEOUT, async || {
+            // An exiting worker and its replacement may briefly coexist.
+            let workers = children(agent.pid(), WORKER_NAME)?;
+            Ok((workers.len() == 1).then(|| workers[0]))
+        })
+        .await
+    }
+}
+
+impl TrainingGroup for ElasticJob {
+    fn timeline(&mut self) -> anyhow::Result<Timeline> {
+        Ok(Timeline::from_completions(self.steps.poll()?))
+    }
+
+    async fn supervise(&mut self) -> anyhow::Result<()> {
+        self.agents.iter().try_for_each(ChildProcess::check)?;
+        // A leader may just have been killed; the client library finds the next.
+        let view = self.view().await?;
+        ensure!(
+            !JobState::from(view.state()).has_ended(),
+            "the job ended: {}",
+            view.reason
+        );
+        Ok(())
+    }
+}
+
+fn spec(folder: &Path, dataset: &SyntheticDataset, workers: u32) -> String {
+    let job = SmallJob {
+        name: "elastic",
+        batch: BATCH,
+        data_shards: DATA_SHARDS,
+        epochs: EPOCHS,
+        checkpoint_every_epochs: EPOCHS,
+        workers,
+    };
+    job.spec(&folder.join("checkpoints"), dataset)
+}
