@@ -13,7 +13,7 @@ use convoy_common::placeholder::{PlaceholderFile, SNIFF_BYTES};
 
 use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::error::DataError;
-use crate::files;
+use crate::files::Files;
 use crate::problem::FileProblem;
 use crate::sample_rng::SampleRng;
 use crate::storage::{FileBytes, map_plain};
@@ -99,15 +99,15 @@ impl CifarVersion {
 
     /// Returns the folder with the data files: `folder`, or the subfolder that the archive unpacks
     /// to. A missing `folder` gets its own error, so that it is not reported as a missing file.
-    pub(crate) fn find_folder(self, folder: &Path) -> Result<PathBuf, DataError> {
-        if !files::is_dir(folder) {
+    pub(crate) fn find_folder(self, files: &Files, folder: &Path) -> Result<PathBuf, DataError> {
+        if !files.is_dir(folder) {
             return Err(DataError::NoFolder {
                 path: folder.to_path_buf(),
                 archive: self.archive_name(),
                 unpacked: self.unpacked_folder(),
             });
         }
-        let has_files = |folder: &Path| files::exists(&folder.join(self.test_files()[0]));
+        let has_files = |folder: &Path| files.exists(&folder.join(self.test_files()[0]));
         let inner = folder.join(self.unpacked_folder());
         let is_inner = !has_files(folder) && has_files(&inner);
         Ok(if is_inner {
@@ -136,6 +136,7 @@ struct RecordFile {
 impl CifarDataset {
     /// Opens the files `names` of `folder` and checks their lengths and all labels.
     pub(crate) fn open(
+        files: &Files,
         version: CifarVersion,
         folder: &Path,
         names: &[&str],
@@ -150,13 +151,13 @@ impl CifarDataset {
         for name in names {
             let path = folder.join(name);
             dataset
-                .append(&path)
+                .append(files, &path)
                 .map_err(|problem| DataError::FileOfFolder { path, problem })?;
         }
         Ok(dataset)
     }
 
-    fn append(&mut self, path: &Path) -> Result<(), FileProblem> {
+    fn append(&mut self, files: &Files, path: &Path) -> Result<(), FileProblem> {
         let version = self.version;
         let archive = version.archive_name();
         // The Python version of the dataset has the same file names without `.bin`.
@@ -167,7 +168,7 @@ impl CifarDataset {
                 unpacked: version.unpacked_folder(),
             },
         };
-        let bytes = map_plain(path).map_err(|problem| {
+        let bytes = map_plain(files, path).map_err(|problem| {
             if matches!(problem, FileProblem::Missing) {
                 missing
             } else {

@@ -1,50 +1,41 @@
 //! File access for dataset readers: either directly from disk, or through a job's *pinned list*,
 //! the fixed set of files recorded for the job.
 //!
-//! Readers call this module's functions instead of `std::fs`. [`Files::scope`] selects the source
-//! for the current thread, like a `tracing` subscriber. To pin a dataset, it is opened once with
-//! every access recorded. Opening it from that list later gives the same samples, even if files
-//! were added to its folders. Archives can be read as folders.
+//! Readers get a [`Files`] as a parameter, and use it instead of `std::fs`. To pin a dataset, it is
+//! opened once with every access recorded. Opening it from that list later gives the same samples,
+//! even if files were added to its folders. Archives can be read as folders.
 
 pub(crate) mod archive;
 pub(crate) mod audit;
 mod guard;
 mod reading;
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
 
 use convoy_common::spec::DataSpec;
 use convoy_common::task::Task;
-use convoy_inputs::{EntryKind, PinnedFiles, Progress, Store, entry_name};
+use convoy_inputs::{EntryKind, PinnedFiles, Progress, entry_name};
 
 use self::archive::{Archive, Format};
-use self::audit::Audit;
 use self::guard::Guard;
 use crate::error::DataError;
 use crate::images::CacheBudget;
-use crate::splits::{Splits, open_for};
+use crate::splits::{self, Splits};
 
+pub(crate) use self::audit::Audit;
 pub use self::guard::PathPolicy;
-pub(crate) use self::reading::{read, stream};
-
-thread_local! {
-    static CURRENT: RefCell<Files> = RefCell::default();
-}
 
 /// A source of files; by default the disk. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
     shared: Arc<Shared>,
     archives: Option<Arc<Archives>>,
-    audit: Option<Arc<Audit>>,
+    pub(crate) audit: Audit,
     guard: Option<Arc<Guard>>,
-    /// See [`audit::reject_if_strict`].
-    is_strict: bool,
+
     /// Memory for decoded images, shared by all datasets opened from this source. Zero by default.
     pub(crate) image_budget: CacheBudget,
 }
@@ -106,10 +97,11 @@ impl Files {
         })
     }
 
-    /// Runs [`open_for`] on this source. A pinned list's root paths replace those in `spec`.
+    /// Runs [`open_for`](crate::open_for) on this source. A pinned list's root paths replace
+    /// those in `spec`.
     ///
     /// # Errors
-    /// See [`open_for`].
+    /// See [`open_for`](crate::open_for).
     pub fn open(
         &self,
         spec: &DataSpec,
@@ -125,7 +117,7 @@ impl Files {
         for (location, root) in spec.files.locations_mut().into_iter().zip(roots) {
             location.clone_from(&root.path);
         }
-        self.scope(|| open_for(&spec, classes, task))
+        splits::open_in(self, &spec, classes, task)
     }
 
     /// Lets datasets opened from the result cache up to `bytes` of decoded images, across all
@@ -147,14 +139,6 @@ impl Files {
         };
         Self {
             archives: Some(Arc::new(archives)),
-            ..self
-        }
-    }
-
-    /// Makes readers reject data that they would otherwise misread.
-    pub(crate) fn strict(self, is_strict: bool) -> Self {
-        Self {
-            is_strict: self.is_strict || is_strict,
             ..self
         }
     }
@@ -200,7 +184,7 @@ impl Files {
             return Ok(Some((Arc::clone(existing), name)));
         }
         let format = Format::from_path(&path).unwrap_or(Format::Zip);
-        let archive = Arc::new(Archive::open(locate(&path)?, format)?);
+        let archive = Arc::new(Archive::open(self, self.locate(&path)?, format)?);
         locked(&archives.indexes).insert(path, Arc::clone(&archive));
         Ok(Some((archive, name)))
     }
@@ -218,23 +202,6 @@ impl Files {
         let metadata = metadata.filter(|metadata| metadata.is_dir() || metadata.is_file())?;
         self.record_use(path, to_usage(metadata.is_dir()));
         Some(to_usage(metadata.is_dir()))
-    }
-
-    /// The source of this thread.
-    pub(crate) fn current() -> Self {
-        CURRENT.with_borrow(Self::clone)
-    }
-
-    /// Makes this the source of the thread while `work` runs.
-    pub(crate) fn scope<T>(&self, work: impl FnOnce() -> T) -> T {
-        struct Restore(Files);
-        impl Drop for Restore {
-            fn drop(&mut self) {
-                CURRENT.with_borrow_mut(|current| std::mem::swap(current, &mut self.0));
-            }
-        }
-        let _restore = Restore(CURRENT.replace(self.clone()));
-        work()
     }
 
     /// Whether there is no pinned list, so that URLs still have to be downloaded.
@@ -272,129 +239,4 @@ impl Files {
 
 fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Signals that a long-running loop is still making progress.
-///
-/// # Errors
-/// If the work was cancelled.
-pub(crate) fn report_progress() -> io::Result<()> {
-    CURRENT.with_borrow(|files| files.progress().advance(0).map_err(io::Error::other))
-}
-
-pub(crate) fn is_dir(path: &Path) -> bool {
-    stat(path) == Some(PathUse::Folder)
-}
-
-pub(crate) fn is_file(path: &Path) -> bool {
-    stat(path) == Some(PathUse::UnreadFile)
-}
-
-pub(crate) fn exists(path: &Path) -> bool {
-    stat(path).is_some() || (Files::current().is_disk() && path.exists())
-}
-
-/// Whether `path` is a folder or a regular file. `None` if it is neither.
-fn stat(path: &Path) -> Option<PathUse> {
-    let files = Files::current();
-    match files.archive_entry(path).ok()? {
-        Some((archive, name)) if archive.has_file(&name) => Some(PathUse::UnreadFile),
-        Some((archive, name)) => archive.children(&name).map(|_| PathUse::Folder),
-        None => files.stat_outside_archives(path),
-    }
-}
-
-/// Indexes the archive at or containing `path`, if there is one.
-///
-/// # Errors
-/// If the archive is corrupt. Functions such as `is_file` would just find nothing in it.
-pub(crate) fn check_archive(path: &Path) -> io::Result<()> {
-    Files::current().archive_entry(path).map(drop)
-}
-
-/// Lists the entries of `folder` that `keep` accepts, as `(name, is_folder)`.
-pub(crate) fn entries(
-    folder: &Path,
-    keep: impl Fn(&Path, bool) -> bool,
-) -> io::Result<Vec<(PathBuf, bool)>> {
-    let files = Files::current();
-    report_progress()?;
-    if let Some((archive, name)) = files.archive_entry(folder)? {
-        let children = archive.children(&name).ok_or(io::ErrorKind::NotFound)?;
-        let kept = children
-            .iter()
-            .filter(|(name, is_subfolder)| keep(name, **is_subfolder));
-        return Ok(kept
-            .map(|(name, is_subfolder)| (name.clone(), *is_subfolder))
-            .collect());
-    }
-    let folder = match folder.as_os_str().is_empty() {
-        true => Path::new("."),
-        false => folder,
-    };
-    if let Some(pinned) = files.pinned_list_for(folder) {
-        if !is_dir(folder) {
-            return Err(io::ErrorKind::NotFound.into());
-        }
-        let children = pinned.list().children(folder).into_iter();
-        return Ok(children
-            .filter(|(name, is_folder)| keep(name, *is_folder))
-            .collect());
-    }
-    files.check_access(folder)?;
-    let mut kept = Vec::new();
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        let (name, kind) = (PathBuf::from(entry.file_name()), entry.file_type()?);
-        let is_folder = kind.is_dir() || (kind.is_symlink() && entry.path().is_dir());
-        if keep(&name, is_folder) {
-            let usage = if is_folder {
-                PathUse::Folder
-            } else {
-                PathUse::UnreadFile
-            };
-            files.record_use(&folder.join(&name), usage);
-            kept.push((name, is_folder));
-        }
-        let _ = files.progress().advance(0);
-    }
-    files.record_use(folder, PathUse::Folder);
-    Ok(kept)
-}
-
-/// Resolves `path` to a real file on disk, for memory mapping or partial reads.
-pub(crate) fn locate(path: &Path) -> io::Result<PathBuf> {
-    let files = Files::current();
-    audit::mark_used(path);
-    let enclosing = files.enclosing_archive(path);
-    if enclosing.is_some_and(|(_, name)| name != Path::new("")) {
-        let reason = "it lies in an archive itself; unpack that one, and name the folder";
-        return Err(io::Error::other(reason));
-    }
-    if let Some(unpacked) = locked(&files.shared.unpacked).get(path) {
-        return Ok(unpacked.clone());
-    }
-    if let Some(pinned) = files.pinned_list_for(path) {
-        return pinned.locate(path);
-    }
-    if path.is_file() {
-        files.check_access(path)?;
-        files.record_use(path, PathUse::ReadFile);
-    }
-    Ok(path.to_path_buf())
-}
-
-/// Returns where to store the decompressed form of `source`, and makes `logical_path` resolve to
-/// it.
-pub(crate) fn register_unpacked(source: &Path, logical_path: &Path) -> PathBuf {
-    let files = Files::current();
-    let path = match files.pinned_list_for(source) {
-        Some(pinned) => pinned.unpacked_path(source, logical_path),
-        // An empty path makes creating the file fail.
-        None if files.check_access(logical_path).is_err() => PathBuf::new(),
-        None => Store::unpacked_in_view(source, logical_path)
-            .unwrap_or_else(|| logical_path.to_path_buf()),
-    };
-    locked(&files.shared.unpacked).insert(logical_path.to_path_buf(), path.clone());
-    path
 }

@@ -8,14 +8,15 @@ use std::borrow::Cow;
 
 use convoy_common::limits::MAX_CLASSES;
 use convoy_common::placeholder::{PlaceholderFile, SNIFF_BYTES};
+use header::ChannelOrder;
 
 use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::error::DataError;
+use crate::files::Files;
 use crate::problem::FileProblem;
 use crate::sample_rng::SampleRng;
 use crate::storage::{FileBytes, NamedFile, open_bytes};
 
-use header::ChannelOrder;
 pub use header::MAX_IMAGE_SIDE_PX;
 pub(crate) use header::{Content, Header};
 
@@ -32,14 +33,15 @@ impl IdxDataset {
     /// Opens a pair of files and validates headers, lengths and labels. `classes` defaults to the
     /// largest label plus one.
     pub(crate) fn open(
+        files: &Files,
         images: &NamedFile<'_>,
         labels: &NamedFile<'_>,
         classes: Option<u32>,
     ) -> Result<Self, DataError> {
-        let image_bytes = open_bytes(images, Content::Images)?;
+        let image_bytes = open_bytes(files, images, Content::Images)?;
         let header = checked_header(&image_bytes, Content::Images)
             .map_err(|problem| problem.in_file(images))?;
-        let label_bytes = open_bytes(labels, Content::Labels)?;
+        let label_bytes = open_bytes(files, labels, Content::Labels)?;
         let label_values = read_labels(&label_bytes, classes.unwrap_or(MAX_CLASSES));
         let label_values = label_values.map_err(|problem| problem.in_file(labels))?;
         if u64::from(header.samples) != label_values.len() as u64 {

@@ -50,7 +50,7 @@ use convoy_common::task::Task;
 use crate::batch::Split;
 use crate::dataset::Dataset;
 use crate::error::DataError;
-use crate::files::{Files, audit};
+use crate::files::{Audit, Files};
 use crate::splits::Splits;
 
 use dataset::ImagesDataset;
@@ -70,7 +70,6 @@ pub use probe::decoding_digest;
 pub(crate) use raw::with_augmentation;
 pub use reader::{ImageReader, image_files, image_input, labelled_images};
 pub use recognition::{LabelKind, LayoutChoices, RecognisedDataset, TaskStats};
-pub use remote::{RemoteFiles, remote_files, remote_files_with};
 pub use view::InverseTransform;
 
 /// The samples of each split.
@@ -93,23 +92,22 @@ impl<S> SplitSamples<S> {
 
 /// Opens all splits of a classification dataset.
 pub(crate) fn open(
+    files: &Files,
     spec: &ImagesSpec,
     data: &DataSpec,
     classes: Option<u32>,
 ) -> Result<Splits, ImagesError> {
-    let resolved = ResolvedSpec::new(spec)?;
-    let (files, names) = read_classified(&resolved, Split::Train, None)?;
+    let resolved = ResolvedSpec::new(files, spec)?;
+    let (train, names) = read_classified(&resolved, Split::Train, None)?;
     let classes = checked_classes(&resolved.spec.train, &names, classes)?;
-    resolved
-        .files
-        .scope(|| pixel_stats::warn_about_lost_data(&files, &spec.pixels));
+    pixel_stats::warn_about_lost_data(&resolved.files, &train, &spec.pixels);
     let read = |split| Ok(read_classified(&resolved, split, Some(&names))?.0);
-    let splits = build_splits(&resolved, files, read, Listing::split, Listing::len)?;
-    check_several_labels(&resolved.spec.train, &splits.train, &names)?;
+    let splits = build_splits(&resolved, train, read, Listing::split, Listing::len)?;
+    check_several_labels(&files.audit, &resolved.spec.train, &splits.train, &names)?;
     let names = pad_class_names(names, classes);
     let dataset = |files| ImagesDataset {
         files,
-        source: resolved.files.clone().unaudited(),
+        source: resolved.files.unaudited(),
         names: Arc::clone(&names),
         classes,
         view: View::from_spec(spec, data),
@@ -156,8 +154,8 @@ fn build_splits<S>(
         .validation_split()
         .map(|source| held_out(Split::Validation, "validation", source))
         .transpose()?;
-    if audit::is_active() {
-        resolved.files.scope(|| unused::count(resolved));
+    if resolved.files.audit.is_active() {
+        unused::count(resolved);
     }
     Ok(SplitSamples {
         train: require_samples("training", train)?,
@@ -190,7 +188,12 @@ fn checked_classes(
 }
 
 /// Catches data that lists several classes but has images of only one. `train` must not be empty.
-fn check_several_labels(path: &Path, train: &Listing, names: &[String]) -> Result<(), ImagesError> {
+fn check_several_labels(
+    audit: &Audit,
+    path: &Path,
+    train: &Listing,
+    names: &[String],
+) -> Result<(), ImagesError> {
     let (count, first) = (train.len(), train.label(0));
     if (1..count).any(|index| train.label(index) != first) {
         return Ok(());
@@ -199,13 +202,13 @@ fn check_several_labels(path: &Path, train: &Listing, names: &[String]) -> Resul
         "all {count} training images are of the class {}, so nothing can be learned; add images of other classes, or choose other labels with --column or data.labels.columns",
         error::quote_truncated(&names[first as usize])
     );
-    audit::reject_if_new_job(error::unusable(path, reason))
+    audit.reject_if_new_job(error::unusable(path, reason))
 }
 
 /// Whether a path or pattern from `[data]` matches anything on this machine.
 pub(crate) fn path_exists(path: &Path) -> bool {
     let files = Files::default().with_archives(true);
-    path.exists() || files.scope(|| sources::find("data", path).is_ok())
+    path.exists() || sources::find(&files, "data", path).is_ok()
 }
 
 /// Whether `folder` exists but is unlikely to be the dataset: it is empty, or it is the node's
@@ -218,7 +221,12 @@ pub(crate) fn is_incidental_folder(folder: &Path, base: &Path) -> bool {
     let is_empty = folder
         .read_dir()
         .is_ok_and(|mut entries| entries.next().is_none());
-    is_empty || (holds_base && matches!(sources::find("data", folder), Ok(Source::Folders(_))))
+    is_empty
+        || (holds_base
+            && matches!(
+                sources::find(&Files::default(), "data", folder),
+                Ok(Source::Folders(_))
+            ))
 }
 
 /// Reads a split's labelled images. Also returns the class names: `known_names` if given, otherwise
@@ -232,7 +240,7 @@ fn read_classified(
     let mut list = resolved.read(split, &task)?;
     let names = samples::classes::assign(&mut list, &task, known_names)?;
     let labels = list.cells.iter().filter_map(Cell::class);
-    Ok((list.files.with_labels(labels), names))
+    Ok((list.images.with_labels(labels), names))
 }
 
 impl Files {
@@ -258,20 +266,25 @@ impl Files {
     #[must_use]
     pub fn warnings(&self, spec: &ImagesSpec, task: &Task, split: Split) -> Vec<String> {
         let files = self.audited(false);
-        let _ = files.scope(|| read_all_splits(spec, task, split));
+        let _ = read_all_splits(&files, spec, task, split);
         files.take_notes()
     }
 }
 
 /// Reads every split, since only then is it known which files are unused.
-fn read_all_splits(spec: &ImagesSpec, task: &Task, split: Split) -> Result<(), ImagesError> {
-    let resolved = ResolvedSpec::new(spec)?;
+fn read_all_splits(
+    files: &Files,
+    spec: &ImagesSpec,
+    task: &Task,
+    split: Split,
+) -> Result<(), ImagesError> {
+    let resolved = ResolvedSpec::new(files, spec)?;
     if spec.test.is_some() {
         resolved.read(Split::Test, task)?;
         // Don't make an evaluation unpack a Parquet training split just for warnings.
         if split == Split::Test
             && matches!(
-                sources::find("data.train", &resolved.spec.train)?,
+                sources::find(files, "data.train", &resolved.spec.train)?,
                 Source::Tables(_)
             )
         {
@@ -282,6 +295,6 @@ fn read_all_splits(spec: &ImagesSpec, task: &Task, split: Split) -> Result<(), I
     if spec.validation.is_some() {
         resolved.read(Split::Validation, task)?;
     }
-    resolved.files.scope(|| unused::count(&resolved));
+    unused::count(&resolved);
     Ok(())
 }

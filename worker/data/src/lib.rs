@@ -13,6 +13,8 @@
 //! Files must keep their length while a job runs: truncating a mapped file kills the process with
 //! SIGBUS.
 
+use crate::files::Files;
+
 mod aligned;
 mod augment;
 mod balance;
@@ -50,9 +52,8 @@ pub use idx::MAX_IMAGE_SIDE_PX;
 pub use images::tasks::TaskDataset;
 pub use images::{
     Defect, Drawing, ImageReader, ImagesError, InverseTransform, LabelKind, LayoutChoices,
-    MEMORY_VARIABLE, PackOptions, PackedSplit, RecognisedDataset, RemoteFiles, TaskStats,
-    decoding_digest, image_files, image_input, labelled_images, lower_pixel_limit, pack,
-    remote_files, remote_files_with, save_mask, spec_lines,
+    MEMORY_VARIABLE, PackOptions, PackedSplit, RecognisedDataset, TaskStats, decoding_digest,
+    image_files, image_input, labelled_images, lower_pixel_limit, pack, save_mask, spec_lines,
 };
 pub use normalisation::mean_and_std;
 pub use pinning::{DataSource, Delivery, ListedData, path_identity};

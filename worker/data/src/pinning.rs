@@ -148,6 +148,7 @@ impl DataSource {
         progress: &Arc<Progress>,
     ) -> Result<ListedData, DataError> {
         let environment = Environment::from_process().overridden_by(self.env.clone());
+        let disk = Files::new(None, Arc::clone(progress));
         let (mut entries, mut downloads) = (BTreeMap::new(), Vec::new());
         for address in self
             .data
@@ -156,7 +157,7 @@ impl DataSource {
             .iter()
             .filter(|path| is_remote(path))
         {
-            let (list, claim) = download::into_store(address, &environment, store, progress)?;
+            let (list, claim) = download::into_store(&disk, address, &environment, store)?;
             entries.extend(
                 list.entries()
                     .map(|(_, entry)| (entry_name(entry.name), entry.kind)),

@@ -10,6 +10,7 @@ use convoy_common::task::Task;
 use crate::cifar::{CifarDataset, CifarVersion};
 use crate::dataset::Dataset;
 use crate::error::DataError;
+use crate::files::Files;
 use crate::idx::IdxDataset;
 use crate::storage::NamedFile;
 use crate::{images, normalisation};
@@ -94,15 +95,29 @@ impl Splits {
 /// class, or `mean` and `std` don't fit the images. The error names the file and values, and
 /// suggests a fix.
 pub fn open(spec: &DataSpec, classes: Option<u32>) -> Result<Splits, DataError> {
+    open_for(spec, classes, None)
+}
+
+pub(crate) fn open_in(
+    files: &Files,
+    spec: &DataSpec,
+    classes: Option<u32>,
+    task: Option<&Task>,
+) -> Result<Splits, DataError> {
+    if let Some(task) = task {
+        return images::tasks::open(files, spec, task);
+    }
     let is_letterboxed = matches!(&spec.files, DataFiles::Images(images) if images.letterbox);
     if is_letterboxed || spec.augment.has_random_placement() {
         return Err(DataError::NotForClassifiers);
     }
     let mut splits = match &spec.files {
-        DataFiles::Idx(paths) => open_idx(paths, classes)?,
-        DataFiles::Cifar10 { folder } => open_cifar(CifarVersion::Cifar10, folder, classes)?,
-        DataFiles::Cifar100 { folder } => open_cifar(CifarVersion::Cifar100, folder, classes)?,
-        DataFiles::Images(images) => images::open(images, spec, classes)?,
+        DataFiles::Idx(paths) => open_idx(files, paths, classes)?,
+        DataFiles::Cifar10 { folder } => open_cifar(files, CifarVersion::Cifar10, folder, classes)?,
+        DataFiles::Cifar100 { folder } => {
+            open_cifar(files, CifarVersion::Cifar100, folder, classes)?
+        }
+        DataFiles::Images(images) => images::open(files, images, spec, classes)?,
     };
     if !matches!(spec.files, DataFiles::Images(_)) {
         splits.train = images::with_augmentation(splits.train, &spec.augment);
@@ -120,20 +135,19 @@ pub fn open_for(
     classes: Option<u32>,
     task: Option<&Task>,
 ) -> Result<Splits, DataError> {
-    match task {
-        Some(task) => images::tasks::open(spec, task),
-        None => open(spec, classes),
-    }
+    open_in(&Files::default(), spec, classes, task)
 }
 
-fn open_idx(paths: &IdxPaths, classes: Option<u32>) -> Result<Splits, DataError> {
+fn open_idx(files: &Files, paths: &IdxPaths, classes: Option<u32>) -> Result<Splits, DataError> {
     let named = |key, path| NamedFile { key, path };
     let train = IdxDataset::open(
+        files,
         &named("data.train_images", &paths.train_images),
         &named("data.train_labels", &paths.train_labels),
         classes,
     )?;
     let test = IdxDataset::open(
+        files,
         &named("data.test_images", &paths.test_images),
         &named("data.test_labels", &paths.test_labels),
         Some(train.classes()),
@@ -154,13 +168,14 @@ fn open_idx(paths: &IdxPaths, classes: Option<u32>) -> Result<Splits, DataError>
 }
 
 fn open_cifar(
+    files: &Files,
     version: CifarVersion,
     folder: &Path,
     classes: Option<u32>,
 ) -> Result<Splits, DataError> {
-    let folder = &version.find_folder(folder)?;
+    let folder = &version.find_folder(files, folder)?;
     let classes = classes.unwrap_or_else(|| version.class_count());
-    let split = |files| CifarDataset::open(version, folder, files, classes);
+    let split = |names| CifarDataset::open(files, version, folder, names, classes);
     Ok(Splits {
         train: Arc::new(split(version.train_files())?),
         test: Arc::new(split(version.test_files())?),

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use mmap_io::MemoryMappedFile;
 
 use crate::error::DataError;
-use crate::files;
+use crate::files::Files;
 use crate::idx::Content;
 use crate::problem::FileProblem;
 
@@ -56,23 +56,27 @@ impl FileBytes {
 
 /// Opens a file, or the decompressed copy of a `.gz`. A `.gz` that is not actually compressed is
 /// read directly: browsers may unpack a download but keep its name.
-pub(crate) fn open_bytes(file: &NamedFile<'_>, content: Content) -> Result<FileBytes, DataError> {
-    let local_path = locate(file.path).map_err(|problem| problem.in_file(file))?;
+pub(crate) fn open_bytes(
+    files: &Files,
+    file: &NamedFile<'_>,
+    content: Content,
+) -> Result<FileBytes, DataError> {
+    let local_path = locate(files, file.path).map_err(|problem| problem.in_file(file))?;
     let has_gz_extension = file
         .path
         .extension()
         .is_some_and(|extension| extension == "gz");
     if has_gz_extension && has_gzip_magic(&local_path).map_err(|problem| problem.in_file(file))? {
-        let plain = files::register_unpacked(file.path, &file.path.with_extension(""));
+        let plain = files.register_unpacked(file.path, &file.path.with_extension(""));
         let path = &local_path;
-        gzip::open_gz(&NamedFile { path, ..*file }, &plain, content)
+        gzip::open_gz(files, &NamedFile { path, ..*file }, &plain, content)
     } else {
         map(&local_path).map_err(|problem| problem.in_file(file))
     }
 }
 
-fn locate(path: &Path) -> Result<PathBuf, FileProblem> {
-    let local_path = files::locate(path).map_err(|_| FileProblem::Missing)?;
+fn locate(files: &Files, path: &Path) -> Result<PathBuf, FileProblem> {
+    let local_path = files.locate(path).map_err(|_| FileProblem::Missing)?;
     check_regular(&local_path).map(|()| local_path)
 }
 
@@ -87,8 +91,8 @@ fn has_gzip_magic(path: &Path) -> Result<bool, FileProblem> {
 }
 
 /// Maps a file without handling `.gz`.
-pub(crate) fn map_plain(path: &Path) -> Result<FileBytes, FileProblem> {
-    map(&locate(path)?)
+pub(crate) fn map_plain(files: &Files, path: &Path) -> Result<FileBytes, FileProblem> {
+    map(&locate(files, path)?)
 }
 
 /// Rejects anything but a regular file before opening it, since opening a pipe would block.

@@ -12,6 +12,8 @@ use flate2::Crc;
 use flate2::read::DeflateDecoder;
 use zip::{CompressionMethod, ZipArchive};
 
+use super::Files;
+
 /// Maximum folder nesting; no real dataset is deeper.
 const MAX_DEPTH: usize = 64;
 const TAR_BLOCK_BYTES: u64 = 512;
@@ -74,7 +76,7 @@ pub(crate) fn normalised(name: &Path) -> Option<PathBuf> {
 }
 
 impl Archive {
-    pub(super) fn open(real_path: PathBuf, format: Format) -> io::Result<Self> {
+    pub(super) fn open(files: &Files, real_path: PathBuf, format: Format) -> io::Result<Self> {
         let file = File::open(&real_path)?;
         let mut archive = Self {
             version: version(&file.metadata()?),
@@ -83,13 +85,13 @@ impl Archive {
             folders: HashMap::from([(PathBuf::new(), BTreeMap::new())]),
         };
         match format {
-            Format::Zip => archive.index_zip(file)?,
-            Format::Tar => archive.index_tar(&file)?,
+            Format::Zip => archive.index_zip(files, file)?,
+            Format::Tar => archive.index_tar(files, &file)?,
         }
         Ok(archive)
     }
 
-    fn index_zip(&mut self, file: File) -> io::Result<()> {
+    fn index_zip(&mut self, files: &Files, file: File) -> io::Result<()> {
         let damaged = |error| {
             io::Error::other(format!(
                 "it is no whole zip archive ({error}); fetch it again"
@@ -98,7 +100,7 @@ impl Archive {
         // Use a small buffer: local headers are short and scattered across the file.
         let mut zip = ZipArchive::new(BufReader::with_capacity(512, file)).map_err(damaged)?;
         for index in 0..zip.len() {
-            super::report_progress()?;
+            files.report_progress()?;
             let entry = zip.by_index_raw(index).map_err(damaged)?;
             // macOS writes UTF-8 names without setting the UTF-8 flag.
             let name = str::from_utf8(entry.name_raw())
@@ -126,8 +128,8 @@ impl Archive {
         Ok(())
     }
 
-    fn index_tar(&mut self, file: &File) -> io::Result<()> {
-        for_each_tar_file(file, &self.real_path.clone(), &mut |entry| {
+    fn index_tar(&mut self, files: &Files, file: &File) -> io::Result<()> {
+        for_each_tar_file(files, file, &self.real_path.clone(), &mut |entry| {
             let archive_entry = ArchiveEntry {
                 offset: entry.raw_file_position(),
                 stored_bytes: entry.size(),
@@ -204,13 +206,14 @@ impl Archive {
 /// Visits the regular files of a tar archive, and warns if its end marker is missing or followed by
 /// data.
 pub(crate) fn for_each_tar_file(
+    files: &Files,
     mut file: &File,
     path: &Path,
     visit: &mut dyn FnMut(&mut tar::Entry<'_, &File>) -> io::Result<()>,
 ) -> io::Result<()> {
     let (length, mut end) = (file.metadata()?.len(), 0);
     for entry in tar::Archive::new(file).entries_with_seek()? {
-        super::report_progress()?;
+        files.report_progress()?;
         let mut entry = entry.map_err(|error| {
             io::Error::other(match end {
                 0 => {
@@ -239,11 +242,11 @@ pub(crate) fn for_each_tar_file(
     file.seek(SeekFrom::Start(end.next_multiple_of(TAR_BLOCK_BYTES)))?;
     file.take(MAX_TAR_END_BYTES + 1).read_to_end(&mut rest)?;
     if (rest.len() as u64) < TAR_BLOCK_BYTES {
-        super::audit::warn(format!(
+        files.audit.warn(format!(
             "{path:?} ends after {length} bytes without tar's end marker, so it is probably cut off and lacks files: fetch or write it again"
         ));
     } else if rest.len() as u64 > MAX_TAR_END_BYTES || rest.iter().any(|byte| *byte != 0) {
-        super::audit::warn(format!(
+        files.audit.warn(format!(
             "{path:?} ends early, after {end} of its {length} bytes: fetch it again, or unpack joined archives with `tar --ignore-zeros -xf`"
         ));
     }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use super::archive::normalised;
-use super::{CURRENT, Files, locked};
+use super::{Files, locked};
 
 /// The noun for READMEs and licences, the only skipped files that get a note instead of a warning.
 pub(crate) const DOCUMENT: &str = "document";
@@ -20,8 +20,16 @@ const MAX_EXAMPLES: usize = 3;
 /// A count, and the first examples.
 type Tally = (usize, Vec<String>);
 
-#[derive(Debug, Default)]
+/// Where readers report what they use, skip and would misread.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Audit {
+    record: Option<Arc<Record>>,
+    /// See [`Audit::reject_if_strict`].
+    is_strict: bool,
+}
+
+#[derive(Debug, Default)]
+struct Record {
     /// Used files and their ancestor folders.
     used: Mutex<HashSet<PathBuf>>,
     /// Keyed by `(singular noun, reason)`.
@@ -45,19 +53,18 @@ pub(crate) struct LocalClasses {
 impl Files {
     /// Enables recording of what readers use and skip.
     pub(crate) fn audited(&self, is_new_job: bool) -> Self {
-        let audit = Audit {
+        let record = Record {
             is_new_job,
-            ..Audit::default()
+            ..Record::default()
         };
-        Self {
-            audit: Some(Arc::new(audit)),
-            ..self.clone()
-        }
+        let mut files = self.clone();
+        files.audit.record = Some(Arc::new(record));
+        files
     }
 
     /// Drains the record and formats it as messages for the user.
     pub(crate) fn take_notes(&self) -> Vec<String> {
-        let Some(audit) = &self.audit else {
+        let Some(audit) = &self.audit.record else {
             return Vec::new();
         };
         let notes = std::mem::take(&mut *locked(&audit.notes));
@@ -79,12 +86,17 @@ impl Files {
         notes
     }
 
-    /// Disables recording, for use by datasets once they are open.
-    pub(crate) fn unaudited(self) -> Self {
-        Self {
-            audit: None,
-            ..self
-        }
+    /// Disables recording, for open datasets and for checks whose reads don't count as a use.
+    pub(crate) fn unaudited(&self) -> Self {
+        let mut files = self.clone();
+        files.audit.record = None;
+        files
+    }
+
+    /// Makes readers reject data that they would otherwise misread.
+    pub(crate) fn strict(mut self, is_strict: bool) -> Self {
+        self.audit.is_strict |= is_strict;
+        self
     }
 }
 
@@ -107,99 +119,96 @@ fn merge_small_counts(
     shortened
 }
 
-fn with_audit<T>(work: impl FnOnce(&Audit) -> T) -> Option<T> {
-    let audit = CURRENT.with_borrow(|files| files.audit.clone());
-    audit.map(|audit| work(&audit))
-}
-
-pub(crate) fn is_active() -> bool {
-    with_audit(|_| ()).is_some()
-}
-
-/// Runs a check whose reads don't count as a use of the files.
-pub(crate) fn unrecorded<T>(check: impl FnOnce() -> T) -> T {
-    Files::current().unaudited().scope(check)
-}
-
 fn key(path: &Path) -> PathBuf {
     normalised(path).unwrap_or_else(|| path.to_path_buf())
 }
 
-pub(crate) fn mark_used(path: &Path) {
-    with_audit(|audit| {
-        let (mut used, path) = (locked(&audit.used), key(path));
-        for ancestor in path.ancestors() {
-            if !used.insert(ancestor.to_path_buf()) {
-                break;
+impl Audit {
+    fn with_record<T>(&self, work: impl FnOnce(&Record) -> T) -> Option<T> {
+        self.record.as_deref().map(work)
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        self.with_record(|_| ()).is_some()
+    }
+
+    pub(crate) fn mark_used(&self, path: &Path) {
+        self.with_record(|audit| {
+            let (mut used, path) = (locked(&audit.used), key(path));
+            for ancestor in path.ancestors() {
+                if !used.insert(ancestor.to_path_buf()) {
+                    break;
+                }
+            }
+        });
+    }
+
+    /// Whether the file, or any file under the folder, was used.
+    pub(crate) fn is_used(&self, path: &Path) -> bool {
+        self.with_record(|audit| locked(&audit.used).contains(&key(path)))
+            .unwrap_or(false)
+    }
+
+    /// Counts a file, row or object toward the message "3 `noun`s `reason`: `example`, ...". `reason`
+    /// must read correctly after both a singular and a plural noun.
+    pub(crate) fn count(&self, noun: &str, reason: &str, example: impl FnOnce() -> String) {
+        self.with_record(|audit| {
+            let mut counts = locked(&audit.counts);
+            let (count, examples) = counts.entry((noun.into(), reason.into())).or_default();
+            *count += 1;
+            if examples.len() < MAX_EXAMPLES {
+                examples.push(example());
+                examples.dedup();
+            }
+        });
+    }
+
+    /// Records `list`, and returns the file of an earlier list that names some class index differently.
+    /// Two lists that are both applied never conflict.
+    pub(crate) fn conflicting_classes(&self, list: LocalClasses) -> Option<PathBuf> {
+        self.with_record(|audit| {
+            let mut lists = locked(&audit.class_lists);
+            let conflicts = |other: &&LocalClasses| {
+                !(list.is_applied && other.is_applied)
+                    && list.names.iter().zip(&other.names).any(|(a, b)| a != b)
+            };
+            let other = lists.iter().find(conflicts).map(|other| other.file.clone());
+            lists.push(list);
+            lists.dedup();
+            other
+        })?
+    }
+
+    /// Adds a warning, unless it is a duplicate.
+    pub(crate) fn warn(&self, message: String) {
+        self.with_record(|audit| {
+            let mut notes = locked(&audit.notes);
+            if !notes.contains(&message) {
+                notes.push(message);
+            }
+        });
+    }
+
+    /// Rejects data that would be misread, or only warns if not in strict mode. Released builds
+    /// accepted such data, so workers of a job without `data.layout` still do, and the job keeps its
+    /// samples.
+    pub(crate) fn reject_if_strict<E: Display>(&self, error: E) -> Result<(), E> {
+        match self.is_strict {
+            true => Err(error),
+            false => {
+                self.count("sign", "that the data are misread", || error.to_string());
+                Ok(())
             }
         }
-    });
-}
-
-/// Whether the file, or any file under the folder, was used.
-pub(crate) fn is_used(path: &Path) -> bool {
-    with_audit(|audit| locked(&audit.used).contains(&key(path))).unwrap_or(false)
-}
-
-/// Counts a file, row or object toward the message "3 `noun`s `reason`: `example`, ...". `reason`
-/// must read correctly after both a singular and a plural noun.
-pub(crate) fn count(noun: &str, reason: &str, example: impl FnOnce() -> String) {
-    with_audit(|audit| {
-        let mut counts = locked(&audit.counts);
-        let (count, examples) = counts.entry((noun.into(), reason.into())).or_default();
-        *count += 1;
-        if examples.len() < MAX_EXAMPLES {
-            examples.push(example());
-            examples.dedup();
-        }
-    });
-}
-
-/// Records `list`, and returns the file of an earlier list that names some class index differently.
-/// Two lists that are both applied never conflict.
-pub(crate) fn conflicting_classes(list: LocalClasses) -> Option<PathBuf> {
-    with_audit(|audit| {
-        let mut lists = locked(&audit.class_lists);
-        let conflicts = |other: &&LocalClasses| {
-            !(list.is_applied && other.is_applied)
-                && list.names.iter().zip(&other.names).any(|(a, b)| a != b)
-        };
-        let other = lists.iter().find(conflicts).map(|other| other.file.clone());
-        lists.push(list);
-        lists.dedup();
-        other
-    })?
-}
-
-/// Adds a warning, unless it is a duplicate.
-pub(crate) fn warn(message: String) {
-    with_audit(|audit| {
-        let mut notes = locked(&audit.notes);
-        if !notes.contains(&message) {
-            notes.push(message);
-        }
-    });
-}
-
-/// Rejects data that would be misread, or only warns if not in strict mode. Released builds
-/// accepted such data, so workers of a job without `data.layout` still do, and the job keeps its
-/// samples.
-pub(crate) fn reject_if_strict<E: Display>(error: E) -> Result<(), E> {
-    match CURRENT.with_borrow(|files| files.is_strict) {
-        true => Err(error),
-        false => {
-            count("sign", "that the data are misread", || error.to_string());
-            Ok(())
-        }
     }
-}
 
-/// Like [`reject_if_strict`], for data that released builds accepted even with `data.layout`. Fails
-/// only for a new job.
-pub(crate) fn reject_if_new_job<E: Display>(error: E) -> Result<(), E> {
-    if with_audit(|audit| audit.is_new_job) == Some(true) {
-        return Err(error);
+    /// Like [`Self::reject_if_strict`], for data that released builds accepted even with `data.layout`. Fails
+    /// only for a new job.
+    pub(crate) fn reject_if_new_job<E: Display>(&self, error: E) -> Result<(), E> {
+        if self.with_record(|audit| audit.is_new_job) == Some(true) {
+            return Err(error);
+        }
+        self.warn(error.to_string());
+        Ok(())
     }
-    warn(error.to_string());
-    Ok(())
 }

@@ -1,54 +1,177 @@
-//! Reads a file's contents from the current source: the disk, an archive, or a job's pinned list.
+//! Finds, lists and reads the files of a source: the disk, an archive, or a job's pinned list.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::{Files, PathUse, audit, locate};
+use convoy_inputs::Store;
+
+use super::{Files, PathUse, locked};
+use crate::images::ImagesError;
 
 impl Files {
-    /// Returns a reader for a file of this source, and the file's length.
+    /// Signals that a long-running loop is still making progress.
+    ///
+    /// # Errors
+    /// If the work was cancelled.
+    pub(crate) fn report_progress(&self) -> io::Result<()> {
+        self.progress().advance(0).map_err(io::Error::other)
+    }
+
+    pub(crate) fn is_dir(&self, path: &Path) -> bool {
+        self.stat(path) == Some(PathUse::Folder)
+    }
+
+    pub(crate) fn is_file(&self, path: &Path) -> bool {
+        self.stat(path) == Some(PathUse::UnreadFile)
+    }
+
+    pub(crate) fn exists(&self, path: &Path) -> bool {
+        self.stat(path).is_some() || (self.is_disk() && path.exists())
+    }
+
+    /// Whether `path` is a folder or a regular file. `None` if it is neither.
+    fn stat(&self, path: &Path) -> Option<PathUse> {
+        match self.archive_entry(path).ok()? {
+            Some((archive, name)) if archive.has_file(&name) => Some(PathUse::UnreadFile),
+            Some((archive, name)) => archive.children(&name).map(|_| PathUse::Folder),
+            None => self.stat_outside_archives(path),
+        }
+    }
+
+    /// Lists the entries of `folder` that `keep` accepts, as `(name, is_folder)`.
+    pub(crate) fn entries(
+        &self,
+        folder: &Path,
+        keep: impl Fn(&Path, bool) -> bool,
+    ) -> io::Result<Vec<(PathBuf, bool)>> {
+        self.report_progress()?;
+        if let Some((archive, name)) = self.archive_entry(folder)? {
+            let children = archive.children(&name).ok_or(io::ErrorKind::NotFound)?;
+            let kept = children
+                .iter()
+                .filter(|(name, is_subfolder)| keep(name, **is_subfolder));
+            return Ok(kept
+                .map(|(name, is_subfolder)| (name.clone(), *is_subfolder))
+                .collect());
+        }
+        let folder = match folder.as_os_str().is_empty() {
+            true => Path::new("."),
+            false => folder,
+        };
+        if let Some(pinned) = self.pinned_list_for(folder) {
+            if !self.is_dir(folder) {
+                return Err(io::ErrorKind::NotFound.into());
+            }
+            let children = pinned.list().children(folder).into_iter();
+            return Ok(children
+                .filter(|(name, is_folder)| keep(name, *is_folder))
+                .collect());
+        }
+        self.check_access(folder)?;
+        let mut kept = Vec::new();
+        for entry in fs::read_dir(folder)? {
+            let entry = entry?;
+            let (name, kind) = (PathBuf::from(entry.file_name()), entry.file_type()?);
+            let is_folder = kind.is_dir() || (kind.is_symlink() && entry.path().is_dir());
+            if keep(&name, is_folder) {
+                let usage = if is_folder {
+                    PathUse::Folder
+                } else {
+                    PathUse::UnreadFile
+                };
+                self.record_use(&folder.join(&name), usage);
+                kept.push((name, is_folder));
+            }
+            let _ = self.progress().advance(0);
+        }
+        self.record_use(folder, PathUse::Folder);
+        Ok(kept)
+    }
+
+    /// Resolves `path` to a real file on disk, for memory mapping or partial reads.
+    pub(crate) fn locate(&self, path: &Path) -> io::Result<PathBuf> {
+        self.audit.mark_used(path);
+        let enclosing = self.enclosing_archive(path);
+        if enclosing.is_some_and(|(_, name)| name != Path::new("")) {
+            let reason = "it lies in an archive itself; unpack that one, and name the folder";
+            return Err(io::Error::other(reason));
+        }
+        if let Some(unpacked) = locked(&self.shared.unpacked).get(path) {
+            return Ok(unpacked.clone());
+        }
+        if let Some(pinned) = self.pinned_list_for(path) {
+            return pinned.locate(path);
+        }
+        if path.is_file() {
+            self.check_access(path)?;
+            self.record_use(path, PathUse::ReadFile);
+        }
+        Ok(path.to_path_buf())
+    }
+
+    /// Returns where to store the decompressed form of `source`, and makes `logical_path` resolve to
+    /// it.
+    pub(crate) fn register_unpacked(&self, source: &Path, logical_path: &Path) -> PathBuf {
+        let path = match self.pinned_list_for(source) {
+            Some(pinned) => pinned.unpacked_path(source, logical_path),
+            // An empty path makes creating the file fail.
+            None if self.check_access(logical_path).is_err() => PathBuf::new(),
+            None => Store::unpacked_in_view(source, logical_path)
+                .unwrap_or_else(|| logical_path.to_path_buf()),
+        };
+        locked(&self.shared.unpacked).insert(logical_path.to_path_buf(), path.clone());
+        path
+    }
+
+    /// All bytes of a file, or the first `max_bytes` of a longer one.
+    pub(crate) fn read(&self, path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+        /// Caps the preallocation, since an archive can declare any length.
+        const MAX_RESERVED_BYTES: u64 = 16 << 20;
+        self.audit.mark_used(path);
+        let (content, length) = match (self.archive_entry(path)?, self.pinned_list_for(path)) {
+            (Some((archive, name)), _) => {
+                let (content, length) = archive.stream(&name)?;
+                (content, length.min(MAX_RESERVED_BYTES))
+            }
+            (None, Some(pinned)) => return pinned.read(path, max_bytes),
+            (None, None) => {
+                self.check_access(path)?;
+                let file = File::open(path)?;
+                let length = file.metadata()?.len();
+                self.record_use(path, PathUse::ReadFile);
+                (Box::new(file) as Box<dyn Read>, length)
+            }
+        };
+        let mut bytes = Vec::with_capacity(usize::try_from(length.min(max_bytes)).unwrap_or(0));
+        content.take(max_bytes).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Returns a sequential reader and the file's length. Pinned files were already verified during
+    /// staging.
     ///
     /// # Errors
     /// If the file or its archive can't be opened.
     pub fn stream(&self, path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
-        self.scope(|| stream(path))
-    }
-}
-
-/// Returns a sequential reader and the file's length. Pinned files were already verified during
-/// staging.
-pub(crate) fn stream(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
-    if let Some((archive, name)) = Files::current().archive_entry(path)? {
-        audit::mark_used(path);
-        return archive.stream(&name);
-    }
-    let file = File::open(locate(path)?)?;
-    let bytes = file.metadata()?.len();
-    Ok((Box::new(file), bytes))
-}
-
-/// All bytes of a file, or the first `max_bytes` of a longer one.
-pub(crate) fn read(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
-    /// Caps the preallocation, since an archive can declare any length.
-    const MAX_RESERVED_BYTES: u64 = 16 << 20;
-    let files = Files::current();
-    audit::mark_used(path);
-    let (content, length) = match (files.archive_entry(path)?, files.pinned_list_for(path)) {
-        (Some((archive, name)), _) => {
-            let (content, length) = archive.stream(&name)?;
-            (content, length.min(MAX_RESERVED_BYTES))
+        if let Some((archive, name)) = self.archive_entry(path)? {
+            self.audit.mark_used(path);
+            return archive.stream(&name);
         }
-        (None, Some(pinned)) => return pinned.read(path, max_bytes),
-        (None, None) => {
-            files.check_access(path)?;
-            let file = File::open(path)?;
-            let length = file.metadata()?.len();
-            files.record_use(path, PathUse::ReadFile);
-            (Box::new(file) as Box<dyn Read>, length)
-        }
-    };
-    let mut bytes = Vec::with_capacity(usize::try_from(length.min(max_bytes)).unwrap_or(0));
-    content.take(max_bytes).read_to_end(&mut bytes)?;
-    Ok(bytes)
+        let file = File::open(self.locate(path)?)?;
+        let bytes = file.metadata()?.len();
+        Ok((Box::new(file), bytes))
+    }
+
+    /// Indexes the archive at or containing `path`, if there is one.
+    ///
+    /// # Errors
+    /// If the archive is corrupt. Methods such as `is_file` would just find nothing in it.
+    pub(crate) fn check_archive(&self, path: &Path) -> Result<(), ImagesError> {
+        let archive = self.enclosing_archive(path);
+        let archive = archive.as_ref().map_or(path, |(archive, _)| archive);
+        self.archive_entry(path)
+            .map(drop)
+            .map_err(ImagesError::io(archive))
+    }
 }

@@ -446,7 +446,7 @@ fn open_and_read(files: &FilePair) -> Result<usize, DataError> {
         key: "labels",
         path: &files.labels,
     };
-    let dataset = IdxDataset::open(&images, &labels, Some(10))?;
+    let dataset = IdxDataset::open(&Files::default(), &images, &labels, Some(10))?;
     for index in 0..dataset.len() {
         let sample = dataset.get(index, None)?;
         assert_eq!(sample.pixels.len(), dataset.shape().values());

@@ -9,6 +9,7 @@ use super::error::{ImagesError, line_error, quote_truncated, unusable};
 use super::folders::has_extension;
 use super::layouts::yolo::YoloConfig;
 use super::sheet::{self, non_empty_lines};
+use crate::files::Files;
 
 /// Class names in index order.
 #[derive(Debug, Default, PartialEq)]
@@ -18,17 +19,17 @@ pub(crate) struct ClassList {
     pub(crate) colours: Vec<[u8; 3]>,
 }
 
-pub(crate) fn read(path: &Path) -> Result<ClassList, ImagesError> {
+pub(crate) fn read(files: &Files, path: &Path) -> Result<ClassList, ImagesError> {
     let without_colours = |names| ClassList {
         names,
         colours: Vec::new(),
     };
     if has_extension(path, &["yaml", "yml"]) {
-        return YoloConfig::read_up_to(path, Some("names"))?
+        return YoloConfig::read_up_to(files, path, Some("names"))?
             .class_names()
             .map(without_colours);
     }
-    let text = sheet::read_text(path)?;
+    let text = sheet::read_text(files, path)?;
     if has_extension(path, &["json"]) {
         let names = parse_json(&text).map_err(|reason| unusable(path, reason));
         return names.map(without_colours);

@@ -44,7 +44,7 @@ impl ImagesDataset {
     fn pixels(&self, index: usize, rng: Option<SampleRng>) -> Result<Pixels<'static>, ImagesError> {
         let purpose = DecodePurpose::new(rng.as_ref());
         let image = self.cache.get(index, purpose, |may_cache| {
-            let bytes = self.source.scope(|| self.files.read(index));
+            let bytes = self.files.read(&self.source, index);
             decode_file(&self.files.path(index), bytes, |bytes| match may_cache {
                 true => self.view.decode(bytes, purpose),
                 false => self.view.decode_crop(bytes, rng.as_ref()),
@@ -69,7 +69,7 @@ impl Dataset for ImagesDataset {
     }
 
     fn is_truncated(&self, index: usize) -> bool {
-        let bytes = self.source.scope(|| self.files.read(index));
+        let bytes = self.files.read(&self.source, index);
         bytes.is_ok_and(|bytes| jpeg::lacks_blocks(&bytes))
     }
 

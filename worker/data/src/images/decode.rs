@@ -20,6 +20,7 @@ use image::{
 use super::oriented_jpeg::OrientedJpeg;
 use super::raster::Raster;
 use super::{jpeg, limits, tiff};
+use crate::files::Files;
 
 /// No real image file is larger.
 pub(super) const MAX_FILE_BYTES: u64 = 512 << 20;
@@ -29,8 +30,8 @@ thread_local! {
 }
 
 /// Reads a file, up to one byte past the limit so that oversized files can be detected.
-pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
-    crate::files::read(path, MAX_FILE_BYTES + 1)
+pub(super) fn read(files: &Files, path: &Path) -> io::Result<Vec<u8>> {
+    files.read(path, MAX_FILE_BYTES + 1)
 }
 
 /// Decodes to 8-bit RGB: takes the first frame of an animation, applies the Exif orientation, and

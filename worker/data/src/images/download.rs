@@ -17,7 +17,8 @@ use convoy_inputs::{
 use convoy_stores::{Environment, RemoteFile, activity, redacted};
 
 use super::error::ImagesError;
-use super::remote::{RemoteFiles, remote_files_with};
+use super::remote::{RemoteFiles, remote_files};
+use crate::files::Files;
 
 /// A file of unknown length is checked against the store's size limit at this interval.
 const LIMIT_CHECK_INTERVAL_BYTES: u64 = 256 << 20;
@@ -39,13 +40,8 @@ pub(crate) fn root_name(url: &Path) -> PathBuf {
 }
 
 /// Downloads into the user's store, and returns the local path that corresponds to the URL.
-pub(super) fn for_command(url: &Path, progress: &Progress) -> Result<PathBuf, ImagesError> {
-    let (list, claim) = into_store(
-        url,
-        &Environment::from_process(),
-        &Store::for_user(),
-        progress,
-    )?;
+pub(super) fn for_command(files: &Files, url: &Path) -> Result<PathBuf, ImagesError> {
+    let (list, claim) = into_store(files, url, &Environment::from_process(), &Store::for_user())?;
     let folder = &list.origin().base;
     let view = claim.view(&list, folder)?;
     IN_USE
@@ -57,16 +53,17 @@ pub(super) fn for_command(url: &Path, progress: &Progress) -> Result<PathBuf, Im
 }
 
 /// Downloads what is not in `store` yet. The list's base is the folder that holds the files.
+/// `files` must be the disk, where a manifest is copied in order to list its images.
 pub(crate) fn into_store(
+    files: &Files,
     url: &Path,
     environment: &Environment,
     store: &Store,
-    progress: &Progress,
 ) -> Result<(FileList, Claim), ImagesError> {
-    let root = root_name(url);
+    let (root, progress) = (root_name(url), files.progress());
     progress.start_stage(format!("listing {}", root.display()), 0);
     let listing = with_server_progress(progress, || {
-        remote_files_with(&url.to_string_lossy(), environment)
+        remote_files(files, &url.to_string_lossy(), environment)
     })?;
     let base = match root.parent().filter(|_| !listing.entry.is_empty()) {
         Some(folder) => folder.to_path_buf(),

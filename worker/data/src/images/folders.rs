@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::ImagesError;
 use super::sources;
-use crate::files;
+use crate::files::Files;
 
 /// Extensions that mark a file as an image. The actual format is detected from the content.
 const IMAGE_EXTENSIONS: [&str; 14] = [
@@ -41,9 +41,9 @@ pub(crate) struct Entries {
 }
 
 /// All images under `folder`, recursively, as sorted relative paths.
-pub(crate) fn images_within(folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
+pub(crate) fn images_within(files: &Files, folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let mut images = Vec::new();
-    add_images(folder, Path::new(""), 0, &mut images)?;
+    add_images(files, folder, Path::new(""), 0, &mut images)?;
     images.sort_unstable();
     Ok(images)
 }
@@ -55,6 +55,7 @@ pub(crate) fn is_split(name: &Path) -> bool {
 
 /// Recursively adds the images under `root/name`, as paths relative to `root`.
 fn add_images(
+    files: &Files,
     root: &Path,
     name: &Path,
     level: usize,
@@ -65,16 +66,16 @@ fn add_images(
         let levels = MAX_LEVELS;
         return Err(ImagesError::TooDeep { path, levels });
     }
-    let children = entries(&path)?;
+    let children = entries(files, &path)?;
     images.extend(children.images.iter().map(|image| name.join(image)));
     for folder in children.folders {
-        add_images(root, &name.join(folder), level + 1, images)?;
+        add_images(files, root, &name.join(folder), level + 1, images)?;
     }
     Ok(())
 }
 
 /// Lists one folder, skipping junk and files that contain no images.
-pub(crate) fn entries(folder: &Path) -> Result<Entries, ImagesError> {
+pub(crate) fn entries(files: &Files, folder: &Path) -> Result<Entries, ImagesError> {
     let io_error = |source| ImagesError::Io {
         path: folder.to_path_buf(),
         source,
@@ -84,7 +85,7 @@ pub(crate) fn entries(folder: &Path) -> Result<Entries, ImagesError> {
         let text = name.to_string_lossy();
         !is_junk_name(&text) && (is_folder || is_image(name) || sources::is_packed(&text))
     };
-    for (name, is_folder) in files::entries(folder, keep).map_err(io_error)? {
+    for (name, is_folder) in files.entries(folder, keep).map_err(io_error)? {
         if is_folder {
             children.folders.push(name);
         } else if is_image(&name) {
@@ -116,7 +117,7 @@ pub(crate) fn has_extension(path: &Path, extensions: &[&str]) -> bool {
 
 /// All files under `folder`, recursively, as sorted relative paths. Dangling symlinks count as
 /// files.
-pub(crate) fn all_files(folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
+pub(crate) fn all_files(files: &Files, folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let (mut paths, mut pending) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(name) = pending.pop() {
         let path = folder.join(&name);
@@ -125,7 +126,7 @@ pub(crate) fn all_files(folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
             return Err(ImagesError::TooDeep { path, levels });
         }
         let keep = |name: &Path, _| !is_junk_name(&name.to_string_lossy());
-        let entries = match files::entries(&path, keep) {
+        let entries = match files.entries(&path, keep) {
             // Skip unreadable subfolders such as `lost+found`. If a split needs one, reading it
             // fails later.
             Err(error)

@@ -31,11 +31,12 @@ use super::samples::cells::Cell;
 use super::samples::{SampleList, box_format, classes};
 use super::sheet::{self, FILE_COLUMNS, LABEL_COLUMNS, Sheet, column_name, non_empty_lines};
 use super::sources::{self, Source};
-use crate::files::{self, audit};
+use crate::files::Files;
 
 /// Describes one split to read.
 #[derive(Clone, Copy)]
 pub(crate) struct SplitRequest<'a> {
+    pub(crate) files: &'a Files,
     /// The spec key of `path`, for messages.
     pub(crate) key: &'static str,
     pub(crate) path: &'a Path,
@@ -62,12 +63,17 @@ impl SplitRequest<'_> {
 
     /// An empty list of images below `folder`.
     pub(crate) fn empty_list(&self, folder: &Path) -> SampleList {
-        SampleList::new(self.path, folder, self.has_explicit_layout())
+        SampleList::new(
+            &self.files.audit,
+            self.path,
+            folder,
+            self.has_explicit_layout(),
+        )
     }
 
     /// Creates a resolver for the image names in the file at `path`.
     pub(crate) fn lookup(&self) -> FileLookup {
-        FileLookup::new(self.images.unwrap_or(parent(self.path)))
+        FileLookup::new(self.files, self.images.unwrap_or(parent(self.path)))
     }
 
     /// Resolves an image name to its file. `None` if it is missing and the spec sets
@@ -91,16 +97,18 @@ impl SplitRequest<'_> {
             return Err(images.missing_message(name));
         }
         if found.is_none() {
-            audit::count("image", "named but not found, left out", || {
-                quote_truncated(name)
-            });
+            self.files
+                .audit
+                .count("image", "named but not found, left out", || {
+                    quote_truncated(name)
+                });
         }
         Ok(found)
     }
 
     /// Reads the image list at `path`, and returns paths relative to `folder`.
     pub(crate) fn listed_images(&self, folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
-        let (mut images, mut paths) = (FileLookup::new(folder), Vec::new());
+        let (mut images, mut paths) = (FileLookup::new(self.files, folder), Vec::new());
         images.prefers_last = !self.has_explicit_layout();
         let mut add = |name: &str| {
             // Further words may follow the name.
@@ -112,13 +120,13 @@ impl SplitRequest<'_> {
             Ok(())
         };
         if has_extension(self.path, &["txt"]) {
-            let text = sheet::read_text(self.path)?;
+            let text = sheet::read_text(self.files, self.path)?;
             for (line, name) in non_empty_lines(&text).filter(|(_, name)| !name.starts_with("# ")) {
                 add(name).map_err(|reason| line_error(self.path, line, reason))?;
             }
             return Ok(paths);
         }
-        let sheet = Sheet::open(self.path, !self.spec.labels.no_header)?;
+        let sheet = Sheet::open(self.files, self.path, !self.spec.labels.no_header)?;
         let column = self.image_column(&sheet)?;
         table::for_each_split_row(self, &sheet, &mut |_, row| {
             add(&sheet::scalar(&row[&column]).ok_or("there is no file name")?)
@@ -138,7 +146,9 @@ impl SplitRequest<'_> {
                 quote_truncated(name),
                 format_names(&sheet.types.images)
             );
-            audit::reject_if_new_job(unusable(self.path, reason))?;
+            self.files
+                .audit
+                .reject_if_new_job(unusable(self.path, reason))?;
         }
         match configured
             .filter(is_usable)
@@ -255,27 +265,28 @@ pub(crate) fn read(request: SplitRequest<'_>) -> Result<SampleList, ImagesError>
         list.retain(&keep);
     }
     if let Some(file) = &request.spec.labels.class_names {
-        list.class_names = super::class_list::read(file)?.names;
+        list.class_names = super::class_list::read(request.files, file)?.names;
     }
-    if list.files.len() == 0 {
+    if list.images.len() == 0 {
         let subset = request
             .subset
             .map(|name| format!(" in the subset {name:?}"));
         let reason = format!("it has no samples{}", subset.unwrap_or_default());
         let error = unusable(&list.path, reason);
-        return Err(super::unsupported::explain(&path, error));
+        return Err(super::unsupported::explain(request.files, &path, error));
     }
-    if audit::is_active() {
-        super::stray_masks::check(&list.files);
+    if request.files.audit.is_active() {
+        super::stray_masks::check(request.files, &list.images);
         if matches!(layout, DataLayout::Table | DataLayout::Parquet)
             && request.spec.labels.box_format.is_none()
         {
-            box_format::check_default(&list);
+            box_format::check_default(request.files, &list);
         }
-        (0..list.files.len()).for_each(|index| audit::mark_used(&list.files.path(index)));
+        (0..list.images.len())
+            .for_each(|index| request.files.audit.mark_used(&list.images.path(index)));
         for cell in &list.cells {
             if let Cell::File(name) = cell {
-                audit::mark_used(&list.folder.join(name));
+                request.files.audit.mark_used(&list.folder.join(name));
             }
         }
     }
@@ -289,7 +300,7 @@ fn in_subset(
     subset: &str,
     layout: DataLayout,
 ) -> Result<Vec<bool>, ImagesError> {
-    let names = (0..list.files.len()).map(|index| list.files.name(index));
+    let names = (0..list.images.len()).map(|index| list.images.name(index));
     if has_extension(Path::new(subset), &["txt"]) {
         let path = &request
             .spec
@@ -297,7 +308,7 @@ fn in_subset(
             .as_deref()
             .unwrap_or(parent(request.path))
             .join(subset);
-        let listed = SplitRequest { path, ..*request }.listed_images(list.files.folder())?;
+        let listed = SplitRequest { path, ..*request }.listed_images(list.images.folder())?;
         let listed = BTreeSet::from_iter(listed.iter().map(PathBuf::as_path));
         return Ok(names.map(|name| listed.contains(name)).collect());
     }
@@ -339,18 +350,18 @@ fn resolve_layout(request: &SplitRequest<'_>) -> Result<(DataLayout, PathBuf), I
         } else {
             request.task
         };
-        return implied_layout(key, path, task);
+        return implied_layout(request.files, key, path, task);
     };
-    if !files::exists(path) && !path.to_string_lossy().contains(['*', '{']) {
+    if !request.files.exists(path) && !path.to_string_lossy().contains(['*', '{']) {
         let path = path.to_path_buf();
         return Err(ImagesError::Missing { key, path });
     }
     // A split without class folders may have a table instead.
-    let has_table = files::is_file(path) && !request.spec.labels.columns.is_empty();
+    let has_table = request.files.is_file(path) && !request.spec.labels.columns.is_empty();
     let inner_file = match layout {
         DataLayout::ClassFolders if has_table => return Ok((DataLayout::Table, path.into())),
-        DataLayout::Table => sources::manifest_inside(path),
-        DataLayout::Coco => coco::find_annotation_file(path),
+        DataLayout::Table => sources::manifest_inside(request.files, path),
+        DataLayout::Coco => coco::find_annotation_file(request.files, path),
         DataLayout::ClassFolders
         | DataLayout::Webdataset
         | DataLayout::Parquet
@@ -366,11 +377,12 @@ fn resolve_layout(request: &SplitRequest<'_>) -> Result<(DataLayout, PathBuf), I
 
 /// The layout that a path implies in a spec without `data.layout`, and the file or folder to read.
 pub(crate) fn implied_layout(
+    files: &Files,
     key: &'static str,
     path: &Path,
     task: &Task,
 ) -> Result<(DataLayout, PathBuf), ImagesError> {
-    Ok(match sources::find(key, path)? {
+    Ok(match sources::find(files, key, path)? {
         Source::Manifest(file) if sources::is_manifest(&file.to_string_lossy()) => {
             (DataLayout::Table, file)
         }
@@ -386,12 +398,12 @@ pub(crate) fn implied_layout(
         Source::Tables(_) => (DataLayout::Parquet, path.into()),
         Source::Folders(folder) if task.is_classifier => (DataLayout::ClassFolders, folder),
         Source::Folders(folder) => {
-            if let Some(file) = coco::find_annotation_file(&folder) {
+            if let Some(file) = coco::find_annotation_file(files, &folder) {
                 return Ok((DataLayout::Coco, file));
             }
             let has_classes = task.fields().any(|field| field.kind == FieldKind::Class)
-                && paired::image_subfolder(&folder)?.is_none()
-                && folders::entries(&folder)?.images.is_empty();
+                && paired::image_subfolder(files, &folder)?.is_none()
+                && folders::entries(files, &folder)?.images.is_empty();
             match has_classes {
                 true => (DataLayout::ClassFolders, folder),
                 false => (DataLayout::PairedFiles, folder),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use convoy_common::order::mix;
 
 use super::decode;
-use crate::files;
+use crate::files::Files;
 use crate::files::archive::{FileVersion, version};
 
 /// Images below one folder, or in archives.
@@ -64,9 +64,9 @@ impl Listing {
     }
 
     /// Creates an empty listing. Add images with [`Listing::push_packed`].
-    pub(crate) fn from_archives(archives: &[PathBuf]) -> io::Result<Self> {
+    pub(crate) fn from_archives(files: &Files, archives: &[PathBuf]) -> io::Result<Self> {
         let archive = |path: &PathBuf| {
-            let local_path = files::locate(path)?;
+            let local_path = files.locate(path)?;
             Ok(Archive {
                 path: path.clone(),
                 version: version(&local_path.metadata()?),
@@ -120,9 +120,9 @@ impl Listing {
     }
 
     /// Reads an image, up to one byte more than the size limit.
-    pub(crate) fn read(&self, index: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read(&self, files: &Files, index: usize) -> io::Result<Vec<u8>> {
         let Some(location) = self.locations.get(index) else {
-            return decode::read(&self.path(index));
+            return decode::read(files, &self.path(index));
         };
         let archive = &self.archives[location.archive as usize];
         let file = File::open(&archive.local_path)?;

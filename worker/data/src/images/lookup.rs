@@ -12,7 +12,8 @@ use percent_encoding::percent_decode_str;
 
 use super::error::quote_truncated;
 use super::folders::{images_within, is_image};
-use crate::files::{self, audit};
+use crate::files::Files;
+use crate::files::archive::normalised;
 
 /// Parent folders included in an index key. In `video/frames/1.jpg`, only `video` may be unique.
 const MAX_KEY_FOLDERS: usize = 2;
@@ -163,6 +164,7 @@ fn candidate_stems(name: &str) -> Vec<&str> {
 
 /// Finds files under one folder. The folder is only listed if a name has no exact match.
 pub(crate) struct FileLookup {
+    files: Files,
     pub(crate) folder: PathBuf,
     index: Option<NameIndex>,
     has_exact_names: bool,
@@ -171,8 +173,9 @@ pub(crate) struct FileLookup {
 }
 
 impl FileLookup {
-    pub(crate) fn new(folder: &Path) -> Self {
+    pub(crate) fn new(files: &Files, folder: &Path) -> Self {
         Self {
+            files: files.clone(),
             folder: folder.to_path_buf(),
             index: None,
             has_exact_names: false,
@@ -198,7 +201,7 @@ impl FileLookup {
     pub(crate) fn try_find(&mut self, raw_name: &str) -> Result<Option<PathBuf>, String> {
         let unix_path = PathBuf::from(raw_name.replace('\\', "/"));
         for name in [Path::new(raw_name), &unix_path] {
-            if files::is_file(&self.folder.join(name)) {
+            if self.files.is_file(&self.folder.join(name)) {
                 self.has_exact_names = true;
                 return Ok(Some(name.to_path_buf()));
             }
@@ -216,7 +219,7 @@ impl FileLookup {
             .ok()
             .filter(|_| found.is_absolute());
         let relative = Some(relative.unwrap_or(&found)).filter(|relative| relative.is_relative());
-        match relative.and_then(files::archive::normalised) {
+        match relative.and_then(normalised) {
             Some(normalised) => Ok(Some(normalised)),
             None => self.search(raw_name, Path::new("")),
         }
@@ -225,7 +228,7 @@ impl FileLookup {
     fn search(&mut self, raw_name: &str, unix_path: &Path) -> Result<Option<PathBuf>, String> {
         let folder = &self.folder;
         if self.index.is_none() {
-            let images = images_within(folder).map_err(|error| error.to_string())?;
+            let images = images_within(&self.files, folder).map_err(|error| error.to_string())?;
             self.index = Some(NameIndex::new(images));
         }
         let index = self.index.as_ref().expect("it was just made");
@@ -240,9 +243,9 @@ impl FileLookup {
         let named_folder = parent(unix_path);
         if named_folder != Path::new("")
             && named_folder.is_relative()
-            && files::is_dir(&folder.join(named_folder))
+            && self.files.is_dir(&folder.join(named_folder))
         {
-            let named_folder = files::archive::normalised(named_folder);
+            let named_folder = normalised(named_folder);
             found.retain(|file| Some(parent(file)) == named_folder.as_deref());
         }
         match found[..] {
@@ -250,7 +253,9 @@ impl FileLookup {
             [first, ..] if found.iter().all(|file| parent(file) == parent(first)) => {
                 if self.has_exact_names && parent(first) != named_folder {
                     let example = || format!("{} as {first:?}", quote_truncated(raw_name));
-                    audit::count("image", "found in another folder than named", example);
+                    self.files
+                        .audit
+                        .count("image", "found in another folder than named", example);
                 }
                 let file = found.last().filter(|_| self.prefers_last).unwrap_or(&first);
                 Ok(Some(file.to_path_buf()))

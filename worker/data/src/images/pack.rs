@@ -1,14 +1,15 @@
 //! Packs images into WebDataset shards for `convoy data pack`. Other loaders can read them too;
 //! `_info.json` is written for timm.
 
-use std::fs;
+use std::convert::Infallible;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::thread;
+use std::{fs, thread};
 
 use convoy_common::ids::EpochIndex;
 use convoy_common::order::SampleOrder;
 use convoy_common::spec::{ImagesSpec, Interpolation};
+use convoy_inputs::parallel_map;
 use image::RgbImage;
 use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
 use serde_json::{Map, Value, json};
@@ -70,17 +71,21 @@ pub fn pack(
     options: PackOptions,
     on_image: &dyn Fn(),
 ) -> Result<Vec<PackedSplit>, ImagesError> {
-    let resolved = ResolvedSpec::new(spec)?;
-    let (files, classes) = read_classified(&resolved, Split::Train, None)?;
+    let resolved = ResolvedSpec::new(&Files::default(), spec)?;
+    let files = &resolved.files;
+    let (train, classes) = read_classified(&resolved, Split::Train, None)?;
     convoy_files::ensure_folder(output_dir)?;
-    if !folders::entries(output_dir)?.packed.is_empty() {
+    if !folders::entries(&Files::default(), output_dir)?
+        .packed
+        .is_empty()
+    {
         return Err(ImagesError::Unusable {
             path: output_dir.to_path_buf(),
             reason: "there are shards in it already: name another folder, or delete them"
                 .to_owned(),
         });
     }
-    let mut listings = vec![("train", files)];
+    let mut listings = vec![("train", train)];
     for (name, split, path) in [
         ("test", Split::Test, &spec.test),
         ("validation", Split::Validation, &spec.validation),
@@ -89,17 +94,14 @@ pub fn pack(
             listings.push((name, read_classified(&resolved, split, Some(&classes))?.0));
         }
     }
-    let pack = |name, files| {
-        resolved
-            .files
-            .scope(|| pack_split(name, files, output_dir, options, on_image))
-    };
-    let splits = listings.iter().map(|(name, files)| pack(name, files));
+    let splits = listings
+        .iter()
+        .map(|(name, images)| pack_split(files, name, images, output_dir, options, on_image));
     let splits: Vec<PackedSplit> = match splits.collect() {
         Ok(splits) => splits,
         Err(error) => {
             // Partial output must not be mistaken for the complete dataset.
-            for shard in folders::entries(output_dir)?.packed {
+            for shard in folders::entries(&Files::default(), output_dir)?.packed {
                 let _ = fs::remove_file(output_dir.join(shard));
             }
             return Err(error);
@@ -132,13 +134,14 @@ fn info_json(splits: &[PackedSplit]) -> Value {
 }
 
 fn pack_split(
+    files: &Files,
     name: &'static str,
-    files: &Listing,
+    images: &Listing,
     output_dir: &Path,
     options: PackOptions,
     on_image: &dyn Fn(),
 ) -> Result<PackedSplit, ImagesError> {
-    let count = files.len() as u64;
+    let count = images.len() as u64;
     let order = SampleOrder::new(0, EpochIndex(0), count);
     let mut split = PackedSplit {
         name,
@@ -158,10 +161,11 @@ fn pack_split(
                     // A list index always fits in `usize`.
                     .map(|position| order.sample_at(position) as usize)
                     .collect();
-                for (sample, image) in samples
-                    .iter()
-                    .zip(prepare_images(files, &samples, threads, options))
-                {
+                let prepare = |index: usize| prepare_image(files, images, samples[index], options);
+                let Ok(prepared) = parallel_map(threads, samples.len(), |index| {
+                    Ok::<_, Infallible>(prepare(index))
+                });
+                for (sample, image) in samples.iter().zip(prepared) {
                     let image = image.map_err(|error| {
                         failure = Some(error);
                         io::Error::other("an image can't be packed")
@@ -171,7 +175,7 @@ fn pack_split(
                         // boundaries do not depend on the number of CPUs.
                         break;
                     }
-                    shard.add(next, &image, files.label(*sample))?;
+                    shard.add(next, &image, images.label(*sample))?;
                     split.unscaled += u64::from(image.is_unscaled);
                     on_image();
                     next += 1;
@@ -222,41 +226,19 @@ struct EncodedImage {
     is_unscaled: bool,
 }
 
-fn prepare_images(
-    files: &Listing,
-    samples: &[usize],
-    threads: usize,
-    options: PackOptions,
-) -> Vec<Result<EncodedImage, ImagesError>> {
-    let source = &Files::current();
-    let read = |samples: &[usize]| -> Vec<_> {
-        let prepared = samples
-            .iter()
-            .map(|sample| prepare_image(files, *sample, options));
-        source.scope(|| prepared.collect())
-    };
-    thread::scope(|scope| {
-        let chunk_size = samples.len().div_ceil(threads).max(1);
-        let start = |samples| scope.spawn(move || read(samples));
-        let threads: Vec<_> = samples.chunks(chunk_size).map(start).collect();
-        let joined = threads.into_iter().flat_map(|thread| match thread.join() {
-            Ok(images) => images,
-            Err(panic) => std::panic::resume_unwind(panic),
-        });
-        joined.collect()
-    })
-}
-
 fn prepare_image(
-    files: &Listing,
+    files: &Files,
+    images: &Listing,
     sample: usize,
     options: PackOptions,
 ) -> Result<EncodedImage, ImagesError> {
-    let path = files.path(sample);
-    let bytes = files.read(sample).map_err(|source| ImagesError::Io {
-        path: path.clone(),
-        source,
-    })?;
+    let path = images.path(sample);
+    let bytes = images
+        .read(files, sample)
+        .map_err(|source| ImagesError::Io {
+            path: path.clone(),
+            source,
+        })?;
     let extension = path.extension().unwrap_or_default().to_string_lossy();
     // Always decode, so that a broken image is reported now rather than during training.
     let decoded = decode::decode(&bytes);

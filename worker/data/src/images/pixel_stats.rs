@@ -6,7 +6,7 @@ use convoy_common::spec::{Colour, MAX_CHANNELS, PixelsSpec};
 use super::listing::Listing;
 use super::raster::{Alpha, Depth, Raster, has_data};
 use super::{decode, tiff};
-use crate::files::audit;
+use crate::files::Files;
 
 /// Number of files inspected whenever a command opens a dataset.
 const FILES_CHECKED: usize = 8;
@@ -57,19 +57,19 @@ pub(super) fn fits_jpeg(bytes: &[u8]) -> bool {
 
 /// Warns about image data that `spec` would discard. Does nothing unless a command is checking the
 /// dataset.
-pub(super) fn warn_about_lost_data(files: &Listing, spec: &PixelsSpec) {
-    if !audit::is_active() {
+pub(super) fn warn_about_lost_data(files: &Files, images: &Listing, spec: &PixelsSpec) {
+    if !files.audit.is_active() {
         return;
     }
-    let sampled = spread_indexes(files.len(), FILES_CHECKED);
-    let stats = PixelStats::new(sampled.filter_map(|index| files.read(index).ok()));
+    let sampled = spread_indexes(images.len(), FILES_CHECKED);
+    let stats = PixelStats::new(sampled.filter_map(|index| images.read(files, index).ok()));
     if let Some(range) = stats.value_range().filter(|_| spec.value_range.is_none()) {
         let loss = match spec.has_floats() {
             true => "are scaled by the range of their type",
             false => "are reduced to 8 bits",
         };
         let levels = stats.describe_levels();
-        audit::warn(format!(
+        files.audit.warn(format!(
             "{levels}, and {loss}: set data.pixels.value_range = {range:?}"
         ));
     }
@@ -77,20 +77,22 @@ pub(super) fn warn_about_lost_data(files: &Listing, spec: &PixelsSpec) {
         .value_range
         .and_then(|range| stats.without_outliers(range))
     {
-        audit::warn(format!(
+        files.audit.warn(format!(
             "but for one extreme value or two, as of hot pixels or missing data, images use little of data.pixels.value_range and look flat: replace those values, or set it to [{low}, {high}]"
         ));
     }
     if stats.has_more_pages {
-        audit::warn("TIFF files have several pages, and only the first is read: save channels as the bands of one page".to_owned());
+        files.audit.warn("TIFF files have several pages, and only the first is read: save channels as the bands of one page".to_owned());
     }
     if spec.bands.is_empty() && stats.has_extra_bands() {
-        audit::warn(stats.unused_bands_warning(if stats.bands < 3 { 1 } else { 3 }));
+        files
+            .audit
+            .warn(stats.unused_bands_warning(if stats.bands < 3 { 1 } else { 3 }));
     }
     let is_blank_without_alpha =
         spec.background.is_none() && spec.bands.is_empty() && stats.is_blank_without_alpha();
     if let Some(colour) = stats.background().filter(|_| is_blank_without_alpha) {
-        audit::warn(format!(
+        files.audit.warn(format!(
             "images are drawn on a transparent ground, and are blank without it: set data.pixels.background = {colour}"
         ));
     }

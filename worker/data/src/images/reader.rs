@@ -81,7 +81,7 @@ impl ImageReader {
     /// # Errors
     /// If the file can't be read or is not an image.
     pub fn read(&self, path: &Path) -> Result<Vec<f32>, String> {
-        let bytes = self.files.scope(|| decode::read(path));
+        let bytes = decode::read(&self.files, path);
         let bytes = bytes.map_err(|error| error.to_string())?;
         let pixels = self.view.render_file(&bytes, None)?;
         Ok(self.transform.normalised(&pixels))
@@ -94,7 +94,7 @@ impl ImageReader {
 /// If `path` does not exist or a folder can't be read.
 pub fn image_files(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     if path.is_dir() {
-        let images = folders::images_within(path)?;
+        let images = folders::images_within(&Files::default(), path)?;
         return Ok(images.iter().map(|image| path.join(image)).collect());
     }
     match path.exists() {
@@ -115,7 +115,7 @@ pub fn labelled_images(
     split: Split,
     classes: &[String],
 ) -> Result<Vec<(PathBuf, u32)>, ImagesError> {
-    let resolved = ResolvedSpec::new(spec)?;
+    let resolved = ResolvedSpec::new(&Files::default(), spec)?;
     let (files, _) = read_classified(&resolved, split, Some(classes))?;
     let (files, _) = files.split(resolved.held_out_shares(split));
     let images = (0..files.len()).map(|index| (files.path(index), files.label(index)));

@@ -31,9 +31,9 @@ use super::layouts::{
     self, class_folders, coco, cvat, label_studio, paired, parquet, table, webdataset,
 };
 use super::lookup::parent;
-use super::resolved::{check_archive, ensure_local};
+use super::resolved::ensure_local;
 use super::sources::{self, Source};
-use crate::files::{self, Files};
+use crate::files::Files;
 
 pub use part::LabelKind;
 pub(crate) use part::{AnnotationContent, DatasetPart, StreamSampler, TaskFit, sample_evenly};
@@ -85,13 +85,14 @@ impl Files {
         choices: &LayoutChoices,
     ) -> Result<RecognisedDataset, ImagesError> {
         let files = self.clone().with_archives(true).strict(true);
-        let local = ensure_local(path, &files)?;
-        files.scope(|| recognise(path, &local, task, choices))
+        let local = ensure_local(self, path)?;
+        recognise(&files, path, &local, task, choices)
     }
 }
 
 /// `local` is the local copy of `path`, or `path` itself if nothing was downloaded.
 fn recognise(
+    files: &Files,
     path: &Path,
     local: &Path,
     task: &Task,
@@ -107,25 +108,31 @@ fn recognise(
         is_training_split: false,
         mask_count: None,
     };
-    if let Some(layout) =
-        packed_layout(local)?.filter(|layout| choices.layout.is_none_or(|chosen| chosen == *layout))
+    if let Some(layout) = packed_layout(files, local)?
+        .filter(|layout| choices.layout.is_none_or(|chosen| chosen == *layout))
     {
         if layout == DataLayout::Parquet
-            && let Source::Tables(tables) = sources::find("the data", local)?
-            && parquet::have_embedded_images(&tables)
+            && let Source::Tables(tables) = sources::find(files, "the data", local)?
+            && parquet::have_embedded_images(files, &tables)
         {
-            return recognise_parquet(path, local, &tables, task, choices);
+            return recognise_parquet(files, path, local, &tables, task, choices);
         }
         return Ok(single_split(layout, "it holds images with their labels"));
     }
-    check_archive(local)?;
+    files.check_archive(local)?;
     let mut error = None;
-    for root in candidate_roots(local, is_remote(path)) {
+    for root in candidate_roots(files, local, is_remote(path)) {
         let named_path = local
             .strip_prefix(&root)
             .ok()
             .filter(|named_path| *named_path != Path::new(""));
-        let mut survey = Survey::new(&root, named_path.map(Path::to_path_buf), task, choices)?;
+        let mut survey = Survey::new(
+            files,
+            &root,
+            named_path.map(Path::to_path_buf),
+            task,
+            choices,
+        )?;
         let parts = find_parts(&mut survey)?;
         let reason = match choose(&survey, parts) {
             Ok(interpretation) => return build_result(&survey, interpretation, path, local),
@@ -133,7 +140,7 @@ fn recognise(
             Err(error) => return Err(error.into_error(path)),
         };
         error.get_or_insert(reason);
-        let try_parent = match files::is_file(local) {
+        let try_parent = match files.is_file(local) {
             true => survey.images.is_empty(),
             false => root.ancestors().take(2).any(paired::is_image_folder),
         };
@@ -142,8 +149,8 @@ fn recognise(
         }
     }
     // Fall back to a list of images whose labels are in their conventional location.
-    if files::is_file(local) && !task.is_classifier && has_extension(local, &["txt"]) {
-        let (layout, _) = layouts::implied_layout("the data", local, task)?;
+    if files.is_file(local) && !task.is_classifier && has_extension(local, &["txt"]) {
+        let (layout, _) = layouts::implied_layout(files, "the data", local, task)?;
         return Ok(single_split(layout, "it lists images"));
     }
     Err(ChoiceError::NotFound(error.unwrap_or_default()).into_error(path))
@@ -151,6 +158,7 @@ fn recognise(
 
 /// Recognises a Parquet file with embedded images, or a pattern that matches several.
 fn recognise_parquet(
+    files: &Files,
     path: &Path,
     local: &Path,
     tables: &[PathBuf],
@@ -158,7 +166,7 @@ fn recognise_parquet(
     choices: &LayoutChoices,
 ) -> Result<RecognisedDataset, ImagesError> {
     let name = Path::new(local.file_name().unwrap_or_default());
-    let survey = Survey::without_listing(parent(local), Some(name.into()), task, choices);
+    let survey = Survey::without_listing(files, parent(local), Some(name.into()), task, choices);
     let shards = Vec::from_iter(tables.iter().map(|table| survey.relative(table)));
     let template = DatasetPart {
         role: None,
@@ -174,33 +182,31 @@ fn recognise_parquet(
 }
 
 /// The layout, if `path` is a shard pattern or a single file that holds both images and labels.
-fn packed_layout(path: &Path) -> Result<Option<DataLayout>, ImagesError> {
-    let plain_files = Files::current().with_archives(false);
-    if plain_files.scope(|| files::is_dir(path)) {
+fn packed_layout(files: &Files, path: &Path) -> Result<Option<DataLayout>, ImagesError> {
+    let plain_files = files.clone().with_archives(false);
+    if plain_files.is_dir(path) {
         return Ok(None);
     }
-    Ok(
-        match plain_files.scope(|| sources::find("the data", path))? {
-            Source::Shards(archives)
-                if !path.is_file()
-                    || !has_extension(path, &["tar"])
-                    || webdataset::are_shards(&archives) =>
-            {
-                Some(DataLayout::Webdataset)
-            }
-            Source::Tables(tables) if !path.is_file() || parquet::have_embedded_images(&tables) => {
-                Some(DataLayout::Parquet)
-            }
-            Source::Shards(_) | Source::Tables(_) | Source::Folders(_) | Source::Manifest(_) => {
-                None
-            }
-        },
-    )
+    Ok(match sources::find(&plain_files, "the data", path)? {
+        Source::Shards(archives)
+            if !path.is_file()
+                || !has_extension(path, &["tar"])
+                || webdataset::are_shards(files, &archives) =>
+        {
+            Some(DataLayout::Webdataset)
+        }
+        Source::Tables(tables)
+            if !path.is_file() || parquet::have_embedded_images(files, &tables) =>
+        {
+            Some(DataLayout::Parquet)
+        }
+        Source::Shards(_) | Source::Tables(_) | Source::Folders(_) | Source::Manifest(_) => None,
+    })
 }
 
 /// The folders that may hold the whole dataset, the nearest first.
-fn candidate_roots(path: &Path, is_download: bool) -> Vec<PathBuf> {
-    let first = if files::is_dir(path) {
+fn candidate_roots(files: &Files, path: &Path, is_download: bool) -> Vec<PathBuf> {
+    let first = if files.is_dir(path) {
         path
     } else {
         parent(path)
@@ -255,11 +261,16 @@ fn build_result(
         masks: join_root(&train.masks),
         classes: classes.as_ref().map(|(_, list)| list),
     };
-    let mask_class_count =
-        conversion::suggest(&example_files, survey.task, &mut images, &mut notes);
+    let mask_class_count = conversion::suggest(
+        survey.files,
+        &example_files,
+        survey.task,
+        &mut images,
+        &mut notes,
+    );
     let is_training_split =
         survey.named_path.is_none() && train.role.is_some_and(SplitRole::is_training);
-    let is_parquet_file = train.layout == DataLayout::Parquet && !files::is_dir(local);
+    let is_parquet_file = train.layout == DataLayout::Parquet && !survey.files.is_dir(local);
     if (is_remote(path) || is_parquet_file) && survey.named_path.is_some() {
         // Only the table and its images belong to the dataset, not the rest of the folder.
         images.test = images.test.map(|_| path.into());

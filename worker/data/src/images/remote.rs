@@ -14,6 +14,7 @@ use super::layouts::{parquet, webdataset};
 use super::sheet::{self, FILE_COLUMNS, Sheet};
 use super::sources;
 use super::unused::LABEL_EXTENSIONS;
+use crate::files::Files;
 use crate::files::archive::Format;
 
 /// A Parquet file ends with the length of its footer and four magic bytes.
@@ -21,30 +22,20 @@ const PARQUET_TAIL_BYTES: u64 = 8;
 
 /// The files that an address in `data.train`, `data.test` or `data.validation` refers to.
 #[derive(Debug)]
-pub struct RemoteFiles {
+pub(crate) struct RemoteFiles {
     /// The remote folder that contains the files.
-    pub remote: Remote,
+    pub(crate) remote: Remote,
     /// Sorted by name. Files from a manifest have no size or version unless their bucket can be
     /// listed, and may turn out to be missing.
-    pub files: Vec<RemoteFile>,
+    pub(crate) files: Vec<RemoteFile>,
     /// The file name or pattern to open in a copy of the folder; empty for the folder itself.
-    pub entry: String,
+    pub(crate) entry: String,
 }
 
 /// Lists the files at `address`. Downloads only a manifest (a table of file names), or a Parquet
-/// footer to check whether the file is a manifest.
-///
-/// # Errors
-/// If the address can't be read, matches no file, or points to an invalid manifest.
-pub fn remote_files(address: &str) -> Result<RemoteFiles, ImagesError> {
-    remote_files_with(address, &Environment::from_process())
-}
-
-/// Like [`remote_files`], with explicit environment variables.
-///
-/// # Errors
-/// As [`remote_files`].
-pub fn remote_files_with(
+/// footer to check whether the file is a manifest. Such a temporary copy is read from `disk`.
+pub(crate) fn remote_files(
+    disk: &Files,
     address: &str,
     environment: &Environment,
 ) -> Result<RemoteFiles, ImagesError> {
@@ -66,7 +57,7 @@ pub fn remote_files_with(
         (None, Some((prefix, _))) => {
             add_classes_file(&remote, list_matching(&remote, prefix, &entry)?)?
         }
-        (None, None) if is_file => expand_file(&remote, remote.stat(&entry)?)?,
+        (None, None) if is_file => expand_file(disk, &remote, remote.stat(&entry)?)?,
         (None, None) => list_matching(&remote, "", &entry)?,
     };
     files.sort_by(|a, b| a.name.cmp(&b.name));
@@ -123,14 +114,18 @@ fn add_classes_file(
 }
 
 /// Returns a manifest plus the files that it lists, or a shard plus its class list.
-fn expand_file(remote: &Remote, file: RemoteFile) -> Result<Vec<RemoteFile>, ImagesError> {
+fn expand_file(
+    disk: &Files,
+    remote: &Remote,
+    file: RemoteFile,
+) -> Result<Vec<RemoteFile>, ImagesError> {
     let is_parquet = has_extension(Path::new(&file.name), &["parquet"]);
     if !is_parquet && !sources::is_manifest(&file.name) {
         return Ok(add_classes_file(remote, vec![file])?);
     }
     let address = PathBuf::from(format!("{}/{}", remote.address(), file.name));
-    let names =
-        manifest_names(remote, &file, is_parquet).map_err(|error| with_address(error, &address))?;
+    let names = manifest_names(disk, remote, &file, is_parquet)
+        .map_err(|error| with_address(error, &address))?;
     let Some(names) = names else {
         return Ok(add_classes_file(remote, vec![file])?);
     };
@@ -141,6 +136,7 @@ fn expand_file(remote: &Remote, file: RemoteFile) -> Result<Vec<RemoteFile>, Ima
 
 /// The file names in a manifest. Returns `None` for a Parquet file with embedded images.
 fn manifest_names(
+    disk: &Files,
     remote: &Remote,
     file: &RemoteFile,
     is_parquet: bool,
@@ -152,7 +148,7 @@ fn manifest_names(
     let copy = copy.map_err(temporary_file_error)?;
     if let Some(bytes) = file.bytes.filter(|_| is_parquet) {
         copy_footer(remote, file, bytes, copy.as_file())?;
-        if !parquet::is_manifest(copy.path())? {
+        if !parquet::is_manifest(disk, copy.path())? {
             return Ok(None);
         }
     }
@@ -167,10 +163,10 @@ fn manifest_names(
         }
         copied => copied?,
     }
-    if is_parquet && !parquet::is_manifest(copy.path())? {
+    if is_parquet && !parquet::is_manifest(disk, copy.path())? {
         return Ok(None);
     }
-    let (sheet, mut names) = (Sheet::open(copy.path(), true)?, Vec::new());
+    let (sheet, mut names) = (Sheet::open(disk, copy.path(), true)?, Vec::new());
     let column = sheet.find_column(&FILE_COLUMNS).ok_or_else(|| {
         let reason = format!(
             "there is no column {:?}; the columns are {}; for other columns, name the folder in its bucket, or an archive",

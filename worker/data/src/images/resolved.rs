@@ -12,7 +12,7 @@ use super::error::ImagesError;
 use super::layouts::{self, SplitRequest};
 use super::samples::SampleList;
 use crate::batch::Split;
-use crate::files::{self, Files};
+use crate::files::Files;
 
 pub(crate) struct ResolvedSpec {
     pub(crate) spec: ImagesSpec,
@@ -22,12 +22,12 @@ pub(crate) struct ResolvedSpec {
 }
 
 impl ResolvedSpec {
-    pub(crate) fn new(spec: &ImagesSpec) -> Result<Self, ImagesError> {
+    pub(crate) fn new(source: &Files, spec: &ImagesSpec) -> Result<Self, ImagesError> {
         let reads_tar_itself = matches!(
             spec.layout,
             None | Some(DataLayout::Webdataset | DataLayout::Parquet)
         );
-        let files = Files::current().with_archives(!reads_tar_itself);
+        let files = source.clone().with_archives(!reads_tar_itself);
         let files = files.strict(spec.layout.is_some());
         let paths = [
             Some(&spec.train),
@@ -37,17 +37,21 @@ impl ResolvedSpec {
         let is_split_remote = paths.map(|path| path.is_some_and(|path| is_remote(path)));
         let mut spec = spec.clone();
         for location in spec.locations_mut() {
-            *location = ensure_local(location, &files)?;
+            *location = ensure_local(source, location)?;
         }
         if let Some(root) = spec.root.clone() {
-            files.scope(|| check_root(&root))?;
+            files.check_archive(&root)?;
+            if !files.exists(&root) {
+                let (key, path) = ("data.root", root);
+                return Err(ImagesError::Missing { key, path });
+            }
             for spec_path in spec.non_root_paths_mut() {
                 *spec_path = root.join(spec_path.strip_prefix(".").unwrap_or(spec_path));
                 *spec_path = spec_path.components().collect();
             }
         }
         for spec_path in spec.non_root_paths_mut() {
-            files.scope(|| check_archive(spec_path))?;
+            files.check_archive(spec_path)?;
         }
         Ok(Self {
             spec,
@@ -72,7 +76,7 @@ impl ResolvedSpec {
     pub(crate) fn read(&self, split: Split, task: &Task) -> Result<SampleList, ImagesError> {
         if let (Split::Test, HeldOutSplit::Share(share)) = (split, self.spec.test_split()) {
             let mut list = self.read(Split::Train, task)?;
-            let keep = list.files.in_shares(0.0..share);
+            let keep = list.images.in_shares(0.0..share);
             list.retain(&keep);
             return Ok(list);
         }
@@ -87,7 +91,8 @@ impl ResolvedSpec {
                 &labels.validation_subset,
             ),
         };
-        let request = SplitRequest {
+        layouts::read(SplitRequest {
+            files: &self.files,
             key,
             path: path.expect("only splits with a path are read"),
             images: spec.folders[index].images.as_deref(),
@@ -96,36 +101,14 @@ impl ResolvedSpec {
             spec,
             task,
             is_url: self.is_split_remote[index],
-        };
-        self.files.scope(|| layouts::read(request))
+        })
     }
 }
 
 /// Downloads `path` if it is a URL, unless reads are served from a job's pinned file list.
-pub(crate) fn ensure_local(path: &Path, files: &Files) -> Result<PathBuf, ImagesError> {
+pub(crate) fn ensure_local(files: &Files, path: &Path) -> Result<PathBuf, ImagesError> {
     match is_remote(path) && files.is_disk() {
-        true => download::for_command(path, files.progress()),
+        true => download::for_command(files, path),
         false => Ok(path.to_path_buf()),
     }
-}
-
-fn check_root(root: &Path) -> Result<(), ImagesError> {
-    check_archive(root)?;
-    match files::exists(root) {
-        true => Ok(()),
-        false => Err(ImagesError::Missing {
-            key: "data.root",
-            path: root.to_path_buf(),
-        }),
-    }
-}
-
-pub(crate) fn check_archive(path: &Path) -> Result<(), ImagesError> {
-    files::check_archive(path).map_err(|source| {
-        let archive = Files::current().enclosing_archive(path);
-        ImagesError::Io {
-            path: archive.map_or_else(|| path.to_path_buf(), |(archive, _)| archive),
-            source,
-        }
-    })
 }

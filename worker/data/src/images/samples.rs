@@ -21,6 +21,7 @@ use self::cells::Cell;
 use super::error::{ImagesError, unusable};
 use super::listing::Listing;
 use super::lookup::to_nfc;
+use crate::files::Audit;
 
 /// The samples of one split. Cells hold indexes into `labels` until [`classes::assign`] runs.
 pub(crate) struct SampleList {
@@ -28,10 +29,11 @@ pub(crate) struct SampleList {
     pub(crate) path: PathBuf,
     /// The base folder of the files that cells refer to.
     pub(crate) folder: PathBuf,
-    pub(crate) files: Listing,
+    pub(crate) images: Listing,
     /// One cell per field for each sample, in sample order.
     pub(crate) cells: Vec<Cell>,
     pub(crate) labels: LabelInterner,
+    pub(crate) audit: Audit,
     /// The class names in index order, if the dataset lists them.
     pub(crate) class_names: Vec<String>,
     /// Whether numeric labels are class names rather than indexes.
@@ -77,11 +79,16 @@ impl LabelInterner {
 
 impl SampleList {
     /// Creates an empty list for images under `folder`.
-    pub(crate) fn new(path: &Path, folder: &Path, has_explicit_layout: bool) -> Self {
+    pub(crate) fn new(
+        audit: &Audit,
+        path: &Path,
+        folder: &Path,
+        has_explicit_layout: bool,
+    ) -> Self {
         Self {
             path: path.to_path_buf(),
             folder: folder.to_path_buf(),
-            files: Listing::new(folder),
+            images: Listing::new(folder),
             cells: Vec::new(),
             labels: LabelInterner {
                 entries: Vec::new(),
@@ -90,6 +97,7 @@ impl SampleList {
                 file: path.to_path_buf(),
                 has_explicit_layout,
             },
+            audit: audit.clone(),
             class_names: Vec::new(),
             labels_are_names: false,
         }
@@ -106,7 +114,7 @@ impl SampleList {
             true => "without the list of classes that others have, read by theirs",
             false => "with another list of classes than those before, matched by name",
         };
-        crate::files::audit::count("shard", reason, || format!("{path:?}"));
+        self.audit.count("shard", reason, || format!("{path:?}"));
         let mut index_by_name: HashMap<_, _> = self.class_names.iter().cloned().zip(0..).collect();
         for (shard_index, name) in names.iter().enumerate() {
             let index = index_by_name.entry(name.clone()).or_insert_with(|| {
@@ -139,7 +147,7 @@ impl SampleList {
         task: &Task,
     ) -> Result<(), ImagesError> {
         let cells = task.fields().map(|field| {
-            let cell = annotation.to_cell(&field.kind, image);
+            let cell = annotation.to_cell(&self.audit, &field.kind, image);
             cell.map_err(|reason| format!("{image:?}: {}: {reason}", field.name))
         });
         let cells: Result<Vec<Cell>, _> = cells.collect();
@@ -151,10 +159,11 @@ impl SampleList {
     pub(crate) fn push(&mut self, image: &Path, cells: Vec<Cell>, task: &Task) {
         if task.is_classifier && matches!(cells[..], [Cell::Missing]) {
             let example = || format!("{image:?}");
-            crate::files::audit::count("image", "without a class, left out", example);
-            return crate::files::audit::mark_used(&self.files.folder().join(image));
+            self.audit
+                .count("image", "without a class, left out", example);
+            return self.audit.mark_used(&self.images.folder().join(image));
         }
-        self.files.push(image, 0);
+        self.images.push(image, 0);
         self.cells.extend(cells);
     }
 
@@ -162,6 +171,6 @@ impl SampleList {
         let fields = self.cells.len() / keep.len().max(1);
         let mut flags = keep.iter().flat_map(|flag| vec![*flag; fields]);
         self.cells.retain(|_| flags.next() == Some(true));
-        self.files = self.files.partition(|index| keep[index]).1;
+        self.images = self.images.partition(|index| keep[index]).1;
     }
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::error::{ImagesError, format_names, unusable};
 use super::lookup::{file_name, stem};
 use super::sheet;
-use crate::files::audit;
+use crate::files::Files;
 
 /// A larger number in a name is a date or an id.
 const MAX_INDEX: u32 = 100_000;
@@ -52,14 +52,14 @@ impl ShardName {
     }
 }
 
-/// Checks the `files` that match `pattern`. An explicit range in braces is not checked.
-pub(super) fn check(pattern: &Path, files: &[PathBuf]) -> Result<(), ImagesError> {
-    if !audit::is_active() || file_name(pattern).contains('{') {
+/// Checks the `shards` that match `pattern`. An explicit range in braces is not checked.
+pub(super) fn check(files: &Files, pattern: &Path, shards: &[PathBuf]) -> Result<(), ImagesError> {
+    if !files.audit.is_active() || file_name(pattern).contains('{') {
         return Ok(());
     }
     let (mut series, mut repeats) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, u32>::new());
     let mut first_names = Vec::new();
-    for file in files {
+    for file in shards {
         let Some(shard) = ShardName::parse(file) else {
             first_names.push(file_name(file).into_owned());
             continue;
@@ -81,9 +81,9 @@ pub(super) fn check(pattern: &Path, files: &[PathBuf]) -> Result<(), ImagesError
         .array_windows()
         .any(|[a, b]| a.prefix == b.prefix && a.total.is_some())
     {
-        audit::reject_if_new_job(unusable(pattern, message))?;
+        files.audit.reject_if_new_job(unusable(pattern, message))?;
     } else if first_names.len() > 1 && first_shards.iter().any(|shard| shard.index <= 1) {
-        audit::warn(message);
+        files.audit.warn(message);
     }
     let gaps = || {
         series
@@ -96,8 +96,8 @@ pub(super) fn check(pattern: &Path, files: &[PathBuf]) -> Result<(), ImagesError
         "of the series {:?} missing (fetch all for the whole split)",
         file_name(pattern)
     );
-    for name in missing_from_info(files).unwrap_or_else(gaps) {
-        audit::count("shard", &reason, || format!("{name:?}"));
+    for name in missing_from_info(files, shards).unwrap_or_else(gaps) {
+        files.audit.count("shard", &reason, || format!("{name:?}"));
     }
     Ok(())
 }
@@ -129,10 +129,10 @@ fn missing_names(shards: &[ShardName]) -> Vec<String> {
 
 /// Finds missing shards using the `_info.json` of timm or `convoy data pack`. Unlike file names,
 /// this also reveals a missing last shard.
-fn missing_from_info(files: &[PathBuf]) -> Option<Vec<String>> {
-    let text = sheet::read_text(&files.first()?.with_file_name("_info.json")).ok()?;
+fn missing_from_info(files: &Files, shards: &[PathBuf]) -> Option<Vec<String>> {
+    let text = sheet::read_text(files, &shards.first()?.with_file_name("_info.json")).ok()?;
     let info: Value = serde_json::from_str(&text).ok()?;
-    let present = BTreeSet::from_iter(files.iter().map(|file| file_name(file)));
+    let present = BTreeSet::from_iter(shards.iter().map(|file| file_name(file)));
     info["splits"].as_object()?.values().find_map(|split| {
         let names = split["filenames"]
             .as_array()?

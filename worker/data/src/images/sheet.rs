@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use super::error::{ImagesError, format_names, line_error, quote_truncated, unusable};
 use super::folders::{has_extension, is_image};
 use super::layouts::parquet::{self, ColumnTypes};
-use crate::files::{self, audit};
+use crate::files::{Audit, Files};
 
 /// Common names of the image file column. The first is Hugging Face's.
 pub(crate) const FILE_COLUMNS: [&str; 6] = [
@@ -45,6 +45,7 @@ pub(crate) struct Sheet {
     /// Whether a row with more cells than columns causes a note instead of an error.
     pub(crate) tolerates_extra_cells: bool,
     pub(crate) types: ColumnTypes,
+    files: Files,
     columns: BTreeSet<String>,
     body: Body,
 }
@@ -80,8 +81,10 @@ pub(crate) fn scalar(cell: &Value) -> Option<String> {
 }
 
 /// Reads a table or label file, detecting its text encoding.
-pub(crate) fn read_text(path: &Path) -> Result<String, ImagesError> {
-    let bytes = files::read(path, MAX_BYTES + 1).map_err(ImagesError::io(path))?;
+pub(crate) fn read_text(files: &Files, path: &Path) -> Result<String, ImagesError> {
+    let bytes = files
+        .read(path, MAX_BYTES + 1)
+        .map_err(ImagesError::io(path))?;
     if bytes.len() as u64 > MAX_BYTES {
         let reason = format!("a table or label file has at most {MAX_BYTES} bytes");
         return Err(unusable(path, reason));
@@ -90,14 +93,14 @@ pub(crate) fn read_text(path: &Path) -> Result<String, ImagesError> {
 }
 
 impl Sheet {
-    pub(crate) fn open(path: &Path, has_header: bool) -> Result<Self, ImagesError> {
+    pub(crate) fn open(files: &Files, path: &Path, has_header: bool) -> Result<Self, ImagesError> {
         let mut types = ColumnTypes::default();
         let (header, body) = if has_extension(path, &["parquet"]) {
-            let (header, rows, declared) = parquet::rows(path)?;
+            let (header, rows, declared) = parquet::rows(files, path)?;
             types = declared;
             Ok((header, Body::Rows(rows)))
         } else {
-            let text = read_text(path)?;
+            let text = read_text(files, path)?;
             match has_extension(path, &["json"]) && text.trim_start().starts_with('[') {
                 true => parse_json_list(&text),
                 false => check_lines(&text).and_then(|()| {
@@ -113,6 +116,7 @@ impl Sheet {
             path: path.to_path_buf(),
             columns: header.iter().map(|name| column_name(name)).collect(),
             header,
+            files: files.clone(),
             tolerates_extra_cells: false,
             types,
             body,
@@ -155,7 +159,9 @@ impl Sheet {
 
     pub(crate) fn for_each_row(&self, visit: RowVisitor<'_>) -> Result<(), ImagesError> {
         let visit = &mut |line, row: &Value| {
-            files::report_progress().map_err(|error| error.to_string())?;
+            self.files
+                .report_progress()
+                .map_err(|error| error.to_string())?;
             visit(line, row)
         };
         match &self.body {
@@ -166,6 +172,7 @@ impl Sheet {
                 skipped_lines,
             } => {
                 let rows = DelimitedReader {
+                    audit: &self.files.audit,
                     columns: self.header.iter().map(|name| column_name(name)).collect(),
                     separator: *separator,
                     skipped_lines: *skipped_lines,
@@ -286,14 +293,15 @@ fn records(text: &str, separator: u8) -> csv::StringRecordsIntoIter<&[u8]> {
         .into_records()
 }
 
-struct DelimitedReader {
+struct DelimitedReader<'a> {
+    audit: &'a Audit,
     columns: Vec<String>,
     separator: u8,
     skipped_lines: u64,
     tolerates_extra_cells: bool,
 }
 
-impl DelimitedReader {
+impl DelimitedReader<'_> {
     fn for_each_row(
         &self,
         text: &str,
@@ -327,7 +335,9 @@ impl DelimitedReader {
         let rest = &text[record.position().map_or(0, |start| start.byte() as usize)..];
         let has_unclosed_quote = rest.matches('"').count() % 2 == 1;
         match has_unclosed_quote && record.iter().any(|cell| cell.contains(['\n', '\r'])) {
-            true => audit::reject_if_strict(UNCLOSED_QUOTE_MESSAGE.to_owned())
+            true => self
+                .audit
+                .reject_if_strict(UNCLOSED_QUOTE_MESSAGE.to_owned())
                 .map_err(|reason| (line, reason)),
             false => Ok(()),
         }
@@ -340,15 +350,16 @@ impl DelimitedReader {
             cells.clone().count() >= columns && cells.any(|cell| is_image(Path::new(cell.trim())))
         };
         if record.iter().any(|cell| cell.lines().skip(1).any(is_row)) {
-            audit::reject_if_strict(UNCLOSED_QUOTE_MESSAGE.to_owned())?;
+            self.audit
+                .reject_if_strict(UNCLOSED_QUOTE_MESSAGE.to_owned())?;
         }
         let has_extra_cells = record.iter().skip(columns).any(|cell| !cell.is_empty());
         if has_extra_cells && self.tolerates_extra_cells {
-            audit::count("row", "with more cells than columns", || {
+            self.audit.count("row", "with more cells than columns", || {
                 quote_truncated(&record[0])
             });
         } else if has_extra_cells {
-            audit::reject_if_strict(format!(
+            self.audit.reject_if_strict(format!(
                 "it has {} cells, and the table {columns} columns; put a cell that holds {separator:?} into double quotes",
                 record.len()
             ))?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::error::{ImagesError, format_names, unusable};
 use super::folders::{self, Entries};
 use super::unsupported::describe;
-use crate::files;
+use crate::files::Files;
 
 /// File names of a manifest stored next to its images.
 pub(crate) const MANIFEST_NAMES: [&str; 4] = [
@@ -34,16 +34,16 @@ pub(crate) enum Source {
 }
 
 /// Determines the source at `path`. `key` is the spec key to name in errors.
-pub(crate) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError> {
-    if files::is_dir(path) {
-        return find_in_folder(key, path, 0);
+pub(crate) fn find(files: &Files, key: &'static str, path: &Path) -> Result<Source, ImagesError> {
+    if files.is_dir(path) {
+        return find_in_folder(files, key, path, 0);
     }
-    let files = match files::exists(path) {
+    let paths = match files.exists(path) {
         true => vec![path.to_path_buf()],
-        false => expand_pattern(path)?,
+        false => expand_pattern(files, path)?,
     };
     let unsupported = || describe(&[path.to_path_buf()]).map(|reason| unusable(path, reason));
-    let Some(first) = files.first() else {
+    let Some(first) = paths.first() else {
         let missing = ImagesError::Missing {
             key,
             path: path.to_path_buf(),
@@ -53,7 +53,7 @@ pub(crate) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError
             .unwrap_or(missing));
     };
     match Container::from_path(first) {
-        Some(container) => Ok(container.source(files)),
+        Some(container) => Ok(container.source(paths)),
         None if is_unsupported_archive(first) => Err(ImagesError::Archive {
             key,
             path: first.clone(),
@@ -69,13 +69,18 @@ fn is_unsupported_archive(file: &Path) -> bool {
         .any(|known| extension.eq_ignore_ascii_case(known))
 }
 
-pub(crate) fn manifest_inside(folder: &Path) -> Option<PathBuf> {
+pub(crate) fn manifest_inside(files: &Files, folder: &Path) -> Option<PathBuf> {
     let mut paths = MANIFEST_NAMES.iter().map(|name| folder.join(name));
-    paths.find(|path| files::is_file(path))
+    paths.find(|path| files.is_file(path))
 }
 
-fn find_in_folder(key: &'static str, folder: &Path, level: usize) -> Result<Source, ImagesError> {
-    if let Some(manifest) = manifest_inside(folder) {
+fn find_in_folder(
+    files: &Files,
+    key: &'static str,
+    folder: &Path,
+    level: usize,
+) -> Result<Source, ImagesError> {
+    if let Some(manifest) = manifest_inside(files, folder) {
         return Ok(match Container::from_path(&manifest) {
             Some(container) => container.source(vec![manifest]),
             None => Source::Manifest(manifest),
@@ -85,7 +90,7 @@ fn find_in_folder(key: &'static str, folder: &Path, level: usize) -> Result<Sour
         images,
         folders,
         packed,
-    } = folders::entries(folder)?;
+    } = folders::entries(files, folder)?;
     match (&folders[..], &packed[..]) {
         ([], [first, ..]) if images.is_empty() => {
             let splits = split_patterns(&packed);
@@ -102,7 +107,7 @@ fn find_in_folder(key: &'static str, folder: &Path, level: usize) -> Result<Sour
         }
         // Unpacking or downloading may have added a wrapper folder.
         ([only], []) if images.is_empty() && level < MAX_WRAPPER_DEPTH => {
-            match find_in_folder(key, &folder.join(only), level + 1)? {
+            match find_in_folder(files, key, &folder.join(only), level + 1)? {
                 Source::Folders(_) => Ok(Source::Folders(folder.to_path_buf())),
                 found @ (Source::Manifest(_) | Source::Shards(_) | Source::Tables(_)) => Ok(found),
             }
@@ -182,23 +187,23 @@ pub(crate) fn matches_pattern(pattern: &str, name: &str) -> bool {
 }
 
 /// The files that match a pattern such as `train-{0000..0127}.tar` or `train-*.tar`.
-fn expand_pattern(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
+fn expand_pattern(files: &Files, path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let folder = path.parent().unwrap_or(Path::new(""));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if let Some(names) = expand_range(&name) {
-        let files: Vec<PathBuf> = names.map(|name| folder.join(name)).collect();
-        return match files.iter().find(|file| !files::is_file(file)) {
+        let paths: Vec<PathBuf> = names.map(|name| folder.join(name)).collect();
+        return match paths.iter().find(|file| !files.is_file(file)) {
             Some(missing) => Err(ImagesError::MissingShard {
                 path: missing.clone(),
             }),
-            None => Ok(files),
+            None => Ok(paths),
         };
     }
     if !name.contains('*') {
         return Ok(Vec::new());
     }
     let is_match = |file: &&PathBuf| matches_pattern(&name, &file.to_string_lossy());
-    let packed = folders::entries(folder)?.packed;
+    let packed = folders::entries(files, folder)?.packed;
     Ok(packed
         .iter()
         .filter(is_match)

@@ -9,7 +9,7 @@ use super::folders::has_extension;
 use super::listing::Listing;
 use super::recognition::names::has_label_word;
 use super::recognition::sample_evenly;
-use crate::files::audit;
+use crate::files::Files;
 
 const MAX_FILES_SAMPLED: usize = 3;
 /// This many colours cover nearly all pixels of a mask, even one saved as JPEG.
@@ -24,7 +24,7 @@ pub(super) fn format_rank(file: &Path) -> Option<usize> {
 
 /// Warns about likely masks in `images`. Suspects are files that are named like masks, or share
 /// their stem with an image in another format.
-pub(super) fn check(images: &Listing) {
+pub(super) fn check(files: &Files, images: &Listing) {
     let mut min_rank_by_stem = HashMap::new();
     for name in (0..images.len()).map(|index| images.name(index)) {
         let rank = min_rank_by_stem
@@ -37,13 +37,15 @@ pub(super) fn check(images: &Listing) {
         format_rank(name) > min_rank_by_stem[&name.file_stem()]
             || has_label_word(&name.to_string_lossy())
     });
-    let read = |index: &usize| images.read(*index);
+    let read = |index: &usize| images.read(files, *index);
     if others.is_empty() || !are_masks(&suspects, read) || are_masks(&others, read) {
         return;
     }
     let reason = "with the name and the few colours of a mask, yet read as a photo (move masks away, or set data.labels.label_name to a pattern such as \"*_mask\" or \"*.png\")";
     for index in suspects {
-        audit::count("image", reason, || format!("{:?}", images.name(index)));
+        files
+            .audit
+            .count("image", reason, || format!("{:?}", images.name(index)));
     }
 }
 

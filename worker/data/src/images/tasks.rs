@@ -16,6 +16,7 @@ use convoy_common::spec::{
 };
 use convoy_common::task::{FieldKind, Task};
 use convoy_common::trained::TrainedModel;
+use samples::Samples;
 
 use super::error::{ImagesError, format_names, unusable};
 use super::resolved::ResolvedSpec;
@@ -23,35 +24,36 @@ use super::view::View;
 use super::{build_splits, class_list, pad_class_names, pixel_stats};
 use crate::batch::Split;
 use crate::error::DataError;
-use crate::files::audit;
+use crate::files::Files;
 use crate::images::cache::ImageCache;
 use crate::splits::Splits;
 use crate::transform::Transform;
+
 pub use dataset::TaskDataset;
-use samples::Samples;
 
 /// Opens all splits.
-pub(crate) fn open(data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
+pub(crate) fn open(files: &Files, data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
     let DataFiles::Images(spec) = &data.files else {
         return Err(ImagesError::TaskNeedsImages.into());
     };
-    let resolved = ResolvedSpec::new(spec)?;
+    let resolved = ResolvedSpec::new(files, spec)?;
+    let files = &resolved.files;
     let known_classes = Some(task.class_names.as_slice()).filter(|names| !names.is_empty());
     let (train, names) = Samples::read(&resolved, Split::Train, task, known_classes)?;
     check_channels(&resolved.spec.train, &spec.pixels, task)?;
-    resolved.files.scope(|| {
-        if !task.without_image {
-            pixel_stats::warn_about_lost_data(&train.files, &spec.pixels);
-        }
-        if train.lacks_all_targets(task) {
-            let reason = "no sample has a target, so nothing can be learned: fill in the labels, or name their column in data.labels.columns";
-            audit::reject_if_strict(unusable(&resolved.spec.train, reason.to_owned()))?;
-        }
-        masks::check(&train, task, &spec.masks)
-    })?;
+    if !task.without_image {
+        pixel_stats::warn_about_lost_data(files, &train.images, &spec.pixels);
+    }
+    if train.lacks_all_targets(task) {
+        let reason = "no sample has a target, so nothing can be learned: fill in the labels, or name their column in data.labels.columns";
+        files
+            .audit
+            .reject_if_strict(unusable(&resolved.spec.train, reason.to_owned()))?;
+    }
+    masks::check(files, &train, task, &spec.masks)?;
     let read = |split| Ok(Samples::read(&resolved, split, task, Some(&names))?.0);
     let splits = build_splits(&resolved, train, read, Samples::split, |samples| {
-        samples.files.len()
+        samples.images.len()
     })?;
     let names = pad_class_names(names, task.classes);
     let view = || {
@@ -67,7 +69,7 @@ pub(crate) fn open(data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
     Ok(splits.into_datasets(|samples| TaskDataset {
         task: task.clone(),
         samples,
-        source: resolved.files.clone().unaudited(),
+        source: resolved.files.unaudited(),
         class_names: Arc::clone(&names),
         view: view(),
         cache: ImageCache::new(&resolved.files),
@@ -106,11 +108,9 @@ impl TaskDataset {
         task: Task,
         model: &TrainedModel,
     ) -> Result<Self, DataError> {
-        let (input, resolved) = (&model.images, ResolvedSpec::new(spec)?);
+        let (input, resolved) = (&model.images, ResolvedSpec::new(&Files::default(), spec)?);
         check_channels(&resolved.spec.train, &input.pixels, &task)?;
-        let masks = resolved
-            .files
-            .scope(|| masks_spec_for_model(&resolved.spec, &task, model))?;
+        let masks = masks_spec_for_model(&resolved, &task, model)?;
         let view = View::uncropped(
             task.images,
             input.interpolation,
@@ -136,10 +136,11 @@ impl TaskDataset {
 /// Returns the spec's mask settings, or else the model's. A palette is reordered to match the
 /// model's classes.
 fn masks_spec_for_model(
-    spec: &ImagesSpec,
+    resolved: &ResolvedSpec,
     task: &Task,
     model: &TrainedModel,
 ) -> Result<MasksSpec, ImagesError> {
+    let spec = &resolved.spec;
     if *spec.masks == MasksSpec::default() && model.images.masks != MasksSpec::default() {
         return Ok(model.images.masks.clone());
     }
@@ -156,7 +157,7 @@ fn masks_spec_for_model(
     else {
         return Ok(masks);
     };
-    let names = class_list::read(file)?.names;
+    let names = class_list::read(&resolved.files, file)?.names;
     let order: Option<Vec<usize>> = model
         .classes
         .iter()

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use super::error::{ImagesError, format_names, unusable};
 use super::folders::all_files;
 use super::lookup::file_name;
+use crate::files::Files;
 use crate::files::archive::Format;
 
 /// Extensions, the name of the format, and the hint.
@@ -75,8 +76,8 @@ pub(super) fn archive_per_class(files: &[PathBuf]) -> Option<String> {
 
 /// Replaces a "no images found" `error` with a more specific one, if the files at `path` show the
 /// cause.
-pub(super) fn explain(path: &Path, error: ImagesError) -> ImagesError {
-    let files = all_files(path).unwrap_or_else(|_| vec![path.to_path_buf()]);
+pub(super) fn explain(files: &Files, path: &Path, error: ImagesError) -> ImagesError {
+    let files = all_files(files, path).unwrap_or_else(|_| vec![path.to_path_buf()]);
     let reason = describe(&files).or_else(|| archive_per_class(&files));
     reason.map_or(error, |reason| unusable(path, reason))
 }

@@ -8,8 +8,9 @@ use super::folders::{all_files, has_extension, is_image};
 use super::lookup::{file_name, stem};
 use super::recognition::names::{quote_path, split_words};
 use super::resolved::ResolvedSpec;
+use crate::files::Files;
 use crate::files::archive::Format;
-use crate::files::{self, audit};
+use crate::files::audit::DOCUMENT;
 
 /// The extensions of files that may hold labels.
 pub(super) const LABEL_EXTENSIONS: [&str; 14] = [
@@ -23,13 +24,13 @@ const DOCUMENTATION_WORDS: [&str; 6] = [
     "readme", "license", "licence", "copying", "citation", "notice",
 ];
 
-/// Must be called after all splits have been read, with an active [`audit`].
+/// Must be called after all splits have been read, with an active audit.
 pub(super) fn count(resolved: &ResolvedSpec) {
-    let mut spec = resolved.spec.clone();
+    let (files, mut spec) = (&resolved.files, resolved.spec.clone());
     let folders = spec
         .locations_mut()
         .into_iter()
-        .filter(|path| files::is_dir(path));
+        .filter(|path| files.is_dir(path));
     let folders = BTreeSet::from_iter(folders.map(|folder| folder.clone()));
     for folder in &folders {
         if !folder
@@ -42,8 +43,8 @@ pub(super) fn count(resolved: &ResolvedSpec) {
                 .root
                 .as_ref()
                 .map_or(file_name(folder), |_| "".into());
-            if let Err(error) = count_below(folder, &name, Path::new("")) {
-                audit::warn(format!(
+            if let Err(error) = count_below(files, folder, &name, Path::new("")) {
+                files.audit.warn(format!(
                     "the files that are not used can't be counted: {error}"
                 ));
             }
@@ -52,23 +53,28 @@ pub(super) fn count(resolved: &ResolvedSpec) {
 }
 
 /// Example paths in the notes are prefixed with `display_root`.
-fn count_below(root: &Path, display_root: &str, folder: &Path) -> Result<(), ImagesError> {
-    for file in all_files(&root.join(folder))? {
+fn count_below(
+    files: &Files,
+    root: &Path,
+    display_root: &str,
+    folder: &Path,
+) -> Result<(), ImagesError> {
+    for file in all_files(files, &root.join(folder))? {
         let file = folder.join(file);
         let path = root.join(&file);
-        if !audit::is_used(&path) {
-            count_file(root, display_root, &file);
+        if !files.audit.is_used(&path) {
+            count_file(files, root, display_root, &file);
         } else if Format::from_path(&file).is_some()
             && !file_name(&file).ends_with(".parquet.tar")
-            && files::is_dir(&path)
+            && files.is_dir(&path)
         {
-            count_below(root, display_root, &file)?;
+            count_below(files, root, display_root, &file)?;
         }
     }
     Ok(())
 }
 
-fn count_file(root: &Path, display_root: &str, file: &Path) {
+fn count_file(files: &Files, root: &Path, display_root: &str, file: &Path) {
     let name = file_name(file);
     let is_convoy_file = has_extension(file, &["toml", "graph"])
         || name == "_info.json"
@@ -84,8 +90,8 @@ fn count_file(root: &Path, display_root: &str, file: &Path) {
     let extension = extension.map_or("no extension".to_owned(), |ext| {
         format!(".{}", ext.to_string_lossy().to_lowercase())
     });
-    if !files::exists(&root.join(file)) {
-        audit::count(
+    if !files.exists(&root.join(file)) {
+        files.audit.count(
             "link",
             "to nothing, so whatever belongs there is missing",
             example,
@@ -95,21 +101,21 @@ fn count_file(root: &Path, display_root: &str, file: &Path) {
         let unused = file
             .ancestors()
             .skip(1)
-            .take_while(|ancestor| !audit::is_used(&root.join(ancestor)));
+            .take_while(|ancestor| !files.audit.is_used(&root.join(ancestor)));
         let folder = unused.last().or(file.parent()).unwrap_or(file);
-        audit::count(
+        files.audit.count(
             "image",
             &format!("of {} in no split, left out", quote_path(folder)),
             example,
         );
     } else if is_documentation(file) {
-        audit::count(audit::DOCUMENT, "not read", example);
+        files.audit.count(DOCUMENT, "not read", example);
     } else if has_extension(file, &LABEL_EXTENSIONS) {
         let reason = format!("({extension}) not used, so no labels come from there");
-        audit::count("table or label file", &reason, example);
+        files.audit.count("table or label file", &reason, example);
     } else {
         let reason = format!("({extension}) of a type that is not read");
-        audit::count("file", &reason, example);
+        files.audit.count("file", &reason, example);
     }
 }
 

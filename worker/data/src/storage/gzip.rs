@@ -12,6 +12,7 @@ use flate2::bufread::GzDecoder;
 
 use super::{FileBytes, NamedFile, check_regular, map};
 use crate::error::DataError;
+use crate::files::Files;
 use crate::idx::{Content, Header, checked_header};
 use crate::problem::FileProblem;
 
@@ -30,6 +31,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Returns the decompressed content of `gz`, cached in the file `plain`.
 pub(super) fn open_gz(
+    files: &Files,
     gz: &NamedFile<'_>,
     plain: &Path,
     content: Content,
@@ -40,24 +42,26 @@ pub(super) fn open_gz(
     };
     match check_regular(plain.path) {
         Err(FileProblem::Missing) => {
-            let copy = decompress_to_disk(gz.path, plain.path, content);
+            let copy = decompress_to_disk(files, gz.path, plain.path, content);
             match copy.map_err(|problem| problem.in_file(gz))? {
                 DiskCopy::Written => {
                     return map(plain.path).map_err(|problem| problem.in_file(&plain));
                 }
                 DiskCopy::AlreadyExists => {}
-                DiskCopy::NotWritable(error) => return decompress_to_memory(gz, content, &error),
+                DiskCopy::NotWritable(error) => {
+                    return decompress_to_memory(files, gz, content, &error);
+                }
             }
         }
         // Some tools unpack into a folder that has the file's name.
         Err(FileProblem::NotAFile) => {
-            return decompress_to_memory(gz, content, &"its name is taken");
+            return decompress_to_memory(files, gz, content, &"its name is taken");
         }
         Ok(()) | Err(_) => {}
     }
     check_regular(plain.path).map_err(|problem| problem.in_file(&plain))?;
     let bytes = map(plain.path).map_err(|problem| problem.in_file(&plain))?;
-    check_fresh(gz.path, &bytes, content).map_err(|problem| {
+    check_fresh(files, gz.path, &bytes, content).map_err(|problem| {
         let at_fault = if matches!(problem, FileProblem::Stale { .. }) {
             &plain
         } else {
@@ -74,11 +78,16 @@ enum DiskCopy {
     NotWritable(FileError),
 }
 
-fn decompress_to_disk(gz: &Path, plain: &Path, content: Content) -> Result<DiskCopy, FileProblem> {
+fn decompress_to_disk(
+    files: &Files,
+    gz: &Path,
+    plain: &Path,
+    content: Content,
+) -> Result<DiskCopy, FileProblem> {
     // `create_new` only passes on I/O errors, so a problem with the source is stashed here.
     let mut problem = None;
     let create_outcome = convoy_files::create_new(plain, |file| {
-        decompress(gz, content, MAX_DECOMPRESSED_BYTES, "on disk", file).map_err(
+        decompress(files, gz, content, MAX_DECOMPRESSED_BYTES, "on disk", file).map_err(
             |decompress_error| match decompress_error {
                 DecompressError::Write(error) => error,
                 DecompressError::Source(source_problem) => {
@@ -108,12 +117,14 @@ pub(super) fn is_not_writable(error: &FileError) -> bool {
 }
 
 pub(super) fn decompress_to_memory(
+    files: &Files,
     gz: &NamedFile<'_>,
     content: Content,
     cause: &dyn Display,
 ) -> Result<FileBytes, DataError> {
     let mut bytes = Vec::new();
     match decompress(
+        files,
         gz.path,
         content,
         MAX_IN_MEMORY_BYTES,
@@ -148,6 +159,7 @@ impl From<FileProblem> for DecompressError {
 
 /// Decompresses only the size that the IDX header declares, which stops decompression bombs.
 fn decompress(
+    files: &Files,
     gz: &Path,
     content: Content,
     limit: u64,
@@ -177,7 +189,7 @@ fn decompress(
     let mut actual = prefix.len() as u64;
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
-        let read = read_chunk(&mut rest, &mut chunk)?;
+        let read = read_chunk(files, &mut rest, &mut chunk)?;
         actual += read.len() as u64;
         if read.is_empty() || actual > bytes {
             return Ok(header.check_length(actual)?);
@@ -226,9 +238,13 @@ fn skip_zeros(file: &mut impl BufRead) -> io::Result<bool> {
     }
 }
 
-fn read_chunk<'a>(source: &mut impl Read, chunk: &'a mut [u8]) -> Result<&'a [u8], FileProblem> {
+fn read_chunk<'a>(
+    files: &Files,
+    source: &mut impl Read,
+    chunk: &'a mut [u8],
+) -> Result<&'a [u8], FileProblem> {
     loop {
-        match crate::files::report_progress().and_then(|()| source.read(chunk)) {
+        match files.report_progress().and_then(|()| source.read(chunk)) {
             Ok(read) => return Ok(&chunk[..read]),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(FileProblem::Gzip(error)),
@@ -238,7 +254,12 @@ fn read_chunk<'a>(source: &mut impl Read, chunk: &'a mut [u8]) -> Result<&'a [u8
 
 /// Checks that `plain` matches the content of `gz`. Otherwise a stale file with the same dimensions
 /// would silently train on the wrong images.
-fn check_fresh(gz: &Path, plain: &FileBytes, content: Content) -> Result<(), FileProblem> {
+fn check_fresh(
+    files: &Files,
+    gz: &Path,
+    plain: &FileBytes,
+    content: Content,
+) -> Result<(), FileProblem> {
     if let Err(problem) = checked_header(plain, content) {
         return Err(stale(gz, problem.to_string()));
     }
@@ -253,7 +274,7 @@ fn check_fresh(gz: &Path, plain: &FileBytes, content: Content) -> Result<(), Fil
         return Ok(());
     }
     // The trailer covers only the last member, so decompress again in case there are several.
-    let expected = decompressed_checksum(gz, actual.bytes)?;
+    let expected = decompressed_checksum(files, gz, actual.bytes)?;
     if expected == actual {
         return Ok(());
     }
@@ -297,13 +318,17 @@ fn read_trailer(gz: &Path) -> Result<(u32, u32), FileProblem> {
 
 /// The checksum of the decompressed content. Stops one byte past `max_bytes`, where it can no
 /// longer match.
-fn decompressed_checksum(gz: &Path, max_bytes: u64) -> Result<Checksum, FileProblem> {
+fn decompressed_checksum(
+    files: &Files,
+    gz: &Path,
+    max_bytes: u64,
+) -> Result<Checksum, FileProblem> {
     let mut source = open_decoder(gz)?.take(max_bytes + 1);
     let mut crc = Crc::new();
     let mut bytes = 0;
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
-        let read = read_chunk(&mut source, &mut chunk)?;
+        let read = read_chunk(files, &mut source, &mut chunk)?;
         if read.is_empty() {
             return Ok(Checksum {
                 crc: crc.sum(),

@@ -45,6 +45,7 @@ impl Fixture {
 
     fn open(&self) -> Result<FileBytes, DataError> {
         open_bytes(
+            &Files::default(),
             &NamedFile {
                 key: "data.train_labels",
                 path: &self.gz,
@@ -231,6 +232,7 @@ fn oversized_file_is_rejected_from_its_header() {
     .concat();
     let fixture = Fixture::new(&gzip(&images));
     let error = match open_bytes(
+        &Files::default(),
         &NamedFile {
             key: "data.train_images",
             path: &fixture.gz,
@@ -284,7 +286,8 @@ fn decompression_into_memory_gives_the_same_bytes() {
         key: "data.train_labels",
         path: &fixture.gz,
     };
-    let bytes = gzip::decompress_to_memory(&file, Content::Labels, &reason).unwrap();
+    let bytes =
+        gzip::decompress_to_memory(&Files::default(), &file, Content::Labels, &reason).unwrap();
     assert_eq!(content(&bytes), idx);
     assert!(bytes.slice(10, 2).is_err() && bytes.slice(u64::MAX, 2).is_err());
     assert_eq!(fixture.file_count(), 1);

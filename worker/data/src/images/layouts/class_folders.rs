@@ -2,15 +2,15 @@
 //! `ImageFolder`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::resume_unwind;
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::thread;
 
 use convoy_common::spec::DataLayout;
 use convoy_common::task::FieldKind;
+use convoy_inputs::parallel_map;
 
 use super::{SplitRequest, paired, takes_only_classes};
-use crate::files::{self, Files, audit};
+use crate::files::Files;
 use crate::images::error::{ImagesError, format_names, unusable};
 use crate::images::folders::{Entries, entries, images_within, is_split};
 use crate::images::lookup::{file_name, to_nfc};
@@ -152,7 +152,7 @@ fn non_class_content(folders: &[PathBuf]) -> Option<&'static str> {
 /// Reads all images under the folder, or those named in a list file. Classes are sorted by name.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     request.check_only_classes()?;
-    let (root, mut images) = match files::is_dir(request.path) {
+    let (root, mut images) = match request.files.is_dir(request.path) {
         true => all_images(request)?,
         false => {
             let root = request.lookup().folder;
@@ -169,7 +169,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         let reason = || format!("{image:?} lies in no folder of a class in {root:?}");
         let class = class.ok_or_else(|| unusable(request.path, reason()))?;
         list.push_class(&class.to_string_lossy(), request.task);
-        list.files.push(&image, 0);
+        list.images.push(&image, 0);
     }
     list.class_names = classes::sorted_names(list.labels.texts());
     list.labels_are_names = true;
@@ -178,8 +178,8 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
 
 fn all_images(request: &SplitRequest<'_>) -> Result<(PathBuf, Vec<PathBuf>), ImagesError> {
     let (key, path) = (request.key, request.path.to_path_buf());
-    let (root, classes) = find_classes(key, &path)?;
-    let images = list_images_by_class(&root, &classes)?;
+    let (root, classes) = find_classes(request.files, key, &path)?;
+    let images = list_images_by_class(request.files, &root, &classes)?;
     // A folder without images is not a class.
     let non_empty = classes
         .into_iter()
@@ -187,7 +187,11 @@ fn all_images(request: &SplitRequest<'_>) -> Result<(PathBuf, Vec<PathBuf>), Ima
         .filter(|(_, images)| !images.is_empty());
     let (classes, images): (Vec<PathBuf>, Vec<_>) = non_empty.unzip();
     if images.is_empty() {
-        return Err(explain(request.path, ImagesError::NoImages { key, path }));
+        return Err(explain(
+            request.files,
+            request.path,
+            ImagesError::NoImages { key, path },
+        ));
     }
     if let Some(content) = non_class_content(&classes).filter(|_| !request.has_explicit_layout()) {
         let names = Vec::from_iter(classes.iter().map(|name| name.display().to_string()));
@@ -195,7 +199,10 @@ fn all_images(request: &SplitRequest<'_>) -> Result<(PathBuf, Vec<PathBuf>), Ima
             "its folders {} look like {content}, not like classes; `convoy new` finds the layout, and data.layout = \"class_folders\" takes them as classes",
             format_names(&names)
         );
-        audit::reject_if_strict(unusable(&path, reason))?;
+        request
+            .files
+            .audit
+            .reject_if_strict(unusable(&path, reason))?;
     }
     let names = classes.iter().map(|name| name.to_string_lossy());
     let by_name: BTreeMap<_, _> = names.zip(&classes).zip(images).collect();
@@ -204,38 +211,34 @@ fn all_images(request: &SplitRequest<'_>) -> Result<(PathBuf, Vec<PathBuf>), Ima
 
 /// The paths are relative to `root`.
 fn list_images_by_class(
+    files: &Files,
     root: &Path,
     classes: &[PathBuf],
 ) -> Result<Vec<Vec<PathBuf>>, ImagesError> {
-    let chunk_size = classes.len().div_ceil(THREADS).max(1);
-    let source = &Files::current();
-    let list_class = |class: &PathBuf| {
-        let images = images_within(&root.join(class))?;
+    let list_class = |index: usize| {
+        let class = &classes[index];
+        let images = images_within(files, &root.join(class))?;
         Ok(Vec::from_iter(images.iter().map(|image| class.join(image))))
     };
-    let list_chunk = |chunk: &[PathBuf]| -> Result<Vec<_>, ImagesError> {
-        source.scope(|| chunk.iter().map(list_class).collect())
-    };
-    thread::scope(|scope| {
-        let chunks = classes.chunks(chunk_size);
-        let threads = Vec::from_iter(chunks.map(|chunk| scope.spawn(move || list_chunk(chunk))));
-        let mut by_class = Vec::with_capacity(classes.len());
-        for thread in threads {
-            let images = thread.join().unwrap_or_else(|panic| resume_unwind(panic));
-            by_class.append(&mut images?);
-        }
-        Ok(by_class)
-    })
+    // List every folder even after an error, so that the first error is always the same.
+    let Ok(lists) = parallel_map(THREADS, classes.len(), |index| {
+        Ok::<_, Infallible>(list_class(index))
+    });
+    lists.into_iter().collect()
 }
 
 /// Returns the parent of the class folders, skipping wrapper folders from archives, and the class
 /// folders' names.
-fn find_classes(key: &'static str, folder: &Path) -> Result<(PathBuf, Vec<PathBuf>), ImagesError> {
+fn find_classes(
+    files: &Files,
+    key: &'static str,
+    folder: &Path,
+) -> Result<(PathBuf, Vec<PathBuf>), ImagesError> {
     let mut root = folder.to_path_buf();
-    let mut listing = entries(&root)?;
+    let mut listing = entries(files, &root)?;
     while let ([only], true) = (&listing.folders[..], listing.images.is_empty()) {
         let inner = root.join(only);
-        let inner_listing = entries(&inner)?;
+        let inner_listing = entries(files, &inner)?;
         if inner_listing.folders.is_empty() {
             break;
         }
@@ -247,7 +250,7 @@ fn find_classes(key: &'static str, folder: &Path) -> Result<(PathBuf, Vec<PathBu
     let path = folder.to_path_buf();
     if folders.is_empty() {
         return Err(match images.is_empty() {
-            true => explain(folder, ImagesError::NoImages { key, path }),
+            true => explain(files, folder, ImagesError::NoImages { key, path }),
             false => ImagesError::NoClasses { key, path },
         });
     }

@@ -16,7 +16,7 @@ use self::file::{
     Category, Coco, Crowd, Object, Presence, Rotation, Segmentation, SegmentationField,
 };
 use super::{SplitRequest, is_mask};
-use crate::files;
+use crate::files::Files;
 use crate::images::error::{ImagesError, quote_truncated, unusable};
 use crate::images::lookup::{FileLookup, parent, stem};
 use crate::images::recognition::names::quote_path;
@@ -38,14 +38,14 @@ const MAX_BYTES: u64 = 16 << 30;
 /// Number of bytes read to detect a file's format.
 const HEAD_BYTES: u64 = 64 << 10;
 
-pub(crate) fn find_annotation_file(folder: &Path) -> Option<PathBuf> {
+pub(crate) fn find_annotation_file(files: &Files, folder: &Path) -> Option<PathBuf> {
     let mut paths = ANNOTATION_FILES.iter().map(|name| folder.join(name));
-    paths.find(|path| files::is_file(path))
+    paths.find(|path| files.is_file(path))
 }
 
 /// The ASCII characters at the start of a file, without leading whitespace.
-pub(crate) fn read_head(path: &Path) -> String {
-    let mut bytes = files::read(path, HEAD_BYTES).unwrap_or_default();
+pub(crate) fn read_head(files: &Files, path: &Path) -> String {
+    let mut bytes = files.read(path, HEAD_BYTES).unwrap_or_default();
     // Dropping zero bytes makes this work for UTF-16 too.
     bytes.retain(|byte| byte.is_ascii() && *byte != 0);
     String::from_utf8_lossy(&bytes).trim_start().to_owned()
@@ -53,7 +53,7 @@ pub(crate) fn read_head(path: &Path) -> String {
 
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let part = |path: &Path| {
-        let head = read_head(&survey.root.join(path));
+        let head = read_head(survey.files, &survey.root.join(path));
         let keys = [
             "\"categories\"",
             "\"file_name\"",
@@ -61,8 +61,10 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
             "\"licenses\"",
         ];
         let is_coco = head.starts_with('{') && keys.iter().any(|key| head.contains(key));
-        let coco: Coco<Presence> =
-            survey.ok_or_record(path, is_coco.then(|| parse(&survey.root.join(path)))?)?;
+        let coco: Coco<Presence> = survey.ok_or_record(
+            path,
+            is_coco.then(|| parse(survey.files, &survey.root.join(path)))?,
+        )?;
         let has = |predicate: fn(&Object<Presence>) -> bool| coco.annotations.iter().any(predicate);
         let has_boxes = has(|object| object.bbox.0.is_some() || object.segmentation.0);
         let content = AnnotationContent {
@@ -106,8 +108,12 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
 }
 
 /// Parses a JSON file that may be very large. `format` is used in error messages.
-pub(crate) fn parse_json<T: DeserializeOwned>(path: &Path, format: &str) -> Result<T, ImagesError> {
-    let (content, bytes) = files::stream(path).map_err(ImagesError::io(path))?;
+pub(crate) fn parse_json<T: DeserializeOwned>(
+    files: &Files,
+    path: &Path,
+    format: &str,
+) -> Result<T, ImagesError> {
+    let (content, bytes) = files.stream(path).map_err(ImagesError::io(path))?;
     if bytes > MAX_BYTES {
         let reason = format!(
             "it has {bytes} bytes, and a file of annotations at most {MAX_BYTES}; split it"
@@ -116,7 +122,9 @@ pub(crate) fn parse_json<T: DeserializeOwned>(path: &Path, format: &str) -> Resu
     }
     let mut reader = BufReader::with_capacity(1 << 16, content);
     let parsed = match reader.fill_buf().map_err(ImagesError::io(path))? {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => serde_json::from_str(&sheet::read_text(path)?),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
+            serde_json::from_str(&sheet::read_text(files, path)?)
+        }
         start => {
             let bom_len = if start.starts_with("\u{feff}".as_bytes()) {
                 3
@@ -138,23 +146,23 @@ pub(crate) fn parse_json<T: DeserializeOwned>(path: &Path, format: &str) -> Resu
     })
 }
 
-fn parse<S: SegmentationField>(path: &Path) -> Result<Coco<S>, ImagesError> {
-    parse_json(path, "COCO's")
+fn parse<S: SegmentationField>(files: &Files, path: &Path) -> Result<Coco<S>, ImagesError> {
+    parse_json(files, path, "COCO's")
 }
 
 /// Images and classes are ordered by id, as in COCO's reference tool.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     if request.task.fields().any(|field| is_mask(&field.kind)) {
-        return build_samples(request, parse::<Segmentation>(request.path)?);
+        return build_samples(request, parse::<Segmentation>(request.files, request.path)?);
     }
-    let coco = parse::<IgnoredAny>(request.path)?;
+    let coco = parse::<IgnoredAny>(request.files, request.path)?;
     match coco
         .annotations
         .iter()
         .all(|object| object.bbox.0.is_some() && !matches!(object.rotation, Rotation::Degrees(_)))
     {
         true => build_samples(request, coco),
-        false => build_samples(request, parse::<Segmentation>(request.path)?),
+        false => build_samples(request, parse::<Segmentation>(request.files, request.path)?),
     }
 }
 
@@ -172,10 +180,14 @@ fn build_samples<S: SegmentationField>(
         drop_parent_categories(&mut coco);
     }
     let first = coco.images.first().map_or("", |image| image.name());
-    let folder = request
-        .images
-        .map_or_else(|| find_image_folder(request.path, first), Path::to_path_buf);
-    let (mut images, mut list) = (FileLookup::new(&folder), request.empty_list(&folder));
+    let folder = request.images.map_or_else(
+        || find_image_folder(request.files, request.path, first),
+        Path::to_path_buf,
+    );
+    let (mut images, mut list) = (
+        FileLookup::new(request.files, &folder),
+        request.empty_list(&folder),
+    );
     let labels = Vec::from_iter(
         coco.categories
             .iter()
@@ -200,7 +212,10 @@ fn build_samples<S: SegmentationField>(
     }
     let has_masks = request.task.fields().any(|field| is_mask(&field.kind));
     for (image, mut objects) in coco.images.iter().zip(objects_by_image) {
-        files::report_progress().map_err(ImagesError::io(request.path))?;
+        request
+            .files
+            .report_progress()
+            .map_err(ImagesError::io(request.path))?;
         // COCO has no z-order, so put large objects first to keep small ones visible.
         if has_masks {
             objects.sort_by_key(|object| {
@@ -259,8 +274,10 @@ fn convert_object<S: SegmentationField>(
             edges = edges.map(|edges| rotation::upright_bounds(edges, degrees));
         }
         // An outline, and the box around it, may be rotated already.
-        Rotation::Degrees(_) => rotation::report("attributes.rotation", request.path),
-        Rotation::UnknownKey(key) => rotation::report(&key, request.path),
+        Rotation::Degrees(_) => {
+            rotation::report(&request.files.audit, "attributes.rotation", request.path)
+        }
+        Rotation::UnknownKey(key) => rotation::report(&request.files.audit, &key, request.path),
     }
     AnnotatedObject {
         label,
@@ -295,7 +312,7 @@ fn drop_parent_categories<S>(coco: &mut Coco<S>) {
 
 /// Searches next to the JSON file, and in COCO's own layout: `train2017` for
 /// `annotations/instances_train2017.json`.
-fn find_image_folder(path: &Path, image: &str) -> PathBuf {
+fn find_image_folder(files: &Files, path: &Path, image: &str) -> PathBuf {
     let (json_folder, stem) = (parent(path), stem(path));
     let split = stem.rsplit('_').next().unwrap_or_default();
     let subfolders = ["", split, &format!("images/{split}"), "images", "data"];
@@ -304,7 +321,7 @@ fn find_image_folder(path: &Path, image: &str) -> PathBuf {
     let has_image = |folder: &PathBuf| {
         [image, &image.replace('\\', "/")]
             .iter()
-            .any(|name| files::is_file(&folder.join(name)))
+            .any(|name| files.is_file(&folder.join(name)))
     };
     folders
         .find(has_image)

@@ -9,7 +9,7 @@ use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
 
 use super::{SplitRequest, coco};
-use crate::files::audit;
+use crate::files::{Audit, Files};
 use crate::images::error::{ImagesError, line_error, quote_truncated, unusable};
 use crate::images::recognition::names::{SplitRole, quote_path};
 use crate::images::recognition::{AnnotationContent, DatasetPart, Survey, sample_evenly};
@@ -79,10 +79,11 @@ impl Element {
 
 /// Calls `visit` for each image, and returns the declared label names in file order.
 fn for_each_image(
+    files: &Files,
     path: &Path,
     visit: &mut dyn FnMut(Image) -> Result<(), ImagesError>,
 ) -> Result<Vec<String>, ImagesError> {
-    let text = sheet::read_text(path)?;
+    let text = sheet::read_text(files, path)?;
     let mut reader = Reader::from_str(&text);
     reader.config_mut().expand_empty_elements = true;
     let (mut open_tags, mut names, mut image) = (Vec::<String>::new(), Vec::new(), None);
@@ -157,7 +158,9 @@ fn inner_text(
 }
 
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
-    let is_cvat = |path: &&Path| coco::read_head(&survey.root.join(path)).contains("<annotations");
+    let is_cvat = |path: &&Path| {
+        coco::read_head(survey.files, &survey.root.join(path)).contains("<annotations")
+    };
     let documents = survey.documents(&["xml"]).into_iter().filter(is_cvat);
     documents.flat_map(|path| parts(survey, path)).collect()
 }
@@ -167,7 +170,7 @@ fn parts(survey: &Survey<'_>, path: &Path) -> Vec<DatasetPart> {
         BTreeMap::<String, Vec<String>>::new(),
         AnnotationContent::default(),
     );
-    let result = for_each_image(&survey.root.join(path), &mut |image| {
+    let result = for_each_image(survey.files, &survey.root.join(path), &mut |image| {
         let has = |names: &[&str]| {
             image
                 .children
@@ -213,7 +216,7 @@ fn parts(survey: &Survey<'_>, path: &Path) -> Vec<DatasetPart> {
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     let mut images = request.lookup();
     let mut list = request.empty_list(&images.folder);
-    let names = for_each_image(request.path, &mut |mut image| {
+    let names = for_each_image(request.files, request.path, &mut |mut image| {
         let name = image.element.text("name").to_owned();
         let is_in_subset = |subset| {
             image.element.text("subset") == subset || name.split('/').any(|folder| folder == subset)
@@ -230,7 +233,8 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         image
             .children
             .sort_by_key(|child| child.number_or_zero("z_order") as i64);
-        let annotation = annotation(&image, &mut list.labels).map_err(invalid)?;
+        let annotation =
+            annotation(&request.files.audit, &image, &mut list.labels).map_err(invalid)?;
         match request.find_image(&mut images, &name).map_err(invalid)? {
             Some(file) => list.push_annotated(&file, &annotation, request.task),
             None => Ok(()),
@@ -243,7 +247,11 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     Ok(list)
 }
 
-fn annotation(image: &Image, label_interner: &mut LabelInterner) -> Result<Annotation, String> {
+fn annotation(
+    audit: &Audit,
+    image: &Image,
+    label_interner: &mut LabelInterner,
+) -> Result<Annotation, String> {
     let sides = ["width", "height"].map(|key| image.element.number_or_zero(key));
     let mut annotation = Annotation::new(CoordinateUnit::Pixels(sides), Vec::new());
     for child in &image.children {
@@ -285,7 +293,7 @@ fn annotation(image: &Image, label_interner: &mut LabelInterner) -> Result<Annot
                         quote_truncated(image.element.text("name"))
                     )
                 };
-                audit::count("shape", "of a kind that is not read, left out", example);
+                audit.count("shape", "of a kind that is not read, left out", example);
                 continue;
             }
         };

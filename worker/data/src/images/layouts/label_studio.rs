@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{SplitRequest, coco};
-use crate::files::audit;
+use crate::files::{Audit, Files};
 use crate::images::error::{ImagesError, quote_truncated, unusable};
 use crate::images::recognition::names::quote_path;
 use crate::images::recognition::{AnnotationContent, DatasetPart, Survey, sample_evenly};
@@ -55,8 +55,8 @@ impl Task {
     }
 }
 
-pub(crate) fn is_export(path: &Path) -> bool {
-    let head = coco::read_head(path);
+pub(crate) fn is_export(files: &Files, path: &Path) -> bool {
+    let head = coco::read_head(files, path);
     let has_results = ["\"annotations\"", "\"completions\""]
         .iter()
         .any(|key| head.contains(key));
@@ -65,14 +65,17 @@ pub(crate) fn is_export(path: &Path) -> bool {
         && (head.contains("\"result\"") || head.contains("\"data\""))
 }
 
-fn read_tasks(path: &Path) -> Result<Vec<Task>, ImagesError> {
-    coco::parse_json(path, "Label Studio's")
+fn read_tasks(files: &Files, path: &Path) -> Result<Vec<Task>, ImagesError> {
+    coco::parse_json(files, path, "Label Studio's")
 }
 
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let part = |path: &Path| {
         let file = survey.root.join(path);
-        let tasks = survey.ok_or_record(path, is_export(&file).then(|| read_tasks(&file))?)?;
+        let tasks = survey.ok_or_record(
+            path,
+            is_export(survey.files, &file).then(|| read_tasks(survey.files, &file))?,
+        )?;
         let results = || {
             tasks
                 .iter()
@@ -118,7 +121,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     let mut images = request.lookup();
     let mut list = request.empty_list(&images.folder);
-    for task in read_tasks(request.path)? {
+    for task in read_tasks(request.files, request.path)? {
         let name = task.image();
         let invalid = |reason: String| {
             unusable(
@@ -130,19 +133,23 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
             .completions()
             .max_by_key(|completion| completion.ground_truth)
         else {
-            audit::count("task", "without an annotation, left out", || {
-                quote_truncated(name)
-            });
+            request
+                .files
+                .audit
+                .count("task", "without an annotation, left out", || {
+                    quote_truncated(name)
+                });
             continue;
         };
         if task.completions().count() > 1 {
-            audit::count(
+            request.files.audit.count(
                 "task",
                 "with several annotations, of which one is taken",
                 || quote_truncated(name),
             );
         }
-        let annotation = parse_regions(&completion.result, &mut list.labels).map_err(invalid)?;
+        let annotation = parse_regions(&request.files.audit, &completion.result, &mut list.labels)
+            .map_err(invalid)?;
         if let Some(file) = request.find_image(&mut images, name).map_err(invalid)? {
             list.push_annotated(&file, &annotation, request.task)?;
         }
@@ -159,6 +166,7 @@ pub(crate) fn is_region(value: &Value) -> bool {
 /// Accepts full result objects, or their bare values with the image size inline, as in table
 /// exports.
 pub(crate) fn parse_regions(
+    audit: &Audit,
     results: &[Value],
     label_interner: &mut LabelInterner,
 ) -> Result<Annotation, String> {
@@ -199,7 +207,7 @@ pub(crate) fn parse_regions(
                 shapes: Vec::from_iter(shapes),
                 is_crowd: false,
             }),
-            None => audit::count("shape", "of a kind that is not read, left out", || {
+            None => audit.count("shape", "of a kind that is not read, left out", || {
                 quote_truncated(label)
             }),
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::files::audit;
+use crate::files::Audit;
 use crate::images::recognition::AnnotationContent;
 use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::{CoordinateUnit, enclosing_box};
@@ -53,14 +53,18 @@ pub(crate) fn content(texts: &[String]) -> Option<AnnotationContent> {
         })
 }
 
-pub(crate) fn parse(text: &str, label_interner: &mut LabelInterner) -> Result<Annotation, String> {
+pub(crate) fn parse(
+    audit: &Audit,
+    text: &str,
+    label_interner: &mut LabelInterner,
+) -> Result<Annotation, String> {
     let file: File =
         serde_json::from_str(text).map_err(|error| format!("it is no file of LabelMe: {error}"))?;
     let (mut objects, mut groups) = (Vec::<AnnotatedObject>::new(), BTreeMap::new());
     for raw in &file.shapes {
         let Some(shape) = convert_shape(raw)?.filter(|_| raw.label != IGNORE) else {
             let example = || format!("in {:?}", label_interner.file);
-            audit::count(
+            audit.count(
                 "shape",
                 "of a kind that is not read (points, lines, bitmaps), left out",
                 example,
@@ -68,7 +72,7 @@ pub(crate) fn parse(text: &str, label_interner: &mut LabelInterner) -> Result<An
             continue;
         };
         if raw.shape_type.as_deref() == Some("rectangle") && raw.points.len() == 2 {
-            rotation::check(&raw.other_keys, &label_interner.file);
+            rotation::check(audit, &raw.other_keys, &label_interner.file);
         }
         let label = label_interner.add(raw.label.trim());
         let group = raw

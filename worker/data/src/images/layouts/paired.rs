@@ -14,8 +14,7 @@ use convoy_common::task::{Field, FieldKind};
 
 use super::table::columns::check_complete;
 use super::{SplitRequest, field_aliases, is_mask, labelme, main_target, voc, yolo};
-use crate::files;
-use crate::images::class_list;
+use crate::files::Files;
 use crate::images::error::{ImagesError, unusable};
 use crate::images::folders::{entries, has_extension, is_image, is_junk_name};
 use crate::images::lookup::{FileLookup, file_name, fold_name, parent, stem};
@@ -23,8 +22,8 @@ use crate::images::recognition::names::{SplitRole, common_folder};
 use crate::images::samples::cells::Cell;
 use crate::images::samples::values::ValueReader;
 use crate::images::samples::{LabelInterner, SampleList};
-use crate::images::sheet;
 use crate::images::sources::wildcard_match;
+use crate::images::{class_list, sheet};
 
 pub(crate) use pairs::{recognise, unlabelled};
 pub(crate) use sets::ImageSet;
@@ -90,8 +89,11 @@ fn shared_name<'n>(pattern: &str, name: &'n str) -> Option<&'n str> {
 }
 
 /// The subfolder of `folder` with a name like `images`, if any.
-pub(crate) fn image_subfolder(folder: &Path) -> Result<Option<PathBuf>, ImagesError> {
-    let mut folders = entries(folder)?.folders.into_iter();
+pub(crate) fn image_subfolder(
+    files: &Files,
+    folder: &Path,
+) -> Result<Option<PathBuf>, ImagesError> {
+    let mut folders = entries(files, folder)?.folders.into_iter();
     Ok(folders
         .find(|name| is_image_folder(name))
         .map(|name| folder.join(name)))
@@ -140,7 +142,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         voc::check_numeric_names(&list, request)?;
     }
     for folder in &reader.yolo_folders {
-        yolo::check_classes(folder, &list.class_names)?;
+        yolo::check_classes(request.files, folder, &list.class_names)?;
     }
     Ok(list)
 }
@@ -157,8 +159,10 @@ fn class_names(request: &SplitRequest<'_>, root: &Path) -> Result<Vec<String>, I
     let file = config
         .into_iter()
         .chain(candidates)
-        .find(|file| files::is_file(file));
-    file.map_or(Ok(Vec::new()), |file| Ok(class_list::read(&file)?.names))
+        .find(|file| request.files.is_file(file));
+    file.map_or(Ok(Vec::new()), |file| {
+        Ok(class_list::read(request.files, &file)?.names)
+    })
 }
 
 struct Reader<'a> {
@@ -189,7 +193,7 @@ impl<'a> Reader<'a> {
         let (mut folders, default_extensions) = (Vec::new(), extensions(&field.kind, None));
         if !is_main || set.labels.is_none() {
             folders.extend(
-                set.folders_named(&field_aliases(field, task))?
+                set.folders_named(request.files, &field_aliases(field, task))?
                     .into_iter()
                     .map(|folder| (folder, default_extensions)),
             );
@@ -227,8 +231,10 @@ impl<'a> Reader<'a> {
         let folder = folder.join(parent(image)).components().collect::<PathBuf>();
         let key = (folder, pattern);
         if !self.folders.contains_key(&key) {
-            self.folders
-                .insert(key.clone(), index_by_shared_name(&key.0, pattern)?);
+            self.folders.insert(
+                key.clone(),
+                index_by_shared_name(self.request.files, &key.0, pattern)?,
+            );
         }
         let (image_stem, has_explicit_layout) = (stem(image), self.request.has_explicit_layout());
         let image_pattern = self.request.spec.labels.image_name.as_deref();
@@ -265,7 +271,7 @@ impl<'a> Reader<'a> {
                     // In YOLO, an image without a label file has no objects.
                     (None, kind) if are_yolo[field_index] && self.txt_lists_objects(kind) => {
                         yolo::empty()
-                            .to_cell(kind, &image)
+                            .to_cell(&self.request.files.audit, kind, &image)
                             .map_err(|reason| unusable(&image, reason))?
                     }
                     (None, FieldKind::Text { .. }) if field_index < task.inputs.len() => {
@@ -300,10 +306,11 @@ impl<'a> Reader<'a> {
     fn read_field(&mut self, file: &Path, kind: &FieldKind) -> Result<Cell, ImagesError> {
         let name = file.strip_prefix(&self.list.folder).unwrap_or(file);
         if !has_extension(file, &["txt"]) || self.txt_lists_objects(kind) {
-            if has_extension(file, &["txt"]) && files::audit::is_active() {
+            if has_extension(file, &["txt"]) && self.request.files.audit.is_active() {
                 self.yolo_folders.insert(parent(file).to_path_buf());
             }
             return read_label_file(
+                self.request.files,
                 file,
                 name.to_path_buf(),
                 kind,
@@ -315,9 +322,13 @@ impl<'a> Reader<'a> {
         let mut reader = ValueReader {
             spec: &self.request.spec.labels,
             labels: &mut self.list.labels,
-            files: &mut FileLookup::new(&self.list.folder),
+            lookup: &mut FileLookup::new(self.request.files, &self.list.folder),
+            files: self.request.files,
         };
-        let cell = reader.parse_cell(&sheet::read_text(file)?.trim().into(), kind);
+        let cell = reader.parse_cell(
+            &sheet::read_text(self.request.files, file)?.trim().into(),
+            kind,
+        );
         cell.map_err(|reason| unusable(file, reason))
     }
 }
@@ -325,6 +336,7 @@ impl<'a> Reader<'a> {
 /// Parses an annotation file into a cell. A mask or image is not read; the cell refers to it by
 /// `name`.
 pub(crate) fn read_label_file(
+    files: &Files,
     path: &Path,
     name: PathBuf,
     kind: &FieldKind,
@@ -336,33 +348,37 @@ pub(crate) fn read_label_file(
     if !has_objects {
         return Ok(Cell::File(name));
     }
-    let text = sheet::read_text(path)?;
+    let text = sheet::read_text(files, path)?;
     let previous_file = std::mem::replace(&mut label_interner.file, path.to_path_buf());
     let annotation = match path {
-        _ if has_extension(path, &["xml"]) => voc::parse(&text, label_interner),
-        _ if has_extension(path, &["json"]) => labelme::parse(&text, label_interner),
+        _ if has_extension(path, &["xml"]) => voc::parse(&files.audit, &text, label_interner),
+        _ if has_extension(path, &["json"]) => labelme::parse(&files.audit, &text, label_interner),
         _ => yolo::parse(&text, spec, label_interner),
     };
     label_interner.file = previous_file;
-    let cell = annotation.and_then(|annotation| annotation.to_cell(kind, path));
+    let cell = annotation.and_then(|annotation| annotation.to_cell(&files.audit, kind, path));
     cell.map_err(|reason| unusable(path, reason))
 }
 
 fn index_by_shared_name(
+    files: &Files,
     folder: &Path,
     pattern: &str,
 ) -> Result<HashMap<String, Vec<PathBuf>>, ImagesError> {
-    let mut files: HashMap<String, Vec<PathBuf>> = HashMap::new();
-    if !files::is_dir(&Path::new(".").join(folder)) {
-        return Ok(files);
+    let mut by_name: HashMap<String, Vec<PathBuf>> = HashMap::new();
+    if !files.is_dir(&Path::new(".").join(folder)) {
+        return Ok(by_name);
     }
     let keep = |name: &Path, is_folder: bool| !is_folder && !is_junk_name(&name.to_string_lossy());
-    for (name, _) in files::entries(folder, keep).map_err(ImagesError::io(folder))? {
+    for (name, _) in files
+        .entries(folder, keep)
+        .map_err(ImagesError::io(folder))?
+    {
         if let Some(shared) = label_stem(pattern, &name).as_deref().map(fold_name) {
-            files.entry(shared).or_default().push(name);
+            by_name.entry(shared).or_default().push(name);
         }
     }
-    Ok(files)
+    Ok(by_name)
 }
 
 fn are_image_extensions(extensions: &[&str]) -> bool {

@@ -22,7 +22,7 @@ use serde_json::Value;
 use tar::Builder;
 
 use super::{SplitRequest, table, webdataset};
-use crate::files;
+use crate::files::Files;
 use crate::images::error::ImagesError;
 use crate::images::listing::Listing;
 use crate::images::lookup::{file_name, parent};
@@ -37,6 +37,7 @@ pub(crate) use schema::ColumnTypes;
 const IMAGE_BATCH_SIZE: usize = 16;
 
 struct Table {
+    files: Files,
     path: PathBuf,
     reader: SerializedFileReader<File>,
     /// The indexes of the columns with images, in the order in which they are unpacked.
@@ -51,23 +52,23 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
         .collect()
 }
 
-pub(crate) fn have_embedded_images(tables: &[PathBuf]) -> bool {
+pub(crate) fn have_embedded_images(files: &Files, tables: &[PathBuf]) -> bool {
     let first = tables.first();
-    first.is_some_and(|first| is_manifest(first).is_ok_and(|lists_images| !lists_images))
+    first.is_some_and(|first| is_manifest(files, first).is_ok_and(|lists_images| !lists_images))
 }
 
 /// Reads the images that the files embed or refer to.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
-    let Source::Tables(tables) = sources::find(request.key, request.path)? else {
+    let Source::Tables(tables) = sources::find(request.files, request.key, request.path)? else {
         return Err(file_error(
             request.path,
             "it names no Parquet files".to_owned(),
         ));
     };
-    shards::check(request.path, &tables)?;
+    shards::check(request.files, request.path, &tables)?;
     let path = tables.first().cloned().unwrap_or_default();
-    card::check(&path);
-    if is_manifest(&path)? {
+    card::check(request.files, &path);
+    if is_manifest(request.files, &path)? {
         let path = &path;
         return table::read_all(&SplitRequest { path, ..*request }, &tables);
     }
@@ -83,10 +84,10 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     if list.labels.texts().any(|label| label == rows::NO_CLASS) {
         let note =
             "the label -1 is taken as a class; if it marks rows without a label, write null for it";
-        files::audit::warn(note.to_owned());
+        request.files.audit.warn(note.to_owned());
     }
     if !request.task.without_image {
-        list.files = with_offsets(&list.files, &tables)?;
+        list.images = with_offsets(request.files, &list.images, &tables)?;
     }
     Ok(list)
 }
@@ -104,16 +105,20 @@ fn catch_reader_panic<T>(
 }
 
 /// Resolves image names to offsets in the archives, so that workers need no archive index.
-fn with_offsets(by_name: &Listing, tables: &[PathBuf]) -> Result<Listing, ImagesError> {
+fn with_offsets(
+    files: &Files,
+    by_name: &Listing,
+    tables: &[PathBuf],
+) -> Result<Listing, ImagesError> {
     let archives = Vec::from_iter(tables.iter().map(|table| table.with_added_extension("tar")));
     let mut listing =
-        Listing::from_archives(&archives).map_err(ImagesError::io(by_name.folder()))?;
+        Listing::from_archives(files, &archives).map_err(ImagesError::io(by_name.folder()))?;
     let mut names = (0..by_name.len())
         .map(|index| by_name.name(index))
         .peekable();
     for (archive_index, archive) in (0..).zip(&archives) {
         let mut entries = Vec::new();
-        webdataset::scan(archive, archive_index, &mut entries)?;
+        webdataset::scan(files, archive, archive_index, &mut entries)?;
         let locations: HashMap<_, _> = entries
             .iter()
             .map(|entry| (&*entry.name, entry.location))
@@ -140,9 +145,9 @@ fn with_offsets(by_name: &Listing, tables: &[PathBuf]) -> Result<Listing, Images
 
 /// Unpacks the first `columns` of [`ColumnTypes::images`], so that the paths in their cells can be
 /// read.
-pub(crate) fn unpack(path: &Path, columns: usize) -> Result<(), ImagesError> {
+pub(crate) fn unpack(files: &Files, path: &Path, columns: usize) -> Result<(), ImagesError> {
     catch_reader_panic(path, || {
-        let mut table = Table::open(path)?;
+        let mut table = Table::open(files, path)?;
         table.image_columns.truncate(columns);
         table.ensure_unpacked().map(drop)
     })
@@ -158,19 +163,24 @@ fn archive_entry_name(row: usize, image_column: usize) -> String {
 }
 
 /// Whether the file only refers to images instead of embedding them.
-pub(crate) fn is_manifest(path: &Path) -> Result<bool, ImagesError> {
-    catch_reader_panic(path, || Ok(Table::open(path)?.image_columns.is_empty()))
+pub(crate) fn is_manifest(files: &Files, path: &Path) -> Result<bool, ImagesError> {
+    catch_reader_panic(path, || {
+        Ok(Table::open(files, path)?.image_columns.is_empty())
+    })
 }
 
 /// Returns the header, rows and column types. An image cell holds a path relative to the file's
 /// folder, valid after [`unpack`].
-pub(crate) fn rows(path: &Path) -> Result<(Vec<String>, Vec<Value>, ColumnTypes), ImagesError> {
-    catch_reader_panic(path, || Table::open(path)?.rows())
+pub(crate) fn rows(
+    files: &Files,
+    path: &Path,
+) -> Result<(Vec<String>, Vec<Value>, ColumnTypes), ImagesError> {
+    catch_reader_panic(path, || Table::open(files, path)?.rows())
 }
 
 impl Table {
-    fn open(path: &Path) -> Result<Self, ImagesError> {
-        let file = files::locate(path).and_then(File::open);
+    fn open(files: &Files, path: &Path) -> Result<Self, ImagesError> {
+        let file = files.locate(path).and_then(File::open);
         let file = file.map_err(|source| ImagesError::Io {
             path: path.to_path_buf(),
             source,
@@ -179,6 +189,7 @@ impl Table {
             SerializedFileReader::new(file).map_err(|error| file_error(path, error.to_string()))?;
         Ok(Self {
             path: path.to_path_buf(),
+            files: files.clone(),
             image_columns: schema::image_columns(&reader),
             reader,
         })
@@ -197,7 +208,7 @@ impl Table {
         let (mut entries, image_column) = (Vec::new(), self.image_columns.len().saturating_sub(1));
         let expected = PathBuf::from(archive_entry_name(0, image_column));
         image_column == 0
-            || (webdataset::scan(archive, 0, &mut entries).is_ok()
+            || (webdataset::scan(&self.files, archive, 0, &mut entries).is_ok()
                 && entries.iter().any(|entry| entry.name == expected))
     }
 
@@ -206,12 +217,16 @@ impl Table {
         let mut name = self.path.clone().into_os_string();
         name.push(".tar");
         let name = PathBuf::from(name);
-        let archive = files::register_unpacked(&self.path, &name);
+        let archive = self.files.register_unpacked(&self.path, &name);
         let io = |source| ImagesError::Io {
             path: self.path.clone(),
             source,
         };
-        let file = files::locate(&self.path).and_then(File::open).map_err(io)?;
+        let file = self
+            .files
+            .locate(&self.path)
+            .and_then(File::open)
+            .map_err(io)?;
         // Several workers may start at once. If locking is unsupported, each unpacks the file.
         let _ = file.lock();
         let modified = file
@@ -264,7 +279,7 @@ impl Table {
                 let (mut levels, mut images) = (Vec::new(), Vec::new());
                 let read =
                     reader.read_records(IMAGE_BATCH_SIZE, Some(&mut levels), None, &mut images)?;
-                files::report_progress()?;
+                self.files.report_progress()?;
                 if read.0 == 0 {
                     break;
                 }

@@ -20,7 +20,6 @@ use serde_json::Value;
 use self::columns::FieldColumns;
 use self::splits::{UnusedColumns, subset_matches};
 use super::SplitRequest;
-use crate::files::audit;
 use crate::images::error::{ImagesError, quote_truncated, unusable};
 use crate::images::lookup::{FileLookup, file_name, parent};
 use crate::images::samples::SampleList;
@@ -46,7 +45,10 @@ pub(crate) fn read_all(
         request,
         list: request.empty_list(&images.folder),
         images,
-        label_files: FileLookup::new(request.labels.unwrap_or(parent(request.path))),
+        label_files: FileLookup::new(
+            request.files,
+            request.labels.unwrap_or(parent(request.path)),
+        ),
         first_cell_by_image: HashMap::new(),
         unused: UnusedColumns::default(),
         unlabelled_rows: 0,
@@ -55,7 +57,7 @@ pub(crate) fn read_all(
     for table in tables {
         reader.add_table(table)?;
     }
-    if reader.unlabelled_rows > 0 && reader.list.files.len() == 0 {
+    if reader.unlabelled_rows > 0 && reader.list.images.len() == 0 {
         let (rows, key) = (reader.unlabelled_rows, request.key);
         let reason = format!(
             "it has no samples, since none of its {rows} rows has a label; name a labelled split in {key}"
@@ -91,7 +93,7 @@ pub(crate) fn for_each_split_row(
         let is_in_other = subsets.iter().copied().flatten().any(|other| is_in(other));
         if !is_in_other && labels_spec.train_subset.as_deref() == Some(subset) {
             let reason = format!("of {:?} in no split, left out", file_name(&sheet.path));
-            audit::count("row", &reason, || {
+            request.files.audit.count("row", &reason, || {
                 format!("line {line} ({})", quote_truncated(&value))
             });
         }
@@ -114,7 +116,7 @@ struct TableReader<'a> {
 impl TableReader<'_> {
     fn add_table(&mut self, path: &Path) -> Result<(), ImagesError> {
         let (request, task) = (self.request, self.request.task);
-        let mut sheet = Sheet::open(path, !request.spec.labels.no_header)?;
+        let mut sheet = Sheet::open(request.files, path, !request.spec.labels.no_header)?;
         let image_column = match task.without_image {
             true => None,
             false => Some(request.image_column(&sheet)?),
@@ -150,8 +152,9 @@ impl TableReader<'_> {
         columns: &[FieldColumns],
     ) -> Result<(), ImagesError> {
         let (request, task, path) = (self.request, self.request.task, &sheet.path);
-        let checks_unused =
-            audit::is_active() && request.subset.is_none() && request.key == "data.train";
+        let checks_unused = request.files.audit.is_active()
+            && request.subset.is_none()
+            && request.key == "data.train";
         let used = columns
             .iter()
             .flat_map(FieldColumns::names)
@@ -177,9 +180,12 @@ impl TableReader<'_> {
                 .as_ref()
                 .is_some_and(|name| parse_number(&row[name], None) == Ok(0.0))
             {
-                audit::count("row", "of a class that is absent, left out", || {
-                    format!("line {line}")
-                });
+                request
+                    .files
+                    .audit
+                    .count("row", "of a class that is absent, left out", || {
+                        format!("line {line}")
+                    });
                 return Ok(());
             }
             let image = match image_column {
@@ -196,8 +202,14 @@ impl TableReader<'_> {
             if task.is_classifier && matches!(cells[..], [Cell::Missing]) {
                 self.unlabelled_rows += 1;
                 let reason = format!("of {:?} without a label, left out", file_name(path));
-                audit::count("row", &reason, || format!("line {line}"));
-                audit::mark_used(&self.images.folder.join(image));
+                request
+                    .files
+                    .audit
+                    .count("row", &reason, || format!("line {line}"));
+                request
+                    .files
+                    .audit
+                    .mark_used(&self.images.folder.join(image));
             } else {
                 self.add_sample(image, cells, merges_rows);
             }
@@ -222,7 +234,8 @@ impl TableReader<'_> {
         let mut reader = ValueReader {
             spec: &self.request.spec.labels,
             labels: &mut self.list.labels,
-            files: &mut self.label_files,
+            lookup: &mut self.label_files,
+            files: self.request.files,
         };
         let fields = task.fields().zip(columns).enumerate();
         let cells = fields.map(|(index, (field, column))| {

@@ -4,7 +4,7 @@ use convoy_common::spec::BoxFormat;
 use serde::Deserialize;
 
 use super::SplitRequest;
-use crate::files::audit;
+use crate::files::Audit;
 use crate::images::error::{ImagesError, quote_truncated, unusable};
 use crate::images::folders::has_extension;
 use crate::images::recognition::AnnotationContent;
@@ -96,13 +96,18 @@ pub(crate) fn detect_content(texts: &[String]) -> Option<AnnotationContent> {
     is_voc.then_some(AnnotationContent::BOXES)
 }
 
-pub(crate) fn parse(text: &str, label_interner: &mut LabelInterner) -> Result<Annotation, String> {
+pub(crate) fn parse(
+    audit: &Audit,
+    text: &str,
+    label_interner: &mut LabelInterner,
+) -> Result<Annotation, String> {
     let Voc { object, size } = quick_xml::de::from_str(text)
         .map_err(|error| format!("it is no annotation of Pascal VOC: {error}"))?;
-    if audit::is_active() && object.iter().all(|item| item.robndbox.is_none()) {
+    if audit.is_active() && object.iter().all(|item| item.robndbox.is_none()) {
         // Other tools may store an angle in any tag.
         for (tag, content) in text.split('<').filter_map(|piece| piece.split_once('>')) {
             rotation::check(
+                audit,
                 &serde_json::json!({ tag: content.trim() }),
                 &label_interner.file,
             );
@@ -143,7 +148,7 @@ pub(crate) fn check_numeric_names(
     let mut labels = list.labels.entries.iter();
     let misread = labels.find(|(label, file)| has_extension(file, &["xml"]) && is_misread(label));
     match misread.filter(|_| !request.has_explicit_layout()) {
-        Some((label, file)) => audit::reject_if_strict(unusable(
+        Some((label, file)) => request.files.audit.reject_if_strict(unusable(
             file,
             format!(
                 "the name {} would be taken as an index into the list of classes; set data.layout = \"voc\"",

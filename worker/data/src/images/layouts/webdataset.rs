@@ -14,7 +14,7 @@ use tar::{Builder, Header};
 
 use super::{SplitRequest, takes_only_classes};
 use crate::files::archive::for_each_tar_file;
-use crate::files::{self, audit};
+use crate::files::{Audit, Files};
 use crate::images::error::{ImagesError, format_names, unusable};
 use crate::images::folders::{is_image, is_junk_name, is_split};
 use crate::images::listing::{ArchiveLocation, Listing};
@@ -50,11 +50,11 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
 
 /// Whether the archives are shards: their images have label files, or there are several archives
 /// with class folders. Any other archive is read as a folder.
-pub(crate) fn are_shards(archives: &[PathBuf]) -> bool {
+pub(crate) fn are_shards(files: &Files, archives: &[PathBuf]) -> bool {
     let mut images = Vec::new();
     let first = archives
         .first()
-        .filter(|first| scan(first, 0, &mut images).is_ok());
+        .filter(|first| scan(files, first, 0, &mut images).is_ok());
     let has_labels = images.iter().any(|image| image.label.is_some());
     let has_folders = |first: &PathBuf| label_by_folder("", first, &mut images).is_ok();
     has_labels || (archives.len() > 1 && first.is_some_and(has_folders))
@@ -64,14 +64,15 @@ pub(crate) fn are_shards(archives: &[PathBuf]) -> bool {
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     request.check_only_classes()?;
     let key = request.key;
-    let Source::Shards(archives) = &sources::find(key, request.path)? else {
+    let Source::Shards(archives) = &sources::find(request.files, key, request.path)? else {
         return Err(unusable(request.path, "it names no tar archives"));
     };
-    shards::check(request.path, archives)?;
+    shards::check(request.files, request.path, archives)?;
     let (mut images, mut embedded_class_lists) = (Vec::new(), Vec::new());
     for (archive_index, archive) in (0..).zip(archives) {
-        embedded_class_lists
-            .extend(scan(archive, archive_index, &mut images)?.map(|names| (archive, names)));
+        embedded_class_lists.extend(
+            scan(request.files, archive, archive_index, &mut images)?.map(|names| (archive, names)),
+        );
         embedded_class_lists.dedup_by(|a, b| a.1 == b.1);
     }
     let first = || archives.first().cloned().unwrap_or_default();
@@ -86,7 +87,10 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
             "the label of {:?} is passed over, because of the dots in its name; set data.layout = \"webdataset\"",
             image.name
         );
-        audit::reject_if_strict(unusable(&first(), reason))?;
+        request
+            .files
+            .audit
+            .reject_if_strict(unusable(&first(), reason))?;
         image.label = None;
     }
     if images.iter().all(|image| image.label.is_none()) {
@@ -97,9 +101,14 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         })?;
     }
     let mut list = request.empty_list(request.path);
-    list.class_names = read_classes_file(&first())?;
-    check_embedded_class_lists(&embedded_class_lists, &list.class_names)?;
-    list.files = Listing::from_archives(archives).map_err(ImagesError::io(&first()))?;
+    list.class_names = read_classes_file(request.files, &first())?;
+    check_embedded_class_lists(
+        &request.files.audit,
+        &embedded_class_lists,
+        &list.class_names,
+    )?;
+    list.images =
+        Listing::from_archives(request.files, archives).map_err(ImagesError::io(&first()))?;
     for ArchivedImage {
         name,
         location,
@@ -118,13 +127,14 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         };
         list.labels.file.clone_from(archive);
         list.push_class(&label, request.task);
-        list.files.push_packed(&name, 0, location);
+        list.images.push_packed(&name, 0, location);
     }
     Ok(list)
 }
 
 /// `lists` has an entry for each archive whose class list differs from the previous archive's.
 fn check_embedded_class_lists(
+    audit: &Audit,
     lists: &[(&PathBuf, Vec<String>)],
     used: &[String],
 ) -> Result<(), ImagesError> {
@@ -134,10 +144,10 @@ fn check_embedded_class_lists(
             format_names(other_names),
             format_names(names)
         );
-        return audit::reject_if_new_job(unusable(second, reason));
+        return audit.reject_if_new_job(unusable(second, reason));
     }
     if let Some((archive, names)) = lists.first().filter(|(_, names)| names != used) {
-        audit::warn(format!(
+        audit.warn(format!(
             "the {CLASSES_FILE} within {archive:?} ({}) is not used; put it beside the shards",
             format_names(names)
         ));
@@ -145,15 +155,17 @@ fn check_embedded_class_lists(
     Ok(())
 }
 
-fn read_classes_file(archive: &Path) -> Result<Vec<String>, ImagesError> {
+fn read_classes_file(files: &Files, archive: &Path) -> Result<Vec<String>, ImagesError> {
     let file = archive.with_file_name(CLASSES_FILE);
-    if !files::is_file(&file) {
+    if !files.is_file(&file) {
         return Ok(Vec::new());
     }
-    let bytes = files::read(&file, MAX_BYTES).map_err(|source| ImagesError::Io {
-        path: file.clone(),
-        source,
-    })?;
+    let bytes = files
+        .read(&file, MAX_BYTES)
+        .map_err(|source| ImagesError::Io {
+            path: file.clone(),
+            source,
+        })?;
     let text = decode_text(&bytes, &file.display().to_string())?;
     // Some web servers return an HTML page for any missing file.
     let first = text
@@ -172,13 +184,14 @@ fn read_classes_file(archive: &Path) -> Result<Vec<String>, ImagesError> {
 /// Adds the images of one archive, and returns its list of classes if it has one.
 /// Only headers and labels are read.
 pub(crate) fn scan(
+    files: &Files,
     path: &Path,
     archive_index: u32,
     images: &mut Vec<ArchivedImage>,
 ) -> Result<Option<Vec<String>>, ImagesError> {
     let mut samples: HashMap<PathBuf, usize> = HashMap::new();
     let (mut labels, mut classes) = (Vec::new(), None);
-    let scanned = for_each_tar_file(&open(path)?, path, &mut |entry| {
+    let scanned = for_each_tar_file(files, &open(files, path)?, path, &mut |entry| {
         let name = entry.path()?.into_owned();
         let mut parts = name.iter().map(OsStr::to_string_lossy);
         if parts.any(|part| is_junk_name(&part)) {
@@ -246,9 +259,9 @@ pub(crate) fn append(
     archive.append_data(&mut header, name, bytes)
 }
 
-fn open(path: &Path) -> Result<File, ImagesError> {
+fn open(files: &Files, path: &Path) -> Result<File, ImagesError> {
     let try_open = || {
-        let mut file = File::open(files::locate(path)?)?;
+        let mut file = File::open(files.locate(path)?)?;
         let mut magic = [0; GZIP_MAGIC.len()];
         let read = file.read(&mut magic)?;
         file.seek(SeekFrom::Start(0))?;

@@ -9,7 +9,8 @@ use convoy_common::spec::{BoxFormat, DataLayout, LabelsSpec};
 
 use super::SplitRequest;
 use super::paired::ImageSet;
-use crate::files::{self, audit};
+use crate::files::Files;
+use crate::files::audit::LocalClasses;
 use crate::images::class_list::{self, names_by_index};
 use crate::images::error::{ImagesError, quote_truncated, unusable};
 use crate::images::folders::{has_extension, images_within};
@@ -97,26 +98,31 @@ pub(crate) fn parse(
 
 /// Fails if the class list in `folder` or its parent numbers the classes differently from a list
 /// seen earlier. `applied_names` are the names actually used for these labels.
-pub(super) fn check_classes(folder: &Path, applied_names: &[String]) -> Result<(), ImagesError> {
+pub(super) fn check_classes(
+    files: &Files,
+    folder: &Path,
+    applied_names: &[String],
+) -> Result<(), ImagesError> {
     let folders = folder.ancestors().take(2);
     let mut lists =
         folders.flat_map(|folder| ["classes.txt", "obj.names"].map(|name| folder.join(name)));
-    let read = |file: PathBuf| Some((class_list::read(&file).ok()?.names, file));
-    let Some((names, file)) = audit::unrecorded(|| lists.find_map(read)) else {
+    let unaudited = files.unaudited();
+    let read = |file: PathBuf| Some((class_list::read(&unaudited, &file).ok()?.names, file));
+    let Some((names, file)) = lists.find_map(read) else {
         return Ok(());
     };
-    let list = audit::LocalClasses {
+    let list = LocalClasses {
         file: file.clone(),
         is_applied: names == applied_names,
         names,
     };
-    let Some(other) = audit::conflicting_classes(list) else {
+    let Some(other) = files.audit.conflicting_classes(list) else {
         return Ok(());
     };
     let reason = format!(
         "it numbers the classes otherwise than {other:?}, so labels would be swapped; delete it if it is outdated. To match classes by name, give each split a folder with images, labels and classes.txt, and use neither data.labels.class_names nor a YAML file"
     );
-    audit::reject_if_new_job(unusable(&file, reason))
+    files.audit.reject_if_new_job(unusable(&file, reason))
 }
 
 pub(crate) fn is_config(path: &Path) -> bool {
@@ -130,13 +136,17 @@ pub(crate) struct YoloConfig {
 }
 
 impl YoloConfig {
-    pub(crate) fn read(path: &Path) -> Result<Self, ImagesError> {
-        Self::read_up_to(path, None)
+    pub(crate) fn read(files: &Files, path: &Path) -> Result<Self, ImagesError> {
+        Self::read_up_to(files, path, None)
     }
 
     /// Like [`Self::read`], but ignores syntax errors after `last_key`.
-    pub(crate) fn read_up_to(path: &Path, last_key: Option<&str>) -> Result<Self, ImagesError> {
-        let keys = yaml::top_level_keys(&sheet::read_text(path)?, last_key);
+    pub(crate) fn read_up_to(
+        files: &Files,
+        path: &Path,
+        last_key: Option<&str>,
+    ) -> Result<Self, ImagesError> {
+        let keys = yaml::top_level_keys(&sheet::read_text(files, path)?, last_key);
         Ok(Self {
             path: path.to_path_buf(),
             keys: keys.map_err(|error| unusable(path, format!("it is no YAML: {error}")))?,
@@ -172,7 +182,7 @@ impl YoloConfig {
 
     /// Resolves a path from the config. Such paths often come from another machine or have an extra
     /// `..`, so their suffixes are tried too.
-    fn resolve(&self, raw_path: &str) -> Option<PathBuf> {
+    fn resolve(&self, files: &Files, raw_path: &str) -> Option<PathBuf> {
         let (folder, raw_path) = (
             parent(&self.path),
             PathBuf::from(raw_path.replace('\\', "/")),
@@ -199,7 +209,7 @@ impl YoloConfig {
         let mut paths = paths.iter().filter(is_inside).chain(&paths);
         Some(
             paths
-                .find(|path| files::exists(path))?
+                .find(|path| files.exists(path))?
                 .components()
                 .collect(),
         )
@@ -208,7 +218,7 @@ impl YoloConfig {
 
 /// Collects the images from the folders and list files that the YAML file gives for the split.
 pub(crate) fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesError> {
-    let config = YoloConfig::read(request.path)?;
+    let config = YoloConfig::read(request.files, request.path)?;
     let key = request.subset.unwrap_or(if request.key == "data.train" {
         "train"
     } else {
@@ -223,10 +233,10 @@ pub(crate) fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, Im
             )
         };
         let path = &config
-            .resolve(raw_path)
+            .resolve(request.files, raw_path)
             .ok_or_else(|| unusable(request.path, reason()))?;
-        let (folder, files) = match files::is_dir(path) {
-            true => (path.as_path(), images_within(path)?),
+        let (folder, files) = match request.files.is_dir(path) {
+            true => (path.as_path(), images_within(request.files, path)?),
             false => (
                 parent(request.path),
                 SplitRequest { path, ..*request }.listed_images(parent(request.path))?,
@@ -242,7 +252,7 @@ pub(crate) fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, Im
                 None => sets.push(ImageSet {
                     images: images.to_path_buf(),
                     files: vec![name],
-                    labels: Some(labels_folder(images)),
+                    labels: Some(labels_folder(request.files, images)),
                 }),
             }
         }
@@ -252,7 +262,7 @@ pub(crate) fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, Im
 
 /// Follows Ultralytics: replaces the last `images` in the path with `labels`, and falls back to the
 /// image folder.
-fn labels_folder(images: &Path) -> PathBuf {
+fn labels_folder(files: &Files, images: &Path) -> PathBuf {
     let images_root = images
         .ancestors()
         .find(|ancestor| ancestor.ends_with("images"));
@@ -262,7 +272,7 @@ fn labels_folder(images: &Path) -> PathBuf {
             images.strip_prefix(top).unwrap_or(images),
         )
     });
-    let mirrored = images_root.filter(|(labels, _)| files::is_dir(labels));
+    let mirrored = images_root.filter(|(labels, _)| files.is_dir(labels));
     mirrored.map_or_else(
         || images.to_path_buf(),
         |(labels, relative)| labels.join(relative),
@@ -293,7 +303,7 @@ pub(crate) fn apply_configs(survey: &Survey<'_>, mut parts: Vec<DatasetPart>) ->
 
 fn config_parts(survey: &Survey<'_>, path: &Path, template: &DatasetPart) -> Vec<DatasetPart> {
     let file = survey.root.join(path);
-    let Some(config) = survey.ok_or_record(path, YoloConfig::read(&file)) else {
+    let Some(config) = survey.ok_or_record(path, YoloConfig::read(survey.files, &file)) else {
         return Vec::new();
     };
     let spec = convoy_common::spec::ImagesSpec::new(file.clone(), None);
@@ -301,6 +311,7 @@ fn config_parts(survey: &Survey<'_>, path: &Path, template: &DatasetPart) -> Vec
         let role = SplitRole::from_name(key).filter(|_| key.len() <= "validation".len())?;
         let duplicates_train = !role.is_training() && config.values(key).eq(config.values("train"));
         let request = SplitRequest {
+            files: survey.files,
             key: "data.train",
             path: &file,
             images: None,

@@ -9,13 +9,12 @@ use super::interpretations::{self, Interpretation};
 use super::names::{is_label_file_name, quote_path};
 use super::part::{DatasetPart, LabelKind, TaskFit, sample_evenly};
 use super::survey::Survey;
-use crate::files;
+use crate::files::archive::normalised;
 use crate::images::error::{ImagesError, format_names};
 use crate::images::folders::has_extension;
-use crate::images::layouts;
 use crate::images::lookup::{file_name, fold_name, parent};
 use crate::images::unused::{LABEL_EXTENSIONS, is_documentation};
-use crate::images::{sheet, unsupported};
+use crate::images::{layouts, sheet, unsupported};
 
 /// Starts the last clause of an "other task" error. That clause is kept as a note if recognition
 /// switches to the other task.
@@ -154,7 +153,7 @@ fn check_label_files(
     };
     let labels = Vec::from_iter(survey.other_files.iter().filter(belongs_to_image));
     let names_its_folder = |file: &&PathBuf| {
-        let text = sheet::read_text(&survey.root.join(file));
+        let text = sheet::read_text(survey.files, &survey.root.join(file));
         text.is_ok_and(|text| fold_name(text.trim()) == fold_name(&file_name(parent(file))))
     };
     if 2 * labels.len() < folders.samples()
@@ -273,12 +272,12 @@ fn restrict_to_named_path(
 
 fn matches_choices(survey: &Survey<'_>, interpretation: &Interpretation) -> bool {
     let (choices, source) = (survey.choices, interpretation.train.label_source());
-    let normalise = |path: &Path| files::archive::normalised(path);
+
     let is_source = |labels: &PathBuf| {
         let sources = [&source].into_iter().chain(&interpretation.train.labels);
         sources
             .flat_map(|source_path| [source_path.clone(), survey.root.join(source_path)])
-            .any(|source_path| normalise(&source_path) == normalise(labels))
+            .any(|source_path| normalised(&source_path) == normalised(labels))
     };
     choices
         .layout

@@ -59,7 +59,8 @@ pub(super) fn find(
                 || path
                     .extension()
                     .is_some_and(|extension| extension == "names");
-            let list = is_list.then(|| class_list::read(&survey.root.join(path)).ok())??;
+            let list =
+                is_list.then(|| class_list::read(survey.files, &survey.root.join(path)).ok())??;
             let covers_indexes = indexes
                 .iter()
                 .flatten()

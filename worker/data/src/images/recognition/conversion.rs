@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use convoy_common::spec::{ImagesSpec, PixelsSpec};
 use convoy_common::task::{FieldKind, Task};
 
+use crate::files::Files;
 use crate::images::class_list::ClassList;
 use crate::images::decode;
 use crate::images::pixel_stats::{PixelStats, spread_indexes};
@@ -14,7 +15,7 @@ const MAX_IMAGES_SAMPLED: usize = 32;
 /// Higher than for images, because a class may be rare.
 const MAX_MASKS_SAMPLED: usize = 200;
 
-/// Files sampled from across the training split, to be read with [`crate::files::read`].
+/// Files sampled from across the training split.
 pub(super) struct ExampleFiles<'a> {
     pub(super) images: Vec<PathBuf>,
     pub(super) masks: Vec<PathBuf>,
@@ -31,13 +32,18 @@ pub(super) struct MaskClassCount {
 /// Sets `spec.pixels` and `spec.masks`, adding a note for each guess. If `task.classes` is 0
 /// (unknown), returns the number of classes in the mask files.
 pub(super) fn suggest(
+    files: &Files,
     example_files: &ExampleFiles<'_>,
     task: &Task,
     spec: &mut ImagesSpec,
     notes: &mut Vec<String>,
 ) -> Option<MaskClassCount> {
     if !task.without_image {
-        let pixel_stats = PixelStats::new(read_sample(&example_files.images, MAX_IMAGES_SAMPLED));
+        let pixel_stats = PixelStats::new(read_sample(
+            files,
+            &example_files.images,
+            MAX_IMAGES_SAMPLED,
+        ));
         // The built-in networks' weights are for RGB.
         let channels = Some(task.images[0]).filter(|channels| *channels > 0);
         *spec.pixels = suggest_pixels(&pixel_stats, channels.unwrap_or(3), notes);
@@ -48,8 +54,8 @@ pub(super) fn suggest(
         };
         Some(ignore)
     })?;
-    let files = read_sample(&example_files.masks, MAX_MASKS_SAMPLED);
-    let histogram = MaskHistogram::new(files.filter_map(|bytes| MaskFile::decode(&bytes).ok()));
+    let masks = read_sample(files, &example_files.masks, MAX_MASKS_SAMPLED);
+    let histogram = MaskHistogram::new(masks.filter_map(|bytes| MaskFile::decode(&bytes).ok()));
     let listed_colours = example_files.classes.map_or(&[][..], |list| &list.colours);
     let is_unknown = task.classes == 0 && !example_files.masks.is_empty();
     let counted = is_unknown.then(|| histogram.count_classes(example_files.classes, ignore));
@@ -64,14 +70,14 @@ pub(super) fn suggest(
     })
 }
 
-fn read_sample(files: &[PathBuf], count: usize) -> impl Iterator<Item = Vec<u8>> {
+fn read_sample(files: &Files, paths: &[PathBuf], count: usize) -> impl Iterator<Item = Vec<u8>> {
     // In bit-reversed order every prefix is evenly spread too, for callers that stop early.
-    let mut indexes = Vec::from_iter(spread_indexes(files.len(), count).enumerate());
+    let mut indexes = Vec::from_iter(spread_indexes(paths.len(), count).enumerate());
     indexes.sort_by_key(|(rank, _)| rank.reverse_bits());
     indexes
         .into_iter()
         .map(|(_, index)| index)
-        .filter_map(|index| decode::read(&files[index]).ok())
+        .filter_map(|index| decode::read(files, &paths[index]).ok())
 }
 
 fn suggest_pixels(

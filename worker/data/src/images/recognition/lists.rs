@@ -18,7 +18,7 @@ use crate::images::sheet::{self, first_word, non_empty_lines};
 pub(super) fn find_text_lists(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let list = |path: &Path| {
         let role = SplitRole::from_name(&stem(path))?;
-        let text = sheet::read_text(&survey.root.join(path)).ok()?;
+        let text = sheet::read_text(survey.files, &survey.root.join(path)).ok()?;
         let name = |(_, line): (u64, &'_ str)| match survey.index().matches(line).is_empty() {
             true => first_word(line).to_owned(),
             false => line.to_owned(),

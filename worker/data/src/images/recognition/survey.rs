@@ -14,12 +14,11 @@ use super::names::{
     path_similarity, quote_path, split_words,
 };
 use super::part::{DatasetPart, TaskFit, sample_evenly};
-use crate::files;
+use crate::files::Files;
 use crate::files::archive::{Format, normalised};
 use crate::images::error::ImagesError;
 use crate::images::folders::{all_files, has_extension, is_image};
 use crate::images::lookup::{NameIndex, file_name, parent, stem};
-use crate::images::resolved::check_archive;
 
 /// Maximum tables or annotation files of one type to inspect, shallowest first.
 const MAX_DOCUMENTS: usize = 64;
@@ -36,6 +35,7 @@ const PREDICTION_WORDS: [&str; 6] = [
 ];
 
 pub(crate) struct Survey<'a> {
+    pub(crate) files: &'a Files,
     pub(crate) root: PathBuf,
     pub(crate) task: &'a Task,
     pub(crate) choices: &'a LayoutChoices,
@@ -62,24 +62,27 @@ pub(crate) struct LocatedFiles {
 
 impl<'a> Survey<'a> {
     pub(super) fn new(
+        files: &'a Files,
         root: &Path,
         named_path: Option<PathBuf>,
         task: &'a Task,
         choices: &'a LayoutChoices,
     ) -> Result<Self, ImagesError> {
-        let mut survey = Self::without_listing(root, named_path, task, choices);
+        let mut survey = Self::without_listing(files, root, named_path, task, choices);
         survey.add_folder(Path::new(""))?;
         Ok(survey)
     }
 
     /// Creates an empty survey, for self-contained files.
     pub(super) fn without_listing(
+        files: &'a Files,
         root: &Path,
         named_path: Option<PathBuf>,
         task: &'a Task,
         choices: &'a LayoutChoices,
     ) -> Self {
         Self {
+            files,
             root: root.to_path_buf(),
             task,
             choices,
@@ -100,7 +103,7 @@ impl<'a> Survey<'a> {
                 && !has_extension(Path::new(&*stem(file)), &["parquet"])
         };
         for archive in Vec::from_iter(self.other_files.extract_if(.., is_archive)) {
-            check_archive(&self.root.join(&archive))?;
+            self.files.check_archive(&self.root.join(&archive))?;
             self.add_folder(&archive)?;
         }
         self.index = OnceCell::new();
@@ -108,7 +111,7 @@ impl<'a> Survey<'a> {
     }
 
     fn add_folder(&mut self, folder: &Path) -> Result<(), ImagesError> {
-        for file in all_files(&self.root.join(folder))? {
+        for file in all_files(self.files, &self.root.join(folder))? {
             let file = folder.join(file);
             if !is_image(&file) {
                 self.other_files.push(file);
@@ -250,7 +253,7 @@ impl<'a> Survey<'a> {
     ) -> Option<LocatedFiles> {
         let find_exact = |name: &String| {
             let file = document_dir.join(name.replace('\\', "/"));
-            let exists = is_image(&file) && files::is_file(&self.root.join(&file));
+            let exists = is_image(&file) && self.files.is_file(&self.root.join(&file));
             exists.then(|| {
                 normalised(&file)
                     .filter(|_| file.is_relative())
@@ -326,7 +329,7 @@ impl<'a> Survey<'a> {
         &self,
         layout: DataLayout,
         extensions: &[&str],
-        has_layout: fn(&[PathBuf]) -> bool,
+        has_layout: fn(&Files, &[PathBuf]) -> bool,
     ) -> Vec<(DatasetPart, Vec<PathBuf>)> {
         let is_unpacked = |file: &Path| has_extension(Path::new(&*stem(file)), &["parquet"]);
         let mut groups: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
@@ -351,7 +354,8 @@ impl<'a> Survey<'a> {
                 evidence: format!("{} holds images with their labels", quote_path(&path)),
                 ..DatasetPart::new(layout, &path, TaskFit::Named)
             };
-            has_layout(&full_paths).then(|| (part, files.into_iter().map(PathBuf::from).collect()))
+            has_layout(self.files, &full_paths)
+                .then(|| (part, files.into_iter().map(PathBuf::from).collect()))
         };
         groups.into_iter().filter_map(part).collect()
     }

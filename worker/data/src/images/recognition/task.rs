@@ -67,8 +67,7 @@ impl Files {
         let read_for = |name| {
             let task = with_unknown_classes(name, ignore_index);
             let mut dataset = self.recognise(path, &task, choices)?;
-            let stats =
-                (!task.is_classifier).then(|| self.scope(|| measure(&dataset, name, &task)));
+            let stats = (!task.is_classifier).then(|| measure(self, &dataset, name, &task));
             let mut stats = stats.transpose()?;
             if let Some(stats) = &mut stats {
                 stats.set_ignore_index(ignore_index, &mut dataset);
@@ -129,7 +128,7 @@ impl Files {
     ) -> LabelForm {
         let read = |dataset: &RecognisedDataset, name| {
             let task = with_unknown_classes(name, None);
-            self.scope(|| ResolvedSpec::new(&dataset.images)?.read(Split::Train, &task))
+            ResolvedSpec::new(self, &dataset.images)?.read(Split::Train, &task)
         };
         let is_table = match dataset.images.layout {
             Some(DataLayout::Table) => true,
@@ -228,11 +227,12 @@ fn with_unknown_classes(task: TaskName, ignore_index: Option<u16>) -> Task {
 }
 
 fn measure(
+    files: &Files,
     dataset: &RecognisedDataset,
     name: TaskName,
     task: &Task,
 ) -> Result<TaskStats, ImagesError> {
-    let resolved = ResolvedSpec::new(&dataset.images)?;
+    let resolved = ResolvedSpec::new(files, &dataset.images)?;
     let mut train = resolved.read(Split::Train, task)?;
     let names = classes::assign(&mut train, task, None)?;
     let mut stats = TaskStats {
@@ -246,8 +246,8 @@ fn measure(
         box_sizes: Vec::new(),
         max_boxes: max_boxes(&train),
     };
-    for index in spread_indexes(train.files.len(), MAX_IMAGES_MEASURED) {
-        let bytes = resolved.files.scope(|| train.files.read(index));
+    for index in spread_indexes(train.images.len(), MAX_IMAGES_MEASURED) {
+        let bytes = train.images.read(&resolved.files, index);
         // Broken files are reported later, when the spec is checked.
         if let Some(image) = bytes.ok().and_then(|bytes| decode::decode(&bytes).ok()) {
             let size = image.dimensions();

@@ -8,7 +8,7 @@ use convoy_common::task::FieldKind;
 use super::boxes::{self, BoundingBox, CoordinateUnit};
 use super::cells::Cell;
 use super::regions::{Region, Regions, Shape};
-use crate::files::audit;
+use crate::files::Audit;
 
 #[derive(Debug)]
 pub(crate) struct Annotation {
@@ -63,7 +63,12 @@ impl Annotation {
     }
 
     /// Converts to a target of this `kind`. `image` is only used in notes for the user.
-    pub(crate) fn to_cell(&self, kind: &FieldKind, image: &Path) -> Result<Cell, String> {
+    pub(crate) fn to_cell(
+        &self,
+        audit: &Audit,
+        kind: &FieldKind,
+        image: &Path,
+    ) -> Result<Cell, String> {
         Ok(match kind {
             FieldKind::View => Cell::Missing,
             FieldKind::Class => match self.tags[..] {
@@ -81,9 +86,9 @@ impl Annotation {
                 let labels = self.tags.iter().chain(objects);
                 Cell::Classes(labels.map(|label| (*label, 1.0)).collect())
             }
-            FieldKind::Boxes { .. } => Cell::Boxes(boxes::validate(self.boxes(image))?),
+            FieldKind::Boxes { .. } => Cell::Boxes(boxes::validate(self.boxes(audit, image))?),
             FieldKind::Mask { .. } | FieldKind::Instances { .. } => {
-                Cell::Regions(self.regions(image).into())
+                Cell::Regions(self.regions(audit, image).into())
             }
             FieldKind::Text { .. } | FieldKind::Numbers { .. } | FieldKind::Image => {
                 let reason = "annotation files give classes, boxes and masks; list the samples in a table, with a column for it";
@@ -92,11 +97,11 @@ impl Annotation {
         })
     }
 
-    fn boxes(&self, image: &Path) -> Vec<BoundingBox> {
+    fn boxes(&self, audit: &Audit, image: &Path) -> Vec<BoundingBox> {
         let bounding_box = |annotated: &AnnotatedObject| {
             let edges = annotated.bounds();
             if edges.is_none() {
-                audit::count("object", "without a box, left out", || example(image));
+                audit.count("object", "without a box, left out", || example(image));
             }
             Some(BoundingBox {
                 class: annotated.label,
@@ -108,12 +113,12 @@ impl Annotation {
         self.objects.iter().filter_map(bounding_box).collect()
     }
 
-    fn regions(&self, image: &Path) -> Regions {
+    fn regions(&self, audit: &Audit, image: &Path) -> Regions {
         let region =
             |object: &AnnotatedObject| match object.edges.filter(|_| object.shapes.is_empty()) {
                 Some(edges) => {
                     let reason = "with a box and no outline, whose pixels are ignored";
-                    audit::count("object", reason, || example(image));
+                    audit.count("object", reason, || example(image));
                     Region {
                         class: None,
                         shapes: [Shape::rectangle(edges)].into(),

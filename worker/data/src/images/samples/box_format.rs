@@ -5,7 +5,7 @@ use convoy_common::spec::BoxFormat;
 
 use super::SampleList;
 use super::boxes::CoordinateUnit;
-use crate::files::audit;
+use crate::files::Files;
 use crate::images::decode;
 use crate::images::pixel_stats::spread_indexes;
 
@@ -78,16 +78,18 @@ pub(crate) fn guess(boxes: &[RawBox]) -> BoxFormatGuess {
 }
 
 /// Warns if boxes that were read in the default format fit their images better in another.
-pub(crate) fn check_default(list: &SampleList) {
-    let (fields, mut boxes) = (list.cells.len() / list.files.len(), Vec::new());
-    for index in spread_indexes(list.files.len(), MAX_IMAGES_MEASURED) {
+pub(crate) fn check_default(files: &Files, list: &SampleList) {
+    let (fields, mut boxes) = (list.cells.len() / list.images.len(), Vec::new());
+    for index in spread_indexes(list.images.len(), MAX_IMAGES_MEASURED) {
         let objects = list.cells[index * fields..][..fields]
             .iter()
             .flat_map(|cell| cell.boxes());
         let mut objects = objects
             .filter(|object| matches!(object.unit, CoordinateUnit::Pixels([0.0, 0.0])))
             .peekable();
-        let bytes = objects.peek().and_then(|_| list.files.read(index).ok());
+        let bytes = objects
+            .peek()
+            .and_then(|_| list.images.read(files, index).ok());
         if let Some(image) = bytes.and_then(|bytes| decode::decode(&bytes).ok()) {
             boxes.extend(
                 objects
@@ -102,7 +104,7 @@ pub(crate) fn check_default(list: &SampleList) {
     }
     let format = guess(&boxes).format;
     if format != BoxFormat::Xywh {
-        audit::warn(format!(
+        files.audit.warn(format!(
             "boxes are read as left, top, width and height, and fit their images better with data.labels.box_format = {}; check that with `convoy data show`",
             serde_json::json!(format)
         ));

@@ -7,7 +7,7 @@ use convoy_common::task::{Field, FieldKind, Task};
 
 use super::SampleList;
 use super::cells::{Cell, strip_zero_fraction};
-use crate::files::audit;
+use crate::files::Audit;
 use crate::images::error::{ImagesError, format_names, quote_truncated, unusable};
 use crate::images::lookup::to_nfc;
 
@@ -57,7 +57,12 @@ pub(crate) fn assign(
     let has_mask_files = !has_background && task.fields().any(|field| is_mask(&field.kind));
     Ok(
         match has_mask_files && indexes.is_empty() && known_classes.is_none() {
-            true => add_missing_background(classes.names, task, list.labels.has_explicit_layout),
+            true => add_missing_background(
+                &list.audit,
+                classes.names,
+                task,
+                list.labels.has_explicit_layout,
+            ),
             false => classes.names,
         },
     )
@@ -65,6 +70,7 @@ pub(crate) fn assign(
 
 /// Class lists for masks often omit the background.
 fn add_missing_background(
+    audit: &Audit,
     mut names: Vec<String>,
     task: &Task,
     has_explicit_layout: bool,
@@ -72,7 +78,7 @@ fn add_missing_background(
     let lacks_one =
         names.len() + 1 == task.classes as usize && !names.iter().any(|name| is_background(name));
     if let Some(first) = names.first().filter(|_| lacks_one) {
-        audit::warn(format!(
+        audit.warn(format!(
             "the list of classes has {} names, and the network {} classes: one name is missing, and {} is taken for class {}",
             names.len(),
             task.classes,

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::regions::Shape;
 use super::values::parse_number;
-use crate::files::audit;
+use crate::files::Audit;
 use crate::images::error::quote_truncated;
 use crate::images::recognition::names::split_words;
 
@@ -55,16 +55,16 @@ pub(crate) fn angle_key(value: &Value) -> Option<&str> {
 }
 
 /// Warns if `annotation` has an angle, because its boxes are read as axis-aligned.
-pub(crate) fn check(annotation: &Value, file: &Path) {
-    if let Some(key) = audit::is_active().then(|| angle_key(annotation)).flatten() {
-        report(key, file);
+pub(crate) fn check(audit: &Audit, annotation: &Value, file: &Path) {
+    if let Some(key) = audit.is_active().then(|| angle_key(annotation)).flatten() {
+        report(audit, key, file);
     }
 }
 
-pub(crate) fn report(key: &str, file: &Path) {
+pub(crate) fn report(audit: &Audit, key: &str, file: &Path) {
     let reason = format!(
         "with a rotation in {} that is not applied, since its unit and pivot are unknown (write the upright box around each rotated one, without the angle)",
         quote_truncated(key)
     );
-    audit::count("annotation", &reason, || format!("one in {file:?}"));
+    audit.count("annotation", &reason, || format!("one in {file:?}"));
 }

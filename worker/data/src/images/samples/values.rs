@@ -10,7 +10,7 @@ use super::boxes::CoordinateUnit;
 use super::cells::{Cell, strip_zero_fraction};
 use super::objects::{CLASS_KEYS, DEFAULT_CLASS, ObjectList};
 use super::{LabelInterner, rotation};
-use crate::files::audit;
+use crate::files::Files;
 use crate::images::error::quote_truncated;
 use crate::images::layouts::{label_studio, paired};
 use crate::images::lookup::FileLookup;
@@ -22,7 +22,8 @@ pub(crate) struct ValueReader<'a> {
     pub(crate) spec: &'a LabelsSpec,
     pub(crate) labels: &'a mut LabelInterner,
     /// Finds the files that cells refer to.
-    pub(crate) files: &'a mut FileLookup,
+    pub(crate) lookup: &'a mut FileLookup,
+    pub(crate) files: &'a Files,
 }
 
 impl ValueReader<'_> {
@@ -34,7 +35,7 @@ impl ValueReader<'_> {
             FieldKind::View => Cell::Missing,
             FieldKind::Class => Cell::Class(self.intern_label(value)?),
             FieldKind::Classes => Cell::Classes(self.parse_classes(value)?),
-            FieldKind::Image => Cell::File(self.files.find(&cell_text(value)?)?),
+            FieldKind::Image => Cell::File(self.lookup.find(&cell_text(value)?)?),
             FieldKind::Mask { .. } | FieldKind::Instances { .. } | FieldKind::Boxes { .. } => {
                 self.parse_objects(value, kind)?
             }
@@ -75,24 +76,25 @@ impl ValueReader<'_> {
         let parsed: Option<Value> = json_text.and_then(|text| serde_json::from_str(text).ok());
         let annotation = match parsed.as_ref().unwrap_or(value) {
             Value::Array(regions) if regions.iter().all(label_studio::is_region) => {
-                label_studio::parse_regions(regions, self.labels)?
+                label_studio::parse_regions(&self.files.audit, regions, self.labels)?
             }
             Value::Array(object_list) => self.parse_create_ml(object_list)?,
             Value::Object(_) => return Err(format!("it has no list `bbox`; {OBJECTS_HINT}")),
             name @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) => {
-                let name = self.files.find(&cell_text(name)?)?;
-                let path = self.files.folder.join(&name);
-                let cell = paired::read_label_file(&path, name, kind, self.spec, self.labels);
+                let name = self.lookup.find(&cell_text(name)?)?;
+                let path = self.lookup.folder.join(&name);
+                let cell =
+                    paired::read_label_file(self.files, &path, name, kind, self.spec, self.labels);
                 return cell.map_err(|error| error.to_string());
             }
         };
-        annotation.to_cell(kind, &self.labels.file)
+        annotation.to_cell(&self.files.audit, kind, &self.labels.file)
     }
 
     /// Apple's Create ML format gives the centre and size of each box.
     fn parse_create_ml(&mut self, objects: &[Value]) -> Result<Annotation, String> {
         let object = |object: &Value| {
-            rotation::check(object, &self.labels.file);
+            rotation::check(&self.files.audit, object, &self.labels.file);
             let numbers =
                 ["x", "y", "width", "height"].map(|key| object["coordinates"][key].as_f64());
             let [Some(x), Some(y), Some(width), Some(height)] = numbers else {
@@ -117,14 +119,14 @@ impl ValueReader<'_> {
         object_list: &ObjectList,
         kind: &FieldKind,
     ) -> Result<Cell, String> {
-        rotation::check(&object_list.0, &self.labels.file);
+        rotation::check(&self.files.audit, &object_list.0, &self.labels.file);
         let (boxes, default_class) = (
             object_list.boxes().unwrap_or_default(),
             Value::from(DEFAULT_CLASS),
         );
         let classes = object_list.list(&CLASS_KEYS).unwrap_or_else(|| {
             let reason = "with boxes and no list `category` or `label`, so with one class";
-            audit::count("row", reason, || {
+            self.files.audit.count("row", reason, || {
                 quote_truncated(&object_list.0.to_string())
             });
             vec![&default_class; boxes.len()]
@@ -157,7 +159,7 @@ impl ValueReader<'_> {
                 Deserialize::deserialize(&object_list.0["image_size"]).unwrap_or_default(),
             ),
         };
-        Annotation::new(unit, annotated?).to_cell(kind, &self.labels.file)
+        Annotation::new(unit, annotated?).to_cell(&self.files.audit, kind, &self.labels.file)
     }
 
     /// Parses a multi-label cell: either a list of the classes present, or a flag for each class.
@@ -188,7 +190,7 @@ impl ValueReader<'_> {
                 .collect();
         }
         if items.len() > 2 && items.iter().all(is_binary_flag) {
-            audit::reject_if_strict(format!(
+            self.files.audit.reject_if_strict(format!(
                 "{} is read as the classes 0 and 1; if it has a mark for each class, set data.labels.multi_hot = true",
                 quote_truncated(&value.to_string())
             ))?;

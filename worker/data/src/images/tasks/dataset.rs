@@ -15,12 +15,11 @@ use crate::error::DataError;
 use crate::files::Files;
 use crate::images::cache::ImageCache;
 use crate::images::dataset::decode_file;
-use crate::images::decode;
 use crate::images::error::{Defect, ImagesError};
-use crate::images::jpeg;
 use crate::images::samples::boxes;
 use crate::images::samples::cells::Cell;
 use crate::images::view::{DecodePurpose, DecodedImage, InverseTransform, Placement, View};
+use crate::images::{decode, jpeg};
 use crate::sample_rng::SampleRng;
 use crate::transform::Transform;
 
@@ -42,7 +41,7 @@ impl TaskDataset {
     /// The path of a sample's image. For tasks without images, its table and line number.
     #[must_use]
     pub fn file(&self, index: usize) -> PathBuf {
-        self.samples.files.path(index)
+        self.samples.images.path(index)
     }
 
     /// Normalises a sample's pixels for the network.
@@ -70,8 +69,7 @@ impl TaskDataset {
     ) -> Result<Vec<f32>, ImagesError> {
         let cell = &self.samples.cells(index)[self.task.inputs.len() + target];
         let (kind, placement) = (&self.task.targets[target].kind, Placement::identity(size));
-        self.source
-            .scope(|| self.field_values(index, kind, cell, &placement))
+        self.field_values(index, kind, cell, &placement)
     }
 
     pub(crate) fn image(&self, index: usize) -> Result<RgbImage, ImagesError> {
@@ -93,7 +91,7 @@ impl TaskDataset {
             true => Ok(RgbImage::new(1, 1).into()),
             false => decode_file(
                 &self.file(index),
-                self.source.scope(|| self.samples.files.read(index)),
+                self.samples.images.read(&self.source, index),
                 |bytes| self.view.decode(bytes, purpose),
             ),
         }
@@ -167,7 +165,7 @@ impl TaskDataset {
             }
             Cell::File(name) => {
                 let path = self.samples.folder.join(name);
-                let bytes = decode::read(&path);
+                let bytes = decode::read(&self.source, &path);
                 if *kind == FieldKind::Image {
                     let render = |bytes: &[u8]| {
                         self.view.render_paired(
@@ -219,7 +217,7 @@ impl TaskDataset {
 
 impl Dataset for TaskDataset {
     fn len(&self) -> usize {
-        self.samples.files.len()
+        self.samples.images.len()
     }
 
     fn shape(&self) -> ImageShape {
@@ -231,7 +229,7 @@ impl Dataset for TaskDataset {
     }
 
     fn is_truncated(&self, index: usize) -> bool {
-        let read = || self.source.scope(|| self.samples.files.read(index));
+        let read = || self.samples.images.read(&self.source, index);
         !self.task.without_image && read().is_ok_and(|bytes| jpeg::lacks_blocks(&bytes))
     }
 
@@ -254,7 +252,7 @@ impl Dataset for TaskDataset {
                 samples: self.len(),
             });
         }
-        match self.source.scope(|| self.sample(index, rng)) {
+        match self.sample(index, rng) {
             Err(error @ ImagesError::Broken { .. }) if self.on_broken == OnBroken::Skip => {
                 tracing::warn!(%error, "left out");
                 Ok(self.skipped_sample())
@@ -274,7 +272,7 @@ impl Dataset for TaskDataset {
     fn for_each_file(&self, visit: &mut dyn FnMut(&Path)) {
         let visit = &mut self.source.outside_archives(visit);
         if !self.task.without_image {
-            self.samples.files.for_each_file(visit);
+            self.samples.images.for_each_file(visit);
         }
         for cell in (0..self.len()).flat_map(|index| self.samples.cells(index)) {
             if let Cell::File(name) = cell {
@@ -286,7 +284,7 @@ impl Dataset for TaskDataset {
     /// Hashes the file names and cells, without reading images or masks.
     fn index_hash(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key("convoy 2026 samples with fields v1");
-        self.samples.files.hash(&mut hasher);
+        self.samples.images.hash(&mut hasher);
         for index in 0..self.len() {
             self.samples
                 .cells(index)

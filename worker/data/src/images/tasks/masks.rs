@@ -12,7 +12,7 @@ use convoy_common::spec::{Colour, MasksSpec};
 use convoy_common::task::{Field, FieldKind, MISSING, Task};
 
 use super::samples::Samples;
-use crate::files::audit;
+use crate::files::Files;
 use crate::images::decode::read;
 use crate::images::error::{Defect, ImagesError, unusable};
 use crate::images::samples::cells::Cell;
@@ -234,7 +234,12 @@ fn format_list(items: impl ExactSizeIterator<Item = impl Display>) -> String {
 
 /// Rejects mask settings that don't fit the network, and samples masks to catch those that would be
 /// silently misread.
-pub(super) fn check(samples: &Samples, task: &Task, spec: &MasksSpec) -> Result<(), ImagesError> {
+pub(super) fn check(
+    files: &Files,
+    samples: &Samples,
+    task: &Task,
+    spec: &MasksSpec,
+) -> Result<(), ImagesError> {
     let spec_classes = spec.palette.len().max(spec.levels.len());
     let spec_classes = if spec.threshold.is_some() {
         2
@@ -256,15 +261,15 @@ pub(super) fn check(samples: &Samples, task: &Task, spec: &MasksSpec) -> Result<
         if spec_classes > 0 {
             continue;
         }
-        let count = samples.files.len();
+        let count = samples.images.len();
         let sampled = (0..count).step_by(count.div_ceil(MAX_MASKS_SAMPLED));
-        let files = sampled.filter_map(|sample| {
+        let masks = sampled.filter_map(|sample| {
             let Cell::File(name) = &samples.cells(sample)[index] else {
                 return None;
             };
-            MaskFile::decode(&read(&samples.folder.join(name)).ok()?).ok()
+            MaskFile::decode(&read(files, &samples.folder.join(name)).ok()?).ok()
         });
-        if *ignore == Some(WHITE) && is_black_and_white(files.clone(), spec.alpha) {
+        if *ignore == Some(WHITE) && is_black_and_white(masks.clone(), spec.alpha) {
             let two_classes = match task.is_built_in {
                 true => "set model.classes = 2 without model.ignore_index",
                 false => "declare \"ignore\": None and export the network with --classes 2",
@@ -274,8 +279,10 @@ pub(super) fn check(samples: &Samples, task: &Task, spec: &MasksSpec) -> Result<
             );
             return Err(unusable(&samples.folder, reason));
         }
-        if audit::is_active() && !spec.alpha {
-            MaskHistogram::new(files).warnings().for_each(audit::warn);
+        if files.audit.is_active() && !spec.alpha {
+            MaskHistogram::new(masks)
+                .warnings()
+                .for_each(|warning| files.audit.warn(warning));
         }
     }
     Ok(())

@@ -18,7 +18,7 @@ use crate::images::samples::values::check_length;
 
 pub(crate) struct Samples {
     /// The listing's label holds each image's row index in `cells`.
-    pub(super) files: Listing,
+    pub(super) images: Listing,
     /// The base folder of the files that cells refer to.
     pub(super) folder: PathBuf,
     /// One row per sample. Shared by all splits that were taken from the same list.
@@ -50,7 +50,7 @@ impl Samples {
         for (index, (field, cell)) in task.fields().cycle().zip(&list.cells).enumerate() {
             if let (FieldKind::Boxes { length, .. }, Cell::Boxes(boxes)) = (&field.kind, cell) {
                 check_length(boxes.len(), *length, "boxes").map_err(|reason| {
-                    let image = list.files.path(index / field_count);
+                    let image = list.images.path(index / field_count);
                     let reason = match task.is_built_in {
                         true => format!(
                             "it has {} boxes, and model.max_boxes is {length}; raise that key",
@@ -63,7 +63,7 @@ impl Samples {
             }
         }
         let samples = Self {
-            files: list.files.with_labels(0..),
+            images: list.images.with_labels(0..),
             folder: list.folder,
             cells: list.cells.into(),
             field_count,
@@ -72,15 +72,15 @@ impl Samples {
     }
 
     pub(super) fn cells(&self, index: usize) -> &[Cell] {
-        &self.cells[self.files.label(index) as usize * self.field_count..][..self.field_count]
+        &self.cells[self.images.label(index) as usize * self.field_count..][..self.field_count]
     }
 
     /// See [`Listing::split`].
     pub(super) fn split(&self, shares: Range<f64>) -> (Self, Self) {
-        let (rest, selected) = self.files.split(shares);
+        let (rest, selected) = self.images.split(shares);
         [rest, selected]
-            .map(|files| Self {
-                files,
+            .map(|images| Self {
+                images,
                 folder: self.folder.clone(),
                 cells: Arc::clone(&self.cells),
                 field_count: self.field_count,
@@ -98,12 +98,12 @@ impl Samples {
             .targets
             .iter()
             .all(|field| field.kind != FieldKind::View);
-        has_targets && !task.targets.is_empty() && (0..self.files.len()).all(lacks_targets)
+        has_targets && !task.targets.is_empty() && (0..self.images.len()).all(lacks_targets)
     }
 
     /// Notes for the user about data that is valid but may be a mistake.
     pub(super) fn notes(&self, task: &Task) -> Vec<String> {
-        let total = self.files.len();
+        let total = self.images.len();
         let count = |field: usize, predicate: fn(&Cell) -> bool| {
             (0..total)
                 .filter(|index| predicate(&self.cells(*index)[field]))
@@ -133,7 +133,8 @@ impl Samples {
             ));
         }
         if task.inputs.is_empty() {
-            let files: BTreeSet<PathBuf> = (0..total).map(|index| self.files.path(index)).collect();
+            let files: BTreeSet<PathBuf> =
+                (0..total).map(|index| self.images.path(index)).collect();
             notes.push((
                 total - files.len(),
                 "repeat the image of another: all labels of an image belong into one row"

@@ -15,7 +15,7 @@ use crate::{Dataset, Sample, SampleRng};
 const SOURCE_SIZE: (u32, u32) = (80, 40);
 const INPUT_SHAPE: [usize; 3] = [3, 20, 40];
 
-struct Fixture(TempDir);
+struct Fixture(TempDir, Files);
 
 fn is_object(x: u32, y: u32) -> bool {
     (20..50).contains(&x) && (10..26).contains(&y)
@@ -24,7 +24,7 @@ fn is_object(x: u32, y: u32) -> bool {
 impl Fixture {
     /// Writes the named images, each with the same white rectangle.
     fn new(images: &[&str]) -> Self {
-        let fixture = Self(TempDir::new().unwrap());
+        let fixture = Self(TempDir::new().unwrap(), Files::default());
         let image = RgbImage::from_fn(SOURCE_SIZE.0, SOURCE_SIZE.1, |x, y| {
             Rgb([255 * u8::from(is_object(x, y)); 3])
         });
@@ -66,6 +66,7 @@ impl Fixture {
         };
         let files = DataFiles::Images(ImagesSpec::new(self.path(train), Some(self.path(train))));
         Ok(open(
+            &self.1,
             &DataSpec {
                 files,
                 mean: vec![0.0; 3],
@@ -431,9 +432,7 @@ fn table_with_only_empty_targets_is_rejected() {
     let fixture =
         Fixture::new(&["a.png", "b.png"]).with_text("a.csv", "file_name,size\na.png,\nb.png,\n");
     let size = json!({"name": "size", "kind": "numbers", "length": 1});
-    let strict = crate::Files::default().strict(true);
-    let error = strict
-        .scope(|| fixture.target_values("a.csv", size))
-        .unwrap_err();
+    let strict = Fixture(fixture.0, Files::default().strict(true));
+    let error = strict.target_values("a.csv", size).unwrap_err();
     assert!(error.contains("no sample has a target"), "{error}");
 }

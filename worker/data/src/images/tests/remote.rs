@@ -10,7 +10,8 @@ use std::thread;
 use convoy_stores::Environment;
 
 use super::packed::{MANIFEST, TABLE, from_hex};
-use crate::{ImagesError, RemoteFiles, remote_files_with};
+use crate::ImagesError;
+use crate::images::remote::{RemoteFiles, remote_files};
 
 type Files = BTreeMap<&'static str, Vec<u8>>;
 
@@ -128,7 +129,11 @@ impl MockServer {
         ];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let address = address.replace("web:", &format!("{}/bucket/", self.address));
-        remote_files_with(&address, &Environment::from_variables(variables))
+        remote_files(
+            &crate::Files::default(),
+            &address,
+            &Environment::from_variables(variables),
+        )
     }
 
     fn take_requests(&self) -> Vec<(String, String)> {

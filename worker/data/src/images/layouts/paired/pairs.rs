@@ -8,8 +8,6 @@ use convoy_common::spec::{DataLayout, LabelsSpec};
 use convoy_common::task::FieldKind;
 
 use super::groups::{FileType, Pair, pairs};
-use crate::files;
-use crate::images::decode;
 use crate::images::layouts::{
     field_aliases, is_mask, labelme, main_target, takes_only_classes, voc, yolo,
 };
@@ -20,7 +18,7 @@ use crate::images::recognition::names::{
 };
 use crate::images::recognition::{AnnotationContent, DatasetPart, Survey, TaskFit, sample_evenly};
 use crate::images::sheet::{self, column_name};
-use crate::images::stray_masks;
+use crate::images::{decode, stray_masks};
 
 /// Label files read per part to detect their format.
 const MAX_SAMPLED_TEXTS: usize = 64;
@@ -105,12 +103,15 @@ fn build_part(survey: &Survey<'_>, pairs: &[Pair<'_>]) -> Option<DatasetPart> {
         let sampled = sample_evenly(&files, MAX_SAMPLED_TEXTS);
         let sampled = sampled.map(|file| survey.root.join(file));
         let is_small = |file: &PathBuf| {
-            files::stream(file).is_ok_and(|(_, bytes)| bytes <= MAX_LABEL_FILE_BYTES)
+            survey
+                .files
+                .stream(file)
+                .is_ok_and(|(_, bytes)| bytes <= MAX_LABEL_FILE_BYTES)
         };
         Vec::from_iter(
             sampled
                 .filter(is_small)
-                .filter_map(|file| sheet::read_text(&file).ok()),
+                .filter_map(|file| sheet::read_text(survey.files, &file).ok()),
         )
     };
     let (layout, content) = match pairs[0].file_type {
@@ -175,7 +176,9 @@ fn with_masks(survey: &Survey<'_>, mut part: DatasetPart) -> Option<DatasetPart>
             || (part.path.starts_with(labels) && super::label_stem(&pattern, file).is_none())
     });
     let are_masks = |files: &[PathBuf]| {
-        stray_masks::are_masks(files, |file| decode::read(&survey.root.join(file)))
+        stray_masks::are_masks(files, |file| {
+            decode::read(survey.files, &survey.root.join(file))
+        })
     };
     let is_mask_by_content = || {
         are_masks(&part.masks)

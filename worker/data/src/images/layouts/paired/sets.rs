@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use convoy_common::spec::DataLayout;
 
 use super::{image_subfolder, is_image_folder, remove_masks, shared_name};
-use crate::files;
+use crate::files::Files;
 use crate::images::error::{ImagesError, unusable};
 use crate::images::folders::{entries, has_extension, images_within, is_junk_name};
 use crate::images::layouts::{SplitRequest, yolo};
@@ -38,11 +38,15 @@ impl ImageSet {
 
     /// For each of `names` that exists next to the image folder, the parallel path: `masks/train`
     /// for `images/train`.
-    pub(super) fn folders_named(&self, names: &[String]) -> Result<Vec<PathBuf>, ImagesError> {
+    pub(super) fn folders_named(
+        &self,
+        files: &Files,
+        names: &[String],
+    ) -> Result<Vec<PathBuf>, ImagesError> {
         let relative = self
             .image_root()
             .and_then(|image_root| self.images.strip_prefix(image_root).ok());
-        let siblings = entries(&Path::new(".").join(self.root()))?.folders;
+        let siblings = entries(files, &Path::new(".").join(self.root()))?.folders;
         let find_sibling = |name: &String| {
             let mut siblings = siblings.iter();
             let folder =
@@ -67,7 +71,7 @@ pub(crate) fn sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesEr
     if yolo::is_config(path) {
         return yolo::image_sets(request);
     }
-    if files::is_file(path)
+    if request.files.is_file(path)
         && !has_extension(
             path,
             &["txt", "csv", "tsv", "jsonl", "ndjson", "json", "parquet"],
@@ -78,19 +82,20 @@ pub(crate) fn sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesEr
             vec![path.file_name().unwrap_or_default().into()],
         )]);
     }
-    if files::is_file(path) {
-        let images = request
-            .images
-            .map_or_else(|| images_near(path), |images| Ok(images.into()))?;
+    if request.files.is_file(path) {
+        let images = request.images.map_or_else(
+            || images_near(request.files, path),
+            |images| Ok(images.into()),
+        )?;
         return Ok(vec![set(&images, request.listed_images(&images)?)]);
     }
-    if !files::is_dir(path) {
+    if !request.files.is_dir(path) {
         let labels_for = |capture: &str| {
             Some(PathBuf::from(
                 request.labels?.to_string_lossy().replacen('*', capture, 1),
             ))
         };
-        let mut folders = matching_folders(path)?;
+        let mut folders = matching_folders(request.files, path)?;
         // The pattern may also match the mask folders.
         let masks = folders
             .iter()
@@ -103,7 +108,7 @@ pub(crate) fn sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesEr
     }
     let is_guessed = labels.is_none() && request.spec.layout != Some(DataLayout::Labelme);
     let inner = if is_guessed {
-        image_subfolder(path)?
+        image_subfolder(request.files, path)?
     } else {
         None
     };
@@ -115,11 +120,11 @@ pub(crate) fn sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesEr
 }
 
 /// Finds the image folder for a Pascal VOC list such as `ImageSets/Main/train.txt`.
-fn images_near(list: &Path) -> Result<PathBuf, ImagesError> {
+fn images_near(files: &Files, list: &Path) -> Result<PathBuf, ImagesError> {
     let list_folder = Path::new(".").join(list).with_file_name("");
     let images = ["", "..", "../.."]
         .iter()
-        .find_map(|up| image_subfolder(&list_folder.join(up)).ok()?);
+        .find_map(|up| image_subfolder(files, &list_folder.join(up)).ok()?);
     images.ok_or_else(|| {
         let reason = "there is no folder \"JPEGImages\" or \"images\" beside it, or up to two folders above; name the folder of its images in data.train_images or data.test_images";
         unusable(list, reason)
@@ -144,7 +149,7 @@ fn folder_set(
             .as_ref()
             .is_none_or(|name| shared_name(name, &stem(file)).is_some())
     };
-    let mut files = images_within(&images)?;
+    let mut files = images_within(request.files, &images)?;
     files.retain(|file| matches_pattern(file) && !is_mask(file));
     if let Some(pattern) = spec.label_name.as_ref().filter(|_| is_beside) {
         remove_masks(pattern, &mut files);
@@ -158,7 +163,7 @@ fn folder_set(
 
 /// Expands a path with a `*` in one component. Returns `(text matched by the *, path)` for each
 /// folder or archive.
-fn matching_folders(pattern: &Path) -> Result<Vec<(String, PathBuf)>, ImagesError> {
+fn matching_folders(files: &Files, pattern: &Path) -> Result<Vec<(String, PathBuf)>, ImagesError> {
     let has_star = |ancestor: &&Path| {
         ancestor
             .file_name()
@@ -175,16 +180,18 @@ fn matching_folders(pattern: &Path) -> Result<Vec<(String, PathBuf)>, ImagesErro
     let keep = |entry: &Path, _| {
         matches_pattern(&name, &entry.to_string_lossy()) && !is_junk_name(&entry.to_string_lossy())
     };
-    let mut names = files::entries(folder, keep).map_err(ImagesError::io(folder))?;
+    let mut names = files
+        .entries(folder, keep)
+        .map_err(ImagesError::io(folder))?;
     names.sort_unstable();
     let mut matches = Vec::new();
     for (entry, _) in names {
         let path: PathBuf = folder.join(&entry).join(rest).components().collect();
-        crate::images::resolved::check_archive(&path)?;
+        files.check_archive(&path)?;
         let capture = wildcard_match(&name, &entry.to_string_lossy()).map(str::to_owned);
         matches.extend(
             capture
-                .filter(|_| files::is_dir(&path))
+                .filter(|_| files.is_dir(&path))
                 .map(|capture| (capture, path)),
         );
     }

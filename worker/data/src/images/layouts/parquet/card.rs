@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::{Table, catch_reader_panic};
-use crate::files::{self, audit};
+use crate::files::Files;
 use crate::images::error::quote_truncated;
 use crate::images::folders::{all_files, has_extension};
 use crate::images::layouts::yolo::yaml::{self, Node};
@@ -17,23 +17,25 @@ use crate::images::sheet;
 const MAX_LEVELS_UP: usize = 3;
 
 /// Warns about each split near `shard` whose row count differs from the card's.
-pub(super) fn check(shard: &Path) {
-    if !audit::is_active() {
+pub(super) fn check(files: &Files, shard: &Path) {
+    if !files.audit.is_active() {
         return;
     }
     let folders = shard.ancestors().skip(1).take(MAX_LEVELS_UP);
     let mut cards = folders.map(|folder| folder.join("README.md"));
-    if let Some(card) = cards.find(|card| files::is_file(card))
-        && let Some(warnings) = audit::unrecorded(|| differences(&card, shard))
+    if let Some(card) = cards.find(|card| files.is_file(card))
+        && let Some(warnings) = differences(&files.unaudited(), &card, shard)
     {
-        audit::mark_used(&card);
-        warnings.into_iter().for_each(audit::warn);
+        files.audit.mark_used(&card);
+        for warning in warnings {
+            files.audit.warn(warning);
+        }
     }
 }
 
 /// Returns one warning per mismatched split, or `None` if the card does not cover `shard`.
-fn differences(card: &Path, shard: &Path) -> Option<Vec<String>> {
-    let declared = declared_rows(card, shard.strip_prefix(parent(card)).ok()?)?;
+fn differences(files: &Files, card: &Path, shard: &Path) -> Option<Vec<String>> {
+    let declared = declared_rows(files, card, shard.strip_prefix(parent(card)).ok()?)?;
     let split_of = |file: &Path| {
         let path = file.to_string_lossy();
         let by_name = path
@@ -51,12 +53,14 @@ fn differences(card: &Path, shard: &Path) -> Option<Vec<String>> {
         folder = parent(folder);
     }
     split_of(shard.strip_prefix(folder).ok()?)?;
-    let mut tables = all_files(folder).ok()?;
+    let mut tables = all_files(files, folder).ok()?;
     tables.retain(|file| has_extension(file, &["parquet"]));
     let difference = |(split, expected): (&String, &usize)| {
         let split_files = tables.iter().filter(|file| split_of(file) == Some(split));
         let rows = split_files.flat_map(|file| {
-            catch_reader_panic(file, || Ok(Table::open(&folder.join(file))?.row_count()))
+            catch_reader_panic(file, || {
+                Ok(Table::open(files, &folder.join(file))?.row_count())
+            })
         });
         let (rows, split) = (rows.fold(0, usize::saturating_add), quote_truncated(split));
         (rows != *expected).then(|| format!("{card:?} declares {expected} rows for the split {split}, and the files have {rows}; fetch the split again, or correct num_examples"))
@@ -66,8 +70,8 @@ fn differences(card: &Path, shard: &Path) -> Option<Vec<String>> {
 
 /// The declared row count of each split. With several configurations, uses the one whose folder
 /// contains `shard`.
-fn declared_rows(card: &Path, shard: &Path) -> Option<BTreeMap<String, usize>> {
-    let card = sheet::read_text(card).ok()?;
+fn declared_rows(files: &Files, card: &Path, shard: &Path) -> Option<BTreeMap<String, usize>> {
+    let card = sheet::read_text(files, card).ok()?;
     let (front_matter, _) = card.strip_prefix("---")?.split_once("\n---")?;
     let (nodes, root) = yaml::parse_document(front_matter, None).ok()?;
     let text = |map: &Node, key| map.get(key, &nodes)?.text.as_deref();

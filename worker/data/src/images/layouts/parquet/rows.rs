@@ -8,7 +8,6 @@ use parquet::schema::types::Type as Schema;
 use serde_json::Value;
 
 use super::{ColumnTypes, Table, archive_entry_name};
-use crate::files;
 use crate::images::error::ImagesError;
 use crate::images::lookup::file_name;
 use crate::images::sheet::column_name;
@@ -86,7 +85,10 @@ impl Table {
     /// Validates the counts in the footer, since memory is allocated based on them.
     fn check_counts(&self) -> Result<(), ImagesError> {
         let rows = self.row_count();
-        let (_, bytes) = files::stream(&self.path).map_err(ImagesError::io(&self.path))?;
+        let (_, bytes) = self
+            .files
+            .stream(&self.path)
+            .map_err(ImagesError::io(&self.path))?;
         if rows > MAX_VALUES {
             return Err(self.error(format!(
                 "it has {rows} rows, of at most {MAX_VALUES}: split it"
@@ -130,7 +132,7 @@ impl Table {
         let rows = self.reader.get_row_iter(Some(projection.build()?))?;
         rows.take(self.row_count())
             .map(|row| {
-                files::report_progress()?;
+                self.files.report_progress()?;
                 Ok(row?.to_json_value()[field.name()].take())
             })
             .collect()

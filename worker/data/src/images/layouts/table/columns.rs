@@ -4,7 +4,7 @@ use convoy_common::spec::{BoxFormat, LabelsSpec, RunOrder};
 use convoy_common::task::{Field, FieldKind};
 use serde_json::Value;
 
-use crate::files::audit;
+use crate::files::Audit;
 use crate::images::error::{ImagesError, line_error, quote_truncated};
 use crate::images::layouts::{SplitRequest, field_aliases, is_mask, takes_only_classes};
 use crate::images::recognition::names::has_label_word;
@@ -195,7 +195,11 @@ impl FieldColumns {
     ) -> Result<Cell, String> {
         let cell = match self {
             Self::None => return Ok(Cell::Missing),
-            Self::Verbatim(name) => Cell::Class(reader.labels.add(&verbatim_label(row, name)?)),
+            Self::Verbatim(name) => Cell::Class(reader.labels.add(&verbatim_label(
+                &reader.files.audit,
+                row,
+                name,
+            )?)),
             Self::Single(name)
                 if row[name].is_null() && is_input && matches!(kind, FieldKind::Text { .. }) =>
             {
@@ -203,7 +207,7 @@ impl FieldColumns {
             }
             Self::Single(name) => reader.parse_cell(&row[name], kind)?,
             Self::AmbiguousNumber(name) => {
-                check_thousands(&row[name])?;
+                check_thousands(&reader.files.audit, &row[name])?;
                 reader.parse_cell(&row[name], kind)?
             }
             Self::PerClass(names) if *kind == FieldKind::Class => {
@@ -224,7 +228,7 @@ impl FieldColumns {
                     .as_ref()
                     .is_none_or(|list| rotation::angle_key(&list.0).is_none())
                 {
-                    rotation::check(row, &reader.labels.file);
+                    rotation::check(&reader.files.audit, row, &reader.labels.file);
                 }
                 if let Some(object_list) = object_list {
                     return reader.parse_object_list(&object_list, kind);
@@ -255,19 +259,19 @@ pub(crate) fn check_complete(cell: &Cell, kind: &FieldKind, is_input: bool) -> R
     }
 }
 
-fn verbatim_label(row: &Value, column: &str) -> Result<String, String> {
+fn verbatim_label(audit: &Audit, row: &Value, column: &str) -> Result<String, String> {
     if let Some(label) = scalar(&row[column]) {
         return Ok(label);
     }
     let fallback = LABEL_COLUMNS.iter().find_map(|name| scalar(&row[*name]));
     let reason = "there is no label; with data.layout = \"table\", such rows are left out";
-    audit::reject_if_strict(reason)?;
+    audit.reject_if_strict(reason)?;
     Ok(fallback.ok_or(reason)?)
 }
 
-fn check_thousands(value: &Value) -> Result<(), String> {
+fn check_thousands(audit: &Audit, value: &Value) -> Result<(), String> {
     match value.as_str().filter(|text| has_thousands_separators(text)) {
-        Some(text) => audit::reject_if_strict(format!(
+        Some(text) => audit.reject_if_strict(format!(
             "the comma in {} may group thousands or begin a fraction; set data.labels.decimal_mark to \"point\" or \"comma\"",
             quote_truncated(text)
         )),
@@ -324,7 +328,7 @@ fn object_cell(
         true => CoordinateUnit::Normalized,
         false => CoordinateUnit::Pixels([0.0; 2]),
     };
-    Annotation::new(unit, objects).to_cell(kind, &reader.labels.file)
+    Annotation::new(unit, objects).to_cell(&reader.files.audit, kind, &reader.labels.file)
 }
 
 /// Parses a box's coordinates from one or four columns. Returns `None` if all are missing.

@@ -8,7 +8,6 @@ use serde_json::Value;
 use super::columns::FieldColumns;
 use super::guess;
 use super::profile::TableProfile;
-use crate::files::audit;
 use crate::images::error::{ImagesError, format_names, quote_truncated, unusable};
 use crate::images::layouts::{SplitRequest, parquet};
 use crate::images::recognition::names::quote_path;
@@ -70,7 +69,7 @@ pub(super) fn prepare_shard(
         == image_column;
     let unused = Vec::from_iter(images.iter().filter(|name| !used.contains(name)).cloned());
     if let Some(used_column) = image_column.filter(|_| !unused.is_empty() && !is_explicit) {
-        audit::warn(format!(
+        request.files.audit.warn(format!(
             "images come from the column {}, and those in {} are not used; data.labels.image_column chooses",
             quote_truncated(used_column),
             format_names(&unused)
@@ -83,7 +82,9 @@ pub(super) fn prepare_shard(
         list.start_shard(&sheet.path, names.map_or(&[], Vec::as_slice));
     }
     let last = images.iter().rposition(|name| used.contains(name));
-    last.map_or(Ok(()), |last| parquet::unpack(&sheet.path, last + 1))
+    last.map_or(Ok(()), |last| {
+        parquet::unpack(request.files, &sheet.path, last + 1)
+    })
 }
 
 pub(super) fn image_path(cell: &Value) -> Result<PathBuf, &'static str> {

@@ -28,8 +28,14 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let is_table = |path: &&Path| {
         let file = survey.root.join(path);
         match has_extension(path, &["json"]) {
-            true => is_list_of_objects(&coco::read_head(&file)) && !label_studio::is_export(&file),
-            false => !has_extension(path, &["parquet"]) || !parquet::have_embedded_images(&[file]),
+            true => {
+                is_list_of_objects(&coco::read_head(survey.files, &file))
+                    && !label_studio::is_export(survey.files, &file)
+            }
+            false => {
+                !has_extension(path, &["parquet"])
+                    || !parquet::have_embedded_images(survey.files, &[file])
+            }
         }
     };
     let tables = survey.documents(&extensions).into_iter().filter(is_table);
@@ -204,7 +210,13 @@ fn locate_files(
     }
     // The images only need to be inspected for masks and boxes.
     if part.fit < TaskFit::LastResort && !takes_only_classes(survey.task) {
-        let unpack = |shard| parquet::unpack(&survey.root.join(shard), table.types.images.len());
+        let unpack = |shard| {
+            parquet::unpack(
+                survey.files,
+                &survey.root.join(shard),
+                table.types.images.len(),
+            )
+        };
         survey.ok_or_record(&table.path, table.shards.iter().try_for_each(unpack))?;
         [part.examples, part.masks] = [images.unwrap_or_default(), masks]
             .map(|names| names.iter().map(|name| folder.join(name)).collect());

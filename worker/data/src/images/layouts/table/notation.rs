@@ -110,7 +110,7 @@ pub(super) fn guess_object_list_format(
     }));
     let mut boxes = Vec::new();
     for (object_list, image) in sample_evenly(&pairs, MAX_IMAGES_MEASURED) {
-        let bytes = decode::read(&survey.root.join(image)).unwrap_or_default();
+        let bytes = decode::read(survey.files, &survey.root.join(image)).unwrap_or_default();
         let size = decode::decode(&bytes).ok().map(|image| image.dimensions());
         let areas = object_list.list(&["area"]).unwrap_or_default();
         boxes.extend(

@@ -82,14 +82,14 @@ impl TableProfile {
     /// `path` is relative to the survey's root.
     pub(super) fn read(survey: &Survey<'_>, path: &Path) -> Result<Self, ImagesError> {
         let file = survey.root.join(path);
-        let mut sheet = Sheet::open(&file, true)?;
+        let mut sheet = Sheet::open(survey.files, &file, true)?;
         let is_file = |name: &String| {
             let is_id = !name.bytes().all(|byte| byte.is_ascii_alphabetic()) && name.len() > 2;
             is_image(Path::new(name)) || (is_id && !survey.index().matches(name).is_empty())
         };
         let has_header = !sheet.header.iter().take(2).any(is_file);
         if !has_header {
-            sheet = Sheet::open(&file, false)?;
+            sheet = Sheet::open(survey.files, &file, false)?;
         }
         let mut rows = StreamSampler::default();
         sheet.for_each_row(&mut |_, row| {
@@ -116,7 +116,7 @@ impl TableProfile {
     ) -> Result<Self, ImagesError> {
         let (mut table, mut rows) = (Self::default(), StreamSampler::default());
         for shard in shards {
-            let sheet = Sheet::open(&survey.root.join(shard), true)?;
+            let sheet = Sheet::open(survey.files, &survey.root.join(shard), true)?;
             sheet.for_each_row(&mut |_, row| {
                 rows.offer(|| row.clone());
                 Ok(())

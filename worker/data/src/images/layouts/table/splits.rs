@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::files::audit;
 use crate::images::error::{format_names, quote_truncated};
 use crate::images::layouts::SplitRequest;
 use crate::images::recognition::names::{SplitRole, split_words};
@@ -67,7 +66,7 @@ impl UnusedColumns {
                     quote_truncated(&column),
                     format_names(&Vec::from_iter(values)),
                 );
-                audit::warn(format!(
+                request.files.audit.warn(format!(
                     "the column {column} may name splits ({values}) and is not used; to keep them, set data.labels.split_column = {column}, select values with data.labels.train_subset and test_subset (several as \"0|1\"), and replace data.test_share by data.test and test_images with the values of data.train and train_images"
                 ));
             }

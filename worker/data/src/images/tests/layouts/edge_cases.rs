@@ -10,6 +10,7 @@ use super::writers::{self, POLYGON};
 use super::{
     Files, HEIGHT, ImagesSpec, LayoutChoices, Target, TestDataset, WIDTH, fs, with_dataset,
 };
+use crate::files::Audit;
 use crate::images::layouts::label_studio;
 use crate::images::samples::SampleList;
 use crate::images::samples::cells::Cell;
@@ -318,9 +319,13 @@ fn brush_masks_of_label_studio_are_read() {
         std::path::Path::new("a"),
         FieldKind::Instances { ignore: None },
     );
-    let annotation =
-        label_studio::parse_regions(&[result], &mut SampleList::new(path, path, true).labels);
-    let Ok(Cell::Regions(regions)) = annotation.unwrap().to_cell(&kind, path) else {
+    let audit = &Audit::default();
+    let annotation = label_studio::parse_regions(
+        audit,
+        &[result],
+        &mut SampleList::new(audit, path, path, true).labels,
+    );
+    let Ok(Cell::Regions(regions)) = annotation.unwrap().to_cell(audit, &kind, path) else {
         panic!("a mask has regions");
     };
     assert_eq!(

@@ -8,7 +8,7 @@ use flate2::write::DeflateEncoder;
 use flate2::{Compression, Crc};
 use serde_json::{Value, json};
 
-use super::{Example, HEIGHT, TestDataset, WIDTH};
+use super::{Example, Files, HEIGHT, TestDataset, WIDTH};
 use crate::images::folders::all_files;
 
 fn corners([_, x, y, width, height]: [u32; 5]) -> [[u32; 2]; 4] {
@@ -191,7 +191,10 @@ fn folder_files(folder: &Path) -> impl Iterator<Item = (String, Vec<u8>)> {
         let content = std::fs::read(folder.join(&name)).unwrap();
         (name.to_str().unwrap().to_owned(), content)
     };
-    all_files(folder).unwrap().into_iter().map(entry)
+    all_files(&Files::default(), folder)
+        .unwrap()
+        .into_iter()
+        .map(entry)
 }
 
 pub(super) fn tar(folder: &Path) -> Vec<u8> {
