@@ -12,8 +12,9 @@ use crate::dataset::Dataset;
 use crate::error::DataError;
 use crate::files::Files;
 use crate::idx::IdxDataset;
+use crate::images::{self, ImagesError, tasks};
+use crate::normalisation;
 use crate::storage::NamedFile;
-use crate::{images, normalisation};
 
 /// The dataset of a job.
 #[derive(Clone)]
@@ -104,24 +105,19 @@ pub(crate) fn open_in(
     classes: Option<u32>,
     task: Option<&Task>,
 ) -> Result<Splits, DataError> {
-    if let Some(task) = task {
-        return images::tasks::open(files, spec, task);
-    }
     let is_letterboxed = matches!(&spec.files, DataFiles::Images(images) if images.letterbox);
-    if is_letterboxed || spec.augment.has_random_placement() {
+    if task.is_none() && (is_letterboxed || spec.augment.has_random_placement()) {
         return Err(DataError::NotForClassifiers);
     }
+    let cifar = |version, folder| open_cifar(files, version, folder, classes);
     let mut splits = match &spec.files {
+        DataFiles::Images(images) => return tasks::open(files, spec, images, classes, task),
+        _ if task.is_some() => return Err(ImagesError::TaskNeedsImages.into()),
         DataFiles::Idx(paths) => open_idx(files, paths, classes)?,
-        DataFiles::Cifar10 { folder } => open_cifar(files, CifarVersion::Cifar10, folder, classes)?,
-        DataFiles::Cifar100 { folder } => {
-            open_cifar(files, CifarVersion::Cifar100, folder, classes)?
-        }
-        DataFiles::Images(images) => images::open(files, images, spec, classes)?,
+        DataFiles::Cifar10 { folder } => cifar(CifarVersion::Cifar10, folder)?,
+        DataFiles::Cifar100 { folder } => cifar(CifarVersion::Cifar100, folder)?,
     };
-    if !matches!(spec.files, DataFiles::Images(_)) {
-        splits.train = images::with_augmentation(splits.train, &spec.augment);
-    }
+    splits.train = images::with_augmentation(splits.train, &spec.augment);
     normalisation::tables(splits.train.shape(), &spec.mean, &spec.std)?;
     Ok(splits)
 }

@@ -1,5 +1,5 @@
-//! Opens datasets whose samples have the named inputs and targets that a network declares in its
-//! [`Task`].
+//! Opens the splits of an image dataset. Samples have the named inputs and targets that a network
+//! declares in its [`Task`], or just a class if the network is a classifier.
 
 mod dataset;
 pub(super) mod masks;
@@ -12,71 +12,172 @@ use std::path::Path;
 use std::sync::Arc;
 
 use convoy_common::spec::{
-    AugmentSpec, DataFiles, DataLayout, DataSpec, ImagesSpec, MasksSpec, OnBroken, PixelsSpec,
+    AugmentSpec, DataLayout, DataSpec, HeldOutSplit, ImagesSpec, MasksSpec, OnBroken, PixelsSpec,
 };
 use convoy_common::task::{FieldKind, Task};
 use convoy_common::trained::TrainedModel;
 use samples::Samples;
 
-use super::error::{ImagesError, format_names, unusable};
+use super::error::{ImagesError, format_names, quote_truncated, unusable};
+use super::listing::Listing;
 use super::resolved::ResolvedSpec;
 use super::view::View;
 use super::{build_splits, class_list, pad_class_names, pixel_stats};
 use crate::batch::Split;
+use crate::dataset::Dataset;
 use crate::error::DataError;
-use crate::files::Files;
+use crate::files::{Audit, Files};
 use crate::images::cache::ImageCache;
 use crate::splits::Splits;
 use crate::transform::Transform;
 
 pub use dataset::TaskDataset;
 
-/// Opens all splits.
-pub(crate) fn open(files: &Files, data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
-    let DataFiles::Images(spec) = &data.files else {
-        return Err(ImagesError::TaskNeedsImages.into());
-    };
+/// Opens all splits. Without a `declared` task, the network is a classifier with `classes` classes,
+/// or with as many as the data have.
+pub(crate) fn open(
+    files: &Files,
+    data: &DataSpec,
+    spec: &ImagesSpec,
+    classes: Option<u32>,
+    declared: Option<&Task>,
+) -> Result<Splits, DataError> {
     let resolved = ResolvedSpec::new(files, spec)?;
-    let files = &resolved.files;
-    let known_classes = Some(task.class_names.as_slice()).filter(|names| !names.is_empty());
-    let (train, names) = Samples::read(&resolved, Split::Train, task, known_classes)?;
-    check_channels(&resolved.spec.train, &spec.pixels, task)?;
+    let (files, path) = (&resolved.files, &resolved.spec.train);
+    let known_classes = declared.map(|task| task.class_names.as_slice());
+    let known_classes = known_classes.filter(|names| !names.is_empty());
+    let (train, names) = Samples::read(&resolved, Split::Train, declared, known_classes)?;
+    let (task, view) = match declared {
+        Some(task) => {
+            check_channels(path, &spec.pixels, task)?;
+            let (augment, pixels) = (data.augment.clone(), (*spec.pixels).clone());
+            let view = View::uncropped(task.images, spec.interpolation, augment, pixels);
+            (task.clone(), view.with_letterbox(spec.letterbox))
+        }
+        // A classifier's samples have a label, and no fields.
+        None => {
+            let task = Task {
+                classes: checked_classes(path, &names, classes)?,
+                ..Task::default()
+            };
+            (task, View::from_spec(spec, data))
+        }
+    };
     if !task.without_image {
         pixel_stats::warn_about_lost_data(files, &train.images, &spec.pixels);
     }
-    if train.lacks_all_targets(task) {
+    if train.lacks_all_targets(&task) {
         let reason = "no sample has a target, so nothing can be learned: fill in the labels, or name their column in data.labels.columns";
-        files
-            .audit
-            .reject_if_strict(unusable(&resolved.spec.train, reason.to_owned()))?;
+        files.audit.reject_if_strict(unusable(path, reason))?;
     }
-    masks::check(files, &train, task, &spec.masks)?;
-    let read = |split| Ok(Samples::read(&resolved, split, task, Some(&names))?.0);
-    let splits = build_splits(&resolved, train, read, Samples::split, |samples| {
-        samples.images.len()
-    })?;
+    masks::check(files, &train, &task, &spec.masks)?;
+    let read = |split| Ok(Samples::read(&resolved, split, declared, Some(&names))?.0);
+    let (train, test, validation) = build_splits(&resolved, train, read)?;
+    if declared.is_none() {
+        check_several_labels(&files.audit, path, &train.images, &names)?;
+    }
     let names = pad_class_names(names, task.classes);
-    let view = || {
-        View::uncropped(
-            task.images,
-            spec.interpolation,
-            data.augment.clone(),
-            (*spec.pixels).clone(),
-        )
-        .with_letterbox(spec.letterbox)
+    let normalisation = Transform::evaluation(view.shape(), &data.mean, &data.std)?;
+    let dataset = |samples| -> Arc<dyn Dataset> {
+        Arc::new(TaskDataset {
+            task: task.clone(),
+            samples,
+            source: files.unaudited(),
+            class_names: Arc::clone(&names),
+            view: view.clone(),
+            cache: ImageCache::new(files),
+            normalisation: normalisation.clone(),
+            masks: (*spec.masks).clone(),
+            on_broken: spec.on_broken,
+        })
     };
-    let normalisation = Transform::evaluation(view().shape(), &data.mean, &data.std)?;
-    Ok(splits.into_datasets(|samples| TaskDataset {
-        task: task.clone(),
-        samples,
-        source: resolved.files.unaudited(),
-        class_names: Arc::clone(&names),
-        view: view(),
-        cache: ImageCache::new(&resolved.files),
-        normalisation: normalisation.clone(),
-        masks: (*spec.masks).clone(),
-        on_broken: spec.on_broken,
-    }))
+    Ok(Splits {
+        train: dataset(train),
+        test: dataset(test),
+        validation: validation.map(dataset),
+    })
+}
+
+/// Returns the training, test and validation samples. The last two are either `read` from their own
+/// paths, or taken from `train`.
+fn build_splits(
+    resolved: &ResolvedSpec,
+    mut train: Samples,
+    read: impl Fn(Split) -> Result<Samples, ImagesError>,
+) -> Result<(Samples, Samples, Option<Samples>), ImagesError> {
+    let spec = &resolved.spec;
+    let require_samples = |split_name, samples: Samples| match samples.images.len() {
+        0 => Err(ImagesError::EmptySplit {
+            path: spec.train.clone(),
+            split: split_name,
+        }),
+        _ => Ok(samples),
+    };
+    let mut taken = 0.0;
+    let mut held_out = |split, split_name, source| match source {
+        HeldOutSplit::Files(_) => require_samples(split_name, read(split)?),
+        HeldOutSplit::Share(share) => {
+            let (remaining, samples) = train.split(taken..taken + share);
+            (train, taken) = (remaining, taken + share);
+            require_samples(split_name, samples)
+        }
+    };
+    let test = held_out(Split::Test, "test", spec.test_split())?;
+    let validation = spec
+        .validation_split()
+        .map(|source| held_out(Split::Validation, "validation", source))
+        .transpose()?;
+    if resolved.files.audit.is_active() {
+        super::unused::count(resolved);
+    }
+    Ok((require_samples("training", train)?, test, validation))
+}
+
+/// Classes without images have no known name, so they are named by their index.
+fn pad_class_names(names: Vec<String>, classes: u32) -> Arc<[String]> {
+    let numbers = (names.len()..classes as usize).map(|class| class.to_string());
+    names.into_iter().chain(numbers).collect()
+}
+
+/// Checks that the data has more than one class and no more than the network's `classes`. Returns
+/// the class count to use.
+fn checked_classes(
+    path: &Path,
+    names: &[String],
+    classes: Option<u32>,
+) -> Result<u32, ImagesError> {
+    let path = path.to_path_buf();
+    if let [only] = names {
+        let class = only.clone();
+        return Err(ImagesError::OneClass { path, class });
+    }
+    let found = u32::try_from(names.len()).unwrap_or(u32::MAX);
+    match classes {
+        Some(classes) if found > classes => Err(ImagesError::TooManyClasses {
+            path,
+            found,
+            classes,
+        }),
+        classes => Ok(classes.unwrap_or(found)),
+    }
+}
+
+/// Catches data that lists several classes but has images of only one. `train` must not be empty.
+fn check_several_labels(
+    audit: &Audit,
+    path: &Path,
+    train: &Listing,
+    names: &[String],
+) -> Result<(), ImagesError> {
+    let (count, first) = (train.len(), train.label(0));
+    if (1..count).any(|index| train.label(index) != first) {
+        return Ok(());
+    }
+    let reason = format!(
+        "all {count} training images are of the class {}, so nothing can be learned; add images of other classes, or choose other labels with --column or data.labels.columns",
+        quote_truncated(&names[first as usize])
+    );
+    audit.reject_if_new_job(unusable(path, reason))
 }
 
 fn check_channels(path: &Path, pixels: &PixelsSpec, task: &Task) -> Result<(), ImagesError> {
@@ -118,7 +219,7 @@ impl TaskDataset {
             input.pixels.clone(),
         )
         .with_letterbox(input.letterbox);
-        let (samples, _) = Samples::read(&resolved, split, &task, Some(&model.classes))?;
+        let (samples, _) = Samples::read(&resolved, split, Some(&task), Some(&model.classes))?;
         Ok(Self {
             samples: samples.split(resolved.held_out_shares(split)).0,
             cache: ImageCache::new(&resolved.files),

@@ -21,7 +21,9 @@ use image::{DynamicImage, ImageFormat, Rgb};
 use tempfile::TempDir;
 
 use super::decode::decode;
+use super::view::View;
 use super::*;
+use crate::Dataset;
 use crate::{ImageShape, LayoutChoices, SampleRng, Splits, open};
 
 const RED: Rgb<u8> = Rgb([200, 40, 20]);

@@ -32,6 +32,7 @@ pub use tile::InverseTransform;
 use tile::{Tile, paste};
 
 /// The settings for cropping, scaling and augmenting images.
+#[derive(Clone)]
 pub(super) struct View {
     channels: usize,
     /// Output width and height.

@@ -1,6 +1,7 @@
-//! A dataset whose samples have all the fields (inputs and targets) of a task. Images and masks are
-//! decoded on demand.
+//! The dataset of image files. A sample has all the fields (inputs and targets) of a task, or a
+//! classifier's label. Images and masks are decoded on demand.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::dataset::{Dataset, ImageShape, Pixels, Sample, SampleIssues};
 use crate::error::DataError;
 use crate::files::Files;
 use crate::images::cache::ImageCache;
-use crate::images::dataset::decode_file;
+
 use crate::images::error::{Defect, ImagesError};
 use crate::images::samples::boxes;
 use crate::images::samples::cells::Cell;
@@ -86,18 +87,48 @@ impl TaskDataset {
             .get(index, purpose, |_| self.decode(index, purpose))
     }
 
+    fn read(&self, index: usize) -> io::Result<Vec<u8>> {
+        self.samples.images.read(&self.source, index)
+    }
+
     fn decode(&self, index: usize, purpose: DecodePurpose) -> Result<DecodedImage, ImagesError> {
         match self.task.without_image {
             true => Ok(RgbImage::new(1, 1).into()),
-            false => decode_file(
-                &self.file(index),
-                self.samples.images.read(&self.source, index),
-                |bytes| self.view.decode(bytes, purpose),
-            ),
+            false => decode_file(&self.file(index), self.read(index), |bytes| {
+                self.view.decode(bytes, purpose)
+            }),
         }
     }
 
+    /// No target has to follow a classifier's image. So only its crop is decoded, and the padded
+    /// crop and the flip are left to [`Transform`].
+    fn classifier_sample(
+        &self,
+        index: usize,
+        rng: Option<SampleRng>,
+    ) -> Result<Sample<'_>, ImagesError> {
+        let purpose = DecodePurpose::new(rng.as_ref());
+        let image = self
+            .cache
+            .get(index, purpose, |may_cache| match may_cache {
+                true => self.decode(index, purpose),
+                false => decode_file(&self.file(index), self.read(index), |bytes| {
+                    self.view.decode_crop(bytes, rng.as_ref())
+                }),
+            })?;
+        let pixels = self.view.render_decoded(&image, rng);
+        Ok(Sample {
+            pixels: pixels.map_err(|reason| Defect::Image(reason).into_error(&self.file(index)))?,
+            label: self.class(index),
+            fields: Vec::new(),
+            issues: SampleIssues::default(),
+        })
+    }
+
     fn sample(&self, index: usize, mut rng: Option<SampleRng>) -> Result<Sample<'_>, ImagesError> {
+        if self.samples.labels_are_classes {
+            return self.classifier_sample(index, rng);
+        }
         let image = self.decode_cached(index, DecodePurpose::new(rng.as_ref()))?;
         if let Some(rng) = &mut rng
             && self.view.wants_mosaic(rng)
@@ -184,8 +215,11 @@ impl TaskDataset {
         })
     }
 
-    /// The sample's first class target, used for balanced sampling.
+    /// The sample's label or first class target, used for balanced sampling.
     fn class(&self, index: usize) -> Option<u32> {
+        if self.samples.labels_are_classes {
+            return Some(self.samples.images.label(index));
+        }
         let mut targets = self.samples.cells(index)[self.task.inputs.len()..].iter();
         targets.find_map(Cell::class)
     }
@@ -229,8 +263,10 @@ impl Dataset for TaskDataset {
     }
 
     fn is_truncated(&self, index: usize) -> bool {
-        let read = || self.samples.images.read(&self.source, index);
-        !self.task.without_image && read().is_ok_and(|bytes| jpeg::lacks_blocks(&bytes))
+        !self.task.without_image
+            && self
+                .read(index)
+                .is_ok_and(|bytes| jpeg::lacks_blocks(&bytes))
     }
 
     fn classes(&self) -> u32 {
@@ -257,6 +293,8 @@ impl Dataset for TaskDataset {
                 tracing::warn!(%error, "left out");
                 Ok(self.skipped_sample())
             }
+            // Never skip on an I/O error: another machine may read the file, and all workers must
+            // see the same images.
             sample => Ok(sample?),
         }
     }
@@ -281,9 +319,17 @@ impl Dataset for TaskDataset {
         }
     }
 
-    /// Hashes the file names and cells, without reading images or masks.
+    /// Hashes the file names, labels and cells, without reading images or masks.
     fn index_hash(&self) -> [u8; 32] {
-        let mut hasher = blake3::Hasher::new_derive_key("convoy 2026 samples with fields v1");
+        let (context, class_names) = match self.samples.labels_are_classes {
+            true => ("convoy 2026 image files v1", &*self.class_names),
+            false => ("convoy 2026 samples with fields v1", &[][..]),
+        };
+        let mut hasher = blake3::Hasher::new_derive_key(context);
+        for name in class_names {
+            hasher.update(&(name.len() as u64).to_le_bytes());
+            hasher.update(name.as_bytes());
+        }
         self.samples.images.hash(&mut hasher);
         for index in 0..self.len() {
             self.samples
@@ -293,4 +339,18 @@ impl Dataset for TaskDataset {
         }
         *hasher.finalize().as_bytes()
     }
+}
+
+/// Decodes the bytes read from `path`, reporting I/O errors and corrupt content as different
+/// errors.
+fn decode_file<T, E: Into<Defect>>(
+    path: &Path,
+    bytes: io::Result<Vec<u8>>,
+    decode: impl FnOnce(&[u8]) -> Result<T, E>,
+) -> Result<T, ImagesError> {
+    let bytes = bytes.map_err(|source| ImagesError::Io {
+        path: path.to_path_buf(),
+        source,
+    })?;
+    decode(&bytes).map_err(|defect| defect.into().into_error(path))
 }

@@ -11,30 +11,43 @@ use convoy_common::task::{Field, FieldKind, Task};
 use crate::batch::Split;
 use crate::images::error::{ImagesError, format_names, unusable};
 use crate::images::listing::Listing;
+use crate::images::read_classified;
 use crate::images::resolved::ResolvedSpec;
 use crate::images::samples::cells::Cell;
 use crate::images::samples::classes;
 use crate::images::samples::values::check_length;
 
+#[derive(Default)]
 pub(crate) struct Samples {
-    /// The listing's label holds each image's row index in `cells`.
+    /// The listing's label is each image's row index in `cells`, unless `labels_are_classes`.
     pub(super) images: Listing,
     /// The base folder of the files that cells refer to.
     pub(super) folder: PathBuf,
     /// One row per sample. Shared by all splits that were taken from the same list.
     cells: Arc<Vec<Cell>>,
     field_count: usize,
+    /// True for a classifier, whose samples have no cells. That saves memory on large datasets.
+    pub(super) labels_are_classes: bool,
 }
 
 impl Samples {
     /// Reads a split. Also returns the class names, which come from the data unless `known_classes`
-    /// is given.
+    /// is given. `task` is `None` for a classifier.
     pub(super) fn read(
         resolved: &ResolvedSpec,
         split: Split,
-        task: &Task,
+        task: Option<&Task>,
         known_classes: Option<&[String]>,
     ) -> Result<(Self, Vec<String>), ImagesError> {
+        let Some(task) = task else {
+            let (images, names) = read_classified(resolved, split, known_classes)?;
+            let samples = Self {
+                images,
+                labels_are_classes: true,
+                ..Self::default()
+            };
+            return Ok((samples, names));
+        };
         let mut list = resolved.read(split, task)?;
         let names = classes::assign(&mut list, task, known_classes)?;
         if names.len() > task.classes as usize {
@@ -67,6 +80,7 @@ impl Samples {
             folder: list.folder,
             cells: list.cells.into(),
             field_count,
+            labels_are_classes: false,
         };
         Ok((samples, names))
     }
@@ -83,7 +97,7 @@ impl Samples {
                 images,
                 folder: self.folder.clone(),
                 cells: Arc::clone(&self.cells),
-                field_count: self.field_count,
+                ..*self
             })
             .into()
     }
@@ -132,7 +146,7 @@ impl Samples {
                 format!("have no box in {name:?}"),
             ));
         }
-        if task.inputs.is_empty() {
+        if task.inputs.is_empty() && !self.labels_are_classes {
             let files: BTreeSet<PathBuf> =
                 (0..total).map(|index| self.images.path(index)).collect();
             notes.push((

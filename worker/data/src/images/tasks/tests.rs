@@ -2,7 +2,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use convoy_common::ids::StepIndex;
-use convoy_common::spec::ImagesSpec;
+use convoy_common::spec::{DataFiles, ImagesSpec};
 use convoy_common::task::{FieldKind, MISSING};
 use image::{GrayImage, Luma, Rgb, RgbImage};
 use serde_json::{Value, json};
@@ -65,17 +65,13 @@ impl Fixture {
             ..serde_json::from_value(task).unwrap()
         };
         let files = DataFiles::Images(ImagesSpec::new(self.path(train), Some(self.path(train))));
-        Ok(open(
-            &self.1,
-            &DataSpec {
-                files,
-                mean: vec![0.0; 3],
-                std: vec![1.0; 3],
-                augment,
-            },
-            &task,
-        )?
-        .train)
+        let data = DataSpec {
+            files,
+            mean: vec![0.0; 3],
+            std: vec![1.0; 3],
+            augment,
+        };
+        Ok(self.1.open(&data, None, Some(&task))?.train)
     }
 
     /// Each sample's values for `target`, or the error message.
