@@ -1,17 +1,35 @@
-//! Records which files dataset readers use and what they skip, so that a CLI command that checks a
-//! dataset can print warnings. Inactive in workers.
+//! Records which files dataset readers use and what they skip, and checks what they have read, so
+//! that commands can print warnings.
+
+mod card;
+mod class_lists;
+mod shards;
+mod unused;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::archive::normalised;
-use super::{Files, locked};
+use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec};
+use convoy_common::task::Task;
+use convoy_data::files::archive::normalised;
+use convoy_data::files::{Auditor, Subject};
+use convoy_data::images::layouts::SplitRequest;
+use convoy_data::images::resolved::ResolvedSpec;
+use convoy_data::images::samples::SampleList;
+use convoy_data::images::samples::cells::Cell;
+use convoy_data::images::sources::{self, Source};
+use convoy_data::{DataError, Files, ImagesError, Split, Splits};
+
+use self::class_lists::LocalClasses;
+use crate::masks::MaskEncoding;
+use crate::pixels::warn_about_lost_data;
+use crate::{box_format, stray_masks};
 
 /// The noun for READMEs and licences, the only skipped files that get a note instead of a warning.
-pub(crate) const DOCUMENT: &str = "document";
+const DOCUMENT: &str = "document";
+
 /// Maximum number of distinct reasons reported per noun.
 const MAX_LINES: usize = 8;
 /// Maximum number of examples per message.
@@ -19,14 +37,6 @@ const MAX_EXAMPLES: usize = 3;
 
 /// A count, and the first examples.
 type Tally = (usize, Vec<String>);
-
-/// Where readers report what they use, skip and would misread.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Audit {
-    record: Option<Arc<Record>>,
-    /// See [`Audit::reject_if_strict`].
-    is_strict: bool,
-}
 
 #[derive(Debug, Default)]
 struct Record {
@@ -41,35 +51,137 @@ struct Record {
     is_new_job: bool,
 }
 
-/// The list of classes that some label files were written with.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct LocalClasses {
-    pub(crate) file: PathBuf,
-    pub(crate) names: Vec<String>,
-    /// Whether the label files are also read with this list.
-    pub(crate) is_applied: bool,
+/// Like [`Files::open`], for commands that check data. Also returns a message for each kind of
+/// unused file or row. With `is_new_job`, data that would be misread is rejected.
+///
+/// # Errors
+/// See [`Files::open`].
+pub fn inspect(
+    files: &Files,
+    spec: &DataSpec,
+    classes: Option<u32>,
+    task: Option<&Task>,
+    is_new_job: bool,
+) -> Result<(Splits, Vec<String>), DataError> {
+    let record = Arc::new(Record {
+        is_new_job,
+        ..Record::default()
+    });
+    let files = files.audited(record.clone()).strict(is_new_job);
+    Ok((files.open(spec, classes, task)?, record.messages()))
 }
 
-impl Files {
-    /// Enables recording of what readers use and skip.
-    pub(crate) fn audited(&self, is_new_job: bool) -> Self {
-        let record = Record {
-            is_new_job,
-            ..Record::default()
-        };
-        let mut files = self.clone();
-        files.audit.record = Some(Arc::new(record));
-        files
+/// The messages of [`inspect`] about unused files and rows. Errors are ignored: the caller reads
+/// `split` itself and sees its errors then, and other splits may be unreadable.
+#[must_use]
+pub fn warnings(files: &Files, spec: &ImagesSpec, task: &Task, split: Split) -> Vec<String> {
+    let record = Arc::<Record>::default();
+    let _ = read_all_splits(&record, &files.audited(record.clone()), spec, task, split);
+    record.messages()
+}
+
+/// Reads every split, since only then is it known which files are unused.
+fn read_all_splits(
+    record: &Record,
+    files: &Files,
+    spec: &ImagesSpec,
+    task: &Task,
+    split: Split,
+) -> Result<(), ImagesError> {
+    let resolved = ResolvedSpec::new(files, spec)?;
+    if spec.test.is_some() {
+        resolved.read(Split::Test, task)?;
+        // Don't make an evaluation unpack a Parquet training split just for warnings.
+        if split == Split::Test
+            && matches!(
+                sources::find(files, "data.train", &resolved.spec.train)?,
+                Source::Tables(_)
+            )
+        {
+            return Ok(());
+        }
+    }
+    resolved.read(Split::Train, task)?;
+    if spec.validation.is_some() {
+        resolved.read(Split::Validation, task)?;
+    }
+    unused::count(record, &resolved);
+    Ok(())
+}
+
+impl Auditor for Record {
+    fn is_new_job(&self) -> bool {
+        self.is_new_job
     }
 
-    /// Drains the record and formats it as messages for the user.
-    pub(crate) fn take_notes(&self) -> Vec<String> {
-        let Some(audit) = &self.audit.record else {
-            return Vec::new();
-        };
-        let notes = std::mem::take(&mut *locked(&audit.notes));
-        let mut notes = Vec::from_iter(notes.iter().map(|note| format!("warning: {note}")));
-        let counts = std::mem::take(&mut *locked(&audit.counts));
+    fn mark_used(&self, path: &Path) {
+        let (mut used, path) = (locked(&self.used), key(path));
+        for ancestor in path.ancestors() {
+            if !used.insert(ancestor.to_path_buf()) {
+                break;
+            }
+        }
+    }
+
+    fn count(&self, noun: &str, reason: &str, example: &dyn Fn() -> String) {
+        let mut counts = locked(&self.counts);
+        let (count, examples) = counts.entry((noun.into(), reason.into())).or_default();
+        *count += 1;
+        if examples.len() < MAX_EXAMPLES {
+            examples.push(example());
+            examples.dedup();
+        }
+    }
+
+    fn warn(&self, message: String) {
+        let mut notes = locked(&self.notes);
+        if !notes.contains(&message) {
+            notes.push(message);
+        }
+    }
+
+    fn check(&self, files: &Files, subject: Subject<'_>) -> Result<(), ImagesError> {
+        match subject {
+            Subject::Shards(pattern, shards) => shards::check(files, pattern, shards)?,
+            Subject::Parquet(shard) => card::check(files, shard),
+            Subject::YoloLabels(folder, names) => class_lists::check(self, files, folder, names)?,
+            Subject::Split(request, layout, list) => self.check_split(request, layout, list),
+            Subject::Pixels(images, spec) => warn_about_lost_data(files, images, spec),
+            Subject::Masks(histogram) => {
+                let warnings = MaskEncoding { histogram }.warnings();
+                warnings.for_each(|warning| self.warn(warning));
+            }
+            Subject::Dataset(resolved) => unused::count(self, resolved),
+        }
+        Ok(())
+    }
+}
+
+impl Record {
+    fn check_split(&self, request: &SplitRequest<'_>, layout: DataLayout, list: &SampleList) {
+        stray_masks::check(request.files, &list.images);
+        if matches!(layout, DataLayout::Table | DataLayout::Parquet)
+            && request.spec.labels.box_format.is_none()
+        {
+            box_format::check_default(request.files, list);
+        }
+        (0..list.images.len()).for_each(|index| self.mark_used(&list.images.path(index)));
+        for cell in &list.cells {
+            if let Cell::File(name) = cell {
+                self.mark_used(&list.folder.join(name));
+            }
+        }
+    }
+
+    /// Whether the file, or any file under the folder, was used.
+    fn is_used(&self, path: &Path) -> bool {
+        locked(&self.used).contains(&key(path))
+    }
+
+    fn messages(&self) -> Vec<String> {
+        let notes = locked(&self.notes);
+        let mut messages = Vec::from_iter(notes.iter().map(|note| format!("warning: {note}")));
+        let counts = locked(&self.counts).clone();
         for ((noun, reason), (count, examples)) in merge_small_counts(counts) {
             let plural = if count == 1 { "" } else { "s" };
             let more = match count - examples.len() {
@@ -78,26 +190,16 @@ impl Files {
             };
             let examples = examples.join(", ");
             let level = if noun == DOCUMENT { "note" } else { "warning" };
-            notes.push(format!(
+            messages.push(format!(
                 "{level}: {count} {noun}{plural} {reason}: {examples}{more}"
             ));
         }
-        *locked(&audit.used) = HashSet::new();
-        notes
+        messages
     }
+}
 
-    /// Disables recording, for open datasets and for checks whose reads don't count as a use.
-    pub(crate) fn unaudited(&self) -> Self {
-        let mut files = self.clone();
-        files.audit.record = None;
-        files
-    }
-
-    /// Makes readers reject data that they would otherwise misread.
-    pub(crate) fn strict(mut self, is_strict: bool) -> Self {
-        self.audit.is_strict |= is_strict;
-        self
-    }
+fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Keeps the `MAX_LINES` largest counts of each noun, and merges the rest into one.
@@ -121,94 +223,4 @@ fn merge_small_counts(
 
 fn key(path: &Path) -> PathBuf {
     normalised(path).unwrap_or_else(|| path.to_path_buf())
-}
-
-impl Audit {
-    fn with_record<T>(&self, work: impl FnOnce(&Record) -> T) -> Option<T> {
-        self.record.as_deref().map(work)
-    }
-
-    pub(crate) fn is_active(&self) -> bool {
-        self.with_record(|_| ()).is_some()
-    }
-
-    pub(crate) fn mark_used(&self, path: &Path) {
-        self.with_record(|audit| {
-            let (mut used, path) = (locked(&audit.used), key(path));
-            for ancestor in path.ancestors() {
-                if !used.insert(ancestor.to_path_buf()) {
-                    break;
-                }
-            }
-        });
-    }
-
-    /// Whether the file, or any file under the folder, was used.
-    pub(crate) fn is_used(&self, path: &Path) -> bool {
-        self.with_record(|audit| locked(&audit.used).contains(&key(path)))
-            .unwrap_or(false)
-    }
-
-    /// Counts a file, row or object toward the message "3 `noun`s `reason`: `example`, ...". `reason`
-    /// must read correctly after both a singular and a plural noun.
-    pub(crate) fn count(&self, noun: &str, reason: &str, example: impl FnOnce() -> String) {
-        self.with_record(|audit| {
-            let mut counts = locked(&audit.counts);
-            let (count, examples) = counts.entry((noun.into(), reason.into())).or_default();
-            *count += 1;
-            if examples.len() < MAX_EXAMPLES {
-                examples.push(example());
-                examples.dedup();
-            }
-        });
-    }
-
-    /// Records `list`, and returns the file of an earlier list that names some class index differently.
-    /// Two lists that are both applied never conflict.
-    pub(crate) fn conflicting_classes(&self, list: LocalClasses) -> Option<PathBuf> {
-        self.with_record(|audit| {
-            let mut lists = locked(&audit.class_lists);
-            let conflicts = |other: &&LocalClasses| {
-                !(list.is_applied && other.is_applied)
-                    && list.names.iter().zip(&other.names).any(|(a, b)| a != b)
-            };
-            let other = lists.iter().find(conflicts).map(|other| other.file.clone());
-            lists.push(list);
-            lists.dedup();
-            other
-        })?
-    }
-
-    /// Adds a warning, unless it is a duplicate.
-    pub(crate) fn warn(&self, message: String) {
-        self.with_record(|audit| {
-            let mut notes = locked(&audit.notes);
-            if !notes.contains(&message) {
-                notes.push(message);
-            }
-        });
-    }
-
-    /// Rejects data that would be misread, or only warns if not in strict mode. Released builds
-    /// accepted such data, so workers of a job without `data.layout` still do, and the job keeps its
-    /// samples.
-    pub(crate) fn reject_if_strict<E: Display>(&self, error: E) -> Result<(), E> {
-        match self.is_strict {
-            true => Err(error),
-            false => {
-                self.count("sign", "that the data are misread", || error.to_string());
-                Ok(())
-            }
-        }
-    }
-
-    /// Like [`Self::reject_if_strict`], for data that released builds accepted even with `data.layout`. Fails
-    /// only for a new job.
-    pub(crate) fn reject_if_new_job<E: Display>(&self, error: E) -> Result<(), E> {
-        if self.with_record(|audit| audit.is_new_job) == Some(true) {
-            return Err(error);
-        }
-        self.warn(error.to_string());
-        Ok(())
-    }
 }

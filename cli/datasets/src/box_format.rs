@@ -2,12 +2,12 @@
 //! it.
 
 use convoy_common::spec::BoxFormat;
+use convoy_data::Files;
+use convoy_data::images::decode;
+use convoy_data::images::samples::SampleList;
+use convoy_data::images::samples::boxes::CoordinateUnit;
 
-use super::SampleList;
-use super::boxes::CoordinateUnit;
-use crate::files::Files;
-use crate::images::decode;
-use crate::images::pixel_stats::spread_indexes;
+use crate::sampling::spread_indexes;
 
 /// Images decoded to get their sizes.
 pub(crate) const MAX_IMAGES_MEASURED: usize = 32;

@@ -1,86 +1,33 @@
-//! Guesses the `[data.masks]` settings from a histogram of sampled masks. Only pixels in *flat
-//! areas* (runs of equal pixels) are counted, which separates class values from blurred edges.
+//! Guesses the `[data.masks]` settings from a histogram of sampled masks.
+
+mod count;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::spec::{Colour, MasksSpec};
+use convoy_data::images::tasks::masks::MaskHistogram;
+use convoy_data::images::tasks::masks::{MAX_LISTED, WHITE, colour_distance, format_list};
 
-use super::{MAX_LISTED, MaskFile, WHITE, colour_distance, format_list};
-
-/// Sampling stops after this many pixels.
-const MAX_PIXELS: usize = 1 << 26;
-/// Limits the distinct pixel values counted. Photographs have more than any mask.
-const MAX_SHADES: usize = 1 << 16;
-/// More colours than this in total suggests that each file has a random palette for the same
-/// indexes.
-const MAX_SHARED_COLOURS: usize = 32;
 /// Grey values closer together than this may be class indexes, some of them out of range.
-pub(super) const MIN_GAP: u16 = 16;
+pub(crate) const MIN_GAP: u16 = 16;
 /// In blurred masks, colours within this squared distance count as the same.
 const SAME_COLOUR_DISTANCE: u32 = 40 * 40;
-/// A shorter run of equal pixels may be an edge.
-const MIN_RUN: usize = 6;
 /// The colour of the unlabelled object outlines in Pascal VOC masks.
-pub(super) const VOC_VOID: [u8; 3] = [224, 224, 192];
-
-/// A distinct pixel value: its grey value or palette index, if any, and its RGBA colour.
-type Shade = (Option<u16>, [u8; 4]);
-
-#[derive(Default)]
-pub(in crate::images) struct MaskHistogram {
-    /// For each shade, the number of pixels in runs of at least [`MIN_RUN`].
-    pub(super) shades: BTreeMap<Shade, usize>,
-    pub(super) is_lossy: bool,
-    /// Whether the files map palette indexes to colours differently.
-    palettes_disagree: bool,
-}
+pub(crate) const VOC_VOID: [u8; 3] = [224, 224, 192];
 
 /// The guessed settings, and a note that explains them to the user.
 type MasksGuess = (MasksSpec, String);
 
-impl MaskHistogram {
-    pub(in crate::images) fn new(files: impl Iterator<Item = MaskFile>) -> Self {
-        let (mut histogram, mut pixels) = (Self::default(), 0);
-        let mut indexes = BTreeMap::<[u8; 4], BTreeSet<Option<u16>>>::new();
-        for file in files {
-            let mut file_indexes = BTreeMap::<[u8; 4], BTreeSet<Option<u16>>>::new();
-            let mut remaining = file.pixels().peekable();
-            while let Some(pixel) = remaining
-                .next()
-                .filter(|_| histogram.shades.len() < MAX_SHADES)
-            {
-                let run = 1 + std::iter::from_fn(|| remaining.next_if_eq(&pixel)).count();
-                let (number, colour) = (file.number(pixel), file.rgba(pixel));
-                *histogram.shades.entry((number, colour)).or_default() +=
-                    if run < MIN_RUN { 0 } else { run };
-                if file.has_palette() {
-                    file_indexes.entry(colour).or_default().insert(number);
-                }
-            }
-            // If a file uses one colour for several indexes, its indexes must be the classes.
-            if file_indexes.values().all(|numbers| numbers.len() == 1) {
-                for (colour, numbers) in file_indexes {
-                    indexes.entry(colour).or_default().extend(numbers);
-                }
-            }
-            histogram.is_lossy |= file.is_lossy;
-            pixels += file.pixels().len();
-            // Empty masks do not show how classes are encoded, so keep sampling.
-            if pixels > MAX_PIXELS && histogram.shades.len() > 1 {
-                break;
-            }
-        }
-        let numbers = Vec::from_iter(indexes.values().flatten());
-        let index_has_two_colours = BTreeSet::from_iter(&numbers).len() < numbers.len();
-        histogram.palettes_disagree = indexes.values().any(|numbers| numbers.len() > 1)
-            || (index_has_two_colours && indexes.len() <= MAX_SHARED_COLOURS);
-        histogram
-    }
+/// Infers how masks encode their classes.
+pub(crate) struct MaskEncoding<'a> {
+    pub(crate) histogram: &'a MaskHistogram,
+}
 
+impl MaskEncoding<'_> {
     /// Warnings about masks that the default settings would silently misread.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        let palettes = self.palettes_disagree.then(|| {
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> + use<> {
+        let palettes = self.histogram.palettes_disagree.then(|| {
             format!(
                 "the palettes of the masks disagree: one colour has different indexes, and indexes are the classes; list the colour of each class in data.masks.palette (found: {})",
                 format_list(self.colours().into_iter().map(Colour::from))
@@ -94,7 +41,7 @@ impl MaskHistogram {
 
     /// Returns `None` if the pixels are already class indexes, or if nothing fits; reading the
     /// masks then fails with a hint. `listed_colours` come from the dataset's label map.
-    pub(in crate::images) fn guess(
+    pub(crate) fn guess(
         &self,
         classes: usize,
         ignore: Option<u16>,
@@ -122,8 +69,9 @@ impl MaskHistogram {
     }
 
     /// Flat-area pixel counts by alpha value, if the masks are stored in the alpha channel.
-    pub(super) fn alphas(&self) -> Option<BTreeMap<u16, usize>> {
+    pub(crate) fn alphas(&self) -> Option<BTreeMap<u16, usize>> {
         let alphas = self
+            .histogram
             .shades
             .iter()
             .map(|((_, rgba), flat_count)| (rgba[3].into(), *flat_count));
@@ -131,30 +79,36 @@ impl MaskHistogram {
     }
 
     /// Flat-area pixel counts by grey value or index, unless the masks must be read by colour.
-    pub(super) fn numbers(&self, listed_colours: &[[u8; 3]]) -> Option<BTreeMap<u16, usize>> {
+    pub(crate) fn numbers(&self, listed_colours: &[[u8; 3]]) -> Option<BTreeMap<u16, usize>> {
         let colours = self.colours();
         let is_grey = |[red, green, blue]: &[u8; 3]| {
-            red.abs_diff(*green).max(red.abs_diff(*blue)) <= if self.is_lossy { 16 } else { 0 }
+            red.abs_diff(*green).max(red.abs_diff(*blue))
+                <= if self.histogram.is_lossy { 16 } else { 0 }
         };
         let numbers = self
+            .histogram
             .shades
             .iter()
             .map(|((number, _), flat_count)| Some(((*number)?, *flat_count)));
         let numbers: Option<Vec<_>> = numbers.collect();
-        let numbers = numbers.filter(|_| !self.is_lossy || colours.iter().all(is_grey));
+        let numbers = numbers.filter(|_| !self.histogram.is_lossy || colours.iter().all(is_grey));
         let all_listed =
             colours.len() > 1 && colours.iter().all(|colour| listed_colours.contains(colour));
-        let numbers = numbers.filter(|_| !self.palettes_disagree && !all_listed);
+        let numbers = numbers.filter(|_| !self.histogram.palettes_disagree && !all_listed);
         numbers.map(|numbers| sum_by_value(numbers.into_iter()))
     }
 
-    pub(super) fn colours(&self) -> BTreeSet<[u8; 3]> {
-        self.shades.keys().map(|(_, [rgb @ .., _])| *rgb).collect()
+    pub(crate) fn colours(&self) -> BTreeSet<[u8; 3]> {
+        self.histogram
+            .shades
+            .keys()
+            .map(|(_, [rgb @ .., _])| *rgb)
+            .collect()
     }
 
     fn is_in_alpha(&self) -> bool {
-        let numbers = BTreeSet::from_iter(self.shades.keys().map(|(number, _)| number));
-        self.shades.len() > 1 && numbers.len() == 1 && self.colours().len() == 1
+        let numbers = BTreeSet::from_iter(self.histogram.shades.keys().map(|(number, _)| number));
+        self.histogram.shades.len() > 1 && numbers.len() == 1 && self.colours().len() == 1
     }
 
     fn guess_from_numbers(
@@ -172,12 +126,12 @@ impl MaskHistogram {
         );
         let are_indexes = labelled.iter().all(|value| usize::from(*value) < classes);
         let is_black_and_white = classes == 2 && values == [0, WHITE];
-        if !self.is_lossy
+        if !self.histogram.is_lossy
             && (is_black_and_white && ignore != Some(WHITE) || !is_black_and_white && are_indexes)
         {
             return None;
         }
-        let is_blurred = self.is_lossy || values.len() > classes.max(MAX_LISTED) + 1;
+        let is_blurred = self.histogram.is_lossy || values.len() > classes.max(MAX_LISTED) + 1;
         if is_blurred && classes == 2 && values.last() > Some(&(WHITE / 2)) {
             let threshold = Some(128);
             let note =
@@ -258,7 +212,7 @@ impl MaskHistogram {
 
     fn guess_from_colours(&self, classes: usize) -> MasksGuess {
         let mut colours = Vec::from_iter(self.colours());
-        let nearest = self.is_lossy || colours.len() > classes + MAX_LISTED;
+        let nearest = self.histogram.is_lossy || colours.len() > classes + MAX_LISTED;
         if nearest {
             colours = self.dominant_colours();
         }
@@ -279,7 +233,7 @@ impl MaskHistogram {
             });
         }
         let palette = Vec::from_iter(colours.into_iter().map(Colour::from));
-        let cause = match self.palettes_disagree {
+        let cause = match self.histogram.palettes_disagree {
             true => "the palettes of the masks disagree, so they are read by colour",
             false => "masks are in colour",
         };
@@ -298,9 +252,10 @@ impl MaskHistogram {
         )
     }
 
-    pub(super) fn dominant_colours(&self) -> Vec<[u8; 3]> {
+    pub(crate) fn dominant_colours(&self) -> Vec<[u8; 3]> {
         dominant(
-            self.shades
+            self.histogram
+                .shades
                 .iter()
                 .map(|((_, [rgb @ .., _]), flat_count)| (*rgb, *flat_count)),
         )
@@ -316,7 +271,7 @@ fn sum_by_value(counts: impl Iterator<Item = (u16, usize)>) -> BTreeMap<u16, usi
 }
 
 /// The grey values of flat areas, in ascending order.
-pub(super) fn dominant_levels(counts: &BTreeMap<u16, usize>) -> Vec<u16> {
+pub(crate) fn dominant_levels(counts: &BTreeMap<u16, usize>) -> Vec<u16> {
     let greys = counts
         .iter()
         .map(|(value, flat_count)| ([(*value).min(WHITE) as u8; 3], *flat_count));
@@ -356,7 +311,7 @@ fn dominant(colours: impl Iterator<Item = ([u8; 3], usize)>) -> Vec<[u8; 3]> {
 
 /// Pascal VOC's palette: the index's bits go to red, green and blue in turn, filling each from its
 /// highest bit.
-pub(super) fn voc_colour(index: u8) -> [u8; 3] {
+pub(crate) fn voc_colour(index: u8) -> [u8; 3] {
     let bit = |channel: u32, position: u32| {
         (u32::from(index) >> (3 * position + channel) & 1) << (7 - position)
     };

@@ -8,23 +8,18 @@ use std::{fs, thread};
 
 use convoy_common::ids::EpochIndex;
 use convoy_common::order::SampleOrder;
-use convoy_common::spec::{ImagesSpec, Interpolation};
+use convoy_common::spec::ImagesSpec;
+use convoy_data::images::downscale::downscale;
+use convoy_data::images::error::unusable;
+use convoy_data::images::layouts::webdataset;
+use convoy_data::images::listing::Listing;
+use convoy_data::images::resolved::ResolvedSpec;
+use convoy_data::images::{decode, folders, pixel_stats, read_classified};
+use convoy_data::{Defect, Files, ImagesError, Split};
 use convoy_inputs::parallel_map;
-use image::RgbImage;
-use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
 use serde_json::{Map, Value, json};
 use tar::Builder;
 
-use super::error::{Defect, ImagesError};
-use super::layouts::webdataset;
-use super::listing::Listing;
-use super::resolved::ResolvedSpec;
-use super::{decode, folders, pixel_stats, read_classified, view};
-use crate::batch::Split;
-use crate::files::Files;
-
-/// Recommended for training by FFCV and others: smaller files with no visible difference.
-const JPEG_QUALITY: u8 = 90;
 /// Images held in memory at once, per thread.
 const IMAGES_PER_THREAD: usize = 16;
 
@@ -75,15 +70,11 @@ pub fn pack(
     let files = &resolved.files;
     let (train, classes) = read_classified(&resolved, Split::Train, None)?;
     convoy_files::ensure_folder(output_dir)?;
-    if !folders::entries(&Files::default(), output_dir)?
-        .packed
-        .is_empty()
-    {
-        return Err(ImagesError::Unusable {
-            path: output_dir.to_path_buf(),
-            reason: "there are shards in it already: name another folder, or delete them"
-                .to_owned(),
-        });
+    let shards_in_output =
+        || folders::entries(&Files::default(), output_dir).map(|found| found.packed);
+    if !shards_in_output()?.is_empty() {
+        let reason = "there are shards in it already: name another folder, or delete them";
+        return Err(unusable(output_dir, reason));
     }
     let mut listings = vec![("train", train)];
     for (name, split, path) in [
@@ -101,7 +92,7 @@ pub fn pack(
         Ok(splits) => splits,
         Err(error) => {
             // Partial output must not be mistaken for the complete dataset.
-            for shard in folders::entries(&Files::default(), output_dir)?.packed {
+            for shard in shards_in_output()? {
                 let _ = fs::remove_file(output_dir.join(shard));
             }
             return Err(error);
@@ -233,12 +224,7 @@ fn prepare_image(
     options: PackOptions,
 ) -> Result<EncodedImage, ImagesError> {
     let path = images.path(sample);
-    let bytes = images
-        .read(files, sample)
-        .map_err(|source| ImagesError::Io {
-            path: path.clone(),
-            source,
-        })?;
+    let bytes = images.read(files, sample).map_err(ImagesError::io(&path))?;
     let extension = path.extension().unwrap_or_default().to_string_lossy();
     // Always decode, so that a broken image is reported now rather than during training.
     let decoded = decode::decode(&bytes);
@@ -264,33 +250,6 @@ fn prepare_image(
         }),
         Err(reason) => Err(Defect::Image(reason).into_error(&path)),
     }
-}
-
-/// Scales the image down, keeping its aspect ratio, and encodes it as JPEG.
-fn downscale(image: &RgbImage, longest: u32) -> Result<Vec<u8>, String> {
-    let (width, height) = image.dimensions();
-    let side = width.max(height);
-    let scaled = |length: u32| {
-        let scaled = f64::from(length) * f64::from(longest) / f64::from(side);
-        // Smaller than `length`, so the cast is safe.
-        (scaled.round() as u32).max(1)
-    };
-    let (width, height) = (scaled(width), scaled(height));
-    let pixels = view::resize_image(image, (width, height), Interpolation::Bicubic)?;
-    encode_jpeg(&pixels, (width, height))
-}
-
-/// Uses 4:2:0 subsampling, as is usual for photographs. Restart markers are omitted: they would let
-/// a crop skip the rows above it, but libjpeg-turbo decodes the remaining rows more slowly.
-fn encode_jpeg(pixels: &[u8], (width, height): (u32, u32)) -> Result<Vec<u8>, String> {
-    let side = |side: u32| u16::try_from(side).map_err(|_| "it is too long".to_owned());
-    let (width, height) = (side(width)?, side(height)?);
-    let mut bytes = Vec::new();
-    let mut encoder = Encoder::new(&mut bytes, JPEG_QUALITY);
-    encoder.set_sampling_factor(SamplingFactor::F_2_2);
-    let encoded = encoder.encode(pixels, width, height, ColorType::Rgb);
-    encoded.map_err(|error| error.to_string())?;
-    Ok(bytes)
 }
 
 /// The job spec key and shard pattern for each split.

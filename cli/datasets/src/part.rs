@@ -6,11 +6,9 @@ use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{DataLayout, LabelsSpec, TaskName};
 use convoy_common::task::{FieldKind, Task};
-
-use super::names::SplitRole;
-use super::survey::{MAX_EXAMPLES, Survey};
-use crate::images::layouts::{is_mask, main_target};
-use crate::images::lookup::parent;
+use convoy_data::images::layouts::{is_mask, main_target};
+use convoy_data::images::lookup::parent;
+use convoy_data::images::names::SplitRole;
 
 /// A candidate for one split of the spec. Paths are relative to the survey's root.
 #[derive(Clone, Debug)]
@@ -62,7 +60,7 @@ pub enum LabelKind {
 }
 
 impl LabelKind {
-    pub(super) fn describe(self) -> &'static str {
+    pub(crate) fn describe(self) -> &'static str {
         match self {
             Self::Boxes => "boxes",
             Self::BoxesAndMasks => "boxes and masks",
@@ -73,7 +71,7 @@ impl LabelKind {
     }
 
     /// The built-in task for this kind of label.
-    pub(super) fn task(self) -> TaskName {
+    pub(crate) fn task(self) -> TaskName {
         match self {
             Self::Boxes | Self::BoxesAndMasks => TaskName::Detection,
             Self::Class => TaskName::Classification,
@@ -153,26 +151,6 @@ impl DatasetPart {
         }
     }
 
-    /// Locates the part's images, given a sample of the names in its annotation file.
-    pub(crate) fn locate_images(mut self, survey: &Survey<'_>, names: &[String]) -> Option<Self> {
-        let Some(location) = survey.locate(names, parent(&self.path), self.role) else {
-            let reason = format!(
-                "{:?} names images such as {:?}, which are not in or below its folder",
-                self.path,
-                names.first()?
-            );
-            return Some(Self {
-                fit: TaskFit::Unusable(reason),
-                ..self
-            });
-        };
-        let distinct_count = BTreeSet::from_iter(&location.files).len();
-        self.samples = self.samples * distinct_count / names.len().max(1);
-        self.role = self.role.or(SplitRole::from_path(&location.folder));
-        (self.images, self.examples) = (Some(location.folder), location.files);
-        Some(self)
-    }
-
     /// The root folder of the part's images.
     pub(crate) fn image_folder(&self) -> &Path {
         self.images.as_deref().unwrap_or(&self.path)
@@ -205,48 +183,5 @@ impl DatasetPart {
             examples,
             ..self.clone()
         })
-    }
-}
-
-/// Returns at most `count` evenly spaced items.
-pub(crate) fn sample_evenly<T>(items: &[T], count: usize) -> impl Iterator<Item = &T> {
-    items.iter().step_by(items.len().div_ceil(count).max(1))
-}
-
-/// Samples a stream evenly. It keeps runs of consecutive items, because rows for one image are
-/// adjacent and splits or classes may alternate.
-pub(crate) struct StreamSampler<T> {
-    pub(crate) items: Vec<T>,
-    pub(crate) offered: usize,
-    stride: usize,
-}
-
-impl<T> Default for StreamSampler<T> {
-    fn default() -> Self {
-        Self {
-            items: Vec::new(),
-            offered: 0,
-            stride: 1,
-        }
-    }
-}
-
-impl<T> StreamSampler<T> {
-    const RUN_LENGTH: usize = 25;
-
-    pub(crate) fn offer(&mut self, item: impl FnOnce() -> T) {
-        if self.items.len() == 2 * MAX_EXAMPLES {
-            let mut index = 0..;
-            self.items.retain(|_| {
-                index
-                    .next()
-                    .is_some_and(|index: usize| (index / Self::RUN_LENGTH).is_multiple_of(2))
-            });
-            self.stride *= 2;
-        }
-        if (self.offered / Self::RUN_LENGTH).is_multiple_of(self.stride) {
-            self.items.push(item());
-        }
-        self.offered += 1;
     }
 }

@@ -11,51 +11,34 @@ mod choice;
 mod class_names;
 mod conversion;
 mod interpretations;
-mod lists;
-pub(crate) mod names;
-mod part;
-mod survey;
 mod task;
 
 use std::path::{Path, PathBuf};
 
+use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{DataLayout, ImagesSpec, LabelsSpec, SplitFolders, is_remote};
 use convoy_common::task::Task;
+use convoy_data::images::folders::has_extension;
+use convoy_data::images::layouts::implied_layout;
+use convoy_data::images::layouts::paired::is_image_folder;
+use convoy_data::images::lookup::parent;
+use convoy_data::images::names::SplitRole;
+use convoy_data::images::resolved::ensure_local;
+use convoy_data::images::sources::{self, Source};
+use convoy_data::{Files, ImagesError};
 
 use self::choice::{ChoiceError, choose};
 use self::interpretations::Interpretation;
-use self::names::{SplitRole, path_or_dot};
-use super::error::ImagesError;
-use super::folders::has_extension;
-use super::layouts::{
-    self, class_folders, coco, cvat, label_studio, paired, parquet, table, webdataset,
-};
-use super::lookup::parent;
-use super::resolved::ensure_local;
-use super::sources::{self, Source};
-use crate::files::Files;
+use crate::choices::LayoutChoices;
+use crate::layouts::{embedded_parts, find_parts, have_embedded_images, packed_layout};
+use crate::names::path_or_dot;
+use crate::part::{DatasetPart, LabelKind, TaskFit};
+use crate::survey::Survey;
 
-pub use part::LabelKind;
-pub(crate) use part::{AnnotationContent, DatasetPart, StreamSampler, TaskFit, sample_evenly};
-pub(crate) use survey::Survey;
-pub use task::TaskStats;
+pub use task::{TaskStats, recognise_task};
 
-/// With fewer loose images than this, the archives in the folder are searched too.
-const MAX_STRAY_IMAGES: usize = 10;
 /// Maximum depth of an annotation file in its dataset, as in `ImageSets/Main/train.txt`.
 const MAX_LEVELS_UP: usize = 3;
-
-/// The user's flags for choosing among several interpretations of a dataset.
-#[derive(Clone, Debug, Default)]
-pub struct LayoutChoices {
-    pub layout: Option<DataLayout>,
-    /// The file or folder with the training labels.
-    pub labels: Option<PathBuf>,
-    /// The columns of the main target.
-    pub columns: Vec<String>,
-    /// Use only the split that the user named, even if it is the training split.
-    pub is_exact: bool,
-}
 
 /// The result of layout recognition.
 #[derive(Clone, Debug)]
@@ -72,32 +55,35 @@ pub struct RecognisedDataset {
     mask_count: Option<conversion::MaskClassCount>,
 }
 
-impl Files {
-    /// Detects the layout of the data at `path`: a folder, archive, annotation file, pattern or
-    /// URL.
-    ///
-    /// # Errors
-    /// If no interpretation provides the task's inputs and targets, or several do.
-    pub fn recognise(
-        &self,
-        path: &Path,
-        task: &Task,
-        choices: &LayoutChoices,
-    ) -> Result<RecognisedDataset, ImagesError> {
-        let files = self.clone().with_archives(true).strict(true);
-        let local = ensure_local(self, path)?;
-        recognise(&files, path, &local, task, choices)
-    }
+/// Why a dataset was not recognised.
+#[derive(Debug, thiserror::Error)]
+pub enum RecognitionError {
+    /// No layout fits the data and the task, or several do.
+    #[error("{path:?}: {reason}", path = redacted_path(.path))]
+    Unrecognised {
+        /// The path that the user gave.
+        path: PathBuf,
+        /// What was found, and how to choose a layout.
+        reason: String,
+        /// The kind of labels found, if they are for another task.
+        other: Option<LabelKind>,
+    },
+    #[error(transparent)]
+    Unreadable(#[from] ImagesError),
 }
 
-/// `local` is the local copy of `path`, or `path` itself if nothing was downloaded.
-fn recognise(
+/// Detects the layout of the data at `path`: a folder, archive, annotation file, pattern or URL.
+///
+/// # Errors
+/// If no interpretation provides the task's inputs and targets, or several do.
+pub fn recognise(
     files: &Files,
     path: &Path,
-    local: &Path,
     task: &Task,
     choices: &LayoutChoices,
-) -> Result<RecognisedDataset, ImagesError> {
+) -> Result<RecognisedDataset, RecognitionError> {
+    let local = &ensure_local(files, path)?;
+    let files = &files.clone().with_archives(true).strict(true);
     let single_split = |layout, evidence: &str| RecognisedDataset {
         images: ImagesSpec {
             layout: Some(layout),
@@ -113,7 +99,7 @@ fn recognise(
     {
         if layout == DataLayout::Parquet
             && let Source::Tables(tables) = sources::find(files, "the data", local)?
-            && parquet::have_embedded_images(files, &tables)
+            && have_embedded_images(files, &tables)
         {
             return recognise_parquet(files, path, local, &tables, task, choices);
         }
@@ -135,14 +121,14 @@ fn recognise(
         )?;
         let parts = find_parts(&mut survey)?;
         let reason = match choose(&survey, parts) {
-            Ok(interpretation) => return build_result(&survey, interpretation, path, local),
+            Ok(interpretation) => return Ok(build_result(&survey, interpretation, path, local)),
             Err(ChoiceError::NotFound(reason)) => reason,
             Err(error) => return Err(error.into_error(path)),
         };
         error.get_or_insert(reason);
         let try_parent = match files.is_file(local) {
             true => survey.images.is_empty(),
-            false => root.ancestors().take(2).any(paired::is_image_folder),
+            false => root.ancestors().take(2).any(is_image_folder),
         };
         if !try_parent {
             break;
@@ -150,7 +136,7 @@ fn recognise(
     }
     // Fall back to a list of images whose labels are in their conventional location.
     if files.is_file(local) && !task.is_classifier && has_extension(local, &["txt"]) {
-        let (layout, _) = layouts::implied_layout(files, "the data", local, task)?;
+        let (layout, _) = implied_layout(files, "the data", local, task)?;
         return Ok(single_split(layout, "it lists images"));
     }
     Err(ChoiceError::NotFound(error.unwrap_or_default()).into_error(path))
@@ -164,7 +150,7 @@ fn recognise_parquet(
     tables: &[PathBuf],
     task: &Task,
     choices: &LayoutChoices,
-) -> Result<RecognisedDataset, ImagesError> {
+) -> Result<RecognisedDataset, RecognitionError> {
     let name = Path::new(local.file_name().unwrap_or_default());
     let survey = Survey::without_listing(files, parent(local), Some(name.into()), task, choices);
     let shards = Vec::from_iter(tables.iter().map(|table| survey.relative(table)));
@@ -172,36 +158,9 @@ fn recognise_parquet(
         role: None,
         ..DatasetPart::new(DataLayout::Parquet, name, TaskFit::Named)
     };
-    let interpretation = choose(&survey, table::embedded_parts(&survey, &template, &shards));
-    build_result(
-        &survey,
-        interpretation.map_err(|error| error.into_error(path))?,
-        path,
-        local,
-    )
-}
-
-/// The layout, if `path` is a shard pattern or a single file that holds both images and labels.
-fn packed_layout(files: &Files, path: &Path) -> Result<Option<DataLayout>, ImagesError> {
-    let plain_files = files.clone().with_archives(false);
-    if plain_files.is_dir(path) {
-        return Ok(None);
-    }
-    Ok(match sources::find(&plain_files, "the data", path)? {
-        Source::Shards(archives)
-            if !path.is_file()
-                || !has_extension(path, &["tar"])
-                || webdataset::are_shards(files, &archives) =>
-        {
-            Some(DataLayout::Webdataset)
-        }
-        Source::Tables(tables)
-            if !path.is_file() || parquet::have_embedded_images(files, &tables) =>
-        {
-            Some(DataLayout::Parquet)
-        }
-        Source::Shards(_) | Source::Tables(_) | Source::Folders(_) | Source::Manifest(_) => None,
-    })
+    let interpretation = choose(&survey, embedded_parts(&survey, &template, &shards));
+    let interpretation = interpretation.map_err(|error| error.into_error(path))?;
+    Ok(build_result(&survey, interpretation, path, local))
 }
 
 /// The folders that may hold the whole dataset, the nearest first.
@@ -221,24 +180,6 @@ fn candidate_roots(files: &Files, path: &Path, is_download: bool) -> Vec<PathBuf
         .collect()
 }
 
-fn find_parts(survey: &mut Survey<'_>) -> Result<Vec<DatasetPart>, ImagesError> {
-    let mut parts = [webdataset::recognise(survey), parquet::recognise(survey)].concat();
-    if parts.is_empty() && survey.images.len() < MAX_STRAY_IMAGES {
-        survey.expand_archives()?;
-    }
-    let layouts = [
-        table::recognise,
-        coco::recognise,
-        cvat::recognise,
-        label_studio::recognise,
-        paired::recognise,
-        class_folders::recognise,
-        paired::unlabelled,
-    ];
-    parts.extend(layouts.iter().flat_map(|recognise| recognise(survey)));
-    Ok(parts)
-}
-
 /// Turns the chosen interpretation into a spec. `path` is the user's path and `local` its local
 /// copy.
 fn build_result(
@@ -246,7 +187,7 @@ fn build_result(
     interpretation: Interpretation,
     path: &Path,
     local: &Path,
-) -> Result<RecognisedDataset, ImagesError> {
+) -> RecognisedDataset {
     let (mut images, train) = (to_images_spec(&interpretation), interpretation.train);
     images.root = Some(match local == survey.root {
         true => path.to_path_buf(),
@@ -277,13 +218,13 @@ fn build_result(
         (images.root, images.train, images.folders) = (None, path.into(), Box::default());
         images.validation = images.validation.map(|_| path.into());
     }
-    Ok(RecognisedDataset {
+    RecognisedDataset {
         images,
         evidence: train.evidence,
         notes,
         is_training_split,
         mask_count: mask_class_count,
-    })
+    }
 }
 
 /// If there is no test split, the validation split is used as the test split.

@@ -2,28 +2,26 @@
 //! recognisers of all layouts.
 
 use std::cell::{OnceCell, RefCell};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::DataLayout;
 use convoy_common::task::Task;
-
-use super::LayoutChoices;
-use super::names::{
-    SplitRole, are_splits, common_folder, has_label_word, infer_pattern, is_label_file_name,
-    path_similarity, quote_path, split_words,
+use convoy_data::files::archive::{Format, normalised};
+use convoy_data::images::folders::{all_files, has_extension, is_image};
+use convoy_data::images::lookup::{NameIndex, file_name, parent, stem};
+use convoy_data::images::names::{
+    SplitRole, are_splits, common_folder, has_label_word, split_words,
 };
-use super::part::{DatasetPart, TaskFit, sample_evenly};
-use crate::files::Files;
-use crate::files::archive::{Format, normalised};
-use crate::images::error::ImagesError;
-use crate::images::folders::{all_files, has_extension, is_image};
-use crate::images::lookup::{NameIndex, file_name, parent, stem};
+use convoy_data::{Files, ImagesError};
+
+use crate::choices::LayoutChoices;
+use crate::names::{infer_pattern, is_label_file_name, path_similarity, quote_path};
+use crate::part::{DatasetPart, TaskFit};
+use crate::sampling::{MAX_EXAMPLES, sample_evenly};
 
 /// Maximum tables or annotation files of one type to inspect, shallowest first.
 const MAX_DOCUMENTS: usize = 64;
-/// Maximum images sampled from a part.
-pub(super) const MAX_EXAMPLES: usize = 2_000;
 /// Files with these words in their names hold model output, not labels.
 const PREDICTION_WORDS: [&str; 6] = [
     "submission",
@@ -48,7 +46,7 @@ pub(crate) struct Survey<'a> {
     children: BTreeMap<PathBuf, Vec<PathBuf>>,
     index: OnceCell<NameIndex>,
     /// Files that look like labels and can't be read.
-    pub(super) errors: RefCell<Vec<(PathBuf, ImagesError)>>,
+    pub(crate) errors: RefCell<Vec<(PathBuf, ImagesError)>>,
     /// Notes for the user that apply whichever interpretation is chosen.
     pub(crate) notes: RefCell<Vec<String>>,
 }
@@ -61,7 +59,7 @@ pub(crate) struct LocatedFiles {
 }
 
 impl<'a> Survey<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         files: &'a Files,
         root: &Path,
         named_path: Option<PathBuf>,
@@ -74,7 +72,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Creates an empty survey, for self-contained files.
-    pub(super) fn without_listing(
+    pub(crate) fn without_listing(
         files: &'a Files,
         root: &Path,
         named_path: Option<PathBuf>,
@@ -97,7 +95,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Lists the contents of each archive as if it were a folder.
-    pub(super) fn expand_archives(&mut self) -> Result<(), ImagesError> {
+    pub(crate) fn expand_archives(&mut self) -> Result<(), ImagesError> {
         let is_archive = |file: &mut PathBuf| {
             Format::from_path(file).is_some()
                 && !has_extension(Path::new(&*stem(file)), &["parquet"])
@@ -218,6 +216,30 @@ impl<'a> Survey<'a> {
     ) -> Option<T> {
         let record = |error| self.errors.borrow_mut().push((document.into(), error));
         result.map_err(record).ok()
+    }
+
+    /// Locates the part's images, given a sample of the names in its annotation file.
+    pub(crate) fn locate_images(
+        &self,
+        mut part: DatasetPart,
+        names: &[String],
+    ) -> Option<DatasetPart> {
+        let Some(location) = self.locate(names, parent(&part.path), part.role) else {
+            let reason = format!(
+                "{:?} names images such as {:?}, which are not in or below its folder",
+                part.path,
+                names.first()?
+            );
+            return Some(DatasetPart {
+                fit: TaskFit::Unusable(reason),
+                ..part
+            });
+        };
+        let distinct_count = BTreeSet::from_iter(&location.files).len();
+        part.samples = part.samples * distinct_count / names.len().max(1);
+        part.role = part.role.or(SplitRole::from_path(&location.folder));
+        (part.images, part.examples) = (Some(location.folder), location.files);
+        Some(part)
     }
 
     /// Finds the images for `names`, which come from a document in `document_dir`.

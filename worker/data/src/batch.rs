@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::order::{SampleOrder, sample_hash};
+use serde::{Deserialize, Serialize};
 
 use crate::aligned::AlignedFloats;
 use crate::balance::BalancedEpochs;
@@ -24,7 +25,7 @@ pub const NO_LABEL: i64 = -100;
 const SAMPLE_STREAM: u64 = 0x51ed_270b_9e1f_6c3d;
 
 /// A part of a dataset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Split {
     Train,
     Test,

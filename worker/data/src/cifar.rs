@@ -168,13 +168,10 @@ impl CifarDataset {
                 unpacked: version.unpacked_folder(),
             },
         };
-        let bytes = map_plain(files, path).map_err(|problem| {
-            if matches!(problem, FileProblem::Missing) {
-                missing
-            } else {
-                problem
-            }
-        })?;
+        let bytes = match map_plain(files, path) {
+            Err(FileProblem::Missing) => return Err(missing),
+            bytes => bytes?,
+        };
         let (actual, record_bytes) = (bytes.len(), version.record_bytes());
         let expected = actual.next_multiple_of(record_bytes);
         if actual == 0 {
@@ -255,12 +252,7 @@ impl Dataset for CifarDataset {
             .bytes
             .slice(record + self.version.label_bytes(), IMAGE_BYTES)
             .map_err(|_| no_such_sample())?;
-        Ok(Sample {
-            pixels: pixels.into(),
-            label: Some(label.into()),
-            fields: Vec::new(),
-            issues: crate::SampleIssues::default(),
-        })
+        Ok(Sample::labelled(pixels.into(), label.into()))
     }
 
     fn index_hash(&self) -> [u8; 32] {

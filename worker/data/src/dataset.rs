@@ -93,6 +93,18 @@ pub struct Sample<'a> {
     pub issues: SampleIssues,
 }
 
+impl<'a> Sample<'a> {
+    /// A classifier's sample.
+    pub(crate) fn labelled(pixels: Pixels<'a>, label: u32) -> Self {
+        Self {
+            pixels,
+            label: Some(label),
+            fields: Vec::new(),
+            issues: SampleIssues::default(),
+        }
+    }
+}
+
 /// Problems that were worked around while reading a sample.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SampleIssues {

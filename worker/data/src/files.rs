@@ -5,8 +5,8 @@
 //! opened once with every access recorded. Opening it from that list later gives the same samples,
 //! even if files were added to its folders. Archives can be read as folders.
 
-pub(crate) mod archive;
-pub(crate) mod audit;
+pub mod archive;
+mod audit;
 mod guard;
 mod reading;
 
@@ -25,7 +25,7 @@ use crate::error::DataError;
 use crate::images::CacheBudget;
 use crate::splits::{self, Splits};
 
-pub(crate) use self::audit::Audit;
+pub use self::audit::{Audit, Auditor, Subject};
 pub use self::guard::PathPolicy;
 
 /// A source of files; by default the disk. Clones share their state.
@@ -33,9 +33,8 @@ pub use self::guard::PathPolicy;
 pub struct Files {
     shared: Arc<Shared>,
     archives: Option<Arc<Archives>>,
-    pub(crate) audit: Audit,
+    pub audit: Audit,
     guard: Option<Arc<Guard>>,
-
     /// Memory for decoded images, shared by all datasets opened from this source. Zero by default.
     pub(crate) image_budget: CacheBudget,
 }

@@ -107,32 +107,21 @@ impl Dataset for IdxDataset {
     }
 
     fn get(&self, index: usize, _rng: Option<SampleRng>) -> Result<Sample<'_>, DataError> {
-        let label = *self.labels.get(index).ok_or(DataError::NoSuchSample {
-            index,
-            samples: self.labels.len(),
-        })?;
+        let samples = self.labels.len();
+        let no_such_sample = || DataError::NoSuchSample { index, samples };
+        let label = *self.labels.get(index).ok_or_else(no_such_sample)?;
         let image_bytes = self.header.sample_bytes();
         let start = self.header.header_bytes + index as u64 * image_bytes;
         // Can't fail, since `open` checked the length. An error is still better than a panic.
-        let pixels =
-            self.images
-                .slice(start, image_bytes)
-                .map_err(|_| DataError::NoSuchSample {
-                    index,
-                    samples: self.labels.len(),
-                })?;
+        let pixels = self.images.slice(start, image_bytes);
+        let pixels = pixels.map_err(|_| no_such_sample())?;
         let pixels = match self.header.order {
             ChannelOrder::Interleaved if self.header.shape.channels > 1 => {
                 Cow::Owned(to_planar(pixels, self.header.shape.channels))
             }
             ChannelOrder::Planar | ChannelOrder::Interleaved => Cow::Borrowed(pixels),
         };
-        Ok(Sample {
-            pixels: crate::Pixels::Bytes(pixels),
-            label: Some(label),
-            fields: Vec::new(),
-            issues: crate::SampleIssues::default(),
-        })
+        Ok(Sample::labelled(crate::Pixels::Bytes(pixels), label))
     }
 
     fn index_hash(&self) -> [u8; 32] {

@@ -1,69 +1,62 @@
 //! Datasets of image files of any size, with labels in any of the supported [`layouts`].
 //!
-//! Images are listed once when a split is opened, and decoded on demand. [`view`] crops and scales
+//! Images are listed once when a split is opened, and decoded on demand. `view` crops and scales
 //! them to the network's input size; [`Transform`](crate::Transform) does the rest, as for other
 //! datasets.
 
 mod cache;
-mod class_list;
-mod decode;
+pub mod class_list;
+pub mod decode;
 pub(crate) mod download;
+pub mod downscale;
 mod drawing;
-mod error;
-mod folders;
+pub mod error;
+pub mod folders;
 mod jpeg;
-mod layouts;
+pub mod layouts;
 mod limits;
-mod listing;
-mod lookup;
+pub mod listing;
+pub mod lookup;
+pub mod names;
 mod oriented_jpeg;
-mod pack;
-mod pixel_stats;
+pub mod pixel_stats;
 mod probe;
-mod raster;
+pub mod raster;
 mod raw;
 mod reader;
-mod recognition;
 mod remote;
-mod resolved;
-mod samples;
-mod shards;
-mod sheet;
-mod sources;
-mod stray_masks;
-pub(crate) mod tasks;
+pub mod resolved;
+pub mod samples;
+mod selection;
+pub mod sheet;
+pub mod sources;
+pub mod tasks;
 #[cfg(test)]
 mod tests;
 mod tiff;
-mod unsupported;
-mod unused;
+pub mod unsupported;
 mod view;
 
 use std::path::Path;
 
-use convoy_common::spec::{DataSpec, ImagesSpec};
 use convoy_common::task::Task;
 
+use self::listing::Listing;
+use self::resolved::ResolvedSpec;
+use self::samples::cells::Cell;
+use self::sources::Source;
 use crate::batch::Split;
-use crate::error::DataError;
 use crate::files::Files;
-use crate::splits::Splits;
-
-use listing::Listing;
-use resolved::ResolvedSpec;
-use samples::cells::Cell;
-use sources::Source;
 
 pub(crate) use cache::CacheBudget;
 pub use cache::MEMORY_VARIABLE;
 pub use drawing::{Drawing, save_mask};
 pub use error::{Defect, ImagesError};
 pub use limits::lower_pixel_limit;
-pub use pack::{PackOptions, PackedSplit, pack, spec_lines};
 pub use probe::decoding_digest;
 pub(crate) use raw::with_augmentation;
 pub use reader::{ImageReader, image_files, image_input, labelled_images};
-pub use recognition::{LabelKind, LayoutChoices, RecognisedDataset, TaskStats};
+pub use selection::SelectedSplit;
 pub use view::InverseTransform;
 
 /// Whether a path or pattern from `[data]` matches anything on this machine.
@@ -92,7 +85,7 @@ pub(crate) fn is_incidental_folder(folder: &Path, base: &Path) -> bool {
 
 /// Reads a split's labelled images. Also returns the class names: `known_names` if given, otherwise
 /// those found in the split.
-fn read_classified(
+pub fn read_classified(
     resolved: &ResolvedSpec,
     split: Split,
     known_names: Option<&[String]>,
@@ -102,60 +95,4 @@ fn read_classified(
     let names = samples::classes::assign(&mut list, &task, known_names)?;
     let labels = list.cells.iter().filter_map(Cell::class);
     Ok((list.images.with_labels(labels), names))
-}
-
-impl Files {
-    /// Like [`Files::open`], for commands that check data. Also returns a message for each kind of
-    /// unused file or row. With `is_new_job`, data that would be misread is rejected.
-    ///
-    /// # Errors
-    /// See [`Files::open`].
-    pub fn inspect(
-        &self,
-        spec: &DataSpec,
-        classes: Option<u32>,
-        task: Option<&Task>,
-        is_new_job: bool,
-    ) -> Result<(Splits, Vec<String>), DataError> {
-        let files = self.audited(is_new_job).strict(is_new_job);
-        let splits = files.open(spec, classes, task)?;
-        Ok((splits, files.take_notes()))
-    }
-
-    /// The messages of [`Files::inspect`] about unused files and rows. Errors are ignored: the
-    /// caller reads `split` itself and sees its errors then, and other splits may be unreadable.
-    #[must_use]
-    pub fn warnings(&self, spec: &ImagesSpec, task: &Task, split: Split) -> Vec<String> {
-        let files = self.audited(false);
-        let _ = read_all_splits(&files, spec, task, split);
-        files.take_notes()
-    }
-}
-
-/// Reads every split, since only then is it known which files are unused.
-fn read_all_splits(
-    files: &Files,
-    spec: &ImagesSpec,
-    task: &Task,
-    split: Split,
-) -> Result<(), ImagesError> {
-    let resolved = ResolvedSpec::new(files, spec)?;
-    if spec.test.is_some() {
-        resolved.read(Split::Test, task)?;
-        // Don't make an evaluation unpack a Parquet training split just for warnings.
-        if split == Split::Test
-            && matches!(
-                sources::find(files, "data.train", &resolved.spec.train)?,
-                Source::Tables(_)
-            )
-        {
-            return Ok(());
-        }
-    }
-    resolved.read(Split::Train, task)?;
-    if spec.validation.is_some() {
-        resolved.read(Split::Validation, task)?;
-    }
-    unused::count(&resolved);
-    Ok(())
 }

@@ -1,9 +1,6 @@
 //! Builds the list of a job's data files with their content hashes. The job *pins* this list, so
 //! that all its workers read exactly these files.
 
-#[cfg(test)]
-mod tests;
-
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

@@ -4,23 +4,20 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::{Table, catch_reader_panic};
-use crate::files::Files;
-use crate::images::error::quote_truncated;
-use crate::images::folders::{all_files, has_extension};
-use crate::images::layouts::yolo::yaml::{self, Node};
-use crate::images::lookup::{file_name, parent};
-use crate::images::recognition::names::SplitRole;
-use crate::images::sheet;
+use convoy_data::Files;
+use convoy_data::images::error::quote_truncated;
+use convoy_data::images::folders::{all_files, has_extension};
+use convoy_data::images::layouts::parquet::row_count;
+use convoy_data::images::layouts::yolo::yaml::{self, Node};
+use convoy_data::images::lookup::{file_name, parent};
+use convoy_data::images::names::SplitRole;
+use convoy_data::images::sheet;
 
 /// How many folders above a shard the card can be, as for `config/train/0000.parquet`.
 const MAX_LEVELS_UP: usize = 3;
 
 /// Warns about each split near `shard` whose row count differs from the card's.
 pub(super) fn check(files: &Files, shard: &Path) {
-    if !files.audit.is_active() {
-        return;
-    }
     let folders = shard.ancestors().skip(1).take(MAX_LEVELS_UP);
     let mut cards = folders.map(|folder| folder.join("README.md"));
     if let Some(card) = cards.find(|card| files.is_file(card))
@@ -57,11 +54,7 @@ fn differences(files: &Files, card: &Path, shard: &Path) -> Option<Vec<String>> 
     tables.retain(|file| has_extension(file, &["parquet"]));
     let difference = |(split, expected): (&String, &usize)| {
         let split_files = tables.iter().filter(|file| split_of(file) == Some(split));
-        let rows = split_files.flat_map(|file| {
-            catch_reader_panic(file, || {
-                Ok(Table::open(files, &folder.join(file))?.row_count())
-            })
-        });
+        let rows = split_files.flat_map(|file| row_count(files, &folder.join(file)));
         let (rows, split) = (rows.fold(0, usize::saturating_add), quote_truncated(split));
         (rows != *expected).then(|| format!("{card:?} declares {expected} rows for the split {split}, and the files have {rows}; fetch the split again, or correct num_examples"))
     };

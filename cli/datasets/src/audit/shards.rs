@@ -5,12 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use convoy_data::images::error::{format_names, unusable};
+use convoy_data::images::lookup::{file_name, stem};
+use convoy_data::images::sheet;
+use convoy_data::{Files, ImagesError};
 use serde_json::Value;
-
-use super::error::{ImagesError, format_names, unusable};
-use super::lookup::{file_name, stem};
-use super::sheet;
-use crate::files::Files;
 
 /// A larger number in a name is a date or an id.
 const MAX_INDEX: u32 = 100_000;
@@ -54,7 +53,7 @@ impl ShardName {
 
 /// Checks the `shards` that match `pattern`. An explicit range in braces is not checked.
 pub(super) fn check(files: &Files, pattern: &Path, shards: &[PathBuf]) -> Result<(), ImagesError> {
-    if !files.audit.is_active() || file_name(pattern).contains('{') {
+    if file_name(pattern).contains('{') {
         return Ok(());
     }
     let (mut series, mut repeats) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, u32>::new());

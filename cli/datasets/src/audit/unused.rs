@@ -3,29 +3,20 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::error::ImagesError;
-use super::folders::{all_files, has_extension, is_image};
-use super::lookup::{file_name, stem};
-use super::recognition::names::{quote_path, split_words};
-use super::resolved::ResolvedSpec;
-use crate::files::Files;
-use crate::files::archive::Format;
-use crate::files::audit::DOCUMENT;
+use convoy_data::files::archive::Format;
+use convoy_data::images::folders::{LABEL_EXTENSIONS, all_files, has_extension, is_image};
+use convoy_data::images::lookup::file_name;
+use convoy_data::images::resolved::ResolvedSpec;
+use convoy_data::{Files, ImagesError};
 
-/// The extensions of files that may hold labels.
-pub(super) const LABEL_EXTENSIONS: [&str; 14] = [
-    "csv", "tsv", "json", "jsonl", "ndjson", "xml", "txt", "yaml", "yml", "parquet", "xlsx", "mat",
-    "cls", "names",
-];
+use super::{DOCUMENT, Record};
+use crate::names::{is_documentation, quote_path};
+
 /// A longer suffix is considered part of the name.
 const MAX_EXTENSION_BYTES: usize = 8;
-/// Files with these words in their names are documentation.
-const DOCUMENTATION_WORDS: [&str; 6] = [
-    "readme", "license", "licence", "copying", "citation", "notice",
-];
 
-/// Must be called after all splits have been read, with an active audit.
-pub(super) fn count(resolved: &ResolvedSpec) {
+/// Must be called after all splits have been read.
+pub(super) fn count(record: &Record, resolved: &ResolvedSpec) {
     let (files, mut spec) = (&resolved.files, resolved.spec.clone());
     let folders = spec
         .locations_mut()
@@ -43,7 +34,7 @@ pub(super) fn count(resolved: &ResolvedSpec) {
                 .root
                 .as_ref()
                 .map_or(file_name(folder), |_| "".into());
-            if let Err(error) = count_below(files, folder, &name, Path::new("")) {
+            if let Err(error) = count_below(record, files, folder, &name, Path::new("")) {
                 files.audit.warn(format!(
                     "the files that are not used can't be counted: {error}"
                 ));
@@ -54,6 +45,7 @@ pub(super) fn count(resolved: &ResolvedSpec) {
 
 /// Example paths in the notes are prefixed with `display_root`.
 fn count_below(
+    record: &Record,
     files: &Files,
     root: &Path,
     display_root: &str,
@@ -62,19 +54,19 @@ fn count_below(
     for file in all_files(files, &root.join(folder))? {
         let file = folder.join(file);
         let path = root.join(&file);
-        if !files.audit.is_used(&path) {
-            count_file(files, root, display_root, &file);
+        if !record.is_used(&path) {
+            count_file(record, files, root, display_root, &file);
         } else if Format::from_path(&file).is_some()
             && !file_name(&file).ends_with(".parquet.tar")
             && files.is_dir(&path)
         {
-            count_below(files, root, display_root, &file)?;
+            count_below(record, files, root, display_root, &file)?;
         }
     }
     Ok(())
 }
 
-fn count_file(files: &Files, root: &Path, display_root: &str, file: &Path) {
+fn count_file(record: &Record, files: &Files, root: &Path, display_root: &str, file: &Path) {
     let name = file_name(file);
     let is_convoy_file = has_extension(file, &["toml", "graph"])
         || name == "_info.json"
@@ -101,7 +93,7 @@ fn count_file(files: &Files, root: &Path, display_root: &str, file: &Path) {
         let unused = file
             .ancestors()
             .skip(1)
-            .take_while(|ancestor| !files.audit.is_used(&root.join(ancestor)));
+            .take_while(|ancestor| !record.is_used(&root.join(ancestor)));
         let folder = unused.last().or(file.parent()).unwrap_or(file);
         files.audit.count(
             "image",
@@ -117,10 +109,4 @@ fn count_file(files: &Files, root: &Path, display_root: &str, file: &Path) {
         let reason = format!("({extension}) of a type that is not read");
         files.audit.count("file", &reason, example);
     }
-}
-
-pub(super) fn is_documentation(file: &Path) -> bool {
-    split_words(&stem(file))
-        .iter()
-        .any(|word| DOCUMENTATION_WORDS.contains(&&**word))
 }

@@ -1,24 +1,29 @@
 //! Recognises paired layouts: turns matched folders of images and label files into candidate
 //! dataset parts, each of which may become a split, and detects their label format.
 
+mod groups;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{DataLayout, LabelsSpec};
 use convoy_common::task::FieldKind;
+use convoy_data::images::decode;
+use convoy_data::images::layouts::paired::{is_image_folder, label_stem};
+use convoy_data::images::layouts::{
+    field_aliases, is_mask, labelme, main_target, takes_only_classes,
+};
+use convoy_data::images::lookup::{file_name, parent};
+use convoy_data::images::names::{SplitRole, common_folder, has_label_word, split_words};
+use convoy_data::images::sheet::{self, column_name};
 
-use super::groups::{FileType, Pair, pairs};
-use crate::images::layouts::{
-    field_aliases, is_mask, labelme, main_target, takes_only_classes, voc, yolo,
-};
-use crate::images::lookup::{file_name, parent};
-use crate::images::recognition::names::{
-    SplitRole, common_folder, has_label_word, infer_pattern, quote_path, split_words,
-    unique_components,
-};
-use crate::images::recognition::{AnnotationContent, DatasetPart, Survey, TaskFit, sample_evenly};
-use crate::images::sheet::{self, column_name};
-use crate::images::{decode, stray_masks};
+use self::groups::{FileType, Pair, pairs};
+use super::yolo;
+use crate::names::{infer_pattern, quote_path, unique_components};
+use crate::part::{AnnotationContent, DatasetPart, TaskFit};
+use crate::sampling::sample_evenly;
+use crate::stray_masks;
+use crate::survey::Survey;
 
 /// Label files read per part to detect their format.
 const MAX_SAMPLED_TEXTS: usize = 64;
@@ -124,8 +129,8 @@ fn build_part(survey: &Survey<'_>, pairs: &[Pair<'_>]) -> Option<DatasetPart> {
             return Some(part);
         }
         FileType::Text => (DataLayout::Yolo, yolo::detect_content(&texts())?),
-        FileType::Xml => (DataLayout::Voc, voc::detect_content(&texts())?),
-        FileType::Json => (DataLayout::Labelme, labelme::content(&texts())?),
+        FileType::Xml => (DataLayout::Voc, voc_content(&texts())?),
+        FileType::Json => (DataLayout::Labelme, labelme_content(&texts())?),
     };
     let fit = content.fit(survey.task, false);
     Some(DatasetPart {
@@ -173,7 +178,7 @@ fn with_masks(survey: &Survey<'_>, mut part: DatasetPart) -> Option<DatasetPart>
             > image_words;
     part.examples.retain(|file| {
         !file.starts_with(labels)
-            || (part.path.starts_with(labels) && super::label_stem(&pattern, file).is_none())
+            || (part.path.starts_with(labels) && label_stem(&pattern, file).is_none())
     });
     let are_masks = |files: &[PathBuf]| {
         stray_masks::are_masks(files, |file| {
@@ -261,9 +266,33 @@ pub(crate) fn unlabelled(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let top = survey
         .children(Path::new(""))
         .iter()
-        .find(|child| super::is_image_folder(child));
+        .find(|child| is_image_folder(child));
     match survey.split_folders(top.map_or(Path::new(""), PathBuf::as_path)) {
         Some(splits) => splits.into_iter().map(part).collect(),
         None => vec![part(Path::new(""))],
     }
+}
+
+/// Returns the kinds of annotation in `texts`, or `None` if they are not VOC files.
+fn voc_content(texts: &[String]) -> Option<AnnotationContent> {
+    let is_voc = texts.iter().any(|text| text.contains("<annotation"));
+    is_voc.then_some(AnnotationContent::BOXES)
+}
+
+/// Detects which kinds of labels the files contain. `None` if they are not LabelMe files.
+fn labelme_content(texts: &[String]) -> Option<AnnotationContent> {
+    let files = texts
+        .iter()
+        .filter_map(|text| serde_json::from_str(text).ok());
+    let files: Vec<labelme::File> = files.collect();
+    let has_shapes = files.iter().any(|file| !file.shapes.is_empty());
+    let mut flags = files.iter().flat_map(|file| file.flags.iter().flatten());
+    texts
+        .iter()
+        .any(|text| text.contains("\"shapes\""))
+        .then(|| AnnotationContent {
+            has_boxes: has_shapes || files.is_empty(),
+            has_masks: has_shapes || files.is_empty(),
+            has_tags: flags.any(|(_, is_set)| *is_set),
+        })
 }

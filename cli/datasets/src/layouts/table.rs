@@ -1,27 +1,36 @@
 //! Recognises the table layout: finds the tables that label a dataset's images, and returns a
 //! candidate [`DatasetPart`] for each of their splits.
 
+mod fields;
+mod notation;
+mod profile;
+
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{DataLayout, LabelsSpec};
 use convoy_common::task::FieldKind;
+use convoy_data::Files;
+use convoy_data::images::error::{format_names, quote_truncated};
+use convoy_data::images::folders::{has_extension, is_image};
+use convoy_data::images::layouts::parquet::{self, is_manifest};
+use convoy_data::images::layouts::table::splits::subset_matches;
+use convoy_data::images::layouts::{main_target, takes_only_classes};
+use convoy_data::images::lookup::{file_name, parent, to_nfc};
+use convoy_data::images::names::SplitRole;
+use convoy_data::images::samples::cells::strip_zero_fraction;
+use convoy_data::images::samples::values::cell_text;
+use convoy_data::images::sheet::{column_name, scalar};
 use serde_json::Value;
 
-use super::fields::candidate_specs;
-use super::notation::{guess_notes, guess_object_list_format};
-use super::profile::TableProfile;
-use super::splits::subset_matches;
-use super::types::unused_label_columns;
-use crate::images::error::{format_names, quote_truncated};
-use crate::images::folders::{has_extension, is_image};
-use crate::images::layouts::{coco, label_studio, main_target, parquet, takes_only_classes};
-use crate::images::lookup::{file_name, parent, to_nfc};
-use crate::images::recognition::names::{SplitRole, quote_path};
-use crate::images::recognition::{DatasetPart, LabelKind, Survey, TaskFit};
-use crate::images::samples::cells::strip_zero_fraction;
-use crate::images::samples::values::cell_text;
-use crate::images::sheet::{column_name, scalar};
+use self::fields::candidate_specs;
+use self::fields::types::unused_label_columns;
+use self::notation::{guess_notes, guess_object_list_format};
+use self::profile::TableProfile;
+use super::{label_studio, read_head};
+use crate::names::quote_path;
+use crate::part::{DatasetPart, LabelKind, TaskFit};
+use crate::survey::Survey;
 
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let extensions = ["csv", "tsv", "jsonl", "ndjson", "txt", "json", "parquet"];
@@ -29,12 +38,11 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
         let file = survey.root.join(path);
         match has_extension(path, &["json"]) {
             true => {
-                is_list_of_objects(&coco::read_head(survey.files, &file))
+                is_list_of_objects(&read_head(survey.files, &file))
                     && !label_studio::is_export(survey.files, &file)
             }
             false => {
-                !has_extension(path, &["parquet"])
-                    || !parquet::have_embedded_images(survey.files, &[file])
+                !has_extension(path, &["parquet"]) || !have_embedded_images(survey.files, &[file])
             }
         }
     };
@@ -204,7 +212,7 @@ fn locate_files(
             (part.labels, part.masks) = (Some(location.folder), location.files);
         }
         return match images {
-            Some(names) => part.locate_images(survey, &names),
+            Some(names) => survey.locate_images(part, &names),
             None => Some(part),
         };
     }
@@ -264,4 +272,30 @@ fn agrees_with_folders(part: &DatasetPart, rows: &[&Value], columns: &[String]) 
     rows.len() == part.examples.len()
         && pairs.len() == part.classes.len()
         && pairs.len() == folders.len()
+}
+
+/// Returns the candidate parts for the series of shards at `template.path`. Paths are relative to
+/// the survey's root.
+pub(crate) fn embedded_parts(
+    survey: &Survey<'_>,
+    template: &DatasetPart,
+    shards: &[PathBuf],
+) -> Vec<DatasetPart> {
+    let table = TableProfile::read_shards(survey, &template.path, shards);
+    let Some(table) = survey.ok_or_record(&template.path, table) else {
+        return Vec::new();
+    };
+    let parts = parts(survey, &table, template);
+    if parts.iter().all(|part| part.fit > TaskFit::LastResort) {
+        survey.notes.borrow_mut().push(format!(
+            "the split {} has no labels, or the same in every row, and is left out; if that label is true, name the split in data.test in place of data.test_share, or in `convoy evaluate --data`",
+            quote_path(&template.path)
+        ));
+    }
+    parts
+}
+
+pub(crate) fn have_embedded_images(files: &Files, tables: &[PathBuf]) -> bool {
+    let first = tables.first();
+    first.is_some_and(|first| is_manifest(files, first).is_ok_and(|lists_images| !lists_images))
 }

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::guess::{MIN_GAP, MaskHistogram, VOC_VOID, dominant_levels, voc_colour};
-use super::{MAX_LISTED, WHITE};
-use crate::images::class_list::ClassList;
+use convoy_data::images::class_list::ClassList;
+use convoy_data::images::tasks::masks::{MAX_LISTED, WHITE};
+
+use super::{MIN_GAP, MaskEncoding, VOC_VOID, dominant_levels, voc_colour};
 
 /// Pascal VOC's classes, including the background.
 const VOC_CLASSES: usize = 21;
@@ -14,13 +15,9 @@ const MIN_AREA_SHARE: f64 = 1e-3;
 /// If at most this share of the shades is solid, the others are blurred edges.
 const MAX_SOLID_SHADE_SHARE: f64 = 0.2;
 
-impl MaskHistogram {
+impl MaskEncoding<'_> {
     /// Returns at least 2. Pixels equal to `ignore` have no class.
-    pub(in crate::images) fn count_classes(
-        &self,
-        list: Option<&ClassList>,
-        ignore: Option<u16>,
-    ) -> usize {
+    pub(crate) fn count_classes(&self, list: Option<&ClassList>, ignore: Option<u16>) -> usize {
         let listed_colours = list.map_or(&[][..], |list| &list.colours);
         let counted = match self.alphas().or_else(|| self.numbers(listed_colours)) {
             Some(numbers) => self.count_from_numbers(&numbers, ignore),
@@ -37,8 +34,11 @@ impl MaskHistogram {
     }
 
     /// Whether any pixel has this value.
-    pub(in crate::images) fn contains(&self, number: u16) -> bool {
-        self.shades.keys().any(|(value, _)| *value == Some(number))
+    pub(crate) fn contains(&self, number: u16) -> bool {
+        self.histogram
+            .shades
+            .keys()
+            .any(|(value, _)| *value == Some(number))
     }
 
     fn count_from_numbers(&self, flat_pixels: &BTreeMap<u16, usize>, ignore: Option<u16>) -> usize {
@@ -47,7 +47,7 @@ impl MaskHistogram {
         let has_soft_edges = values.len() > MAX_LISTED
             && labelled.clone().max() > Some(&(WHITE / 2))
             && is_mostly_edges(flat_pixels.values());
-        if self.is_lossy || has_soft_edges {
+        if self.histogram.is_lossy || has_soft_edges {
             return dominant_levels(flat_pixels).len();
         }
         let are_levels = values.windows(2).all(|pair| pair[1] - pair[0] >= MIN_GAP);
@@ -60,7 +60,9 @@ impl MaskHistogram {
 
     fn count_from_colours(&self) -> usize {
         let colours = self.colours();
-        if self.is_lossy || colours.len() > MAX_LISTED && is_mostly_edges(self.shades.values()) {
+        if self.histogram.is_lossy
+            || colours.len() > MAX_LISTED && is_mostly_edges(self.histogram.shades.values())
+        {
             return self.dominant_colours().len();
         }
         let index = |colour: &[u8; 3]| (0..u8::MAX).find(|class| voc_colour(*class) == *colour);

@@ -4,17 +4,20 @@
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::DataLayout;
+use convoy_data::ImagesError;
+use convoy_data::files::archive::normalised;
+use convoy_data::images::error::format_names;
+use convoy_data::images::folders::{LABEL_EXTENSIONS, has_extension};
+use convoy_data::images::layouts::{takes_only_classes, yolo};
+use convoy_data::images::lookup::{file_name, fold_name, parent};
+use convoy_data::images::{sheet, unsupported};
 
+use super::RecognitionError;
 use super::interpretations::{self, Interpretation};
-use super::names::{is_label_file_name, quote_path};
-use super::part::{DatasetPart, LabelKind, TaskFit, sample_evenly};
-use super::survey::Survey;
-use crate::files::archive::normalised;
-use crate::images::error::{ImagesError, format_names};
-use crate::images::folders::has_extension;
-use crate::images::lookup::{file_name, fold_name, parent};
-use crate::images::unused::{LABEL_EXTENSIONS, is_documentation};
-use crate::images::{layouts, sheet, unsupported};
+use crate::names::{is_documentation, is_label_file_name, quote_path};
+use crate::part::{DatasetPart, LabelKind, TaskFit};
+use crate::sampling::sample_evenly;
+use crate::survey::Survey;
 
 /// Starts the last clause of an "other task" error. That clause is kept as a note if recognition
 /// switches to the other task.
@@ -31,14 +34,14 @@ pub(super) enum ChoiceError {
 
 impl ChoiceError {
     /// `path` is the path that the user gave.
-    pub(super) fn into_error(self, path: &Path) -> ImagesError {
+    pub(super) fn into_error(self, path: &Path) -> RecognitionError {
         let (reason, other) = match self {
             Self::NotFound(reason) | Self::Fatal(reason) => (reason, None),
             Self::OtherTask(reason, labels) => (reason, Some(labels)),
-            Self::Unreadable(error) => return error,
+            Self::Unreadable(error) => return error.into(),
         };
         let path = path.to_path_buf();
-        ImagesError::Unrecognised {
+        RecognitionError::Unrecognised {
             path,
             reason,
             other,
@@ -188,9 +191,8 @@ fn label_file_error(
     has_user_choice: bool,
     has_no_candidate: bool,
 ) -> Option<ImagesError> {
-    let is_likely_labels = |file: &Path| {
-        has_no_candidate || is_label_file_name(file) || layouts::yolo::is_config(file)
-    };
+    let is_likely_labels =
+        |file: &Path| has_no_candidate || is_label_file_name(file) || yolo::is_config(file);
     let is_fatal = |(file, _): &(PathBuf, ImagesError)| match &survey.named_path {
         Some(named_path) => named_path == file,
         None => !has_user_choice && !has_extension(file, &["txt"]) && is_likely_labels(file),
@@ -323,7 +325,7 @@ fn not_found_message(survey: &Survey<'_>) -> String {
         let default_message = "there are no images in it (JPEG, PNG, WebP, BMP, TIFF or GIF)";
         return unsupported::describe(&survey.other_files).unwrap_or(default_message.to_owned());
     };
-    let hint = match layouts::takes_only_classes(survey.task) {
+    let hint = match takes_only_classes(survey.task) {
         true => {
             "put those of each class into a folder named after it, or write a metadata.csv with the columns file_name and label"
         }

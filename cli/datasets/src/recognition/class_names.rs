@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use convoy_common::spec::DataLayout;
+use convoy_data::images::class_list::{self, ClassList};
+use convoy_data::images::error::format_names;
+use convoy_data::images::layouts::yolo;
+use convoy_data::images::lookup::{parent, stem};
+use convoy_data::images::names::SplitRole;
 
-use super::names::SplitRole;
-use super::part::DatasetPart;
-use super::survey::Survey;
-use crate::images::class_list::{self, ClassList};
-use crate::images::error::format_names;
-use crate::images::layouts::yolo;
-use crate::images::lookup::{parent, stem};
+use crate::part::DatasetPart;
+use crate::survey::Survey;
 
 /// Common names of class list files, without extension, `_` and `-`.
 const CLASS_LIST_STEMS: [&str; 11] = [

@@ -2,14 +2,17 @@
 
 use std::path::PathBuf;
 
-use convoy_common::spec::{ImagesSpec, PixelsSpec};
+use convoy_common::spec::ImagesSpec;
 use convoy_common::task::{FieldKind, Task};
+use convoy_data::Files;
+use convoy_data::images::class_list::ClassList;
+use convoy_data::images::decode;
+use convoy_data::images::pixel_stats::PixelStats;
+use convoy_data::images::tasks::masks::{MaskFile, MaskHistogram};
 
-use crate::files::Files;
-use crate::images::class_list::ClassList;
-use crate::images::decode;
-use crate::images::pixel_stats::{PixelStats, spread_indexes};
-use crate::images::tasks::masks::{MaskFile, MaskHistogram};
+use crate::masks::MaskEncoding;
+use crate::pixels::suggest_pixels;
+use crate::sampling::spread_indexes;
 
 const MAX_IMAGES_SAMPLED: usize = 32;
 /// Higher than for images, because a class may be rare.
@@ -56,17 +59,20 @@ pub(super) fn suggest(
     })?;
     let masks = read_sample(files, &example_files.masks, MAX_MASKS_SAMPLED);
     let histogram = MaskHistogram::new(masks.filter_map(|bytes| MaskFile::decode(&bytes).ok()));
+    let encoding = MaskEncoding {
+        histogram: &histogram,
+    };
     let listed_colours = example_files.classes.map_or(&[][..], |list| &list.colours);
     let is_unknown = task.classes == 0 && !example_files.masks.is_empty();
-    let counted = is_unknown.then(|| histogram.count_classes(example_files.classes, ignore));
+    let counted = is_unknown.then(|| encoding.count_classes(example_files.classes, ignore));
     let classes = counted.unwrap_or(task.classes as usize);
-    if let Some((masks, note)) = histogram.guess(classes, ignore, listed_colours) {
+    if let Some((masks, note)) = encoding.guess(classes, ignore, listed_colours) {
         *spec.masks = masks;
         notes.push(note);
     }
     counted.map(|classes| MaskClassCount {
         classes,
-        has_ones: histogram.contains(1),
+        has_ones: encoding.contains(1),
     })
 }
 
@@ -78,39 +84,4 @@ fn read_sample(files: &Files, paths: &[PathBuf], count: usize) -> impl Iterator<
         .into_iter()
         .map(|(_, index)| index)
         .filter_map(|index| decode::read(files, &paths[index]).ok())
-}
-
-fn suggest_pixels(
-    pixel_stats: &PixelStats,
-    channels: usize,
-    notes: &mut Vec<String>,
-) -> PixelsSpec {
-    let mut spec = PixelsSpec {
-        value_range: pixel_stats.value_range(),
-        ..PixelsSpec::default()
-    };
-    if let Some([black, white]) = spec.value_range {
-        notes.push(format!(
-            "{}: {black} is taken to be black and {white} white (data.pixels.value_range)",
-            pixel_stats.describe_levels()
-        ));
-    }
-    let has_unused_bands = pixel_stats.has_extra_bands() && pixel_stats.bands > channels;
-    if has_unused_bands || ![1, 3].contains(&channels) {
-        spec.bands = (1..).take(channels).collect();
-        notes.push(match has_unused_bands {
-            true => pixel_stats.unused_bands_warning(channels),
-            false => format!("the network gets the bands 1 to {channels} (data.pixels.bands)"),
-        });
-    }
-    // A network may take alpha as a channel.
-    if spec.bands.len() < pixel_stats.all_bands {
-        spec.background = pixel_stats.background();
-    }
-    if let Some(colour) = &spec.background {
-        notes.push(format!(
-            "images have transparent parts, which become {colour} (data.pixels.background)"
-        ));
-    }
-    spec
 }

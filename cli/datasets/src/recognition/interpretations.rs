@@ -1,19 +1,21 @@
 //! Combines the parts (candidate splits) found by layout recognition into interpretations of the
 //! whole dataset, and ranks them.
 
+mod lists;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use convoy_common::spec::DataLayout;
+use convoy_data::images::error::quote_truncated;
+use convoy_data::images::folders::has_extension;
+use convoy_data::images::layouts::main_target;
+use convoy_data::images::lookup::{fold_name, parent};
+use convoy_data::images::names::{SplitRole, are_splits};
 
-use super::lists;
-use super::names::{SplitRole, are_splits, path_or_dot, path_similarity};
-use super::part::{DatasetPart, TaskFit};
-use super::survey::Survey;
-use crate::images::error::quote_truncated;
-use crate::images::folders::has_extension;
-use crate::images::layouts::main_target;
-use crate::images::lookup::{fold_name, parent};
+use crate::names::{path_or_dot, path_similarity};
+use crate::part::{DatasetPart, TaskFit};
+use crate::survey::Survey;
 
 /// Limits the interpretations listed in an error message.
 const MAX_OPTIONS_LISTED: usize = 16;

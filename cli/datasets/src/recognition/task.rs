@@ -6,17 +6,17 @@ use std::path::Path;
 
 use convoy_common::spec::{DataLayout, MasksSpec, ModelName, ModelSpec, TaskName};
 use convoy_common::task::Task;
+use convoy_data::images::decode;
+use convoy_data::images::resolved::ResolvedSpec;
+use convoy_data::images::samples::cells::Cell;
+use convoy_data::images::samples::{SampleList, classes};
+use convoy_data::{Files, ImagesError, Split};
 
 use super::choice::CLASS_FOLDERS_HINT;
-use super::{LabelKind, LayoutChoices, RecognisedDataset};
-use crate::batch::Split;
-use crate::files::Files;
-use crate::images::decode;
-use crate::images::error::ImagesError;
-use crate::images::pixel_stats::spread_indexes;
-use crate::images::resolved::ResolvedSpec;
-use crate::images::samples::cells::Cell;
-use crate::images::samples::{SampleList, classes};
+use super::{RecognisedDataset, RecognitionError, recognise};
+use crate::choices::LayoutChoices;
+use crate::part::LabelKind;
+use crate::sampling::spread_indexes;
 
 /// Images sampled for the size statistics.
 const MAX_IMAGES_MEASURED: usize = 32;
@@ -51,105 +51,103 @@ pub struct TaskStats {
     pub max_boxes: usize,
 }
 
-impl Files {
-    /// Like [`Files::recognise`], for a built-in network. If `task` is `None`, it is inferred from
-    /// the labels. `ignore_index` marks unlabelled pixels. Classification returns no [`TaskStats`].
-    ///
-    /// # Errors
-    /// If the data have no labels for the task, or can be read in several ways.
-    pub fn recognise_task(
-        &self,
-        path: &Path,
-        task: Option<TaskName>,
-        ignore_index: Option<u16>,
-        choices: &LayoutChoices,
-    ) -> Result<(RecognisedDataset, Option<TaskStats>), ImagesError> {
-        let read_for = |name| {
-            let task = with_unknown_classes(name, ignore_index);
-            let mut dataset = self.recognise(path, &task, choices)?;
-            let stats = (!task.is_classifier).then(|| measure(self, &dataset, name, &task));
-            let mut stats = stats.transpose()?;
-            if let Some(stats) = &mut stats {
-                stats.set_ignore_index(ignore_index, &mut dataset);
+/// Like [`recognise`], for a built-in network. If `task` is `None`, it is inferred from
+/// the labels. `ignore_index` marks unlabelled pixels. Classification returns no [`TaskStats`].
+///
+/// # Errors
+/// If the data have no labels for the task, or can be read in several ways.
+pub fn recognise_task(
+    files: &Files,
+    path: &Path,
+    task: Option<TaskName>,
+    ignore_index: Option<u16>,
+    choices: &LayoutChoices,
+) -> Result<(RecognisedDataset, Option<TaskStats>), RecognitionError> {
+    let read_for = |name| {
+        let task = with_unknown_classes(name, ignore_index);
+        let mut dataset = recognise(files, path, &task, choices)?;
+        let stats = (!task.is_classifier).then(|| measure(files, &dataset, name, &task));
+        let mut stats = stats.transpose()?;
+        if let Some(stats) = &mut stats {
+            stats.set_ignore_index(ignore_index, &mut dataset);
+        }
+        Ok((dataset, stats))
+    };
+    if let Some(name) = task {
+        return read_for(name);
+    }
+    let try_detection = || {
+        let read = read_for(TaskName::Detection).ok();
+        read.filter(|(_, stats)| stats.as_ref().is_some_and(|stats| stats.max_boxes > 0))
+    };
+    match read_for(TaskName::Classification) {
+        Ok((mut dataset, _)) => {
+            // A cell that lists an image's objects also parses as a class name, so try
+            // detection too.
+            let is_table = dataset.images.layout == Some(DataLayout::Table);
+            let objects = is_table.then(try_detection).flatten();
+            if let Some(objects) =
+                objects.filter(|(detection, _)| have_same_columns(detection, &dataset))
+            {
+                return Ok(objects);
+            }
+            match label_form(files, path, &dataset, choices) {
+                LabelForm::Lists => return read_for(TaskName::MultiLabel),
+                LabelForm::Ambiguous => dataset.notes.push(AMBIGUOUS_LABELS_NOTE.to_owned()),
+                LabelForm::Names => {}
+            }
+            Ok((dataset, None))
+        }
+        Err(RecognitionError::Unrecognised {
+            other: Some(labels),
+            reason,
+            ..
+        }) => {
+            let (mut dataset, stats) = read_for(labels.task())?;
+            let folders_hint = reason
+                .find(CLASS_FOLDERS_HINT)
+                .map(|start| reason[start..].to_owned());
+            dataset.notes.extend(folders_hint);
+            if labels == LabelKind::BoxesAndMasks {
+                let note =
+                    "objects are taken as boxes; to learn their outlines, add --task segmentation";
+                dataset.notes.push(note.to_owned());
             }
             Ok((dataset, stats))
-        };
-        if let Some(name) = task {
-            return read_for(name);
         }
-        let try_detection = || {
-            let read = read_for(TaskName::Detection).ok();
-            read.filter(|(_, stats)| stats.as_ref().is_some_and(|stats| stats.max_boxes > 0))
-        };
-        match read_for(TaskName::Classification) {
-            Ok((mut dataset, _)) => {
-                // A cell that lists an image's objects also parses as a class name, so try
-                // detection too.
-                let is_table = dataset.images.layout == Some(DataLayout::Table);
-                let objects = is_table.then(try_detection).flatten();
-                if let Some(objects) =
-                    objects.filter(|(detection, _)| have_same_columns(detection, &dataset))
-                {
-                    return Ok(objects);
-                }
-                match self.label_form(path, &dataset, choices) {
-                    LabelForm::Lists => return read_for(TaskName::MultiLabel),
-                    LabelForm::Ambiguous => dataset.notes.push(AMBIGUOUS_LABELS_NOTE.to_owned()),
-                    LabelForm::Names => {}
-                }
-                Ok((dataset, None))
-            }
-            Err(ImagesError::Unrecognised {
-                other: Some(labels),
-                reason,
-                ..
-            }) => {
-                let (mut dataset, stats) = read_for(labels.task())?;
-                let folders_hint = reason
-                    .find(CLASS_FOLDERS_HINT)
-                    .map(|start| reason[start..].to_owned());
-                dataset.notes.extend(folders_hint);
-                if labels == LabelKind::BoxesAndMasks {
-                    let note = "objects are taken as boxes; to learn their outlines, add --task segmentation";
-                    dataset.notes.push(note.to_owned());
-                }
-                Ok((dataset, stats))
-            }
-            Err(error @ ImagesError::Unrecognised { .. }) => try_detection().ok_or(error),
-            Err(error) => Err(error),
-        }
+        Err(error @ RecognitionError::Unrecognised { .. }) => try_detection().ok_or(error),
+        Err(error) => Err(error),
     }
+}
 
-    fn label_form(
-        &self,
-        path: &Path,
-        dataset: &RecognisedDataset,
-        choices: &LayoutChoices,
-    ) -> LabelForm {
-        let read = |dataset: &RecognisedDataset, name| {
-            let task = with_unknown_classes(name, None);
-            ResolvedSpec::new(self, &dataset.images)?.read(Split::Train, &task)
-        };
-        let is_table = match dataset.images.layout {
-            Some(DataLayout::Table) => true,
-            Some(
-                DataLayout::Coco | DataLayout::Cvat | DataLayout::LabelStudio | DataLayout::Labelme,
-            ) => false,
-            Some(_) | None => return LabelForm::Names,
-        };
-        // In a table, a list of classes parses as one long name. Other layouts reject it.
-        let classifier_failed = read(dataset, TaskName::Classification).is_err();
-        if !is_table && !classifier_failed {
-            return LabelForm::Names;
-        }
-        let task = with_unknown_classes(TaskName::MultiLabel, None);
-        let list = self
-            .recognise(path, &task, choices)
-            .and_then(|dataset| read(&dataset, TaskName::MultiLabel));
-        list.map_or(LabelForm::Names, |list| {
-            classify_label_lists(&list, classifier_failed)
-        })
+fn label_form(
+    files: &Files,
+    path: &Path,
+    dataset: &RecognisedDataset,
+    choices: &LayoutChoices,
+) -> LabelForm {
+    let read = |dataset: &RecognisedDataset, name| {
+        let task = with_unknown_classes(name, None);
+        ResolvedSpec::new(files, &dataset.images)?.read(Split::Train, &task)
+    };
+    let is_table = match dataset.images.layout {
+        Some(DataLayout::Table) => true,
+        Some(
+            DataLayout::Coco | DataLayout::Cvat | DataLayout::LabelStudio | DataLayout::Labelme,
+        ) => false,
+        Some(_) | None => return LabelForm::Names,
+    };
+    // In a table, a list of classes parses as one long name. Other layouts reject it.
+    let classifier_failed = read(dataset, TaskName::Classification).is_err();
+    if !is_table && !classifier_failed {
+        return LabelForm::Names;
     }
+    let task = with_unknown_classes(TaskName::MultiLabel, None);
+    let dataset = recognise(files, path, &task, choices).ok();
+    let list = dataset.and_then(|dataset| read(&dataset, TaskName::MultiLabel).ok());
+    list.map_or(LabelForm::Names, |list| {
+        classify_label_lists(&list, classifier_failed)
+    })
 }
 
 impl TaskStats {

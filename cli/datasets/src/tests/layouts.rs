@@ -18,12 +18,13 @@ use std::path::{Path, PathBuf};
 use convoy_common::order::SplitMix64;
 use convoy_common::spec::{DataSpec, ImagesSpec};
 use convoy_common::task::{MISSING, Task};
+use convoy_data::{Dataset, Files, Splits};
 use image::{GrayImage, ImageFormat, RgbImage};
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::{encode_image, write};
-use crate::{Dataset, Files, LayoutChoices, Splits};
+use crate::LayoutChoices;
 
 const WIDTH: u32 = 24;
 const HEIGHT: u32 = 16;
@@ -260,7 +261,7 @@ impl<'a> TestDataset<'a> {
         target: Target,
         choices: &LayoutChoices,
     ) -> Result<ReadResult, String> {
-        let recognised = Files::default().recognise(path, &self.task(target), choices);
+        let recognised = crate::recognise(&Files::default(), path, &self.task(target), choices);
         let recognised = recognised.map_err(|error| error.to_string())?;
         let mut read = self.read_spec(recognised.images, target)?;
         read.notes += &recognised.notes.join("\n");
@@ -276,7 +277,7 @@ impl<'a> TestDataset<'a> {
         });
         // Round-trip through JSON, as when a worker receives the spec.
         let spec = serde_json::from_value(serde_json::to_value(spec).unwrap()).unwrap();
-        let opened = Files::default().inspect(&spec, None, task.as_ref(), true);
+        let opened = crate::inspect(&Files::default(), &spec, None, task.as_ref(), true);
         let (splits, notes) = opened.map_err(|error| error.to_string())?;
         Ok(ReadResult {
             images,

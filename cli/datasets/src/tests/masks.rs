@@ -4,10 +4,10 @@
 use convoy_common::spec::{MasksSpec, Stem, TaskName};
 use convoy_common::task::{Field, FieldKind, MISSING};
 use convoy_common::trained::TrainedModel;
+use convoy_data::{TaskDataset, open_for, synthetic};
 use image::{GrayImage, Luma, RgbImage, Rgba, RgbaImage};
 
 use super::*;
-use crate::{TaskDataset, open_for, synthetic};
 
 const COLOURS: [[u8; 3]; 4] = [[0, 0, 0], [250, 50, 83], [61, 245, 61], [51, 21, 255]];
 const WIDTH: u32 = 64;
@@ -101,8 +101,12 @@ impl Fixture {
             targets: vec![Field { name, kind }],
             ..Task::default()
         };
-        let recognised =
-            Files::default().recognise(folder.path(), &task, &LayoutChoices::default());
+        let recognised = crate::recognise(
+            &Files::default(),
+            folder.path(),
+            &task,
+            &LayoutChoices::default(),
+        );
         let mut recognised = recognised.unwrap().images;
         (recognised.test, recognised.folders[1]) = (
             Some(recognised.train.clone()),
@@ -211,7 +215,13 @@ fn settings_are_guessed_for_each_encoding_and_omitting_them_gives_a_hint() {
             hint.is_empty(),
             "{number}: {masks_spec:?}"
         );
-        let inspected = Files::default().inspect(&fixture.data, None, Some(&fixture.task), true);
+        let inspected = crate::inspect(
+            &Files::default(),
+            &fixture.data,
+            None,
+            Some(&fixture.task),
+            true,
+        );
         let warnings = inspected.map(|(_, warnings)| warnings.concat());
         let output = warnings.unwrap_or_default() + &fixture.first_rows().err().unwrap_or_default();
         assert!(
@@ -246,8 +256,13 @@ fn classes_are_counted_for_each_encoding_without_a_network() {
     for (number, (classes, mask, _)) in ENCODINGS.into_iter().enumerate() {
         let mut fixture = Fixture::new(classes, mask, "");
         let (reference, choices) = (images_mut(&mut fixture.data), LayoutChoices::default());
-        let recognised =
-            Files::default().recognise_task(reference.root.as_ref().unwrap(), None, None, &choices);
+        let recognised = crate::recognise_task(
+            &Files::default(),
+            reference.root.as_ref().unwrap(),
+            None,
+            None,
+            &choices,
+        );
         let (recognised, stats) = recognised.unwrap();
         assert_eq!(
             (stats.unwrap().classes, &recognised.images.masks),
@@ -262,9 +277,14 @@ fn ignored_value_is_not_a_class_and_255_is_ignored_in_masks_of_0_and_1() {
     let check = |mask: fn(u32) -> Vec<u8>, ignore_index, expected: (u32, Option<u16>, &[u16])| {
         let (mut fixture, choices) = (Fixture::new(4, mask, ""), LayoutChoices::default());
         let root = images_mut(&mut fixture.data).root.clone().unwrap();
-        let (recognised, stats) = Files::default()
-            .recognise_task(&root, Some(TaskName::Segmentation), ignore_index, &choices)
-            .unwrap();
+        let (recognised, stats) = crate::recognise_task(
+            &Files::default(),
+            &root,
+            Some(TaskName::Segmentation),
+            ignore_index,
+            &choices,
+        )
+        .unwrap();
         let stats = stats.unwrap();
         assert_eq!(
             (

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use convoy_common::spec::{ModelName, ModelSpec, TaskName};
 use convoy_common::task::{BOX_VALUES, MISSING};
 use convoy_common::trained::TrainedModel;
+use convoy_data::synthetic::write_shapes;
+use convoy_data::{Sample, TaskDataset, open_for};
 
 use super::*;
-use crate::synthetic::write_shapes;
-use crate::{Sample, TaskDataset, open_for};
 
 const SIDE: usize = 96;
 
@@ -25,9 +25,8 @@ impl ShapesDataset {
         let folder = TempDir::new().unwrap();
         write_shapes(folder.path(), task, [8, 4]).unwrap();
         let choices = LayoutChoices::default();
-        let (recognised, stats) = Files::default()
-            .recognise_task(folder.path(), None, None, &choices)
-            .unwrap();
+        let (recognised, stats) =
+            crate::recognise_task(&Files::default(), folder.path(), None, None, &choices).unwrap();
         let model = ModelSpec {
             task,
             input_shape: Some([3, SIDE as u32, SIDE as u32]),

@@ -1,14 +1,18 @@
-use std::fs;
+//! Tests that a job's pinned files, also of recognised and packed datasets, can be read on another
+//! machine.
 
-use convoy_common::spec::ImagesSpec;
-use convoy_inputs::ObjectWriter;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use convoy_common::spec::{DataFiles, ImagesSpec, JobSpec};
+use convoy_common::task::Task;
+use convoy_data::synthetic::{FileCompression, SyntheticDataset};
+use convoy_data::{DataError, DataSource, Delivery, Files, PathPolicy, Splits, open_for};
+use convoy_inputs::{FileList, ObjectWriter, PinnedFiles, Progress, Stamps, Store};
 use image::{GrayImage, Luma};
 use serde_json::json;
 use tempfile::TempDir;
-
-use super::*;
-use crate::synthetic::{FileCompression, SyntheticDataset};
-use crate::{Splits, open_for};
 
 const SPEC: &str = include_str!("../../../../deploy/examples/fashion-mnist.toml");
 
@@ -173,8 +177,12 @@ fn recognised_dataset_can_be_uploaded_as_a_folder_or_an_archive() {
             archive.into_inner().unwrap(),
         )
         .unwrap();
-        let recognised =
-            Files::default().recognise(&sender.0.path().join(root), &boxes, &Default::default());
+        let recognised = crate::recognise(
+            &Files::default(),
+            &sender.0.path().join(root),
+            &boxes,
+            &Default::default(),
+        );
         let (mut images, mut spec) = (recognised.unwrap().images, spec(""));
         (images.root, images.test) = (Some(root.into()), Some(images.train.clone()));
         spec.data.files = DataFiles::Images(images);
@@ -213,7 +221,7 @@ fn archives_and_compressed_files_are_uploaded_and_unpacked_in_the_store() {
     assert_upload_round_trip(sender, &spec, None, 4);
 
     let sender = Machine::new(&[]);
-    let table = include_str!("../../testdata/images.hex")
+    let table = include_str!("../../../../worker/data/testdata/images.hex")
         .split_whitespace()
         .collect::<String>();
     let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();

@@ -21,13 +21,13 @@ const TAR_BLOCK_BYTES: u64 = 512;
 const MAX_TAR_END_BYTES: u64 = 22 * TAR_BLOCK_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub enum Format {
     Zip,
     Tar,
 }
 
 impl Format {
-    pub(crate) fn from_path(path: &Path) -> Option<Self> {
+    pub fn from_path(path: &Path) -> Option<Self> {
         let extension = path.extension()?;
         let has_extension = |name: &str| extension.eq_ignore_ascii_case(name);
         let tar = has_extension("tar").then_some(Self::Tar);
@@ -63,7 +63,7 @@ pub(crate) fn version(file: &Metadata) -> FileVersion {
 }
 
 /// Resolves `.` and `..`. Returns `None` for a name that escapes the archive.
-pub(crate) fn normalised(name: &Path) -> Option<PathBuf> {
+pub fn normalised(name: &Path) -> Option<PathBuf> {
     let mut result = PathBuf::new();
     for component in name.components() {
         match component {
@@ -180,11 +180,7 @@ impl Archive {
     /// the stream.
     pub(super) fn stream(&self, name: &Path) -> io::Result<(Box<dyn Read>, u64)> {
         let archive_entry = *self.entries.get(name).ok_or(io::ErrorKind::NotFound)?;
-        let mut file = File::open(&self.real_path)?;
-        if version(&file.metadata()?) != self.version {
-            let reason = "its archive was replaced after it was opened";
-            return Err(io::Error::other(reason));
-        }
+        let mut file = open_unchanged(&self.real_path, self.version)?;
         file.seek(SeekFrom::Start(archive_entry.offset))?;
         let stored = file.take(archive_entry.stored_bytes);
         let content: Box<dyn Read> = match archive_entry.is_deflated {
@@ -201,6 +197,16 @@ impl Archive {
         };
         Ok((Box::new(crc_reader), archive_entry.bytes))
     }
+}
+
+/// Opens an archive whose offsets were read at the `expected` version.
+pub(crate) fn open_unchanged(path: &Path, expected: FileVersion) -> io::Result<File> {
+    let file = File::open(path)?;
+    if version(&file.metadata()?) != expected {
+        let reason = "its archive was replaced after it was opened";
+        return Err(io::Error::other(reason));
+    }
+    Ok(file)
 }
 
 /// Visits the regular files of a tar archive, and warns if its end marker is missing or followed by

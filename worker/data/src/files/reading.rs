@@ -18,15 +18,15 @@ impl Files {
         self.progress().advance(0).map_err(io::Error::other)
     }
 
-    pub(crate) fn is_dir(&self, path: &Path) -> bool {
+    pub fn is_dir(&self, path: &Path) -> bool {
         self.stat(path) == Some(PathUse::Folder)
     }
 
-    pub(crate) fn is_file(&self, path: &Path) -> bool {
+    pub fn is_file(&self, path: &Path) -> bool {
         self.stat(path) == Some(PathUse::UnreadFile)
     }
 
-    pub(crate) fn exists(&self, path: &Path) -> bool {
+    pub fn exists(&self, path: &Path) -> bool {
         self.stat(path).is_some() || (self.is_disk() && path.exists())
     }
 
@@ -110,8 +110,8 @@ impl Files {
         Ok(path.to_path_buf())
     }
 
-    /// Returns where to store the decompressed form of `source`, and makes `logical_path` resolve to
-    /// it.
+    /// Returns where to store the decompressed form of `source`, and makes `logical_path` resolve
+    /// to it.
     pub(crate) fn register_unpacked(&self, source: &Path, logical_path: &Path) -> PathBuf {
         let path = match self.pinned_list_for(source) {
             Some(pinned) => pinned.unpacked_path(source, logical_path),
@@ -125,7 +125,7 @@ impl Files {
     }
 
     /// All bytes of a file, or the first `max_bytes` of a longer one.
-    pub(crate) fn read(&self, path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+    pub fn read(&self, path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
         /// Caps the preallocation, since an archive can declare any length.
         const MAX_RESERVED_BYTES: u64 = 16 << 20;
         self.audit.mark_used(path);
@@ -167,7 +167,7 @@ impl Files {
     ///
     /// # Errors
     /// If the archive is corrupt. Methods such as `is_file` would just find nothing in it.
-    pub(crate) fn check_archive(&self, path: &Path) -> Result<(), ImagesError> {
+    pub fn check_archive(&self, path: &Path) -> Result<(), ImagesError> {
         let archive = self.enclosing_archive(path);
         let archive = archive.as_ref().map_or(path, |(archive, _)| archive);
         self.archive_entry(path)

@@ -13,13 +13,13 @@ use crate::files::Files;
 
 /// Class names in index order.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct ClassList {
-    pub(crate) names: Vec<String>,
+pub struct ClassList {
+    pub names: Vec<String>,
     /// One per name, or empty.
-    pub(crate) colours: Vec<[u8; 3]>,
+    pub colours: Vec<[u8; 3]>,
 }
 
-pub(crate) fn read(files: &Files, path: &Path) -> Result<ClassList, ImagesError> {
+pub fn read(files: &Files, path: &Path) -> Result<ClassList, ImagesError> {
     let without_colours = |names| ClassList {
         names,
         colours: Vec::new(),

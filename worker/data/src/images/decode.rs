@@ -30,13 +30,13 @@ thread_local! {
 }
 
 /// Reads a file, up to one byte past the limit so that oversized files can be detected.
-pub(super) fn read(files: &Files, path: &Path) -> io::Result<Vec<u8>> {
+pub fn read(files: &Files, path: &Path) -> io::Result<Vec<u8>> {
     files.read(path, MAX_FILE_BYTES + 1)
 }
 
 /// Decodes to 8-bit RGB: takes the first frame of an animation, applies the Exif orientation, and
 /// drops alpha.
-pub(super) fn decode(bytes: &[u8]) -> Result<RgbImage, String> {
+pub fn decode(bytes: &[u8]) -> Result<RgbImage, String> {
     decode_with_background(bytes, None)
 }
 

@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 
 use convoy_common::document::DocumentErrors;
 use convoy_common::redaction::redacted_path;
-
-use super::recognition::LabelKind;
 use convoy_files::FileError;
 use convoy_inputs::InputError;
 use convoy_stores::StoreError;
@@ -141,16 +139,7 @@ pub enum ImagesError {
         /// The problem and a hint.
         reason: String,
     },
-    /// The dataset's layout could not be detected.
-    #[error("{path:?}: {reason}", path = redacted_path(.path))]
-    Unrecognised {
-        /// The path that the user gave.
-        path: PathBuf,
-        /// What was found, and how to choose a layout.
-        reason: String,
-        /// The kind of labels found, if they are for another task.
-        other: Option<LabelKind>,
-    },
+
     /// The network declares a task, but the data format provides only classes.
     #[error("a network that declares inputs or targets needs data.format = \"images\"")]
     TaskNeedsImages,
@@ -169,7 +158,7 @@ pub enum ImagesError {
 }
 
 impl ImagesError {
-    pub(crate) fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
+    pub fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_path_buf();
         |source| Self::Io { path, source }
     }
@@ -210,7 +199,7 @@ impl Defect {
         }
     }
 
-    pub(crate) fn into_error(self, path: &Path) -> ImagesError {
+    pub fn into_error(self, path: &Path) -> ImagesError {
         let path = path.to_path_buf();
         ImagesError::Broken { path, defect: self }
     }
@@ -223,7 +212,7 @@ impl From<String> for Defect {
 }
 
 /// Formats the first few `names` for a message, followed by "and N more".
-pub(crate) fn format_names(names: &[String]) -> String {
+pub fn format_names(names: &[String]) -> String {
     const MAX_NAMES: usize = 10;
     let quoted = names
         .iter()
@@ -236,7 +225,7 @@ pub(crate) fn format_names(names: &[String]) -> String {
     text
 }
 
-pub(crate) fn unusable(path: &Path, reason: impl ToString) -> ImagesError {
+pub fn unusable(path: &Path, reason: impl ToString) -> ImagesError {
     ImagesError::Unusable {
         path: path.to_path_buf(),
         reason: reason.to_string(),
@@ -252,7 +241,7 @@ pub(crate) fn line_error(path: &Path, line: u64, reason: String) -> ImagesError 
 }
 
 /// Quotes arbitrary text for a message, truncating it if it is long.
-pub(crate) fn quote_truncated(name: &str) -> String {
+pub fn quote_truncated(name: &str) -> String {
     const MAX_CHARS: usize = 80;
     match name.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{:?}...", &name[..end]),

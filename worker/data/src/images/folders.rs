@@ -12,6 +12,12 @@ const IMAGE_EXTENSIONS: [&str; 14] = [
     // Unsupported phone formats, listed so that users get an error for them.
     "avif", "heic", "heif",
 ];
+/// The extensions of files that may hold labels.
+pub const LABEL_EXTENSIONS: [&str; 14] = [
+    "csv", "tsv", "json", "jsonl", "ndjson", "xml", "txt", "yaml", "yml", "parquet", "xlsx", "mat",
+    "cls", "names",
+];
+
 /// Folders that tools leave behind.
 const JUNK_FOLDERS: [&str; 2] = ["__MACOSX", "@eaDir"];
 /// Folders with these names are treated as splits, even if the spec has no layout.
@@ -33,11 +39,11 @@ const MAX_LEVELS: usize = 16;
 
 /// The names in one folder, by kind.
 #[derive(Default)]
-pub(crate) struct Entries {
+pub struct Entries {
     pub(crate) images: Vec<PathBuf>,
     pub(crate) folders: Vec<PathBuf>,
     /// Files with many images each.
-    pub(crate) packed: Vec<PathBuf>,
+    pub packed: Vec<PathBuf>,
 }
 
 /// All images under `folder`, recursively, as sorted relative paths.
@@ -75,17 +81,16 @@ fn add_images(
 }
 
 /// Lists one folder, skipping junk and files that contain no images.
-pub(crate) fn entries(files: &Files, folder: &Path) -> Result<Entries, ImagesError> {
-    let io_error = |source| ImagesError::Io {
-        path: folder.to_path_buf(),
-        source,
-    };
+pub fn entries(files: &Files, folder: &Path) -> Result<Entries, ImagesError> {
     let mut children = Entries::default();
     let keep = |name: &Path, is_folder| {
         let text = name.to_string_lossy();
         !is_junk_name(&text) && (is_folder || is_image(name) || sources::is_packed(&text))
     };
-    for (name, is_folder) in files.entries(folder, keep).map_err(io_error)? {
+    for (name, is_folder) in files
+        .entries(folder, keep)
+        .map_err(ImagesError::io(folder))?
+    {
         if is_folder {
             children.folders.push(name);
         } else if is_image(&name) {
@@ -104,11 +109,11 @@ pub(crate) fn is_junk_name(name: &str) -> bool {
     (name.starts_with('.') && name != ".") || JUNK_FOLDERS.contains(&name)
 }
 
-pub(crate) fn is_image(name: &Path) -> bool {
+pub fn is_image(name: &Path) -> bool {
     has_extension(name, &IMAGE_EXTENSIONS)
 }
 
-pub(crate) fn has_extension(path: &Path, extensions: &[&str]) -> bool {
+pub fn has_extension(path: &Path, extensions: &[&str]) -> bool {
     let actual = path.extension().unwrap_or_default();
     extensions
         .iter()
@@ -117,7 +122,7 @@ pub(crate) fn has_extension(path: &Path, extensions: &[&str]) -> bool {
 
 /// All files under `folder`, recursively, as sorted relative paths. Dangling symlinks count as
 /// files.
-pub(crate) fn all_files(files: &Files, folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
+pub fn all_files(files: &Files, folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let (mut paths, mut pending) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(name) = pending.pop() {
         let path = folder.join(&name);

@@ -1,7 +1,6 @@
 //! A compact list of a split's images and labels. Each image costs a few dozen bytes plus its name.
 
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
@@ -13,11 +12,11 @@ use convoy_common::order::mix;
 
 use super::decode;
 use crate::files::Files;
-use crate::files::archive::{FileVersion, version};
+use crate::files::archive::{FileVersion, open_unchanged, version};
 
 /// Images below one folder, or in archives.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Listing {
+pub struct Listing {
     folder: PathBuf,
     /// All image names, concatenated. They are relative to `folder` or to their archive.
     names: Vec<u8>,
@@ -43,16 +42,6 @@ pub(crate) struct ArchiveLocation {
     pub(crate) archive: u32,
     pub(crate) offset: u64,
     pub(crate) bytes: u64,
-}
-
-impl ArchiveLocation {
-    /// Reads the image, up to one byte more than the size limit.
-    pub(crate) fn read(&self, archive: &File) -> io::Result<Vec<u8>> {
-        let bytes = self.bytes.min(decode::MAX_FILE_BYTES + 1);
-        let mut image = vec![0; usize::try_from(bytes).unwrap_or_default()];
-        archive.read_exact_at(&mut image, self.offset)?;
-        Ok(image)
-    }
 }
 
 impl Listing {
@@ -102,16 +91,20 @@ impl Listing {
         &self.folder
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.labels.len()
     }
 
-    pub(crate) fn label(&self, index: usize) -> u32 {
+    pub fn is_empty(&self) -> bool {
+        self.labels.is_empty()
+    }
+
+    pub fn label(&self, index: usize) -> u32 {
         self.labels[index]
     }
 
     /// The image's path. An archive appears in the path as if it were a folder.
-    pub(crate) fn path(&self, index: usize) -> PathBuf {
+    pub fn path(&self, index: usize) -> PathBuf {
         let folder = match self.locations.get(index) {
             Some(location) => &self.archives[location.archive as usize].path,
             None => &self.folder,
@@ -120,17 +113,16 @@ impl Listing {
     }
 
     /// Reads an image, up to one byte more than the size limit.
-    pub(crate) fn read(&self, files: &Files, index: usize) -> io::Result<Vec<u8>> {
+    pub fn read(&self, files: &Files, index: usize) -> io::Result<Vec<u8>> {
         let Some(location) = self.locations.get(index) else {
             return decode::read(files, &self.path(index));
         };
         let archive = &self.archives[location.archive as usize];
-        let file = File::open(&archive.local_path)?;
-        if version(&file.metadata()?) != archive.version {
-            let reason = "its archive was replaced after it was opened";
-            return Err(io::Error::other(reason));
-        }
-        location.read(&file)
+        let file = open_unchanged(&archive.local_path, archive.version)?;
+        let bytes = location.bytes.min(decode::MAX_FILE_BYTES + 1);
+        let mut image = vec![0; usize::try_from(bytes).unwrap_or_default()];
+        file.read_exact_at(&mut image, location.offset)?;
+        Ok(image)
     }
 
     /// Visits the images that are not stored in an archive.
@@ -138,7 +130,7 @@ impl Listing {
         (self.locations.len()..self.len()).for_each(|index| visit(&self.path(index)));
     }
 
-    pub(crate) fn name(&self, index: usize) -> &Path {
+    pub fn name(&self, index: usize) -> &Path {
         let start = index
             .checked_sub(1)
             .map_or(0, |previous| self.name_ends[previous]);

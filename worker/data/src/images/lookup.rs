@@ -21,48 +21,48 @@ const MAX_KEY_FOLDERS: usize = 2;
 const UPLOAD_PREFIX_LEN: usize = 8;
 
 /// Normalises to Unicode NFC, because macOS stores names decomposed.
-pub(crate) fn to_nfc(text: &str) -> Cow<'_, str> {
+pub fn to_nfc(text: &str) -> Cow<'_, str> {
     ComposingNormalizerBorrowed::new_nfc().normalize(text)
 }
 
 /// Normalises letter case, Unicode form and leading zeros so that names can be compared.
-pub(crate) fn fold_name(name: &str) -> String {
+pub fn fold_name(name: &str) -> String {
     match name.bytes().all(|byte| byte.is_ascii_digit()) {
         true => name.trim_start_matches('0').to_owned(),
         false => to_nfc(name).to_lowercase(),
     }
 }
 
-pub(crate) fn stem(path: &Path) -> Cow<'_, str> {
+pub fn stem(path: &Path) -> Cow<'_, str> {
     path.file_stem().unwrap_or_default().to_string_lossy()
 }
 
-pub(crate) fn file_name(path: &Path) -> Cow<'_, str> {
+pub fn file_name(path: &Path) -> Cow<'_, str> {
     path.file_name().unwrap_or_default().to_string_lossy()
 }
 
-pub(crate) fn parent(path: &Path) -> &Path {
+pub fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new(""))
 }
 
 /// An index of image files by name.
 #[derive(Default)]
-pub(crate) struct NameIndex {
+pub struct NameIndex {
     pub(crate) files: Vec<PathBuf>,
     /// Maps each of a file's [`index_keys`] to its index in `files`.
     by_name: HashMap<String, Vec<u32>>,
 }
 
 /// A file that a name may refer to.
-pub(crate) struct NameMatch<'a> {
-    pub(crate) file: &'a Path,
+pub struct NameMatch<'a> {
+    pub file: &'a Path,
     /// How many of the file's parent folders also appear in the name.
     pub(crate) matched_folders: usize,
 }
 
 impl<'a> NameMatch<'a> {
     /// The folder that the name is relative to.
-    pub(crate) fn base(&self) -> &'a Path {
+    pub fn base(&self) -> &'a Path {
         let mut ancestors = self.file.ancestors();
         ancestors
             .nth(1 + self.matched_folders)
@@ -71,7 +71,7 @@ impl<'a> NameMatch<'a> {
 }
 
 impl NameIndex {
-    pub(crate) fn new(files: Vec<PathBuf>) -> Self {
+    pub fn new(files: Vec<PathBuf>) -> Self {
         let mut by_name: HashMap<String, Vec<u32>> = HashMap::new();
         for (index, file) in (0..).zip(&files) {
             let folded_stem = fold_name(&stem(file));
@@ -90,7 +90,7 @@ impl NameIndex {
     }
 
     /// The files whose paths best match the end of `raw_name`.
-    pub(crate) fn matches(&self, raw_name: &str) -> Vec<NameMatch<'_>> {
+    pub fn matches(&self, raw_name: &str) -> Vec<NameMatch<'_>> {
         let raw_name = raw_name.replace('\\', "/");
         let path = match raw_name.split_once("?d=") {
             Some((_, path)) => path,

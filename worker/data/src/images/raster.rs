@@ -30,7 +30,7 @@ pub(super) struct Raster {
 
 /// The numeric type and bit width of a file's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Depth {
+pub enum Depth {
     Unsigned(u32),
     Signed(u32),
     Float(u32),

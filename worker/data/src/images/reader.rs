@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::{DataFiles, DataSpec, ImagesSpec, Interpolation, MasksSpec, PixelsSpec};
+use convoy_common::spec::{DataFiles, DataSpec, ImagesSpec};
 use convoy_common::trained::ImageInput;
 
 use super::error::ImagesError;
@@ -20,30 +20,28 @@ use crate::transform::Transform;
 /// images that are not square.
 #[must_use]
 pub fn image_input(spec: &DataSpec, shape: ImageShape) -> Option<ImageInput> {
-    let (size, resize, interpolation) = match &spec.files {
-        DataFiles::Images(images) => (images.image_size(), images.resize(), images.interpolation),
+    let (mean, std) = normalisation::mean_and_std(shape, &spec.mean, &spec.std);
+    let images = match &spec.files {
+        DataFiles::Images(images) => images,
         DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => {
             let side = u32::try_from(shape.width).ok();
-            let side = side.filter(|_| shape.width == shape.height)?;
-            (side, side, Interpolation::default())
-        }
-    };
-    let (mean, std) = normalisation::mean_and_std(shape, &spec.mean, &spec.std);
-    let (pixels, masks) = match &spec.files {
-        DataFiles::Images(images) => ((*images.pixels).clone(), (*images.masks).clone()),
-        DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => {
-            (PixelsSpec::default(), MasksSpec::default())
+            let side = Some(side.filter(|_| shape.width == shape.height)?);
+            &ImagesSpec {
+                image_size: side,
+                resize: side,
+                ..ImagesSpec::new(PathBuf::new(), None)
+            }
         }
     };
     Some(ImageInput {
-        size,
-        resize,
-        letterbox: matches!(&spec.files, DataFiles::Images(images) if images.letterbox),
-        interpolation,
+        size: images.image_size(),
+        resize: images.resize(),
+        letterbox: images.letterbox,
+        interpolation: images.interpolation,
         mean,
         std,
-        pixels,
-        masks,
+        pixels: (*images.pixels).clone(),
+        masks: (*images.masks).clone(),
     })
 }
 

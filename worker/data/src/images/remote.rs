@@ -9,11 +9,10 @@ use std::path::{Path, PathBuf};
 use convoy_stores::{Environment, Remote, RemoteFile, StoreError, file_name, relative_name};
 
 use super::error::ImagesError;
-use super::folders::{has_extension, is_image, is_junk_name};
+use super::folders::{LABEL_EXTENSIONS, has_extension, is_image, is_junk_name};
 use super::layouts::{parquet, webdataset};
 use super::sheet::{self, FILE_COLUMNS, Sheet};
 use super::sources;
-use super::unused::LABEL_EXTENSIONS;
 use crate::files::Files;
 use crate::files::archive::Format;
 

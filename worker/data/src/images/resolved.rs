@@ -14,15 +14,15 @@ use super::samples::SampleList;
 use crate::batch::Split;
 use crate::files::Files;
 
-pub(crate) struct ResolvedSpec {
-    pub(crate) spec: ImagesSpec,
-    pub(crate) files: Files,
+pub struct ResolvedSpec {
+    pub spec: ImagesSpec,
+    pub files: Files,
     /// Whether the train, test and validation paths were URLs.
     is_split_remote: [bool; 3],
 }
 
 impl ResolvedSpec {
-    pub(crate) fn new(source: &Files, spec: &ImagesSpec) -> Result<Self, ImagesError> {
+    pub fn new(source: &Files, spec: &ImagesSpec) -> Result<Self, ImagesError> {
         let reads_tar_itself = matches!(
             spec.layout,
             None | Some(DataLayout::Webdataset | DataLayout::Parquet)
@@ -73,7 +73,7 @@ impl ResolvedSpec {
 
     /// Reads the samples of a split. A test split without a path is a share of the training files.
     /// The training split still includes such held-out samples.
-    pub(crate) fn read(&self, split: Split, task: &Task) -> Result<SampleList, ImagesError> {
+    pub fn read(&self, split: Split, task: &Task) -> Result<SampleList, ImagesError> {
         if let (Split::Test, HeldOutSplit::Share(share)) = (split, self.spec.test_split()) {
             let mut list = self.read(Split::Train, task)?;
             let keep = list.images.in_shares(0.0..share);
@@ -106,7 +106,7 @@ impl ResolvedSpec {
 }
 
 /// Downloads `path` if it is a URL, unless reads are served from a job's pinned file list.
-pub(crate) fn ensure_local(files: &Files, path: &Path) -> Result<PathBuf, ImagesError> {
+pub fn ensure_local(files: &Files, path: &Path) -> Result<PathBuf, ImagesError> {
     match is_remote(path) && files.is_disk() {
         true => download::for_command(files, path),
         false => Ok(path.to_path_buf()),

@@ -1,15 +1,15 @@
 //! The sample list that every layout reader produces. Each sample has an image and one [`Cell`] per
 //! field (input or target) of the task.
 
-pub(crate) mod annotation;
-pub(crate) mod box_format;
-pub(crate) mod boxes;
-pub(crate) mod cells;
-pub(crate) mod classes;
-pub(crate) mod objects;
+pub mod annotation;
+
+pub mod boxes;
+pub mod cells;
+pub mod classes;
+pub mod objects;
 pub(crate) mod regions;
 pub(crate) mod rotation;
-pub(crate) mod values;
+pub mod values;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -24,15 +24,15 @@ use super::lookup::to_nfc;
 use crate::files::Audit;
 
 /// The samples of one split. Cells hold indexes into `labels` until [`classes::assign`] runs.
-pub(crate) struct SampleList {
+pub struct SampleList {
     /// The split's path, for error messages.
     pub(crate) path: PathBuf,
     /// The base folder of the files that cells refer to.
-    pub(crate) folder: PathBuf,
-    pub(crate) images: Listing,
+    pub folder: PathBuf,
+    pub images: Listing,
     /// One cell per field for each sample, in sample order.
-    pub(crate) cells: Vec<Cell>,
-    pub(crate) labels: LabelInterner,
+    pub cells: Vec<Cell>,
+    pub labels: LabelInterner,
     pub(crate) audit: Audit,
     /// The class names in index order, if the dataset lists them.
     pub(crate) class_names: Vec<String>,
@@ -41,9 +41,9 @@ pub(crate) struct SampleList {
 }
 
 /// Assigns an index to each distinct label string of a split.
-pub(crate) struct LabelInterner {
+pub struct LabelInterner {
     /// Each label, and the first file in which it occurred.
-    pub(crate) entries: Vec<(String, PathBuf)>,
+    pub entries: Vec<(String, PathBuf)>,
     indexes: HashMap<String, u32>,
     /// Maps the current shard's class indexes to the split's.
     shard_index_map: HashMap<String, String>,
@@ -79,12 +79,7 @@ impl LabelInterner {
 
 impl SampleList {
     /// Creates an empty list for images under `folder`.
-    pub(crate) fn new(
-        audit: &Audit,
-        path: &Path,
-        folder: &Path,
-        has_explicit_layout: bool,
-    ) -> Self {
+    pub fn new(audit: &Audit, path: &Path, folder: &Path, has_explicit_layout: bool) -> Self {
         Self {
             path: path.to_path_buf(),
             folder: folder.to_path_buf(),

@@ -14,7 +14,7 @@ use super::layouts::parquet::{self, ColumnTypes};
 use crate::files::{Audit, Files};
 
 /// Common names of the image file column. The first is Hugging Face's.
-pub(crate) const FILE_COLUMNS: [&str; 6] = [
+pub const FILE_COLUMNS: [&str; 6] = [
     "file_name",
     "filename",
     "file",
@@ -23,7 +23,7 @@ pub(crate) const FILE_COLUMNS: [&str; 6] = [
     "image_path",
 ];
 /// Common names of the class column.
-pub(crate) const LABEL_COLUMNS: [&str; 6] = [
+pub const LABEL_COLUMNS: [&str; 6] = [
     "label",
     "class",
     "category",
@@ -38,13 +38,13 @@ const MAX_LINE_BYTES: usize = 16 << 20;
 /// Allows one column per class of the largest network.
 const MAX_COLUMNS: usize = 100_100;
 
-pub(crate) struct Sheet {
+pub struct Sheet {
     pub(crate) path: PathBuf,
     /// Column names as spelled in the file. Rows are keyed by their [`column_name`].
-    pub(crate) header: Vec<String>,
+    pub header: Vec<String>,
     /// Whether a row with more cells than columns causes a note instead of an error.
     pub(crate) tolerates_extra_cells: bool,
-    pub(crate) types: ColumnTypes,
+    pub types: ColumnTypes,
     files: Files,
     columns: BTreeSet<String>,
     body: Body,
@@ -63,16 +63,16 @@ enum Body {
 }
 
 /// Receives a line number and the row as a JSON object. Empty cells are null.
-type RowVisitor<'a> = &'a mut dyn FnMut(u64, &Value) -> Result<(), String>;
+pub type RowVisitor<'a> = &'a mut dyn FnMut(u64, &Value) -> Result<(), String>;
 type LineError = (u64, String);
 
 /// Normalises a column name to lowercase with underscores.
-pub(crate) fn column_name(raw_name: &str) -> String {
+pub fn column_name(raw_name: &str) -> String {
     raw_name.replace([' ', '-'], "_").to_lowercase()
 }
 
 /// The text or number in a cell.
-pub(crate) fn scalar(cell: &Value) -> Option<String> {
+pub fn scalar(cell: &Value) -> Option<String> {
     match cell {
         Value::String(text) => Some(text.clone()),
         Value::Number(number) => Some(number.to_string()),
@@ -81,7 +81,7 @@ pub(crate) fn scalar(cell: &Value) -> Option<String> {
 }
 
 /// Reads a table or label file, detecting its text encoding.
-pub(crate) fn read_text(files: &Files, path: &Path) -> Result<String, ImagesError> {
+pub fn read_text(files: &Files, path: &Path) -> Result<String, ImagesError> {
     let bytes = files
         .read(path, MAX_BYTES + 1)
         .map_err(ImagesError::io(path))?;
@@ -93,7 +93,7 @@ pub(crate) fn read_text(files: &Files, path: &Path) -> Result<String, ImagesErro
 }
 
 impl Sheet {
-    pub(crate) fn open(files: &Files, path: &Path, has_header: bool) -> Result<Self, ImagesError> {
+    pub fn open(files: &Files, path: &Path, has_header: bool) -> Result<Self, ImagesError> {
         let mut types = ColumnTypes::default();
         let (header, body) = if has_extension(path, &["parquet"]) {
             let (header, rows, declared) = parquet::rows(files, path)?;
@@ -125,7 +125,7 @@ impl Sheet {
 
     /// Only in comma-separated files can a comma in a number be a thousands separator. Other files
     /// use it as the decimal mark.
-    pub(crate) fn is_comma_separated(&self) -> bool {
+    pub fn is_comma_separated(&self) -> bool {
         matches!(
             self.body,
             Body::Delimited {
@@ -157,7 +157,7 @@ impl Sheet {
         })
     }
 
-    pub(crate) fn for_each_row(&self, visit: RowVisitor<'_>) -> Result<(), ImagesError> {
+    pub fn for_each_row(&self, visit: RowVisitor<'_>) -> Result<(), ImagesError> {
         let visit = &mut |line, row: &Value| {
             self.files
                 .report_progress()
@@ -192,13 +192,13 @@ impl Sheet {
     }
 }
 
-pub(crate) fn non_empty_lines(text: &str) -> impl Iterator<Item = (u64, &str)> {
+pub fn non_empty_lines(text: &str) -> impl Iterator<Item = (u64, &str)> {
     let separator = if text.contains('\n') { '\n' } else { '\r' };
     let lines = (1..).zip(text.split(separator).map(str::trim));
     lines.filter(|(_, line)| !line.is_empty())
 }
 
-pub(crate) fn first_word(line: &str) -> &str {
+pub fn first_word(line: &str) -> &str {
     line.split([' ', '\t', ',']).next().unwrap_or(line)
 }
 

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use super::error::{ImagesError, format_names, unusable};
-use super::folders::{self, Entries};
+use super::folders::{self, Entries, has_extension};
 use super::unsupported::describe;
 use crate::files::Files;
 
@@ -22,7 +22,7 @@ const MAX_RANGE_FILES: u64 = 1_000_000;
 
 /// How a split's images and labels are stored.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub enum Source {
     /// A folder for each class.
     Folders(PathBuf),
     /// A table that lists image files.
@@ -34,7 +34,7 @@ pub(crate) enum Source {
 }
 
 /// Determines the source at `path`. `key` is the spec key to name in errors.
-pub(crate) fn find(files: &Files, key: &'static str, path: &Path) -> Result<Source, ImagesError> {
+pub fn find(files: &Files, key: &'static str, path: &Path) -> Result<Source, ImagesError> {
     if files.is_dir(path) {
         return find_in_folder(files, key, path, 0);
     }
@@ -54,19 +54,12 @@ pub(crate) fn find(files: &Files, key: &'static str, path: &Path) -> Result<Sour
     };
     match Container::from_path(first) {
         Some(container) => Ok(container.source(paths)),
-        None if is_unsupported_archive(first) => Err(ImagesError::Archive {
+        None if has_extension(first, &["7z", "rar", "xz", "bz2"]) => Err(ImagesError::Archive {
             key,
             path: first.clone(),
         }),
         None => unsupported().map_or(Ok(Source::Manifest(path.to_path_buf())), Err),
     }
-}
-
-fn is_unsupported_archive(file: &Path) -> bool {
-    let extension = file.extension().unwrap_or_default();
-    ["7z", "rar", "xz", "bz2"]
-        .iter()
-        .any(|known| extension.eq_ignore_ascii_case(known))
 }
 
 pub(crate) fn manifest_inside(files: &Files, folder: &Path) -> Option<PathBuf> {
@@ -168,13 +161,11 @@ fn split_patterns(packed: &[PathBuf]) -> Vec<String> {
 
 /// Whether `name` has the extension of a manifest.
 pub(crate) fn is_manifest(name: &str) -> bool {
-    let extension = Path::new(name).extension().unwrap_or_default();
-    let extension = extension.to_string_lossy().to_lowercase();
-    ["csv", "tsv", "jsonl", "ndjson"].contains(&&*extension)
+    has_extension(Path::new(name), &["csv", "tsv", "jsonl", "ndjson"])
 }
 
 /// The text that `*` matches in `name`, or `None` if `name` does not match the pattern.
-pub(crate) fn wildcard_match<'n>(pattern: &str, name: &'n str) -> Option<&'n str> {
+pub fn wildcard_match<'n>(pattern: &str, name: &'n str) -> Option<&'n str> {
     let Some((prefix, suffix)) = pattern.split_once('*') else {
         return (pattern == name).then_some("");
     };

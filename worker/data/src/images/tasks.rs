@@ -2,7 +2,7 @@
 //! declares in its [`Task`], or just a class if the network is a classifier.
 
 mod dataset;
-pub(super) mod masks;
+pub mod masks;
 mod mosaic;
 mod samples;
 #[cfg(test)]
@@ -22,11 +22,11 @@ use super::error::{ImagesError, format_names, quote_truncated, unusable};
 use super::listing::Listing;
 use super::resolved::ResolvedSpec;
 use super::view::View;
-use super::{build_splits, class_list, pad_class_names, pixel_stats};
+use super::{build_splits, class_list, pad_class_names};
 use crate::batch::Split;
 use crate::dataset::Dataset;
 use crate::error::DataError;
-use crate::files::{Audit, Files};
+use crate::files::{Audit, Files, Subject};
 use crate::images::cache::ImageCache;
 use crate::splits::Splits;
 use crate::transform::Transform;
@@ -64,7 +64,7 @@ pub(crate) fn open(
         }
     };
     if !task.without_image {
-        pixel_stats::warn_about_lost_data(files, &train.images, &spec.pixels);
+        files.check(Subject::Pixels(&train.images, &spec.pixels))?;
     }
     if train.lacks_all_targets(&task) {
         let reason = "no sample has a target, so nothing can be learned: fill in the labels, or name their column in data.labels.columns";
@@ -127,9 +127,7 @@ fn build_splits(
         .validation_split()
         .map(|source| held_out(Split::Validation, "validation", source))
         .transpose()?;
-    if resolved.files.audit.is_active() {
-        super::unused::count(resolved);
-    }
+    resolved.files.check(Subject::Dataset(resolved))?;
     Ok((require_samples("training", train)?, test, validation))
 }
 

@@ -2,12 +2,9 @@
 
 mod augmentation;
 mod jpeg_decoding;
-mod layouts;
 mod manifests;
-mod masks;
 mod packed;
 mod pixels;
-mod placement;
 mod public_api;
 mod remote;
 
@@ -16,7 +13,7 @@ use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
 use convoy_common::ids::StepIndex;
-use convoy_common::spec::{AugmentSpec, DataFiles, OnBroken};
+use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec, OnBroken};
 use image::{DynamicImage, ImageFormat, Rgb};
 use tempfile::TempDir;
 
@@ -24,7 +21,7 @@ use super::decode::decode;
 use super::view::View;
 use super::*;
 use crate::Dataset;
-use crate::{ImageShape, LayoutChoices, SampleRng, Splits, open};
+use crate::{ImageShape, SampleRng, Splits, open};
 
 const RED: Rgb<u8> = Rgb([200, 40, 20]);
 const BLUE: Rgb<u8> = Rgb([10, 30, 220]);
@@ -73,12 +70,6 @@ fn images_mut(spec: &mut DataSpec) -> &mut ImagesSpec {
         unreachable!("`spec` makes no other");
     };
     images
-}
-
-fn recognised_spec(path: &Path) -> ImagesSpec {
-    let task = Task::classifier([3, 8, 8], 0);
-    let found = Files::default().recognise(path, &task, &LayoutChoices::default());
-    found.unwrap().images
 }
 
 #[track_caller]

@@ -38,7 +38,7 @@ const FORMATS: [(&[&str], &str, &str); 5] = [
 ];
 
 /// If one of `files` is in a known unsupported format, returns a message with a conversion hint.
-pub(super) fn describe(files: &[PathBuf]) -> Option<String> {
+pub fn describe(files: &[PathBuf]) -> Option<String> {
     FORMATS.iter().find_map(|(extensions, format, hint)| {
         let file = files.iter().find(|file| {
             // As in `train.tfrecord-00000-of-00004`.

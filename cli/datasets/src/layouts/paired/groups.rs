@@ -4,13 +4,15 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
 
-use super::{is_image_folder, label_stem};
-use crate::images::folders::{has_extension, is_image};
-use crate::images::lookup::{file_name, fold_name, parent, stem};
-use crate::images::recognition::Survey;
-use crate::images::recognition::names::{SplitRole, has_label_word, unique_components};
-use crate::images::sources::wildcard_match;
-use crate::images::stray_masks::format_rank;
+use convoy_data::images::folders::{has_extension, is_image};
+use convoy_data::images::layouts::paired::{is_image_folder, label_stem};
+use convoy_data::images::lookup::{file_name, fold_name, parent, stem};
+use convoy_data::images::names::{SplitRole, has_label_word};
+use convoy_data::images::sources::wildcard_match;
+
+use crate::names::unique_components;
+use crate::stray_masks::format_rank;
+use crate::survey::Survey;
 
 /// Files sampled from a label group to find its images.
 const MAX_SAMPLED_FILES: usize = 256;

@@ -1,35 +1,26 @@
 //! Guesses which columns of a table hold each field (input or target) of a task, as part of layout
 //! recognition.
 
+pub(super) mod types;
+
 use std::path::Path;
 
 use convoy_common::spec::LabelsSpec;
 use convoy_common::task::{Field, FieldKind};
+use convoy_data::images::error::format_names;
+use convoy_data::images::folders::{has_extension, is_image};
+use convoy_data::images::layouts::{field_aliases, is_mask, main_target};
+use convoy_data::images::names::has_label_word;
+use convoy_data::images::samples::values::{is_binary_flag, parse_number};
+use convoy_data::images::sheet::{LABEL_COLUMNS, column_name};
 use serde_json::Value;
 
+use self::types::{guess_by_type, other_task_by_type};
 use super::notation::guess_notation;
-use super::profile::TableProfile;
-use super::types::{guess_by_type, other_task_by_type};
-use crate::images::error::format_names;
-use crate::images::folders::{has_extension, is_image};
-use crate::images::layouts::{field_aliases, is_mask, main_target};
-use crate::images::recognition::names::{has_label_word, is_label_file_name, quote_path};
-use crate::images::recognition::{LabelKind, Survey, TaskFit};
-use crate::images::samples::values::{is_binary_flag, parse_number};
-use crate::images::sheet::{LABEL_COLUMNS, column_name};
-
-/// Common names of the class column, in addition to [`LABEL_COLUMNS`].
-pub(super) const EXTRA_LABEL_COLUMNS: [&str; 9] = [
-    "labels",
-    "choice",
-    "class_id",
-    "classid",
-    "classname",
-    "labelname",
-    "category_id",
-    "category_name",
-    "cls",
-];
+use super::profile::{EXTRA_LABEL_COLUMNS, TableProfile};
+use crate::names::{is_label_file_name, quote_path};
+use crate::part::{LabelKind, TaskFit};
+use crate::survey::Survey;
 
 /// Columns that may hold a field.
 pub(super) struct ColumnGuess {
@@ -116,11 +107,7 @@ fn other_task_by_content(
         .header
         .get(1)
         .filter(|candidate| !table.has_header && !table.is_numeric(candidate));
-    let has_label = table
-        .find(&LABEL_COLUMNS)
-        .or(table.find(&EXTRA_LABEL_COLUMNS))
-        .or(second)
-        .is_some();
+    let has_label = table.label_column().or(second).is_some();
     let has_masks = |column: &&String| {
         has_label_word(column)
             && table.all_cells(column, |cell| {
@@ -152,7 +139,7 @@ fn is_one_hot(table: &TableProfile, columns: &[&String]) -> bool {
     let count_ones = |row: &Value| {
         names
             .iter()
-            .filter(|name| parse_number(&row[*name], None) == Ok(1.0))
+            .filter(|name| parse_number(&row[*name]) == Ok(1.0))
             .count()
     };
     let counts = Vec::from_iter(table.rows.iter().map(count_ones));
@@ -182,13 +169,7 @@ fn guess_columns(
             .collect::<Option<_>>()
             .map_or(Vec::new(), named_guess);
     }
-    let used_columns = labels_spec
-        .columns
-        .values()
-        .flatten()
-        .chain(&labels_spec.image_column)
-        .chain(&labels_spec.split_column);
-    let free = table.free_columns(&Vec::from_iter(used_columns.cloned()));
+    let free = table.free_columns(&used_columns(labels_spec));
     if let Some(columns) = object_columns(table, field, &free) {
         return named_guess(columns);
     }
@@ -237,6 +218,15 @@ fn find_by_name<'t>(
     table.find(&names)
 }
 
+fn used_columns(labels_spec: &LabelsSpec) -> Vec<String> {
+    let fields = labels_spec.columns.values().flatten();
+    let others = labels_spec
+        .image_column
+        .iter()
+        .chain(&labels_spec.split_column);
+    fields.chain(others).cloned().collect()
+}
+
 /// The columns of a table that has one row per box or region, with the class column first.
 fn object_columns(table: &TableProfile, field: &Field, free: &[&String]) -> Option<Vec<String>> {
     let geometry_columns = match field.kind {
@@ -256,10 +246,7 @@ fn object_columns(table: &TableProfile, field: &Field, free: &[&String]) -> Opti
     let text_columns = Vec::from_iter(text_columns.filter(|candidate| {
         column_name(candidate) != "source" && may_hold(table, candidate, &FieldKind::Class)
     }));
-    let class = table
-        .find(&LABEL_COLUMNS)
-        .or(table.find(&EXTRA_LABEL_COLUMNS))
-        .or(table.find(&["name"]));
+    let class = table.label_column().or(table.find(&["name"]));
     let class = class.filter(|class| free.contains(class));
     let class = class.or(text_columns
         .first()
@@ -280,8 +267,7 @@ fn find_column_group<'t>(
                 .filter(|candidate| predicate(candidate)),
         )
     };
-    let is_flag_or_unknown =
-        |cell: &Value| is_binary_flag(cell) || parse_number(cell, None) == Ok(-1.0);
+    let is_flag_or_unknown = |cell: &Value| is_binary_flag(cell) || parse_number(cell) == Ok(-1.0);
     let columns = match kind {
         FieldKind::Class => Some(columns_where(&|candidate| {
             table.all_cells(candidate, is_binary_flag)

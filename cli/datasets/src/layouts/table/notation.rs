@@ -5,17 +5,19 @@ use std::collections::BTreeSet;
 
 use convoy_common::spec::{DecimalMark, LabelsSpec, RunOrder};
 use convoy_common::task::{Field, FieldKind};
+use convoy_data::images::decode;
+use convoy_data::images::samples::objects::ObjectList;
+use convoy_data::images::samples::values::{
+    has_thousands_separators, is_binary_flag, parse_number, split_items,
+};
+use convoy_data::images::sheet::column_name;
 use serde_json::Value;
 
 use super::profile::TableProfile;
-use crate::images::decode;
-use crate::images::recognition::{DatasetPart, Survey, sample_evenly};
-use crate::images::samples::box_format::{self, MAX_IMAGES_MEASURED, RawBox};
-use crate::images::samples::objects::ObjectList;
-use crate::images::samples::values::{
-    has_thousands_separators, is_binary_flag, parse_number, split_items,
-};
-use crate::images::sheet::column_name;
+use crate::box_format::{self, MAX_IMAGES_MEASURED, RawBox};
+use crate::part::DatasetPart;
+use crate::sampling::sample_evenly;
+use crate::survey::Survey;
 
 /// Sets the options in `labels_spec` that describe the cell format of `columns`.
 pub(super) fn guess_notation(
@@ -51,11 +53,9 @@ pub(super) fn guess_notation(
         }
         FieldKind::Classes => {
             let has_value = |mark| {
-                columns.iter().any(|text| {
-                    table
-                        .cells(text)
-                        .any(|cell| parse_number(cell, None) == Ok(mark))
-                })
+                columns
+                    .iter()
+                    .any(|text| table.cells(text).any(|cell| parse_number(cell) == Ok(mark)))
             };
             labels_spec.minus_one_is_absent = has_value(-1.0) && !has_value(0.0);
         }

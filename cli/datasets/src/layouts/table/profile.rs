@@ -5,24 +5,25 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{BoxFormat, RunOrder};
+use convoy_data::ImagesError;
+use convoy_data::images::folders::is_image;
+use convoy_data::images::layouts::parquet::ColumnTypes;
+use convoy_data::images::layouts::table::MAX_COLUMNS_INSPECTED;
+use convoy_data::images::layouts::table::columns::{box_numbers, parse_run_lengths};
+use convoy_data::images::layouts::table::splits::SPLIT_WORDS;
+use convoy_data::images::lookup::parent;
+use convoy_data::images::names::{SplitRole, has_label_word, split_words};
+use convoy_data::images::samples::objects::{CLASS_KEYS, ObjectList};
+use convoy_data::images::samples::values::{cell_text, is_binary_flag, parse_number};
+use convoy_data::images::sheet::{FILE_COLUMNS, LABEL_COLUMNS, Sheet, column_name, scalar};
 use serde_json::Value;
 
-use super::columns::{box_numbers, parse_run_lengths};
-use super::splits::SPLIT_WORDS;
-use crate::images::error::ImagesError;
-use crate::images::folders::is_image;
-use crate::images::layouts::parquet::ColumnTypes;
-use crate::images::lookup::parent;
-use crate::images::recognition::names::{SplitRole, has_label_word, split_words};
-use crate::images::recognition::{LabelKind, StreamSampler, Survey};
-use crate::images::samples::objects::{CLASS_KEYS, ObjectList};
-use crate::images::samples::values::{cell_text, is_binary_flag, parse_number};
-use crate::images::sheet::{FILE_COLUMNS, Sheet, column_name, scalar};
+use crate::part::LabelKind;
+use crate::sampling::StreamSampler;
+use crate::survey::Survey;
 
 /// Cells sampled to test whether a column names images.
 const MAX_NAMES_SAMPLED: usize = 50;
-/// Only the leading columns are inspected, since one column per class may follow.
-pub(super) const MAX_COLUMNS_INSPECTED: usize = 64;
 /// A column with more distinct values is not a split column.
 const MAX_SUBSETS: usize = 8;
 /// A column with one of these words in its name describes the row, not the image.
@@ -45,6 +46,19 @@ const METADATA_WORDS: [&str; 17] = [
     "date",
     "timestamp",
 ];
+/// Common names of the class column, in addition to [`LABEL_COLUMNS`].
+pub(super) const EXTRA_LABEL_COLUMNS: [&str; 9] = [
+    "labels",
+    "choice",
+    "class_id",
+    "classid",
+    "classname",
+    "labelname",
+    "category_id",
+    "category_name",
+    "cls",
+];
+
 /// Names of the four columns of a box, without `_`.
 const BOX_COLUMNS: [([&str; 4], BoxFormat); 14] = [
     (["xmin", "ymin", "xmax", "ymax"], BoxFormat::Xyxy),
@@ -174,7 +188,7 @@ impl TableProfile {
     }
 
     pub(super) fn is_numeric(&self, column: &str) -> bool {
-        self.all_cells(column, |cell| parse_number(cell, None).is_ok())
+        self.all_cells(column, |cell| parse_number(cell).is_ok())
     }
 
     /// Finds the first of `names` that is a non-empty column, and returns its spelling in the
@@ -188,53 +202,59 @@ impl TableProfile {
         })
     }
 
+    /// The column with a common name for classes.
+    pub(super) fn label_column(&self) -> Option<&String> {
+        self.find(&LABEL_COLUMNS)
+            .or(self.find(&EXTRA_LABEL_COLUMNS))
+    }
+
+    /// The columns that may hold something other than one class's flags.
+    pub(super) fn leading_columns(&self) -> impl DoubleEndedIterator<Item = &String> {
+        self.header.iter().take(MAX_COLUMNS_INSPECTED)
+    }
+
     /// The column that names the most images of the survey.
     pub(super) fn image_column(&self, survey: &Survey<'_>) -> Option<&String> {
         if self.types.has_images() {
             return self.types.input_column(&survey.choices.columns);
         }
-        let scored = self
-            .header
-            .iter()
-            .take(MAX_COLUMNS_INSPECTED)
-            .rev()
-            .filter_map(|column| {
-                let step = self.rows.len().div_ceil(MAX_NAMES_SAMPLED).max(1);
-                let names = self.cells(column).step_by(step).filter_map(scalar);
-                let names = Vec::from_iter(names);
-                let files = survey.locate(&names, parent(&self.path), None)?.files;
-                let distinct_count = BTreeSet::from_iter(&files).len();
-                let is_usual = FILE_COLUMNS.contains(&&*column_name(column));
-                let has_extensions = names.iter().all(|name| is_image(Path::new(name)));
-                let is_confident = (is_usual || has_extensions) && !has_label_word(column);
-                let usual_rank = FILE_COLUMNS
+        let scored = self.leading_columns().rev().filter_map(|column| {
+            let step = self.rows.len().div_ceil(MAX_NAMES_SAMPLED).max(1);
+            let names = self.cells(column).step_by(step).filter_map(scalar);
+            let names = Vec::from_iter(names);
+            let files = survey.locate(&names, parent(&self.path), None)?.files;
+            let distinct_count = BTreeSet::from_iter(&files).len();
+            let is_usual = FILE_COLUMNS.contains(&&*column_name(column));
+            let has_extensions = names.iter().all(|name| is_image(Path::new(name)));
+            let is_confident = (is_usual || has_extensions) && !has_label_word(column);
+            let usual_rank = FILE_COLUMNS
+                .iter()
+                .rev()
+                .position(|name| *name == column_name(column));
+            // If images are called 0.jpg, 1.jpg and so on, row numbers match them as well as
+            // the real ids do.
+            let has_prefix = |prefixes: &[&str]| {
+                split_words(column)
                     .iter()
-                    .rev()
-                    .position(|name| *name == column_name(column));
-                // If images are called 0.jpg, 1.jpg and so on, row numbers match them as well as
-                // the real ids do.
-                let has_prefix = |prefixes: &[&str]| {
-                    split_words(column)
-                        .iter()
-                        .any(|word| prefixes.iter().any(|text| word.starts_with(text)))
-                };
-                let is_row_number =
-                    column.is_empty() || has_prefix(&["unnamed", "index", "idx", "row"]);
-                let is_named = has_prefix(&["im", "file", "photo", "pic"]);
-                let distinct_quartile = (4 * distinct_count).div_ceil(names.len().max(1));
-                Some((
-                    (
-                        is_confident,
-                        distinct_quartile,
-                        !is_row_number,
-                        is_named,
-                        usual_rank,
-                        has_prefix(&["id"]),
-                        distinct_count,
-                    ),
-                    column,
-                ))
-            });
+                    .any(|word| prefixes.iter().any(|text| word.starts_with(text)))
+            };
+            let is_row_number =
+                column.is_empty() || has_prefix(&["unnamed", "index", "idx", "row"]);
+            let is_named = has_prefix(&["im", "file", "photo", "pic"]);
+            let distinct_quartile = (4 * distinct_count).div_ceil(names.len().max(1));
+            Some((
+                (
+                    is_confident,
+                    distinct_quartile,
+                    !is_row_number,
+                    is_named,
+                    usual_rank,
+                    has_prefix(&["id"]),
+                    distinct_count,
+                ),
+                column,
+            ))
+        });
         scored
             .max_by_key(|(score, _)| *score)
             .map(|(_, column)| column)
@@ -242,43 +262,37 @@ impl TableProfile {
 
     /// Finds the column that assigns rows to splits, and the values that select each split.
     pub(super) fn split_column(&self) -> Option<(&String, Vec<(String, SplitRole)>)> {
-        self.header
-            .iter()
-            .take(MAX_COLUMNS_INSPECTED)
-            .find_map(|column| {
-                let values = self.distinct(column);
-                if values.len() > MAX_SUBSETS || values.iter().any(|text| is_image(Path::new(text)))
-                {
-                    return None;
-                }
-                let flag_role =
-                    SplitRole::from_name(column).filter(|_| self.all_cells(column, is_binary_flag));
-                let flag_role =
-                    flag_role.filter(|_| split_words(column).len() > 1 || self.header.len() <= 3);
-                let names = self.types.class_names.get(&column_name(column));
-                let name_of = |value: &str| names?.get(value.parse::<usize>().ok()?);
-                let role = |value: &String| match flag_role {
-                    Some(role) if parse_number(&value.as_str().into(), None) == Ok(1.0) => {
-                        Some(role)
-                    }
-                    Some(SplitRole::Train) => Some(SplitRole::Test),
-                    Some(_) => Some(SplitRole::Train),
-                    None => SplitRole::from_name(name_of(value).unwrap_or(value)),
-                };
-                let mut roles =
-                    Vec::from_iter(values.iter().filter_map(|v| Some((v.clone(), role(v)?))));
-                let are_mostly_splits = values.len() <= 2 * roles.len();
-                roles.sort_by_key(|(value, role)| (*role, value.to_lowercase()));
-                roles.dedup_by(|(a, _), (b, _)| a.eq_ignore_ascii_case(b));
-                let join_spellings = |group: &[(String, SplitRole)]| {
-                    let spellings = Vec::from_iter(group.iter().map(|(value, _)| value.as_str()));
-                    (spellings.join("|"), group[0].1)
-                };
-                let roles = Vec::from_iter(roles.chunk_by(|a, b| a.1 == b.1).map(join_spellings));
-                let training_count = roles.iter().filter(|(_, role)| role.is_training()).count();
-                (training_count > 0 && training_count < roles.len() && are_mostly_splits)
-                    .then_some((column, roles))
-            })
+        self.leading_columns().find_map(|column| {
+            let values = self.distinct(column);
+            if values.len() > MAX_SUBSETS || values.iter().any(|text| is_image(Path::new(text))) {
+                return None;
+            }
+            let flag_role =
+                SplitRole::from_name(column).filter(|_| self.all_cells(column, is_binary_flag));
+            let flag_role =
+                flag_role.filter(|_| split_words(column).len() > 1 || self.header.len() <= 3);
+            let names = self.types.class_names.get(&column_name(column));
+            let name_of = |value: &str| names?.get(value.parse::<usize>().ok()?);
+            let role = |value: &String| match flag_role {
+                Some(role) if parse_number(&value.as_str().into()) == Ok(1.0) => Some(role),
+                Some(SplitRole::Train) => Some(SplitRole::Test),
+                Some(_) => Some(SplitRole::Train),
+                None => SplitRole::from_name(name_of(value).unwrap_or(value)),
+            };
+            let mut roles =
+                Vec::from_iter(values.iter().filter_map(|v| Some((v.clone(), role(v)?))));
+            let are_mostly_splits = values.len() <= 2 * roles.len();
+            roles.sort_by_key(|(value, role)| (*role, value.to_lowercase()));
+            roles.dedup_by(|(a, _), (b, _)| a.eq_ignore_ascii_case(b));
+            let join_spellings = |group: &[(String, SplitRole)]| {
+                let spellings = Vec::from_iter(group.iter().map(|(value, _)| value.as_str()));
+                (spellings.join("|"), group[0].1)
+            };
+            let roles = Vec::from_iter(roles.chunk_by(|a, b| a.1 == b.1).map(join_spellings));
+            let training_count = roles.iter().filter(|(_, role)| role.is_training()).count();
+            (training_count > 0 && training_count < roles.len() && are_mostly_splits)
+                .then_some((column, roles))
+        })
     }
 
     /// Columns that may hold a target, excluding `used_columns`.
@@ -367,20 +381,17 @@ impl TableProfile {
 
     /// The column with run lengths.
     pub(super) fn runs_column(&self) -> Option<&String> {
-        self.header
-            .iter()
-            .take(MAX_COLUMNS_INSPECTED)
-            .find(|column| {
-                let is_long = |cell: &Value| {
-                    cell.as_str()
-                        .is_some_and(|text| text.split(' ').count() > 4)
-                };
-                let is_named = split_words(column)
-                    .iter()
-                    .any(|word| ["rle", "encoded"].contains(&&**word));
-                self.all_cells(column, |cell| {
-                    parse_run_lengths(cell, RunOrder::Columns).is_ok()
-                }) && (is_named || self.cells(column).any(is_long))
-            })
+        self.leading_columns().find(|column| {
+            let is_long = |cell: &Value| {
+                cell.as_str()
+                    .is_some_and(|text| text.split(' ').count() > 4)
+            };
+            let is_named = split_words(column)
+                .iter()
+                .any(|word| ["rle", "encoded"].contains(&&**word));
+            self.all_cells(column, |cell| {
+                parse_run_lengths(cell, RunOrder::Columns).is_ok()
+            }) && (is_named || self.cells(column).any(is_long))
+        })
     }
 }

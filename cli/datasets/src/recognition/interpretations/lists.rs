@@ -4,15 +4,17 @@
 use std::path::Path;
 
 use convoy_common::spec::{DataLayout, LabelsSpec};
+use convoy_data::images::folders::has_extension;
+use convoy_data::images::layouts::{is_mask, main_target, yolo};
+use convoy_data::images::lookup::{parent, stem};
+use convoy_data::images::names::SplitRole;
+use convoy_data::images::sheet::{self, first_word, non_empty_lines};
 
-use super::interpretations::{Interpretation, held_out_roles};
-use super::names::{SplitRole, path_similarity, quote_path};
-use super::part::{DatasetPart, TaskFit, sample_evenly};
-use super::survey::{MAX_EXAMPLES, Survey};
-use crate::images::folders::has_extension;
-use crate::images::layouts::{is_mask, main_target, yolo};
-use crate::images::lookup::{parent, stem};
-use crate::images::sheet::{self, first_word, non_empty_lines};
+use super::{Interpretation, held_out_roles};
+use crate::names::{path_similarity, quote_path};
+use crate::part::{DatasetPart, TaskFit};
+use crate::sampling::{MAX_EXAMPLES, sample_evenly};
+use crate::survey::Survey;
 
 /// Finds text files that are named after a split and list one image per line.
 pub(super) fn find_text_lists(survey: &Survey<'_>) -> Vec<DatasetPart> {
@@ -31,7 +33,7 @@ pub(super) fn find_text_lists(survey: &Survey<'_>) -> Vec<DatasetPart> {
             samples: names.len(),
             ..DatasetPart::new(DataLayout::Table, path, TaskFit::Guessed)
         };
-        part.locate_images(survey, &sampled_names)
+        survey.locate_images(part, &sampled_names)
     };
     let documents = survey.documents(&["txt"]).into_iter();
     documents.filter_map(list).collect()

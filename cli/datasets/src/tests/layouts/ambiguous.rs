@@ -135,7 +135,15 @@ fn mistyped_image_column_is_rejected_only_for_new_jobs() {
         test_dataset.write_parquet("train", &json!({}), hugging_face::label_row);
         let mut images = ImagesSpec::new(test_dataset.root.into(), None);
         images.labels.image_column = Some("imgae".to_owned());
-        let inspect = |is_new| Files::default().inspect(&images.clone().into(), None, None, is_new);
+        let inspect = |is_new| {
+            crate::inspect(
+                &Files::default(),
+                &images.clone().into(),
+                None,
+                None,
+                is_new,
+            )
+        };
         assert!(inspect(true).is_err());
         assert!(inspect(false).unwrap().1[0].contains("imgae"));
     });

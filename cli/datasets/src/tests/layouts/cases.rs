@@ -6,12 +6,12 @@ mod folders;
 mod overlooked;
 mod tables;
 
+use Expected::{NoSplits, Rejected, WithSplits};
+use Target::{Boxes, Class, Mask, Number, Tags};
 use serde_json::json;
 
 use super::writers::{self, POLYGON};
 use super::{Example, LayoutChoices, Target, TestDataset, fs, with_dataset};
-use Expected::{NoSplits, Rejected, WithSplits};
-use Target::{Boxes, Class, Mask, Number, Tags};
 
 enum Expected {
     /// All examples are read into their splits. The notes contain this text, or are empty if it is.

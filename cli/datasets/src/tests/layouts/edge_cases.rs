@@ -4,16 +4,16 @@
 
 use convoy_common::spec::DataLayout;
 use convoy_common::task::FieldKind;
+use convoy_data::files::Audit;
+use convoy_data::images::layouts::label_studio;
+use convoy_data::images::samples::SampleList;
+use convoy_data::images::samples::cells::Cell;
 use serde_json::json;
 
 use super::writers::{self, POLYGON};
 use super::{
     Files, HEIGHT, ImagesSpec, LayoutChoices, Target, TestDataset, WIDTH, fs, with_dataset,
 };
-use crate::files::Audit;
-use crate::images::layouts::label_studio;
-use crate::images::samples::SampleList;
-use crate::images::samples::cells::Cell;
 
 fn read_error(test_dataset: &TestDataset<'_>, name: &str, target: Target) -> String {
     let read = test_dataset.read(
@@ -151,7 +151,7 @@ fn data_misread_without_a_layout_is_rejected_by_commands_but_not_by_workers() {
                 .unwrap();
             assert!(error.contains(expected_error), "{error}");
             assert_eq!(
-                crate::open(&images.into(), None).unwrap().train.len(),
+                convoy_data::open(&images.into(), None).unwrap().train.len(),
                 samples
             );
         });
@@ -230,8 +230,12 @@ fn missing_image_is_rejected_or_skipped_but_never_taken_from_another_folder() {
         .unwrap();
         assert!(read_error(test_dataset, "", Target::Class).contains("line 2: there is no file"));
         let task = test_dataset.task(Target::Class);
-        let recognised =
-            Files::default().recognise(test_dataset.root, &task, &LayoutChoices::default());
+        let recognised = crate::recognise(
+            &Files::default(),
+            test_dataset.root,
+            &task,
+            &LayoutChoices::default(),
+        );
         let mut images = recognised.unwrap().images;
         images.labels.skip_missing = true;
         let read = test_dataset.read_spec(images, Target::Class).unwrap();
@@ -267,7 +271,8 @@ fn error_names_the_damaged_zip_entry() {
         zip[100] ^= 1;
         test_dataset.write("a.zip", zip);
         let path = test_dataset.root.join("a.zip");
-        let splits = crate::open(&ImagesSpec::new(path.clone(), Some(path)).into(), None).unwrap();
+        let splits =
+            convoy_data::open(&ImagesSpec::new(path.clone(), Some(path)).into(), None).unwrap();
         let error = splits.train.get(0, None).unwrap_err().to_string();
         assert!(error.contains("a.zip/apple/im000.png"), "{error}");
         assert!(splits.train.get(1, None).is_ok());

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::parquet_writer::parquet_file;
 use super::*;
-use crate::images::tests::RED;
+use crate::tests::RED;
 
 impl TestDataset<'_> {
     /// Writes one row per example, adding an `image` column with a red image.
@@ -66,7 +66,7 @@ impl TestDataset<'_> {
     }
 
     fn chosen_task(&self, choices: &LayoutChoices) -> Option<TaskName> {
-        let recognised = Files::default().recognise_task(self.root, None, None, choices);
+        let recognised = crate::recognise_task(&Files::default(), self.root, None, None, choices);
         recognised.unwrap().1.map(|stats| stats.task)
     }
 

@@ -1,12 +1,12 @@
 //! Property test: a dataset yields the same samples in every layout, from a folder or an archive.
 //! In patterns, `{s}` is the split, `{c}` the class, `{n}` its index and `{i}` the image id.
 
+use Target::{Boxes, Class, Mask, Tags};
 use convoy_common::spec::TaskName;
 use serde_json::json;
 
 use super::writers::{self, POLYGON, RUNS, kaggle_runs};
 use super::{Files, LayoutChoices, Target, TempDir, TestDataset, fs};
-use Target::{Boxes, Class, Mask, Tags};
 
 /// The layout that must be recognised, the targets that it provides, and the function that writes
 /// it.
@@ -251,7 +251,13 @@ fn task_mismatch(
         Mask => Some((TaskName::Segmentation, classes + 1)),
     }));
     let detected = |task| {
-        let detected = Files::default().recognise_task(path, task, None, &LayoutChoices::default());
+        let detected = crate::recognise_task(
+            &Files::default(),
+            path,
+            task,
+            None,
+            &LayoutChoices::default(),
+        );
         detected
             .map(|(_, stats)| stats.map(|stats| (stats.task, stats.classes)))
             .map_err(|error| error.to_string())

@@ -61,9 +61,8 @@ fn existing_job_keeps_reading_both_series() {
         test_dataset.write("a-0-of-2.tar", shard());
         let mut images = ImagesSpec::new(test_dataset.root.into(), Some(test_dataset.root.into()));
         images.layout = Some(DataLayout::Webdataset);
-        let (splits, notes) = Files::default()
-            .inspect(&images.into(), None, None, false)
-            .unwrap();
+        let (splits, notes) =
+            crate::inspect(&Files::default(), &images.into(), None, None, false).unwrap();
         assert_eq!(splits.train.len(), 66);
         assert!(notes.concat().contains("2 series"));
     });

@@ -12,7 +12,8 @@ fn detect_task(label: impl Fn(&TestDataset<'_>, &Example) -> String) -> Option<(
         test_dataset.write_table_with("{s}.csv", "image,labels", |example| {
             format!("{{i}}.png,\"{}\"", label(test_dataset, example))
         });
-        let recognised = Files::default().recognise_task(
+        let recognised = crate::recognise_task(
+            &Files::default(),
             test_dataset.root,
             None,
             None,
@@ -51,7 +52,8 @@ fn labels_that_may_be_lists_get_a_note() {
             test_dataset.write_table_with("{s}.csv", "image,labels", |example| {
                 format!("{{i}}.png,{}", ["red", "blue", last][example.class()])
             });
-            let recognised = Files::default().recognise_task(
+            let recognised = crate::recognise_task(
+                &Files::default(),
                 test_dataset.root,
                 None,
                 None,

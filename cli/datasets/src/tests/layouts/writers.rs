@@ -4,12 +4,12 @@
 use std::io::Write;
 use std::path::Path;
 
+use convoy_data::images::folders::all_files;
 use flate2::write::DeflateEncoder;
 use flate2::{Compression, Crc};
 use serde_json::{Value, json};
 
 use super::{Example, Files, HEIGHT, TestDataset, WIDTH};
-use crate::images::folders::all_files;
 
 fn corners([_, x, y, width, height]: [u32; 5]) -> [[u32; 2]; 4] {
     [
@@ -200,7 +200,7 @@ fn folder_files(folder: &Path) -> impl Iterator<Item = (String, Vec<u8>)> {
 pub(super) fn tar(folder: &Path) -> Vec<u8> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, content) in folder_files(folder) {
-        crate::images::layouts::webdataset::append(&mut archive, &name, &content).unwrap();
+        convoy_data::images::layouts::webdataset::append(&mut archive, &name, &content).unwrap();
     }
     archive.into_inner().unwrap()
 }

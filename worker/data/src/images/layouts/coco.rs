@@ -1,5 +1,5 @@
-//! Recognises and reads COCO datasets: one JSON file with images, categories, and objects as boxes,
-//! polygons or run-length encoded masks.
+//! Reads COCO datasets: one JSON file with images, categories, and objects as boxes, polygons or
+//! run-length encoded masks.
 
 mod file;
 
@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::DataLayout;
 use convoy_common::task::FieldKind;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
@@ -19,8 +18,6 @@ use super::{SplitRequest, is_mask};
 use crate::files::Files;
 use crate::images::error::{ImagesError, quote_truncated, unusable};
 use crate::images::lookup::{FileLookup, parent, stem};
-use crate::images::recognition::names::quote_path;
-use crate::images::recognition::{AnnotationContent, DatasetPart, Survey, TaskFit, sample_evenly};
 use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::CoordinateUnit;
 use crate::images::samples::{SampleList, rotation};
@@ -35,76 +32,36 @@ const ANNOTATION_FILES: [&str; 4] = [
 ];
 /// The file is streamed, so the limit can be high; Objects365 has 10 GB.
 const MAX_BYTES: u64 = 16 << 30;
-/// Number of bytes read to detect a file's format.
-const HEAD_BYTES: u64 = 64 << 10;
 
 pub(crate) fn find_annotation_file(files: &Files, folder: &Path) -> Option<PathBuf> {
     let mut paths = ANNOTATION_FILES.iter().map(|name| folder.join(name));
     paths.find(|path| files.is_file(path))
 }
 
-/// The ASCII characters at the start of a file, without leading whitespace.
-pub(crate) fn read_head(files: &Files, path: &Path) -> String {
-    let mut bytes = files.read(path, HEAD_BYTES).unwrap_or_default();
-    // Dropping zero bytes makes this work for UTF-16 too.
-    bytes.retain(|byte| byte.is_ascii() && *byte != 0);
-    String::from_utf8_lossy(&bytes).trim_start().to_owned()
+/// What an annotation file holds.
+pub struct Outline {
+    /// The file names of the images.
+    pub images: Vec<String>,
+    /// The number of annotations.
+    pub objects: usize,
+    pub has_boxes: bool,
+    pub has_masks: bool,
 }
 
-pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
-    let part = |path: &Path| {
-        let head = read_head(survey.files, &survey.root.join(path));
-        let keys = [
-            "\"categories\"",
-            "\"file_name\"",
-            "\"category_id\"",
-            "\"licenses\"",
-        ];
-        let is_coco = head.starts_with('{') && keys.iter().any(|key| head.contains(key));
-        let coco: Coco<Presence> = survey.ok_or_record(
-            path,
-            is_coco.then(|| parse(survey.files, &survey.root.join(path)))?,
-        )?;
-        let has = |predicate: fn(&Object<Presence>) -> bool| coco.annotations.iter().any(predicate);
-        let has_boxes = has(|object| object.bbox.0.is_some() || object.segmentation.0);
-        let content = AnnotationContent {
-            has_boxes,
-            has_masks: has(|object| object.segmentation.0),
-            has_tags: !has_boxes,
-        };
-        let is_other_task = ["keypoints", "stuff"]
-            .iter()
-            .any(|word| stem(path).contains(word));
-        let fit = content.fit(survey.task, true);
-        let fit = if is_other_task {
-            fit.max(TaskFit::Guessed)
-        } else {
-            fit
-        };
-        let names =
-            Vec::from_iter(sample_evenly(&coco.images, 2_000).map(|image| image.name().to_owned()));
-        let part = DatasetPart {
-            samples: coco.images.len(),
-            evidence: format!(
-                "{} has {} objects",
-                quote_path(path),
-                coco.annotations.len()
-            ),
-            ..DatasetPart::new(DataLayout::Coco, path, fit)
-        };
-        part.locate_images(survey, &names)
-            .filter(|_| !coco.annotations.is_empty())
-    };
-    let documents = survey.documents(&["json"]).into_iter();
-    let is_other_task = |path: &&Path| {
-        ["captions", "panoptic", "image_info"]
-            .iter()
-            .any(|word| stem(path).starts_with(word))
-    };
-    documents
-        .filter(|path| !is_other_task(path))
-        .filter_map(part)
-        .collect()
+/// Parses the file without its shapes.
+pub fn outline(files: &Files, path: &Path) -> Result<Outline, ImagesError> {
+    let Coco {
+        images,
+        annotations,
+        ..
+    } = parse::<Presence>(files, path)?;
+    let has_masks = annotations.iter().any(|object| object.segmentation.0);
+    Ok(Outline {
+        images: images.iter().map(|image| image.name().to_owned()).collect(),
+        objects: annotations.len(),
+        has_boxes: has_masks || annotations.iter().any(|object| object.bbox.0.is_some()),
+        has_masks,
+    })
 }
 
 /// Parses a JSON file that may be very large. `format` is used in error messages.
@@ -152,17 +109,18 @@ fn parse<S: SegmentationField>(files: &Files, path: &Path) -> Result<Coco<S>, Im
 
 /// Images and classes are ordered by id, as in COCO's reference tool.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
+    let files = request.files;
     if request.task.fields().any(|field| is_mask(&field.kind)) {
-        return build_samples(request, parse::<Segmentation>(request.files, request.path)?);
+        return build_samples(request, parse::<Segmentation>(files, request.path)?);
     }
-    let coco = parse::<IgnoredAny>(request.files, request.path)?;
+    let coco = parse::<IgnoredAny>(files, request.path)?;
     match coco
         .annotations
         .iter()
         .all(|object| object.bbox.0.is_some() && !matches!(object.rotation, Rotation::Degrees(_)))
     {
         true => build_samples(request, coco),
-        false => build_samples(request, parse::<Segmentation>(request.files, request.path)?),
+        false => build_samples(request, parse::<Segmentation>(files, request.path)?),
     }
 }
 
@@ -170,6 +128,7 @@ fn build_samples<S: SegmentationField>(
     request: &SplitRequest<'_>,
     mut coco: Coco<S>,
 ) -> Result<SampleList, ImagesError> {
+    let files = request.files;
     let invalid = |reason: String| unusable(request.path, reason);
     coco.images.sort_by(|a, b| a.id.cmp(&b.id));
     coco.categories.sort_by(|a, b| a.id.cmp(&b.id));
@@ -181,13 +140,10 @@ fn build_samples<S: SegmentationField>(
     }
     let first = coco.images.first().map_or("", |image| image.name());
     let folder = request.images.map_or_else(
-        || find_image_folder(request.files, request.path, first),
+        || find_image_folder(files, request.path, first),
         Path::to_path_buf,
     );
-    let (mut images, mut list) = (
-        FileLookup::new(request.files, &folder),
-        request.empty_list(&folder),
-    );
+    let (mut images, mut list) = (FileLookup::new(files, &folder), request.empty_list(&folder));
     let labels = Vec::from_iter(
         coco.categories
             .iter()
@@ -212,8 +168,7 @@ fn build_samples<S: SegmentationField>(
     }
     let has_masks = request.task.fields().any(|field| is_mask(&field.kind));
     for (image, mut objects) in coco.images.iter().zip(objects_by_image) {
-        request
-            .files
+        files
             .report_progress()
             .map_err(ImagesError::io(request.path))?;
         // COCO has no z-order, so put large objects first to keep small ones visible.

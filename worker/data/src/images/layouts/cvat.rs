@@ -1,18 +1,15 @@
-//! Recognises and reads "CVAT for images" exports: one XML file with the boxes, polygons, masks and
-//! tags of all images.
+//! Reads "CVAT for images" exports: one XML file with the boxes, polygons, masks and tags of all
+//! images.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use convoy_common::spec::DataLayout;
 use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
 
-use super::{SplitRequest, coco};
+use super::SplitRequest;
 use crate::files::{Audit, Files};
 use crate::images::error::{ImagesError, line_error, quote_truncated, unusable};
-use crate::images::recognition::names::{SplitRole, quote_path};
-use crate::images::recognition::{AnnotationContent, DatasetPart, Survey, sample_evenly};
 use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::CoordinateUnit;
 use crate::images::samples::cells::Cell;
@@ -21,14 +18,14 @@ use crate::images::samples::{LabelInterner, SampleList};
 use crate::images::sheet;
 
 /// An element with its attributes.
-struct Element {
-    name: String,
+pub struct Element {
+    pub name: String,
     attributes: BTreeMap<String, String>,
 }
 
-struct Image {
-    element: Element,
-    children: Vec<Element>,
+pub struct Image {
+    pub element: Element,
+    pub children: Vec<Element>,
 }
 
 impl Element {
@@ -45,7 +42,7 @@ impl Element {
         Ok(Self { name, attributes })
     }
 
-    fn text(&self, key: &str) -> &str {
+    pub fn text(&self, key: &str) -> &str {
         self.attributes.get(key).map_or("", String::as_str)
     }
 
@@ -78,7 +75,7 @@ impl Element {
 }
 
 /// Calls `visit` for each image, and returns the declared label names in file order.
-fn for_each_image(
+pub fn for_each_image(
     files: &Files,
     path: &Path,
     visit: &mut dyn FnMut(Image) -> Result<(), ImagesError>,
@@ -155,61 +152,6 @@ fn inner_text(
     Ok(quick_xml::escape::unescape(&raw.decode()?)?
         .trim()
         .to_owned())
-}
-
-pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
-    let is_cvat = |path: &&Path| {
-        coco::read_head(survey.files, &survey.root.join(path)).contains("<annotations")
-    };
-    let documents = survey.documents(&["xml"]).into_iter().filter(is_cvat);
-    documents.flat_map(|path| parts(survey, path)).collect()
-}
-
-fn parts(survey: &Survey<'_>, path: &Path) -> Vec<DatasetPart> {
-    let (mut subsets, mut content) = (
-        BTreeMap::<String, Vec<String>>::new(),
-        AnnotationContent::default(),
-    );
-    let result = for_each_image(survey.files, &survey.root.join(path), &mut |image| {
-        let has = |names: &[&str]| {
-            image
-                .children
-                .iter()
-                .any(|child| names.contains(&&*child.name))
-        };
-        content.has_masks |= has(&["polygon", "mask", "ellipse"]);
-        content.has_boxes |= content.has_masks || has(&["box"]);
-        content.has_tags |= has(&["tag"]);
-        let names = subsets
-            .entry(image.element.text("subset").to_owned())
-            .or_default();
-        names.push(image.element.text("name").to_owned());
-        Ok(())
-    });
-    if survey.ok_or_record(path, result).is_none() {
-        return Vec::new();
-    }
-    if subsets.len() < 2
-        || !subsets
-            .keys()
-            .any(|name| SplitRole::from_name(name).is_some())
-    {
-        subsets = BTreeMap::from([(String::new(), subsets.into_values().flatten().collect())]);
-    }
-    let part = |(subset, names): (String, Vec<String>)| {
-        let part = DatasetPart {
-            role: SplitRole::from_name(&subset).or(SplitRole::from_path(path)),
-            subset: Some(subset).filter(|subset| !subset.is_empty()),
-            samples: names.len(),
-            evidence: format!("{} is an export of CVAT", quote_path(path)),
-            ..DatasetPart::new(DataLayout::Cvat, path, content.fit(survey.task, true))
-        };
-        part.locate_images(
-            survey,
-            &Vec::from_iter(sample_evenly(&names, 2_000).cloned()),
-        )
-    };
-    subsets.into_iter().filter_map(part).collect()
 }
 
 /// Samples are in file order, and classes in the order of the declared labels.

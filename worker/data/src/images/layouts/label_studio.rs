@@ -1,18 +1,15 @@
-//! Recognises and reads Label Studio's JSON export: a list of tasks, each with an image and its
-//! annotations. The CSV and JSON-MIN exports are read as tables, whose cells hold the same regions.
+//! Reads Label Studio's JSON export: a list of tasks, each with an image and its annotations. The
+//! CSV and JSON-MIN exports are read as tables, whose cells hold the same regions.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use convoy_common::spec::DataLayout;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::{SplitRequest, coco};
 use crate::files::{Audit, Files};
 use crate::images::error::{ImagesError, quote_truncated, unusable};
-use crate::images::recognition::names::quote_path;
-use crate::images::recognition::{AnnotationContent, DatasetPart, Survey, sample_evenly};
 use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::CoordinateUnit;
 use crate::images::samples::regions::{Runs, Shape};
@@ -22,7 +19,7 @@ use crate::images::samples::{LabelInterner, SampleList};
 const BRUSH_CHANNELS: u64 = 4;
 
 #[derive(Deserialize)]
-struct Task {
+pub struct Task {
     data: BTreeMap<String, Value>,
     #[serde(default, alias = "completions")]
     annotations: Vec<Completion>,
@@ -30,17 +27,17 @@ struct Task {
 
 /// One annotation of a task, which Label Studio also calls a completion.
 #[derive(Deserialize)]
-struct Completion {
+pub struct Completion {
     #[serde(default)]
     was_cancelled: bool,
     #[serde(default)]
     ground_truth: bool,
     #[serde(default)]
-    result: Vec<Value>,
+    pub result: Vec<Value>,
 }
 
 impl Task {
-    fn image(&self) -> &str {
+    pub fn image(&self) -> &str {
         let known_keys = ["image", "img", "image_url", "url"]
             .iter()
             .filter_map(|key| self.data.get(*key));
@@ -48,80 +45,23 @@ impl Task {
         values.find_map(Value::as_str).unwrap_or_default()
     }
 
-    fn completions(&self) -> impl Iterator<Item = &Completion> {
+    pub fn completions(&self) -> impl Iterator<Item = &Completion> {
         self.annotations
             .iter()
             .filter(|completion| !completion.was_cancelled)
     }
 }
 
-pub(crate) fn is_export(files: &Files, path: &Path) -> bool {
-    let head = coco::read_head(files, path);
-    let has_results = ["\"annotations\"", "\"completions\""]
-        .iter()
-        .any(|key| head.contains(key));
-    head.starts_with('[')
-        && has_results
-        && (head.contains("\"result\"") || head.contains("\"data\""))
-}
-
-fn read_tasks(files: &Files, path: &Path) -> Result<Vec<Task>, ImagesError> {
+pub fn read_tasks(files: &Files, path: &Path) -> Result<Vec<Task>, ImagesError> {
     coco::parse_json(files, path, "Label Studio's")
-}
-
-pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
-    let part = |path: &Path| {
-        let file = survey.root.join(path);
-        let tasks = survey.ok_or_record(
-            path,
-            is_export(survey.files, &file).then(|| read_tasks(survey.files, &file))?,
-        )?;
-        let results = || {
-            tasks
-                .iter()
-                .flat_map(Task::completions)
-                .flat_map(|completion| &completion.result)
-        };
-        let has = |keys: &[&str]| {
-            results().any(|result| keys.iter().any(|key| !result["value"][*key].is_null()))
-        };
-        let content = AnnotationContent {
-            has_boxes: has(&[
-                "rectanglelabels",
-                "labels",
-                "polygonlabels",
-                "brushlabels",
-                "ellipselabels",
-            ]),
-            has_masks: has(&["points", "rle", "radiusX"]),
-            has_tags: has(&["choices"]),
-        };
-        let part = DatasetPart {
-            samples: tasks.len(),
-            evidence: format!("{} is an export of Label Studio", quote_path(path)),
-            ..DatasetPart::new(
-                DataLayout::LabelStudio,
-                path,
-                content.fit(survey.task, true),
-            )
-        };
-        part.locate_images(
-            survey,
-            &Vec::from_iter(sample_evenly(&tasks, 2_000).map(|task| task.image().to_owned())),
-        )
-    };
-    survey
-        .documents(&["json"])
-        .into_iter()
-        .filter_map(part)
-        .collect()
 }
 
 /// If a task has several annotations, uses the one marked as ground truth, or else the last.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
+    let files = request.files;
     let mut images = request.lookup();
     let mut list = request.empty_list(&images.folder);
-    for task in read_tasks(request.files, request.path)? {
+    for task in read_tasks(files, request.path)? {
         let name = task.image();
         let invalid = |reason: String| {
             unusable(
@@ -133,8 +73,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
             .completions()
             .max_by_key(|completion| completion.ground_truth)
         else {
-            request
-                .files
+            files
                 .audit
                 .count("task", "without an annotation, left out", || {
                     quote_truncated(name)
@@ -142,14 +81,14 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
             continue;
         };
         if task.completions().count() > 1 {
-            request.files.audit.count(
+            files.audit.count(
                 "task",
                 "with several annotations, of which one is taken",
                 || quote_truncated(name),
             );
         }
-        let annotation = parse_regions(&request.files.audit, &completion.result, &mut list.labels)
-            .map_err(invalid)?;
+        let annotation =
+            parse_regions(&files.audit, &completion.result, &mut list.labels).map_err(invalid)?;
         if let Some(file) = request.find_image(&mut images, name).map_err(invalid)? {
             list.push_annotated(&file, &annotation, request.task)?;
         }
@@ -165,7 +104,7 @@ pub(crate) fn is_region(value: &Value) -> bool {
 
 /// Accepts full result objects, or their bare values with the image size inline, as in table
 /// exports.
-pub(crate) fn parse_regions(
+pub fn parse_regions(
     audit: &Audit,
     results: &[Value],
     label_interner: &mut LabelInterner,

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use crate::files::Audit;
-use crate::images::recognition::AnnotationContent;
 use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::{CoordinateUnit, enclosing_box};
 use crate::images::samples::regions::Shape;
@@ -16,15 +15,15 @@ const IGNORE: &str = "__ignore__";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct File {
-    shapes: Vec<RawShape>,
-    flags: Option<BTreeMap<String, bool>>,
+pub struct File {
+    pub shapes: Vec<RawShape>,
+    pub flags: Option<BTreeMap<String, bool>>,
     image_width: Option<f64>,
     image_height: Option<f64>,
 }
 
 #[derive(Deserialize)]
-struct RawShape {
+pub struct RawShape {
     label: String,
     points: Vec<[f64; 2]>,
     /// Absent in files of early releases, which had only polygons.
@@ -33,24 +32,6 @@ struct RawShape {
     group_id: Option<i64>,
     #[serde(flatten)]
     other_keys: serde_json::Value,
-}
-
-/// Detects which kinds of labels the files contain. `None` if they are not LabelMe files.
-pub(crate) fn content(texts: &[String]) -> Option<AnnotationContent> {
-    let files = texts
-        .iter()
-        .filter_map(|text| serde_json::from_str(text).ok());
-    let files: Vec<File> = files.collect();
-    let has_shapes = files.iter().any(|file| !file.shapes.is_empty());
-    let mut flags = files.iter().flat_map(|file| file.flags.iter().flatten());
-    texts
-        .iter()
-        .any(|text| text.contains("\"shapes\""))
-        .then(|| AnnotationContent {
-            has_boxes: has_shapes || files.is_empty(),
-            has_masks: has_shapes || files.is_empty(),
-            has_tags: flags.any(|(_, is_set)| *is_set),
-        })
 }
 
 pub(crate) fn parse(

@@ -2,8 +2,7 @@
 //! `images/train/a.jpg` with `masks/train/a.png` or `labels/train/a.txt`. YOLO, Pascal VOC and
 //! LabelMe work this way.
 
-mod groups;
-mod pairs;
+mod patterns;
 mod sets;
 
 use std::collections::{BTreeSet, HashMap};
@@ -12,21 +11,22 @@ use std::path::{Path, PathBuf};
 use convoy_common::spec::{DataLayout, LabelsSpec};
 use convoy_common::task::{Field, FieldKind};
 
+use self::patterns::shared_name;
 use super::table::columns::check_complete;
 use super::{SplitRequest, field_aliases, is_mask, labelme, main_target, voc, yolo};
-use crate::files::Files;
+use crate::files::{Files, Subject};
 use crate::images::error::{ImagesError, unusable};
 use crate::images::folders::{entries, has_extension, is_image, is_junk_name};
 use crate::images::lookup::{FileLookup, file_name, fold_name, parent, stem};
-use crate::images::recognition::names::{SplitRole, common_folder};
+use crate::images::names::common_folder;
 use crate::images::samples::cells::Cell;
 use crate::images::samples::values::ValueReader;
 use crate::images::samples::{LabelInterner, SampleList};
-use crate::images::sources::wildcard_match;
 use crate::images::{class_list, sheet};
 
-pub(crate) use pairs::{recognise, unlabelled};
-pub(crate) use sets::ImageSet;
+pub use patterns::label_stem;
+pub(crate) use patterns::remove_masks;
+pub use sets::ImageSet;
 
 const IMAGE_FOLDER_NAMES: [&str; 5] = ["images", "jpegimages", "image", "img", "imgs"];
 /// Files with a line for each class.
@@ -37,55 +37,11 @@ const CLASS_LIST_FILES: [&str; 4] = [
     "../classes.txt",
 ];
 
-pub(crate) fn is_image_folder(folder: &Path) -> bool {
+pub fn is_image_folder(folder: &Path) -> bool {
     let name = folder.file_name().unwrap_or_default();
     IMAGE_FOLDER_NAMES
         .iter()
         .any(|candidate| name.eq_ignore_ascii_case(candidate))
-}
-
-/// The part of a label file's name that matches the `*` in `data.labels.label_name`. The pattern
-/// may end in an image extension.
-fn label_stem(pattern: &str, file: &Path) -> Option<String> {
-    let (stem, name) = (stem(file), file_name(file));
-    let by_extension = || wildcard_match(pattern, &name).filter(|_| is_image(Path::new(pattern)));
-    wildcard_match(pattern, &stem)
-        .or_else(by_extension)
-        .map(str::to_owned)
-}
-
-/// Removes the mask files that match `pattern` from a list of images.
-pub(crate) fn remove_masks(pattern: &str, images: &mut Vec<PathBuf>) {
-    images.retain(|file| !is_label_file(pattern, file));
-    // If a pattern like `*.png` matches every image, it refers to label files such as `a.png.txt`.
-    let is_input_image = |file: &PathBuf| label_stem(pattern, file).is_none();
-    if images.iter().any(is_input_image) {
-        images.retain(is_input_image);
-    }
-}
-
-/// Whether the name marks the file as a mask. A trailing number is ignored: `a_mask_1` is another
-/// mask of `a`.
-fn is_label_file(pattern: &str, file: &Path) -> bool {
-    let name = stem(file);
-    let unnumbered = name
-        .trim_end_matches(char::is_numeric)
-        .trim_end_matches(['_', '-']);
-    [&*name, unnumbered]
-        .iter()
-        .any(|name| wildcard_match(pattern, name).is_some())
-}
-
-/// The part of an image's name that its label files share. A pattern with one split's suffix also
-/// matches the suffixes of other splits.
-fn shared_name<'n>(pattern: &str, name: &'n str) -> Option<&'n str> {
-    let strip_split_suffix = || {
-        let (shared, suffix) = name.rsplit_once(['_', '-'])?;
-        SplitRole::from_name(pattern)
-            .and(SplitRole::from_name(suffix))
-            .and(Some(shared))
-    };
-    wildcard_match(pattern, name).or_else(strip_split_suffix)
 }
 
 /// The subfolder of `folder` with a name like `images`, if any.
@@ -101,6 +57,7 @@ pub(crate) fn image_subfolder(
 
 /// Samples are in the order of their list file, or else sorted by name.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
+    let files = request.files;
     let (sets, task) = (sets::sets(request)?, request.task);
     let folders = sets.iter().flat_map(|set| {
         [set.labels.as_ref().map_or(set.root(), |_| &set.images)]
@@ -142,7 +99,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         voc::check_numeric_names(&list, request)?;
     }
     for folder in &reader.yolo_folders {
-        yolo::check_classes(request.files, folder, &list.class_names)?;
+        files.check(Subject::YoloLabels(folder, &list.class_names))?;
     }
     Ok(list)
 }

@@ -4,7 +4,6 @@
 //! Embedded images are compressed together, which prevents random access. They are unpacked once
 //! into a tar archive next to the file.
 
-mod card;
 mod rows;
 mod schema;
 
@@ -14,7 +13,6 @@ use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::DataLayout;
 use parquet::column::reader::ColumnReader;
 use parquet::errors::ParquetError;
 use parquet::file::reader::{FileReader, SerializedFileReader};
@@ -22,16 +20,14 @@ use serde_json::Value;
 use tar::Builder;
 
 use super::{SplitRequest, table, webdataset};
-use crate::files::Files;
-use crate::images::error::ImagesError;
+use crate::files::{Files, Subject};
+use crate::images::error::{ImagesError, unusable};
 use crate::images::listing::Listing;
 use crate::images::lookup::{file_name, parent};
-use crate::images::recognition::{DatasetPart, Survey};
 use crate::images::samples::SampleList;
-use crate::images::shards;
 use crate::images::sources::{self, Source};
 
-pub(crate) use schema::ColumnTypes;
+pub use schema::ColumnTypes;
 
 /// Number of images read into memory at once.
 const IMAGE_BATCH_SIZE: usize = 16;
@@ -44,31 +40,16 @@ struct Table {
     image_columns: Vec<usize>,
 }
 
-pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
-    let series = survey.packed_parts(DataLayout::Parquet, &["parquet"], have_embedded_images);
-    series
-        .iter()
-        .flat_map(|(whole, files)| table::embedded_parts(survey, whole, files))
-        .collect()
-}
-
-pub(crate) fn have_embedded_images(files: &Files, tables: &[PathBuf]) -> bool {
-    let first = tables.first();
-    first.is_some_and(|first| is_manifest(files, first).is_ok_and(|lists_images| !lists_images))
-}
-
 /// Reads the images that the files embed or refer to.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
-    let Source::Tables(tables) = sources::find(request.files, request.key, request.path)? else {
-        return Err(file_error(
-            request.path,
-            "it names no Parquet files".to_owned(),
-        ));
+    let files = request.files;
+    let Source::Tables(tables) = sources::find(files, request.key, request.path)? else {
+        return Err(unusable(request.path, "it names no Parquet files"));
     };
-    shards::check(request.files, request.path, &tables)?;
+    files.check(Subject::Shards(request.path, &tables))?;
     let path = tables.first().cloned().unwrap_or_default();
-    card::check(request.files, &path);
-    if is_manifest(request.files, &path)? {
+    files.check(Subject::Parquet(&path))?;
+    if is_manifest(files, &path)? {
         let path = &path;
         return table::read_all(&SplitRequest { path, ..*request }, &tables);
     }
@@ -84,10 +65,10 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     if list.labels.texts().any(|label| label == rows::NO_CLASS) {
         let note =
             "the label -1 is taken as a class; if it marks rows without a label, write null for it";
-        request.files.audit.warn(note.to_owned());
+        files.audit.warn(note.to_owned());
     }
     if !request.task.without_image {
-        list.images = with_offsets(request.files, &list.images, &tables)?;
+        list.images = with_offsets(files, &list.images, &tables)?;
     }
     Ok(list)
 }
@@ -100,7 +81,7 @@ fn catch_reader_panic<T>(
     let result = catch_unwind(AssertUnwindSafe(read));
     result.unwrap_or_else(|_| {
         let reason = "its reader panicked; the file is damaged";
-        Err(file_error(path, reason.to_owned()))
+        Err(unusable(path, reason))
     })
 }
 
@@ -126,7 +107,7 @@ fn with_offsets(
         while let Some(name) = names.next_if(|name| name.starts_with(&*file_name(archive))) {
             let name = Path::new(name.file_name().unwrap_or_default());
             let missing_error = || {
-                file_error(
+                unusable(
                     archive,
                     format!("{name:?} was not unpacked into it: delete it"),
                 )
@@ -135,9 +116,9 @@ fn with_offsets(
         }
     }
     match names.next() {
-        Some(name) => Err(file_error(
+        Some(name) => Err(unusable(
             name,
-            "other shards hold their images, and this one is only named".to_owned(),
+            "other shards hold their images, and this one is only named",
         )),
         None => Ok(listing),
     }
@@ -145,7 +126,7 @@ fn with_offsets(
 
 /// Unpacks the first `columns` of [`ColumnTypes::images`], so that the paths in their cells can be
 /// read.
-pub(crate) fn unpack(files: &Files, path: &Path, columns: usize) -> Result<(), ImagesError> {
+pub fn unpack(files: &Files, path: &Path, columns: usize) -> Result<(), ImagesError> {
     catch_reader_panic(path, || {
         let mut table = Table::open(files, path)?;
         table.image_columns.truncate(columns);
@@ -163,10 +144,15 @@ fn archive_entry_name(row: usize, image_column: usize) -> String {
 }
 
 /// Whether the file only refers to images instead of embedding them.
-pub(crate) fn is_manifest(files: &Files, path: &Path) -> Result<bool, ImagesError> {
+pub fn is_manifest(files: &Files, path: &Path) -> Result<bool, ImagesError> {
     catch_reader_panic(path, || {
         Ok(Table::open(files, path)?.image_columns.is_empty())
     })
+}
+
+/// The number of rows that the file declares.
+pub fn row_count(files: &Files, path: &Path) -> Result<usize, ImagesError> {
+    catch_reader_panic(path, || Ok(Table::open(files, path)?.row_count()))
 }
 
 /// Returns the header, rows and column types. An image cell holds a path relative to the file's
@@ -181,12 +167,8 @@ pub(crate) fn rows(
 impl Table {
     fn open(files: &Files, path: &Path) -> Result<Self, ImagesError> {
         let file = files.locate(path).and_then(File::open);
-        let file = file.map_err(|source| ImagesError::Io {
-            path: path.to_path_buf(),
-            source,
-        })?;
-        let reader =
-            SerializedFileReader::new(file).map_err(|error| file_error(path, error.to_string()))?;
+        let file = file.map_err(ImagesError::io(path))?;
+        let reader = SerializedFileReader::new(file).map_err(|error| unusable(path, error))?;
         Ok(Self {
             path: path.to_path_buf(),
             files: files.clone(),
@@ -200,7 +182,7 @@ impl Table {
         if reason.contains("Disabled feature") {
             reason += "; write it again with compression=\"snappy\" or \"gzip\"";
         }
-        file_error(&self.path, reason)
+        unusable(&self.path, reason)
     }
 
     /// Whether the archive has all requested image columns. Every archive has the first.
@@ -214,14 +196,9 @@ impl Table {
 
     /// Returns the path of the image archive, rebuilding it if the Parquet file has changed.
     fn ensure_unpacked(&self) -> Result<PathBuf, ImagesError> {
-        let mut name = self.path.clone().into_os_string();
-        name.push(".tar");
-        let name = PathBuf::from(name);
+        let name = self.path.with_added_extension("tar");
         let archive = self.files.register_unpacked(&self.path, &name);
-        let io = |source| ImagesError::Io {
-            path: self.path.clone(),
-            source,
-        };
+        let io = |source| ImagesError::io(&self.path)(source);
         let file = self
             .files
             .locate(&self.path)
@@ -273,7 +250,7 @@ impl Table {
             let ColumnReader::ByteArrayColumnReader(mut reader) =
                 group.get_column_reader(column)?
             else {
-                return Err(ParquetError::General("its images are no bytes".to_owned()));
+                return Err(ParquetError::General("its images are no bytes"));
             };
             loop {
                 let (mut levels, mut images) = (Vec::new(), Vec::new());
@@ -284,9 +261,7 @@ impl Table {
                     break;
                 }
                 if row + read.0 > self.row_count() {
-                    return Err(ParquetError::General(
-                        "it has more images than rows".to_owned(),
-                    ));
+                    return Err(ParquetError::General("it has more images than rows"));
                 }
                 levels.resize(read.0, non_null_level);
                 let mut images = images.iter().map(|image| image.data());
@@ -300,12 +275,5 @@ impl Table {
             }
         }
         Ok(())
-    }
-}
-
-fn file_error(path: &Path, reason: String) -> ImagesError {
-    ImagesError::Unusable {
-        path: path.to_path_buf(),
-        reason,
     }
 }

@@ -1,14 +1,9 @@
 //! The table layout: each row names an image and has its targets in other columns. Covers the
 //! tables of Kaggle, Roboflow and Label Studio, and Hugging Face's `metadata.csv`.
 
-pub(super) mod columns;
+pub mod columns;
 mod embedded;
-mod fields;
-mod guess;
-mod notation;
-mod profile;
-mod splits;
-mod types;
+pub mod splits;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -27,8 +22,8 @@ use crate::images::samples::cells::Cell;
 use crate::images::samples::values::{ValueReader, cell_text, parse_number};
 use crate::images::sheet::{FILE_COLUMNS, Sheet, column_name, scalar};
 
-pub(crate) use embedded::parts as embedded_parts;
-pub(crate) use guess::recognise;
+/// Only the leading columns are inspected, since one column per class may follow.
+pub const MAX_COLUMNS_INSPECTED: usize = 64;
 
 /// Reads one table. Samples are in row order.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
@@ -57,7 +52,7 @@ pub(crate) fn read_all(
     for table in tables {
         reader.add_table(table)?;
     }
-    if reader.unlabelled_rows > 0 && reader.list.images.len() == 0 {
+    if reader.unlabelled_rows > 0 && reader.list.images.is_empty() {
         let (rows, key) = (reader.unlabelled_rows, request.key);
         let reason = format!(
             "it has no samples, since none of its {rows} rows has a label; name a labelled split in {key}"
@@ -152,9 +147,9 @@ impl TableReader<'_> {
         columns: &[FieldColumns],
     ) -> Result<(), ImagesError> {
         let (request, task, path) = (self.request, self.request.task, &sheet.path);
-        let checks_unused = request.files.audit.is_active()
-            && request.subset.is_none()
-            && request.key == "data.train";
+        let audit = &request.files.audit;
+        let checks_unused =
+            audit.is_active() && request.subset.is_none() && request.key == "data.train";
         let used = columns
             .iter()
             .flat_map(FieldColumns::names)
@@ -164,7 +159,7 @@ impl TableReader<'_> {
             .header
             .iter()
             .map(|name| column_name(name))
-            .take(profile::MAX_COLUMNS_INSPECTED);
+            .take(MAX_COLUMNS_INSPECTED);
         let unused = Vec::from_iter(unused.filter(|name| checks_unused && !used.contains(name)));
         let are_tags = |kind: &FieldKind| matches!(kind, FieldKind::Classes | FieldKind::View);
         let merges_rows = columns.iter().any(FieldColumns::has_row_for_each_object)
@@ -178,14 +173,11 @@ impl TableReader<'_> {
             self.unused.add(row, &unused);
             if presence
                 .as_ref()
-                .is_some_and(|name| parse_number(&row[name], None) == Ok(0.0))
+                .is_some_and(|name| parse_number(&row[name]) == Ok(0.0))
             {
-                request
-                    .files
-                    .audit
-                    .count("row", "of a class that is absent, left out", || {
-                        format!("line {line}")
-                    });
+                audit.count("row", "of a class that is absent, left out", || {
+                    format!("line {line}")
+                });
                 return Ok(());
             }
             let image = match image_column {
@@ -202,14 +194,8 @@ impl TableReader<'_> {
             if task.is_classifier && matches!(cells[..], [Cell::Missing]) {
                 self.unlabelled_rows += 1;
                 let reason = format!("of {:?} without a label, left out", file_name(path));
-                request
-                    .files
-                    .audit
-                    .count("row", &reason, || format!("line {line}"));
-                request
-                    .files
-                    .audit
-                    .mark_used(&self.images.folder.join(image));
+                audit.count("row", &reason, || format!("line {line}"));
+                audit.mark_used(&self.images.folder.join(image));
             } else {
                 self.add_sample(image, cells, merges_rows);
             }

@@ -7,7 +7,6 @@ use super::SplitRequest;
 use crate::files::Audit;
 use crate::images::error::{ImagesError, quote_truncated, unusable};
 use crate::images::folders::has_extension;
-use crate::images::recognition::AnnotationContent;
 use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::CoordinateUnit;
 use crate::images::samples::{LabelInterner, SampleList, rotation};
@@ -88,12 +87,6 @@ struct Edges {
     ymin: f64,
     xmax: f64,
     ymax: f64,
-}
-
-/// Returns the kinds of annotation in `texts`, or `None` if they are not VOC files.
-pub(crate) fn detect_content(texts: &[String]) -> Option<AnnotationContent> {
-    let is_voc = texts.iter().any(|text| text.contains("<annotation"));
-    is_voc.then_some(AnnotationContent::BOXES)
 }
 
 pub(crate) fn parse(

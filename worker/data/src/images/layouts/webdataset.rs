@@ -8,70 +8,48 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use convoy_common::document::decode_text;
-use convoy_common::spec::DataLayout;
 use serde_json::Value;
 use tar::{Builder, Header};
 
-use super::{SplitRequest, takes_only_classes};
+use super::SplitRequest;
 use crate::files::archive::for_each_tar_file;
-use crate::files::{Audit, Files};
+use crate::files::{Audit, Files, Subject};
 use crate::images::error::{ImagesError, format_names, unusable};
 use crate::images::folders::{is_image, is_junk_name, is_split};
 use crate::images::listing::{ArchiveLocation, Listing};
-use crate::images::recognition::{DatasetPart, Survey};
 use crate::images::samples::SampleList;
-use crate::images::shards;
 use crate::images::sheet::{LABEL_COLUMNS, MAX_BYTES, non_empty_lines, scalar};
 use crate::images::sources::{self, Source};
 use crate::images::unsupported::archive_per_class;
 
 /// Lists class names, one per line. Stored next to shards whose labels are indexes.
-pub(crate) const CLASSES_FILE: &str = "classes.txt";
+pub const CLASSES_FILE: &str = "classes.txt";
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// A label file holds only an index, a name or a small JSON object.
 const MAX_LABEL_BYTES: u64 = 1 << 20;
 
 /// An image in an archive.
-pub(crate) struct ArchivedImage {
+pub struct ArchivedImage {
     pub(crate) name: PathBuf,
     pub(crate) location: ArchiveLocation,
-    label: Option<String>,
+    pub label: Option<String>,
     /// Whether the label file's name has more dots than WebDataset allows.
     has_extra_dots: bool,
 }
 
-pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
-    if !takes_only_classes(survey.task) {
-        return Vec::new();
-    }
-    let series = survey.packed_parts(DataLayout::Webdataset, &["tar"], are_shards);
-    series.into_iter().map(|(part, _)| part).collect()
-}
-
-/// Whether the archives are shards: their images have label files, or there are several archives
-/// with class folders. Any other archive is read as a folder.
-pub(crate) fn are_shards(files: &Files, archives: &[PathBuf]) -> bool {
-    let mut images = Vec::new();
-    let first = archives
-        .first()
-        .filter(|first| scan(files, first, 0, &mut images).is_ok());
-    let has_labels = images.iter().any(|image| image.label.is_some());
-    let has_folders = |first: &PathBuf| label_by_folder("", first, &mut images).is_ok();
-    has_labels || (archives.len() > 1 && first.is_some_and(has_folders))
-}
-
 /// Lists all images in archive order.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
+    let files = request.files;
     request.check_only_classes()?;
     let key = request.key;
-    let Source::Shards(archives) = &sources::find(request.files, key, request.path)? else {
+    let Source::Shards(archives) = &sources::find(files, key, request.path)? else {
         return Err(unusable(request.path, "it names no tar archives"));
     };
-    shards::check(request.files, request.path, archives)?;
+    files.check(Subject::Shards(request.path, archives))?;
     let (mut images, mut embedded_class_lists) = (Vec::new(), Vec::new());
     for (archive_index, archive) in (0..).zip(archives) {
         embedded_class_lists.extend(
-            scan(request.files, archive, archive_index, &mut images)?.map(|names| (archive, names)),
+            scan(files, archive, archive_index, &mut images)?.map(|names| (archive, names)),
         );
         embedded_class_lists.dedup_by(|a, b| a.1 == b.1);
     }
@@ -87,10 +65,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
             "the label of {:?} is passed over, because of the dots in its name; set data.layout = \"webdataset\"",
             image.name
         );
-        request
-            .files
-            .audit
-            .reject_if_strict(unusable(&first(), reason))?;
+        files.audit.reject_if_strict(unusable(&first(), reason))?;
         image.label = None;
     }
     if images.iter().all(|image| image.label.is_none()) {
@@ -101,14 +76,9 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         })?;
     }
     let mut list = request.empty_list(request.path);
-    list.class_names = read_classes_file(request.files, &first())?;
-    check_embedded_class_lists(
-        &request.files.audit,
-        &embedded_class_lists,
-        &list.class_names,
-    )?;
-    list.images =
-        Listing::from_archives(request.files, archives).map_err(ImagesError::io(&first()))?;
+    list.class_names = read_classes_file(files, &first())?;
+    check_embedded_class_lists(&files.audit, &embedded_class_lists, &list.class_names)?;
+    list.images = Listing::from_archives(files, archives).map_err(ImagesError::io(&first()))?;
     for ArchivedImage {
         name,
         location,
@@ -118,12 +88,9 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     {
         let archive = &archives[location.archive as usize];
         let Some(label) = label else {
-            return Err(ImagesError::Unusable {
-                path: archive.clone(),
-                reason: format!(
-                    "there is no label for {name:?}: others have a .cls file beside them"
-                ),
-            });
+            let reason =
+                format!("there is no label for {name:?}: others have a .cls file beside them");
+            return Err(unusable(archive, reason));
         };
         list.labels.file.clone_from(archive);
         list.push_class(&label, request.task);
@@ -162,10 +129,7 @@ fn read_classes_file(files: &Files, archive: &Path) -> Result<Vec<String>, Image
     }
     let bytes = files
         .read(&file, MAX_BYTES)
-        .map_err(|source| ImagesError::Io {
-            path: file.clone(),
-            source,
-        })?;
+        .map_err(ImagesError::io(&file))?;
     let text = decode_text(&bytes, &file.display().to_string())?;
     // Some web servers return an HTML page for any missing file.
     let first = text
@@ -183,7 +147,7 @@ fn read_classes_file(files: &Files, archive: &Path) -> Result<Vec<String>, Image
 
 /// Adds the images of one archive, and returns its list of classes if it has one.
 /// Only headers and labels are read.
-pub(crate) fn scan(
+pub fn scan(
     files: &Files,
     path: &Path,
     archive_index: u32,
@@ -248,11 +212,7 @@ pub(crate) fn scan(
 }
 
 /// Adds a file to an archive.
-pub(crate) fn append(
-    archive: &mut Builder<impl Write>,
-    name: &str,
-    bytes: &[u8],
-) -> io::Result<()> {
+pub fn append(archive: &mut Builder<impl Write>, name: &str, bytes: &[u8]) -> io::Result<()> {
     let mut header = Header::new_gnu();
     header.set_size(bytes.len() as u64);
     header.set_mode(0o644);
@@ -267,16 +227,10 @@ fn open(files: &Files, path: &Path) -> Result<File, ImagesError> {
         file.seek(SeekFrom::Start(0))?;
         Ok((file, magic[..read] == GZIP_MAGIC))
     };
-    let (file, is_compressed) = try_open().map_err(|source| ImagesError::Io {
-        path: path.to_path_buf(),
-        source,
-    })?;
+    let (file, is_compressed) = try_open().map_err(ImagesError::io(path))?;
     if is_compressed {
-        return Err(ImagesError::Unusable {
-            path: path.to_path_buf(),
-            reason: "it is compressed, but images are read from where they lie: gunzip it first"
-                .to_owned(),
-        });
+        let reason = "it is compressed, but images are read from where they lie: gunzip it first";
+        return Err(unusable(path, reason));
     }
     Ok(file)
 }
@@ -313,7 +267,7 @@ fn label_parser(extension: &str) -> Option<LabelParser> {
 }
 
 /// Labels each image with the name of its class folder inside the archive.
-fn label_by_folder(
+pub fn label_by_folder(
     key: &'static str,
     path: &Path,
     images: &mut [ArchivedImage],
@@ -343,10 +297,8 @@ fn label_by_folder(
     splits.sort_unstable();
     splits.dedup();
     if splits.len() > 1 && splits.iter().all(|name| is_split(Path::new(name))) {
-        return Err(ImagesError::Unusable {
-            path: path.to_path_buf(),
-            reason: "it holds several splits: unpack it, and name the folder of one".to_owned(),
-        });
+        let reason = "it holds several splits: unpack it, and name the folder of one";
+        return Err(unusable(path, reason));
     }
     for (image, mut names) in images.iter_mut().zip(folders) {
         image.label = Some(names.swap_remove(depth));

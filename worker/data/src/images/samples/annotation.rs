@@ -11,7 +11,7 @@ use super::regions::{Region, Regions, Shape};
 use crate::files::Audit;
 
 #[derive(Debug)]
-pub(crate) struct Annotation {
+pub struct Annotation {
     pub(crate) unit: CoordinateUnit,
     /// In a mask, later objects are drawn over earlier ones.
     pub(crate) objects: Vec<AnnotatedObject>,
@@ -63,12 +63,7 @@ impl Annotation {
     }
 
     /// Converts to a target of this `kind`. `image` is only used in notes for the user.
-    pub(crate) fn to_cell(
-        &self,
-        audit: &Audit,
-        kind: &FieldKind,
-        image: &Path,
-    ) -> Result<Cell, String> {
+    pub fn to_cell(&self, audit: &Audit, kind: &FieldKind, image: &Path) -> Result<Cell, String> {
         Ok(match kind {
             FieldKind::View => Cell::Missing,
             FieldKind::Class => match self.tags[..] {

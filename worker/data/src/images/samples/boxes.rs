@@ -11,17 +11,17 @@ pub(crate) const PADDING: [f32; BOX_VALUES] = [0.0, 0.0, 0.0, 0.0, MISSING, 0.0]
 const TOLERANCE_PX: f64 = 1.5;
 
 #[derive(Debug)]
-pub(crate) struct BoundingBox {
+pub struct BoundingBox {
     pub(crate) class: u32,
     /// Left, top, right, bottom.
-    pub(crate) edges: [f64; 4],
-    pub(crate) unit: CoordinateUnit,
+    pub edges: [f64; 4],
+    pub unit: CoordinateUnit,
     /// The box covers many objects of its class. Detections there count as neither right nor wrong.
     pub(crate) is_crowd: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum CoordinateUnit {
+pub enum CoordinateUnit {
     /// Fractions of the image's width and height.
     Normalized,
     /// Pixels, with the image's width and height at annotation time (0 if unknown).
@@ -30,7 +30,7 @@ pub(crate) enum CoordinateUnit {
 
 impl CoordinateUnit {
     /// The x and y factors that convert coordinates to pixels in an image of this size.
-    pub(crate) fn scales(self, [width, height]: [f64; 2]) -> Result<[f64; 2], String> {
+    pub fn scales(self, [width, height]: [f64; 2]) -> Result<[f64; 2], String> {
         match self {
             Self::Normalized => Ok([width, height]),
             Self::Pixels([annotated_width, annotated_height])

@@ -9,7 +9,7 @@ use super::boxes::BoundingBox;
 use super::regions::Regions;
 
 #[derive(Debug)]
-pub(crate) enum Cell {
+pub enum Cell {
     Missing,
     Class(u32),
     /// Classes with a value of 1, 0 or [`MISSING`]. Unlisted classes are 0.
@@ -26,7 +26,7 @@ pub(crate) enum Cell {
 }
 
 /// Turns `3.0` into `3`: pandas writes integers that way in a column with empty cells.
-pub(crate) fn strip_zero_fraction(label: &str) -> &str {
+pub fn strip_zero_fraction(label: &str) -> &str {
     let digits = label.strip_suffix(".0");
     let digits = digits.filter(|digits| digits.parse::<u32>().is_ok());
     digits.unwrap_or(label)
@@ -41,7 +41,7 @@ impl Cell {
     }
 
     /// Empty for other kinds of cell.
-    pub(crate) fn boxes(&self) -> &[BoundingBox] {
+    pub fn boxes(&self) -> &[BoundingBox] {
         if let Self::Boxes(objects) = self {
             return objects;
         }

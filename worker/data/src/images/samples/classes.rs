@@ -21,7 +21,7 @@ pub(crate) fn is_background(name: &str) -> bool {
 
 /// Replaces the labels in all cells with class indexes. Returns the class names: `known_classes` if
 /// given, or else those found in the data.
-pub(crate) fn assign(
+pub fn assign(
     list: &mut SampleList,
     task: &Task,
     known_classes: Option<&[String]>,

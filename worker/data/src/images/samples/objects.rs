@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 pub(crate) const DEFAULT_CLASS: &str = "object";
 const BOX_KEYS: [&str; 5] = ["bbox", "bboxes", "boxes", "box", "bounding_box"];
 /// Keys that may hold the classes of the boxes, likeliest first.
-pub(crate) const CLASS_KEYS: [&str; 13] = [
+pub const CLASS_KEYS: [&str; 13] = [
     "category",
     "categories",
     "label",
@@ -23,18 +23,13 @@ pub(crate) const CLASS_KEYS: [&str; 13] = [
 ];
 
 /// JSON that is either an object of parallel lists or a list of objects.
-pub(crate) struct ObjectList(pub(crate) Value);
+pub struct ObjectList(pub Value);
 
 impl ObjectList {
     /// Returns `None` if `cell` holds no boxes. A bare list of boxes takes its classes from
     /// `classes`.
-    pub(crate) fn new(cell: &Value, classes: &Value) -> Option<Self> {
-        let parse = |cell: &Value| {
-            let json_text = cell.as_str().filter(|text| text.starts_with(['[', '{']));
-            json_text
-                .and_then(|text| serde_json::from_str(text).ok())
-                .unwrap_or_else(|| cell.clone())
-        };
+    pub fn new(cell: &Value, classes: &Value) -> Option<Self> {
+        let parse = |cell: &Value| parse_json_text(cell).unwrap_or_else(|| cell.clone());
         let cell = parse(cell);
         let object_list = Self(match cell[0].is_array() {
             true => json!({ "bbox": cell, "category": parse(classes) }),
@@ -43,12 +38,12 @@ impl ObjectList {
         object_list.boxes().is_some().then_some(object_list)
     }
 
-    pub(crate) fn boxes(&self) -> Option<Vec<&Value>> {
+    pub fn boxes(&self) -> Option<Vec<&Value>> {
         self.list(&BOX_KEYS)
     }
 
     /// Each object's value for the first of `keys` that is present.
-    pub(crate) fn list(&self, keys: &[&str]) -> Option<Vec<&Value>> {
+    pub fn list(&self, keys: &[&str]) -> Option<Vec<&Value>> {
         keys.iter().find_map(|key| match self.0.as_array() {
             Some(objects) => objects
                 .first()?
@@ -57,4 +52,10 @@ impl ObjectList {
             None => Some(self.0[key].as_array()?.iter().collect()),
         })
     }
+}
+
+/// Parses a cell that holds a JSON list or object as text.
+pub(super) fn parse_json_text(cell: &Value) -> Option<Value> {
+    let text = cell.as_str().filter(|text| text.starts_with(['[', '{']))?;
+    serde_json::from_str(text).ok()
 }

@@ -16,7 +16,7 @@ const MAX_POINTS: usize = 1 << 16;
 const ELLIPSE_POINTS: u32 = 64;
 
 #[derive(Debug)]
-pub(crate) struct Regions {
+pub struct Regions {
     pub(crate) unit: CoordinateUnit,
     pub(crate) regions: Vec<Region>,
 }
@@ -230,11 +230,7 @@ impl Canvas {
 
 impl Regions {
     /// Rasterises the regions to a class or instance number per pixel; 0 is the background.
-    pub(crate) fn draw(
-        &self,
-        (width, height): (u32, u32),
-        kind: &FieldKind,
-    ) -> Result<Vec<f32>, String> {
+    pub fn draw(&self, (width, height): (u32, u32), kind: &FieldKind) -> Result<Vec<f32>, String> {
         let scales = self.unit.scales([width, height].map(f64::from))?;
         let (width, height) = (width as usize, height as usize);
         let mut canvas = Canvas {

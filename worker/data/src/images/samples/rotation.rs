@@ -9,7 +9,7 @@ use super::regions::Shape;
 use super::values::parse_number;
 use crate::files::Audit;
 use crate::images::error::quote_truncated;
-use crate::images::recognition::names::split_words;
+use crate::images::names::split_words;
 
 /// Words that mark a key or column as holding an angle.
 const ANGLE_WORDS: [&str; 7] = [
@@ -40,7 +40,7 @@ pub(crate) fn angle_key(value: &Value) -> Option<&str> {
     if let Value::Array(items) = value {
         return items.iter().find_map(angle_key);
     }
-    let is_nonzero = |angle: &Value| parse_number(angle, None).is_ok_and(|angle| angle.abs() > 0.0);
+    let is_nonzero = |angle: &Value| parse_number(angle).is_ok_and(|angle| angle.abs() > 0.0);
     value.as_object()?.iter().find_map(|(key, inner)| {
         let is_angle = split_words(key)
             .iter()

@@ -1,5 +1,7 @@
 //! Parses the content of a table cell, or of a text file next to an image, into an input or target.
 
+use std::str::FromStr;
+
 use convoy_common::spec::{BoxFormat, DecimalMark, LabelsSpec};
 use convoy_common::task::{FieldKind, MISSING, encode};
 use serde::Deserialize;
@@ -8,7 +10,7 @@ use serde_json::Value;
 use super::annotation::{AnnotatedObject, Annotation};
 use super::boxes::CoordinateUnit;
 use super::cells::{Cell, strip_zero_fraction};
-use super::objects::{CLASS_KEYS, DEFAULT_CLASS, ObjectList};
+use super::objects::{CLASS_KEYS, DEFAULT_CLASS, ObjectList, parse_json_text};
 use super::{LabelInterner, rotation};
 use crate::files::Files;
 use crate::images::error::quote_truncated;
@@ -72,8 +74,7 @@ impl ValueReader<'_> {
         if let Some(object_list) = ObjectList::new(value, &Value::Null) {
             return self.parse_object_list(&object_list, kind);
         }
-        let json_text = value.as_str().filter(|text| text.starts_with(['[', '{']));
-        let parsed: Option<Value> = json_text.and_then(|text| serde_json::from_str(text).ok());
+        let parsed = parse_json_text(value);
         let annotation = match parsed.as_ref().unwrap_or(value) {
             Value::Array(regions) if regions.iter().all(label_studio::is_region) => {
                 label_studio::parse_regions(&self.files.audit, regions, self.labels)?
@@ -203,7 +204,7 @@ impl ValueReader<'_> {
 
     fn parse_class_flag(&mut self, name: &str, flag: &Value) -> Result<(u32, f32), String> {
         let label = self.labels.add(name.trim());
-        match parse_number(flag, None)? as f32 {
+        match parse_number(flag)? as f32 {
             -1.0 if self.spec.minus_one_is_absent => Ok((label, 0.0)),
             flag if flag.is_nan() || flag < 0.0 => Ok((label, MISSING)),
             flag if flag <= 1.0 => Ok((label, flag)),
@@ -220,14 +221,7 @@ impl ValueReader<'_> {
             1 => &['|', ';', ' '],
             _ => &['|', ';', ',', ' '],
         };
-        let parse = |item: &Value| {
-            let normalised = normalise_number(item, self.spec.decimal_mark)?;
-            let number = normalised
-                .parse()
-                .ok()
-                .filter(|candidate: &f32| !candidate.is_infinite());
-            number.ok_or_else(|| format!("{} is no number", quote_truncated(&normalised)))
-        };
+        let parse = |item: &Value| parse_finite(item, self.spec.decimal_mark);
         split_items(value, separators)?.iter().map(parse).collect()
     }
 }
@@ -241,7 +235,7 @@ pub(crate) fn check_length(actual: usize, length: usize, unit: &str) -> Result<(
     }
 }
 
-pub(crate) fn cell_text(value: &Value) -> Result<String, String> {
+pub fn cell_text(value: &Value) -> Result<String, String> {
     match value {
         Value::String(text) => Ok(text.clone()),
         Value::Number(_) | Value::Bool(_) => Ok(value.to_string()),
@@ -253,13 +247,13 @@ pub(crate) fn cell_text(value: &Value) -> Result<String, String> {
 }
 
 /// Whether the value is 0 or 1 in any notation, including booleans.
-pub(crate) fn is_binary_flag(value: &Value) -> bool {
-    parse_number(value, None).is_ok_and(|flag| flag == 0.0 || flag == 1.0)
+pub fn is_binary_flag(value: &Value) -> bool {
+    parse_number(value).is_ok_and(|flag| flag == 0.0 || flag == 1.0)
 }
 
 /// Returns the items of a JSON array or of a list written as text, including Python's syntax.
 /// Splits on the first of `separators` that occurs. Empty items become null.
-pub(crate) fn split_items(value: &Value, separators: &[char]) -> Result<Vec<Value>, String> {
+pub fn split_items(value: &Value, separators: &[char]) -> Result<Vec<Value>, String> {
     if let Value::Array(items) = value {
         return Ok(items.clone());
     }
@@ -279,15 +273,18 @@ pub(crate) fn split_items(value: &Value, separators: &[char]) -> Result<Vec<Valu
 }
 
 /// Returns NaN for a missing value.
-pub(crate) fn parse_number(
+pub fn parse_number(value: &Value) -> Result<f64, String> {
+    parse_finite(value, None)
+}
+
+/// Parses directly to `T`, since going through `f64` could round an `f32` differently.
+fn parse_finite<T: FromStr + Copy + Into<f64>>(
     value: &Value,
     decimal_mark: Option<DecimalMark>,
-) -> Result<f64, String> {
+) -> Result<T, String> {
     let normalised = normalise_number(value, decimal_mark)?;
-    let number = normalised
-        .parse()
-        .ok()
-        .filter(|candidate: &f64| !candidate.is_infinite());
+    let number: Option<T> = normalised.parse().ok();
+    let number = number.filter(|number| !(*number).into().is_infinite());
     number.ok_or_else(|| format!("{} is no number", quote_truncated(&normalised)))
 }
 
@@ -309,7 +306,7 @@ fn normalise_number(value: &Value, decimal_mark: Option<DecimalMark>) -> Result<
 }
 
 /// Whether the commas in `text` could be thousands separators, as in `16,800`.
-pub(crate) fn has_thousands_separators(text: &str) -> bool {
+pub fn has_thousands_separators(text: &str) -> bool {
     let integer_part = text.trim_start_matches('-').split('.').next();
     let groups: Vec<&str> = integer_part.unwrap_or_default().split(',').collect();
     let are_digits = groups.iter().all(|group| group.parse::<u16>().is_ok());

@@ -117,12 +117,9 @@ impl TaskDataset {
                 }),
             })?;
         let pixels = self.view.render_decoded(&image, rng);
-        Ok(Sample {
-            pixels: pixels.map_err(|reason| Defect::Image(reason).into_error(&self.file(index)))?,
-            label: self.class(index),
-            fields: Vec::new(),
-            issues: SampleIssues::default(),
-        })
+        let pixels =
+            pixels.map_err(|reason| Defect::Image(reason).into_error(&self.file(index)))?;
+        Ok(Sample::labelled(pixels, self.samples.images.label(index)))
     }
 
     fn sample(&self, index: usize, mut rng: Option<SampleRng>) -> Result<Sample<'_>, ImagesError> {
@@ -348,9 +345,6 @@ fn decode_file<T, E: Into<Defect>>(
     bytes: io::Result<Vec<u8>>,
     decode: impl FnOnce(&[u8]) -> Result<T, E>,
 ) -> Result<T, ImagesError> {
-    let bytes = bytes.map_err(|source| ImagesError::Io {
-        path: path.to_path_buf(),
-        source,
-    })?;
+    let bytes = bytes.map_err(ImagesError::io(path))?;
     decode(&bytes).map_err(|defect| defect.into().into_error(path))
 }

@@ -1,9 +1,8 @@
 //! Converts the pixels of a mask file to classes according to `[data.masks]`. By default, a pixel's
 //! grey value or palette index is its class index.
 
-mod count;
 mod file;
-mod guess;
+mod histogram;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -12,21 +11,21 @@ use convoy_common::spec::{Colour, MasksSpec};
 use convoy_common::task::{Field, FieldKind, MISSING, Task};
 
 use super::samples::Samples;
-use crate::files::Files;
+use crate::files::{Files, Subject};
 use crate::images::decode::read;
 use crate::images::error::{Defect, ImagesError, unusable};
 use crate::images::samples::cells::Cell;
 
-pub(in crate::images) use file::MaskFile;
-pub(in crate::images) use guess::MaskHistogram;
+pub use file::MaskFile;
+pub use histogram::MaskHistogram;
 
 /// Masks inspected when a dataset is opened.
 const MAX_MASKS_SAMPLED: usize = 32;
 /// Maximum values or colours listed in a message.
-const MAX_LISTED: usize = 8;
+pub const MAX_LISTED: usize = 8;
 
 /// The foreground of a black and white mask.
-pub(super) const WHITE: u16 = 255;
+pub const WHITE: u16 = 255;
 
 /// Decodes a mask to a class or instance number per pixel. `spec` does not apply to instance masks.
 pub(super) fn decode_values(
@@ -180,7 +179,7 @@ fn map_colours(file: &MaskFile, spec: &MasksSpec) -> Result<Vec<f32>, Defect> {
 }
 
 /// The square of the Euclidean distance.
-fn colour_distance(a: [u8; 3], b: [u8; 3]) -> u32 {
+pub fn colour_distance(a: [u8; 3], b: [u8; 3]) -> u32 {
     let parts = a.into_iter().zip(b);
     parts.map(|(a, b)| u32::from(a.abs_diff(b)).pow(2)).sum()
 }
@@ -223,7 +222,7 @@ fn unknown_class(value: u16, reason: String, hint: &str) -> Defect {
     }
 }
 
-fn format_list(items: impl ExactSizeIterator<Item = impl Display>) -> String {
+pub fn format_list(items: impl ExactSizeIterator<Item = impl Display>) -> String {
     let omitted = items.len().saturating_sub(MAX_LISTED);
     let shown = Vec::from_iter(items.take(MAX_LISTED).map(|item| item.to_string())).join(", ");
     match omitted {
@@ -280,9 +279,7 @@ pub(super) fn check(
             return Err(unusable(&samples.folder, reason));
         }
         if files.audit.is_active() && !spec.alpha {
-            MaskHistogram::new(masks)
-                .warnings()
-                .for_each(|warning| files.audit.warn(warning));
+            files.check(Subject::Masks(&MaskHistogram::new(masks)))?;
         }
     }
     Ok(())

@@ -3,61 +3,30 @@
 
 use convoy_common::spec::LabelsSpec;
 use convoy_common::task::{Field, FieldKind};
+use convoy_data::images::layouts::main_target;
+use convoy_data::images::names::has_label_word;
+use convoy_data::images::samples::objects::CLASS_KEYS;
+use convoy_data::images::sheet::{LABEL_COLUMNS, column_name};
 use serde_json::Value;
 
-use super::fields::{ColumnGuess, EXTRA_LABEL_COLUMNS, may_hold};
-use super::profile::{MAX_COLUMNS_INSPECTED, TableProfile};
-use crate::images::layouts::main_target;
-use crate::images::recognition::names::has_label_word;
-use crate::images::recognition::{LabelKind, Survey};
-use crate::images::samples::objects::CLASS_KEYS;
-use crate::images::sheet::{LABEL_COLUMNS, column_name};
+use super::{ColumnGuess, may_hold, used_columns};
+use crate::layouts::table::profile::TableProfile;
+use crate::part::LabelKind;
+use crate::survey::Survey;
 
 /// The columns that have a label type, excluding the image and split columns.
 fn typed_label_columns<'t>(
     table: &'t TableProfile,
     labels_spec: &LabelsSpec,
 ) -> Vec<(&'t String, LabelKind)> {
-    let used_columns = [
+    let reserved = [
         labels_spec.image_column.as_ref(),
         labels_spec.split_column.as_ref(),
     ];
     let free = table
-        .header
-        .iter()
-        .take(MAX_COLUMNS_INSPECTED)
-        .filter(|column| !used_columns.contains(&Some(column)));
+        .leading_columns()
+        .filter(|column| !reserved.contains(&Some(column)));
     free.filter_map(|column| Some((column, table.label_kind(column)?)))
-        .collect()
-}
-
-/// Columns that `labels_spec` does not use, although their type, name or values suggest labels.
-pub(super) fn unused_label_columns(table: &TableProfile, labels_spec: &LabelsSpec) -> Vec<String> {
-    let used = labels_spec
-        .columns
-        .values()
-        .flatten()
-        .chain(&labels_spec.image_column)
-        .chain(&labels_spec.split_column);
-    let free = table.free_columns(&[]);
-    let has_class_names = |column: &String| {
-        free.contains(&column)
-            && table.all_cells(column, Value::is_string)
-            && may_hold(table, column, &FieldKind::Class)
-    };
-    let is_unused_label = |column: &&String| {
-        let name = column_name(column);
-        let is_named = has_label_word(column) || LABEL_COLUMNS.contains(&&*name) || name == "bbox";
-        let is_label = table.label_kind(column).is_some()
-            || (table.types.has_images() && (is_named || has_class_names(column)));
-        is_label && used.clone().all(|candidate| candidate != *column)
-    };
-    table
-        .header
-        .iter()
-        .take(MAX_COLUMNS_INSPECTED)
-        .filter(is_unused_label)
-        .cloned()
         .collect()
 }
 
@@ -79,10 +48,7 @@ pub(super) fn other_task_by_type(
             .filter(is_other)
             .or(is_box.then_some(LabelKind::Boxes));
     }
-    if let Some(label) = table
-        .find(&LABEL_COLUMNS)
-        .or(table.find(&EXTRA_LABEL_COLUMNS))
-    {
+    if let Some(label) = table.label_column() {
         table.label_kind(label).filter(is_other)?;
     }
     let is_confident = |(column, kind): &(&String, LabelKind)| match kind {
@@ -148,4 +114,27 @@ pub(super) fn guess_by_type(
         }
     };
     columns.into_iter().map(guess).collect()
+}
+
+/// Columns that `labels_spec` does not use, although their type, name or values suggest labels.
+pub(crate) fn unused_label_columns(table: &TableProfile, labels_spec: &LabelsSpec) -> Vec<String> {
+    let used = used_columns(labels_spec);
+    let free = table.free_columns(&[]);
+    let has_class_names = |column: &String| {
+        free.contains(&column)
+            && table.all_cells(column, Value::is_string)
+            && may_hold(table, column, &FieldKind::Class)
+    };
+    let is_unused_label = |column: &&String| {
+        let name = column_name(column);
+        let is_named = has_label_word(column) || LABEL_COLUMNS.contains(&&*name) || name == "bbox";
+        let is_label = table.label_kind(column).is_some()
+            || (table.types.has_images() && (is_named || has_class_names(column)));
+        is_label && !used.contains(column)
+    };
+    table
+        .leading_columns()
+        .filter(is_unused_label)
+        .cloned()
+        .collect()
 }

@@ -15,12 +15,12 @@ use crate::images::lookup::{parent, stem};
 use crate::images::sheet::column_name;
 use crate::images::sources::{matches_pattern, wildcard_match};
 
-pub(crate) struct ImageSet {
-    pub(crate) images: PathBuf,
+pub struct ImageSet {
+    pub images: PathBuf,
     /// Relative to `images`.
-    pub(crate) files: Vec<PathBuf>,
+    pub files: Vec<PathBuf>,
     /// The parallel folder with the main target's files, if the spec names one.
-    pub(crate) labels: Option<PathBuf>,
+    pub labels: Option<PathBuf>,
 }
 
 impl ImageSet {

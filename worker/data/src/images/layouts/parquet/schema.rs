@@ -10,7 +10,7 @@ use parquet::schema::types::SchemaDescriptor;
 use serde_json::Value;
 
 use super::Table;
-use crate::images::recognition::names::has_label_word;
+use crate::images::names::has_label_word;
 use crate::images::samples::objects::CLASS_KEYS;
 use crate::images::sheet::{column_name, scalar};
 
@@ -21,19 +21,19 @@ const INPUT_COLUMN_NAMES: [&str; 4] = ["pixel_values", "photo", "rgb", "jpg"];
 
 /// Empty for a table without embedded images. Column names are normalised like the keys of rows.
 #[derive(Debug, Default)]
-pub(crate) struct ColumnTypes {
-    pub(crate) images: Vec<String>,
+pub struct ColumnTypes {
+    pub images: Vec<String>,
     /// Per column, the names of the class indexes in its values or objects.
-    pub(crate) class_names: BTreeMap<String, Vec<String>>,
+    pub class_names: BTreeMap<String, Vec<String>>,
 }
 
 impl ColumnTypes {
-    pub(crate) fn has_images(&self) -> bool {
+    pub fn has_images(&self) -> bool {
         !self.images.is_empty()
     }
 
     /// The column of images that is likeliest to be the network's input.
-    pub(crate) fn input_column(&self, targets: &[String]) -> Option<&String> {
+    pub fn input_column(&self, targets: &[String]) -> Option<&String> {
         self.images.iter().min_by_key(|name| {
             let priority = IMAGE_COLUMN_NAMES
                 .iter()

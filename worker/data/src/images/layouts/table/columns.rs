@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::files::Audit;
 use crate::images::error::{ImagesError, line_error, quote_truncated};
 use crate::images::layouts::{SplitRequest, field_aliases, is_mask, takes_only_classes};
-use crate::images::recognition::names::has_label_word;
+use crate::images::names::has_label_word;
 use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::CoordinateUnit;
 use crate::images::samples::cells::Cell;
@@ -286,7 +286,7 @@ fn parse_one_hot(
 ) -> Result<Cell, String> {
     let mut marked = Vec::new();
     for name in names {
-        match parse_number(&row[column_name(name)], None)? {
+        match parse_number(&row[column_name(name)])? {
             1.0 => marked.push(name),
             mark if mark == 0.0 || mark.is_nan() => {}
             mark => {
@@ -332,13 +332,13 @@ fn object_cell(
 }
 
 /// Parses a box's coordinates from one or four columns. Returns `None` if all are missing.
-pub(super) fn box_numbers(row: &Value, columns: &[String]) -> Result<Option<[f64; 4]>, String> {
+pub fn box_numbers(row: &Value, columns: &[String]) -> Result<Option<[f64; 4]>, String> {
     let cells = match columns {
         [column] if row[column].is_null() => Vec::new(),
         [column] => split_items(&row[column], &['|', ';', ',', ' '])?,
         names => names.iter().map(|name| row[name].clone()).collect(),
     };
-    let numbers = cells.iter().map(|cell| parse_number(cell, None));
+    let numbers = cells.iter().map(|cell| parse_number(cell));
     let numbers: Vec<f64> = numbers.collect::<Result<_, _>>()?;
     if numbers.iter().all(|number| number.is_nan()) {
         return Ok(None);
@@ -359,7 +359,7 @@ fn box_edges(
 }
 
 /// Parses pairs of a 1-based start and a length. Returns `None` if the cell has no region.
-pub(super) fn parse_run_lengths(value: &Value, order: RunOrder) -> Result<Option<Shape>, String> {
+pub fn parse_run_lengths(value: &Value, order: RunOrder) -> Result<Option<Shape>, String> {
     let text = if value.is_null() {
         String::new()
     } else {

@@ -6,35 +6,10 @@ use convoy_common::task::FieldKind;
 use serde_json::Value;
 
 use super::columns::FieldColumns;
-use super::guess;
-use super::profile::TableProfile;
 use crate::images::error::{ImagesError, format_names, quote_truncated, unusable};
 use crate::images::layouts::{SplitRequest, parquet};
-use crate::images::recognition::names::quote_path;
-use crate::images::recognition::{DatasetPart, Survey, TaskFit};
 use crate::images::samples::SampleList;
 use crate::images::sheet::{Sheet, column_name};
-
-/// Returns the candidate parts for the series of shards at `template.path`. Paths are relative to
-/// the survey's root.
-pub(crate) fn parts(
-    survey: &Survey<'_>,
-    template: &DatasetPart,
-    shards: &[PathBuf],
-) -> Vec<DatasetPart> {
-    let table = TableProfile::read_shards(survey, &template.path, shards);
-    let Some(table) = survey.ok_or_record(&template.path, table) else {
-        return Vec::new();
-    };
-    let parts = guess::parts(survey, &table, template);
-    if parts.iter().all(|part| part.fit > TaskFit::LastResort) {
-        survey.notes.borrow_mut().push(format!(
-            "the split {} has no labels, or the same in every row, and is left out; if that label is true, name the split in data.test in place of data.test_share, or in `convoy evaluate --data`",
-            quote_path(&template.path)
-        ));
-    }
-    parts
-}
 
 /// Unpacks the image columns that are in use, and registers the shard's class names with `list`.
 pub(super) fn prepare_shard(

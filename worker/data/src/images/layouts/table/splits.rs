@@ -7,12 +7,12 @@ use serde_json::Value;
 
 use crate::images::error::{format_names, quote_truncated};
 use crate::images::layouts::SplitRequest;
-use crate::images::recognition::names::{SplitRole, split_words};
+use crate::images::names::{SplitRole, split_words};
 use crate::images::samples::cells::strip_zero_fraction;
 use crate::images::samples::values::cell_text;
 
 /// Words that occur in the name of a split column.
-pub(super) const SPLIT_WORDS: [&str; 7] = [
+pub const SPLIT_WORDS: [&str; 7] = [
     "split",
     "splits",
     "subset",
@@ -26,7 +26,7 @@ const MAX_VALUES: usize = 20;
 
 /// Whether `subset` selects a row with this value. A subset may list alternatives:
 /// `train|training`.
-pub(super) fn subset_matches(subset: &str, value: &str) -> bool {
+pub fn subset_matches(subset: &str, value: &str) -> bool {
     let mut names = subset.split('|').chain([subset]);
     names.any(|name| strip_zero_fraction(name).eq_ignore_ascii_case(strip_zero_fraction(value)))
 }

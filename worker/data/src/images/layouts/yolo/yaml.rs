@@ -13,19 +13,19 @@ const MAX_BYTES: usize = 16 << 20;
 const MAX_DEPTH: usize = 64;
 
 /// For each key: its scalar values, and whether they are the alternating keys and values of a map.
-pub(super) type TopLevelKeys = BTreeMap<String, (Vec<String>, bool)>;
+pub type TopLevelKeys = BTreeMap<String, (Vec<String>, bool)>;
 
 /// Children are indexes of earlier nodes, so that an alias copies nothing.
 #[derive(Default)]
-pub(crate) struct Node {
-    pub(crate) text: Option<String>,
+pub struct Node {
+    pub text: Option<String>,
     children: Vec<usize>,
     is_map: bool,
 }
 
 impl Node {
     /// Looks up `key` in this map, ignoring merge keys.
-    pub(crate) fn get<'n>(&self, key: &str, nodes: &'n [Self]) -> Option<&'n Self> {
+    pub fn get<'n>(&self, key: &str, nodes: &'n [Self]) -> Option<&'n Self> {
         let mut pairs = self.children.as_chunks().0.iter();
         let [_, value] =
             pairs.rfind(|[key_index, _]| nodes[*key_index].text.as_deref() == Some(key))?;
@@ -33,7 +33,7 @@ impl Node {
     }
 
     /// The items of a list. A map is treated as a list with one item.
-    pub(crate) fn items<'n>(&'n self, nodes: &'n [Self]) -> Vec<&'n Self> {
+    pub fn items<'n>(&'n self, nodes: &'n [Self]) -> Vec<&'n Self> {
         match self.is_map {
             true => vec![self],
             false => self.children.iter().map(|index| &nodes[*index]).collect(),
@@ -75,10 +75,7 @@ fn too_long() -> String {
 }
 
 /// All nodes of the first document, and its root.
-pub(crate) fn parse_document(
-    text: &str,
-    last_key: Option<&str>,
-) -> Result<(Vec<Node>, Node), String> {
+pub fn parse_document(text: &str, last_key: Option<&str>) -> Result<(Vec<Node>, Node), String> {
     if text.len() > MAX_BYTES {
         return Err(too_long());
     }

@@ -12,7 +12,7 @@ use crate::images::{decode, limits};
 /// The minimum memory per pixel while converting a mask to classes.
 const PIXEL_BYTES: u64 = 8;
 
-pub(in crate::images) struct MaskFile {
+pub struct MaskFile {
     /// Width and height.
     pub(super) size: (u32, u32),
     /// Row-major with interleaved channels: grey or RGB, then alpha if present.
@@ -22,11 +22,11 @@ pub(in crate::images) struct MaskFile {
     max_value: u16,
     /// If not empty, `values` are indexes into these RGBA colours.
     palette: Vec<[u8; 4]>,
-    pub(super) is_lossy: bool,
+    pub(crate) is_lossy: bool,
 }
 
 impl MaskFile {
-    pub(in crate::images) fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         decode::run_decoder(bytes, |format| {
             if format == ImageFormat::Png {
                 return Self::from_png(bytes);
@@ -117,7 +117,7 @@ impl MaskFile {
     }
 
     /// The palette index or grey value of a pixel, or `None` for a coloured pixel.
-    pub(super) fn number(&self, pixel: &[u16]) -> Option<u16> {
+    pub(crate) fn number(&self, pixel: &[u16]) -> Option<u16> {
         match *pixel {
             // Lossy compression can tint grey pixels.
             [_, green, _, ..] if self.is_lossy => Some(green),

@@ -1,0 +1,17 @@
+//! The flags that steer layout recognition.
+
+use std::path::PathBuf;
+
+use convoy_common::spec::DataLayout;
+
+/// The user's flags for choosing among several interpretations of a dataset.
+#[derive(Clone, Debug, Default)]
+pub struct LayoutChoices {
+    pub layout: Option<DataLayout>,
+    /// The file or folder with the training labels.
+    pub labels: Option<PathBuf>,
+    /// The columns of the main target.
+    pub columns: Vec<String>,
+    /// Use only the split that the user named, even if it is the training split.
+    pub is_exact: bool,
+}

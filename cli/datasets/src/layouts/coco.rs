@@ -1,0 +1,61 @@
+//! Recognises COCO datasets.
+
+use std::path::Path;
+
+use convoy_common::spec::DataLayout;
+use convoy_data::images::layouts::coco::outline;
+use convoy_data::images::lookup::stem;
+
+use super::read_head;
+use crate::names::quote_path;
+use crate::part::{AnnotationContent, DatasetPart, TaskFit};
+use crate::sampling::{MAX_EXAMPLES, sample_evenly};
+use crate::survey::Survey;
+
+pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
+    let part = |path: &Path| {
+        let head = read_head(survey.files, &survey.root.join(path));
+        let keys = [
+            "\"categories\"",
+            "\"file_name\"",
+            "\"category_id\"",
+            "\"licenses\"",
+        ];
+        let is_coco = head.starts_with('{') && keys.iter().any(|key| head.contains(key));
+        let outline = is_coco.then(|| outline(survey.files, &survey.root.join(path)))?;
+        let outline = survey.ok_or_record(path, outline)?;
+        let content = AnnotationContent {
+            has_boxes: outline.has_boxes,
+            has_masks: outline.has_masks,
+            has_tags: !outline.has_boxes,
+        };
+        let is_other_task = ["keypoints", "stuff"]
+            .iter()
+            .any(|word| stem(path).contains(word));
+        let fit = content.fit(survey.task, true);
+        let fit = if is_other_task {
+            fit.max(TaskFit::Guessed)
+        } else {
+            fit
+        };
+        let names = Vec::from_iter(sample_evenly(&outline.images, MAX_EXAMPLES).cloned());
+        let part = DatasetPart {
+            samples: outline.images.len(),
+            evidence: format!("{} has {} objects", quote_path(path), outline.objects),
+            ..DatasetPart::new(DataLayout::Coco, path, fit)
+        };
+        survey
+            .locate_images(part, &names)
+            .filter(|_| outline.objects > 0)
+    };
+    let documents = survey.documents(&["json"]).into_iter();
+    let is_other_task = |path: &&Path| {
+        ["captions", "panoptic", "image_info"]
+            .iter()
+            .any(|word| stem(path).starts_with(word))
+    };
+    documents
+        .filter(|path| !is_other_task(path))
+        .filter_map(part)
+        .collect()
+}

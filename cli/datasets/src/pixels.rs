@@ -1,0 +1,176 @@
+//! Suggests `[data.pixels]` settings that preserve what 8-bit RGB would lose: bit depth, extra
+//! bands and transparency.
+
+use convoy_common::spec::{Colour, MAX_CHANNELS, PixelsSpec};
+use convoy_data::Files;
+use convoy_data::images::listing::Listing;
+use convoy_data::images::pixel_stats::PixelStats;
+use convoy_data::images::raster::Depth;
+
+use crate::sampling::spread_indexes;
+
+/// Number of files inspected whenever a command opens a dataset.
+const FILES_CHECKED: usize = 8;
+
+/// Minimum visible difference between foreground and background, as a fraction of full brightness.
+const MIN_CONTRAST: f64 = 0.1;
+
+/// Images that use a smaller fraction of the value range look flat.
+const MIN_RANGE_FRACTION: f64 = 0.05;
+
+/// A foreground brighter than this gets a black background instead of a white one.
+const MAX_ON_WHITE: f64 = 0.8;
+
+/// Warns about image data that `spec` would discard.
+pub(crate) fn warn_about_lost_data(files: &Files, images: &Listing, spec: &PixelsSpec) {
+    let sampled = spread_indexes(images.len(), FILES_CHECKED);
+    let stats = &PixelStats::new(sampled.filter_map(|index| images.read(files, index).ok()));
+    if let Some(range) = value_range(stats).filter(|_| spec.value_range.is_none()) {
+        let loss = match spec.has_floats() {
+            true => "are scaled by the range of their type",
+            false => "are reduced to 8 bits",
+        };
+        let levels = describe_levels(stats);
+        files.audit.warn(format!(
+            "{levels}, and {loss}: set data.pixels.value_range = {range:?}"
+        ));
+    }
+    if let Some([low, high]) = spec
+        .value_range
+        .and_then(|range| without_outliers(stats, range))
+    {
+        files.audit.warn(format!(
+            "but for one extreme value or two, as of hot pixels or missing data, images use little of data.pixels.value_range and look flat: replace those values, or set it to [{low}, {high}]"
+        ));
+    }
+    if stats.has_more_pages {
+        files.audit.warn("TIFF files have several pages, and only the first is read: save channels as the bands of one page".to_owned());
+    }
+    if spec.bands.is_empty() && has_extra_bands(stats) {
+        files.audit.warn(unused_bands_warning(
+            stats,
+            if stats.bands < 3 { 1 } else { 3 },
+        ));
+    }
+    let is_blank =
+        spec.background.is_none() && spec.bands.is_empty() && is_blank_without_alpha(stats);
+    if let Some(colour) = background(stats).filter(|_| is_blank) {
+        files.audit.warn(format!(
+            "images are drawn on a transparent ground, and are blank without it: set data.pixels.background = {colour}"
+        ));
+    }
+}
+
+/// Returns the settings for a network with `channels` channels, adding a note for each guess.
+pub(crate) fn suggest_pixels(
+    stats: &PixelStats,
+    channels: usize,
+    notes: &mut Vec<String>,
+) -> PixelsSpec {
+    let mut spec = PixelsSpec {
+        value_range: value_range(stats),
+        ..PixelsSpec::default()
+    };
+    if let Some([black, white]) = spec.value_range {
+        notes.push(format!(
+            "{}: {black} is taken to be black and {white} white (data.pixels.value_range)",
+            describe_levels(stats)
+        ));
+    }
+    let has_unused_bands = has_extra_bands(stats) && stats.bands > channels;
+    if has_unused_bands || ![1, 3].contains(&channels) {
+        spec.bands = (1..).take(channels).collect();
+        notes.push(match has_unused_bands {
+            true => unused_bands_warning(stats, channels),
+            false => format!("the network gets the bands 1 to {channels} (data.pixels.bands)"),
+        });
+    }
+    // A network may take alpha as a channel.
+    if spec.bands.len() < stats.all_bands {
+        spec.background = background(stats);
+    }
+    if let Some(colour) = &spec.background {
+        notes.push(format!(
+            "images have transparent parts, which become {colour} (data.pixels.background)"
+        ));
+    }
+    spec
+}
+
+/// The range of the values without their minimum and maximum, if it is a small part of
+/// `[black, white]`.
+fn without_outliers(stats: &PixelStats, [black, white]: [f64; 2]) -> Option<[f32; 2]> {
+    let [min, low, _, high, max] = stats.extremes[..] else {
+        return None;
+    };
+    let is_small = |span: f64| f64::from(high - low) < MIN_RANGE_FRACTION * span;
+    (is_small(white - black) && is_small(f64::from(max - min))).then_some([low, high])
+}
+
+/// Whether files are neither grey nor RGB.
+fn has_extra_bands(stats: &PixelStats) -> bool {
+    stats.bands == 2 || stats.bands > 3
+}
+
+/// The warning for a network that gets only the first bands.
+fn unused_bands_warning(stats: &PixelStats, used: usize) -> String {
+    let (bands, usable) = (stats.bands, stats.bands.min(MAX_CHANNELS));
+    format!(
+        "images have {bands} bands, and the network gets only the first {used}: export a network with --channels {usable}, and set data.pixels.bands = {:?}",
+        Vec::from_iter(1..=usable)
+    )
+}
+
+/// Describes the depth and range of the files with more than 8 bits, as the start of a message.
+fn describe_levels(stats: &PixelStats) -> String {
+    let (depth, [low, high]) = stats.levels.unwrap_or((Depth::Unsigned(8), [0.0, 255.0]));
+    let kind = match depth {
+        Depth::Unsigned(bits) | Depth::Signed(bits) => format!("{bits}-bit"),
+        Depth::Float(_) => "float".to_owned(),
+    };
+    format!("images have {kind} values from {low} to {high}")
+}
+
+/// Suggests a value range: a standard one if the values fill enough of it, otherwise round
+/// numbers that enclose them.
+fn value_range(stats: &PixelStats) -> Option<[f64; 2]> {
+    let (depth, range) = stats.levels?;
+    let [low, high] = range.map(f64::from);
+    let common_maxima: &[f64] = match depth {
+        Depth::Unsigned(_) | Depth::Signed(_) => &[255.0, 1_023.0, 4_095.0, 16_383.0, 65_535.0],
+        Depth::Float(_) => &[1.0, 255.0],
+    };
+    let fits = |white: &&f64| low >= 0.0 && (**white / 4.0..=**white).contains(&high);
+    let span = high - low;
+    if let Some(white) = common_maxima
+        .iter()
+        .find(fits)
+        .filter(|_| span > high / 8.0)
+    {
+        return Some([0.0, *white]);
+    }
+    let span = if span > 0.0 {
+        span
+    } else {
+        high.abs().max(1.0)
+    };
+    let exponent = libm::floor(libm::log10(span));
+    let step = libm::exp10(exponent);
+    let (first, last) = ((low / step).floor(), (high / step).ceil());
+    // Round by parsing a decimal string, so that 0.3 prints as 0.3.
+    let round = |steps: f64| format!("{steps}e{exponent}").parse().ok();
+    Some([round(first)?, round(last.max(first + 1.0))?])
+}
+
+/// A colour that the visible parts stand out against, if anything is transparent.
+fn background(stats: &PixelStats) -> Option<Colour> {
+    let [[sum, visible], [_, hidden]] = stats.brightness_sums;
+    let level = if sum > MAX_ON_WHITE * visible { 0 } else { 255 };
+    (hidden > 0.0).then(|| [level; 3].into())
+}
+
+/// Whether transparent and opaque pixels are about equally bright.
+fn is_blank_without_alpha(stats: &PixelStats) -> bool {
+    let [visible, hidden] = stats.brightness_sums.map(|[sum, total]| sum / total);
+    (visible - hidden).abs() < MIN_CONTRAST
+}

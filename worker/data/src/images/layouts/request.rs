@@ -1,0 +1,155 @@
+//! What a layout's reader is asked to read, and the lookups that several readers share.
+
+use std::path::{Path, PathBuf};
+
+use convoy_common::spec::ImagesSpec;
+use convoy_common::task::{Field, FieldKind, Task};
+
+use super::{table, takes_only_classes};
+use crate::files::Files;
+use crate::images::error::{ImagesError, format_names, line_error, quote_truncated, unusable};
+use crate::images::folders::has_extension;
+use crate::images::lookup::{FileLookup, parent};
+use crate::images::samples::SampleList;
+use crate::images::sheet::{self, FILE_COLUMNS, Sheet, column_name, non_empty_lines};
+
+/// Describes one split to read.
+#[derive(Clone, Copy)]
+pub struct SplitRequest<'a> {
+    pub files: &'a Files,
+    /// The spec key of `path`, for messages.
+    pub key: &'static str,
+    pub path: &'a Path,
+    pub images: Option<&'a Path>,
+    pub labels: Option<&'a Path>,
+    pub subset: Option<&'a str>,
+    pub spec: &'a ImagesSpec,
+    pub task: &'a Task,
+    /// Whether the spec gives `path` as a URL.
+    pub is_url: bool,
+}
+
+impl SplitRequest<'_> {
+    /// Whether the spec sets `data.layout`. If not, labels are read literally.
+    pub(crate) fn has_explicit_layout(&self) -> bool {
+        self.spec.layout.is_some()
+    }
+
+    /// Without an explicit layout, a URL yields the same samples and classes as it would for a
+    /// classifier.
+    pub(super) fn reads_as_classifier(&self) -> bool {
+        self.is_url && !self.has_explicit_layout() && takes_only_classes(self.task)
+    }
+
+    /// An empty list of images below `folder`.
+    pub(crate) fn empty_list(&self, folder: &Path) -> SampleList {
+        SampleList::new(
+            &self.files.audit,
+            self.path,
+            folder,
+            self.has_explicit_layout(),
+        )
+    }
+
+    /// Creates a resolver for the image names in the file at `path`.
+    pub(crate) fn lookup(&self) -> FileLookup {
+        FileLookup::new(self.files, self.images.unwrap_or(parent(self.path)))
+    }
+
+    /// Resolves an image name to its file. `None` if it is missing and the spec sets
+    /// `skip_missing`.
+    pub(crate) fn find_image(
+        &self,
+        images: &mut FileLookup,
+        name: &str,
+    ) -> Result<Option<PathBuf>, String> {
+        let found = images.try_find(name)?;
+        self.check_found(found, images, name)
+    }
+
+    fn check_found(
+        &self,
+        found: Option<PathBuf>,
+        images: &FileLookup,
+        name: &str,
+    ) -> Result<Option<PathBuf>, String> {
+        if found.is_none() && !self.spec.labels.skip_missing {
+            return Err(images.missing_message(name));
+        }
+        if found.is_none() {
+            self.files
+                .audit
+                .count("image", "named but not found, left out", || {
+                    quote_truncated(name)
+                });
+        }
+        Ok(found)
+    }
+
+    /// Reads the image list at `path`, and returns paths relative to `folder`.
+    pub(crate) fn listed_images(&self, folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
+        let (mut images, mut paths) = (FileLookup::new(self.files, folder), Vec::new());
+        images.prefers_last = !self.has_explicit_layout();
+        let mut add = |name: &str| {
+            // Further words may follow the name.
+            let file = match images.try_find_within(name)? {
+                None => images.try_find_within(sheet::first_word(name))?,
+                file => file,
+            };
+            paths.extend(self.check_found(file, &images, name)?);
+            Ok(())
+        };
+        if has_extension(self.path, &["txt"]) {
+            let text = sheet::read_text(self.files, self.path)?;
+            for (line, name) in non_empty_lines(&text).filter(|(_, name)| !name.starts_with("# ")) {
+                add(name).map_err(|reason| line_error(self.path, line, reason))?;
+            }
+            return Ok(paths);
+        }
+        let sheet = Sheet::open(self.files, self.path, !self.spec.labels.no_header)?;
+        let column = self.image_column(&sheet)?;
+        table::for_each_split_row(self, &sheet, &mut |_, row| {
+            add(&sheet::scalar(&row[&column]).ok_or("there is no file name")?)
+        })?;
+        Ok(paths)
+    }
+
+    pub(crate) fn image_column(&self, sheet: &Sheet) -> Result<String, ImagesError> {
+        let targets = Vec::from_iter(self.spec.labels.columns.values().flatten().cloned());
+        let configured = self.spec.labels.image_column.as_ref();
+        let is_usable = |name: &&String| {
+            !sheet.types.has_images() || sheet.types.images.contains(&column_name(name))
+        };
+        if let Some(name) = configured.filter(|name| !is_usable(name)) {
+            let reason = format!(
+                "data.labels.image_column is {}, and the columns with images are {}; name one of them",
+                quote_truncated(name),
+                format_names(&sheet.types.images)
+            );
+            self.files
+                .audit
+                .reject_if_new_job(unusable(self.path, reason))?;
+        }
+        match configured
+            .filter(is_usable)
+            .or(sheet.types.input_column(&targets))
+        {
+            Some(name) => sheet.require_column(&[name], "image_column"),
+            None => sheet.require_column(&FILE_COLUMNS, "image_column"),
+        }
+    }
+
+    /// Fails if the task needs more than a class per image. For layouts that provide only classes.
+    pub(crate) fn check_only_classes(&self) -> Result<(), ImagesError> {
+        let mut fields = self.task.fields();
+        match fields.find(|field| !matches!(field.kind, FieldKind::Class | FieldKind::View)) {
+            Some(Field { name, .. }) => Err(unusable(
+                self.path,
+                format!(
+                    "the network takes {name:?}, and read in this way the data give only a class for each image; `convoy new` finds the layout that has it"
+                ),
+            )),
+            None => Ok(()),
+        }
+    }
+}
