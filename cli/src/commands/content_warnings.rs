@@ -5,7 +5,8 @@ use std::fmt::Write;
 
 use convoy_cli::formatting::{count, grouped};
 use convoy_common::spec::{BoxFormat, DataFiles, DataLayout};
-use convoy_data::{ContentFindings, Dataset, Occurrences, SampleId, similar_classes};
+use convoy_data::Dataset;
+use convoy_datasets::{ContentFindings, Occurrences, SampleId, similar_classes};
 
 /// The limit on listed pairs of similar class names.
 const MAX_PAIRS: usize = 10;

@@ -7,7 +7,8 @@ use convoy_cli::formatting::{count, printable};
 use convoy_cli::spec_file;
 use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec, OnBroken, PixelsSpec};
 use convoy_common::task::Task;
-use convoy_data::{Files, ImagesError, PackOptions, Split, pack, spec_lines};
+use convoy_data::{Files, Split};
+use convoy_datasets::{PackOptions, RecognitionError, pack, spec_lines};
 use convoy_output::{eprint_line, print_line};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
@@ -68,7 +69,10 @@ fn resolve_images(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Opt
         }
         Err(error) => error,
     };
-    let is_unlabelled = matches!(error.downcast_ref(), Some(ImagesError::Unrecognised { .. }));
+    let is_unlabelled = matches!(
+        error.downcast_ref(),
+        Some(RecognitionError::Unrecognised { .. })
+    );
     if !is_unlabelled || !folder.is_dir() || convoy_data::image_files(folder)?.is_empty() {
         return Err(error);
     }
@@ -94,7 +98,12 @@ pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
     let recognised = spec_file::recognise(&arguments.folder, None, &arguments.reading.choices())?;
     print_guesses(&recognised);
     let classifier = Task::classifier([0; 3], 0);
-    for warning in Files::default().warnings(&recognised.images, &classifier, Split::Train) {
+    for warning in convoy_datasets::warnings(
+        &Files::default(),
+        &recognised.images,
+        &classifier,
+        Split::Train,
+    ) {
         eprint_line(printable(&warning));
     }
     // Hidden if stderr is not a terminal.

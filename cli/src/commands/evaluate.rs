@@ -3,6 +3,7 @@
 
 mod overlap;
 mod report;
+pub(super) mod selection;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -14,6 +15,7 @@ use convoy_cli::formatting::{count, grouped, percent, printable};
 use convoy_cli::result_file;
 use convoy_common::redaction::redacted_path;
 use convoy_common::trained::MetricResult;
+use convoy_data::Split;
 use convoy_output::{eprint_line, print_line};
 use serde::Serialize;
 
@@ -98,7 +100,6 @@ impl ClassResult {
 }
 
 pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode> {
-    let data = std::slice::from_ref(&arguments.data);
     let mut options = vec!["--evaluate".into()];
     options.extend(arguments.gpu.then(|| "--gpu".into()));
     let scratch = tempfile::tempdir().context("cannot make a temporary folder")?;
@@ -109,9 +110,11 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
     let warnings = scratch.path().join("warnings.json");
     options.push(path_flag("--warnings=", &warnings));
     let model = ModelFile::find(&arguments.model)?;
-    let mut results = PredictionResults::compute(&model, &options, data)?;
+    let split = scratch.path().join("split.json");
+    let data_warnings = selection::write_split(model.path(), &arguments.data, Split::Test, &split)?;
+    let mut results = PredictionResults::compute(&model, &options, &[split])?;
     let warnings = std::fs::read(&warnings).context("cannot read the worker's warnings")?;
-    results.warnings = serde_json::from_slice(&warnings)?;
+    results.warnings = [data_warnings, serde_json::from_slice(&warnings)?].concat();
     match overlap::count_training_samples(arguments, model.path(), &results) {
         Ok(overlap_count) => {
             results.training_samples = (overlap_count > 0).then_some(overlap_count)

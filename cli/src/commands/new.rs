@@ -12,7 +12,8 @@ use convoy_cli::formatting::{count, printable};
 use convoy_cli::spec_file::{self, Workload};
 use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{ImagesSpec, JobSpec, MasksSpec, OnBroken, TaskName, is_remote};
-use convoy_data::{RecognisedDataset, TaskStats, image_files};
+use convoy_data::image_files;
+use convoy_datasets::{RecognisedDataset, TaskStats};
 use convoy_files::CreateOutcome;
 use convoy_output::{eprint_line, print_line};
 
@@ -123,8 +124,9 @@ fn detect_built_in_task(
         ..
     } = *arguments;
     let choices = arguments.reading.choices();
-    let result =
-        spec_file::with_files(|files| files.recognise_task(data, task, ignore_index, &choices));
+    let result = spec_file::with_files(|files| {
+        convoy_datasets::recognise_task(files, data, task, ignore_index, &choices)
+    });
     let (mut dataset, task) = match task {
         Some(name) => result.with_context(|| format!("the data can't be read for --task {name}; without that flag, their labels choose the task"))?,
         None => result?,

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use convoy_common::spec::{MAX_BOXES, MIN_INPUT_SIDE_PX, TaskName};
 use convoy_common::task::Task;
-use convoy_data::TaskStats;
+use convoy_datasets::TaskStats;
 use convoy_network::{BackboneSplit, NetworkFile, Preprocessing};
 
 use super::quote_path;

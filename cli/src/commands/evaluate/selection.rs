@@ -1,0 +1,137 @@
+//! Resolves `--data` to the split that a model is evaluated or calibrated on. Workers do not guess
+//! layouts, so they get the result in a file.
+
+use std::path::Path;
+
+use anyhow::{anyhow, bail, ensure};
+use convoy_checkpoint::WeightsFile;
+use convoy_common::redaction::redacted_path;
+use convoy_common::spec::{DataFiles, ImagesSpec, JobSpec, MasksSpec};
+use convoy_common::task::Task;
+use convoy_common::trained::TrainedModel;
+use convoy_data::{Files, ImageReader, SelectedSplit, Split, labelled_images};
+use convoy_datasets::{LayoutChoices, RecognisedDataset};
+use convoy_output::eprint_line;
+
+/// Writes the `requested` split of `data` to `file`, for `convoy-worker predict --evaluate`.
+/// Returns the warnings about unused files and rows.
+pub(in crate::commands) fn write_split(
+    model: &Path,
+    data: &Path,
+    requested: Split,
+    file: &Path,
+) -> anyhow::Result<Vec<String>> {
+    let trained = WeightsFile::open(model)?.trained_model()?;
+    let task = model_task(&trained, model)?;
+    let selected = select_split(data, requested, &task, &trained).or_else(|error| {
+        // A classifier's images may still be in folders that are named after its classes.
+        let implied = SelectedSplit::whole(ImagesSpec::new(data.into(), None));
+        let read = || labelled_images(&implied.spec, implied.split, &trained.classes);
+        match task.is_classifier && read().is_ok() {
+            true => Ok(implied),
+            // As plain text, so that an invalid spec has the exit code of any other unusable data.
+            false => Err(anyhow!("{error:#}")),
+        }
+    })?;
+    let SelectedSplit { spec, split } = &selected;
+    if !task.is_classifier
+        && ![&MasksSpec::default(), &trained.images.masks].contains(&&*spec.masks)
+    {
+        eprint_line(
+            "note: masks are read by [data.masks] of this spec, which is not that of the model's training",
+        );
+    }
+    let warnings = convoy_datasets::warnings(&Files::default(), spec, &task, *split);
+    // The spec may have signed URLs.
+    let json = selected.into_json()?;
+    convoy_files::replace_private(file, |writer| writer.write_all(json.as_bytes()))?;
+    Ok(warnings)
+}
+
+fn model_task(trained: &TrainedModel, file: &Path) -> anyhow::Result<Task> {
+    let spec = trained.model_spec(file);
+    if let Some(task) = convoy_network::model_task(&spec)? {
+        return Ok(task);
+    }
+    let shape = ImageReader::new(&trained.images)?.shape();
+    let images = [shape.channels, shape.height, shape.width];
+    Ok(Task::classifier(images, spec.outputs()))
+}
+
+/// Resolves `path`, a job spec or a dataset, to the split to read. Evaluation requests the test
+/// split, to exclude training samples; calibration requests the training split.
+fn select_split(
+    path: &Path,
+    requested: Split,
+    task: &Task,
+    model: &TrainedModel,
+) -> anyhow::Result<SelectedSplit> {
+    let display_path = redacted_path(path);
+    let display_path = display_path.display();
+    if path
+        .extension()
+        .is_some_and(|extension| extension == "toml")
+    {
+        let spec: JobSpec = convoy_documents::read(path)?;
+        let DataFiles::Images(images) = spec.data.files else {
+            bail!(
+                "{display_path} has no data.format = \"images\": name a folder of images in --data"
+            );
+        };
+        return Ok(SelectedSplit::new(images, requested));
+    }
+    let choices = LayoutChoices {
+        is_exact: true,
+        ..LayoutChoices::default()
+    };
+    let mut dataset = convoy_datasets::recognise(&Files::default(), path, task, &choices)?;
+    // Without a label map, a palette may number the classes differently from the model.
+    let is_named =
+        dataset.images.labels.class_names.is_some() && !dataset.images.masks.palette.is_empty();
+    if !is_named && ![&model.images.masks, &MasksSpec::default()].contains(&&*dataset.images.masks)
+    {
+        eprint_line(
+            "warning: these masks look unlike those of training, and are read as those were; a job spec in --data can have its own [data.masks]",
+        );
+    }
+    if !is_named {
+        *dataset.images.masks = MasksSpec::default();
+    }
+    if requested == Split::Train {
+        return Ok(SelectedSplit::new(dataset.images, requested));
+    }
+    let is_unused = |note: &&String| note.contains("data.masks.") || note.contains("data.pixels.");
+    for note in dataset.notes.iter().filter(|note| !is_unused(note)) {
+        eprint_line(format_args!("note: {note}"));
+    }
+    test_split(path, dataset)
+}
+
+fn test_split(path: &Path, dataset: RecognisedDataset) -> anyhow::Result<SelectedSplit> {
+    let display_path = redacted_path(path);
+    let display_path = display_path.display();
+    let split_path =
+        |split: &Path| redacted_path(dataset.images.root.as_deref().unwrap_or(path)).join(split);
+    let Some(test) = &dataset.images.test else {
+        ensure!(
+            !dataset.is_training_split,
+            "{display_path} has a training split and no test split: to measure that, name {} in --data",
+            split_path(&dataset.images.train).display()
+        );
+        return Ok(SelectedSplit::whole(dataset.images));
+    };
+    // If the split has its own folder, name that folder in the note.
+    let folder = test
+        .parent()
+        .filter(|folder| Some(*folder) != dataset.images.train.parent());
+    let test = folder
+        .filter(|folder| *folder != Path::new(""))
+        .unwrap_or(test);
+    let subset = dataset.images.labels.test_subset.as_ref();
+    let subset = subset.map(|name| format!(" ({name})")).unwrap_or_default();
+    eprint_line(format_args!(
+        "note: {display_path} has splits: measuring {}{subset}; name another with --data",
+        split_path(test).display()
+    ));
+    Ok(SelectedSplit::new(dataset.images, Split::Test))
+}
