@@ -37,7 +37,7 @@ pub(crate) struct PredictArguments {
     /// A model that `convoy checkpoint export` wrote.
     #[arg(long)]
     model: PathBuf,
-    /// Images, folders or manifests.
+    /// Images, folders or manifests. With --evaluate, a file in which `convoy` names a split.
     #[arg(long)]
     data: Vec<PathBuf>,
     /// Read the targets too, and report metrics.

@@ -17,12 +17,13 @@ use convoy_common::ids::JobId;
 use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_common::task::FieldKind;
 use convoy_common::trained::TrainedModel;
-use convoy_data::ImageReader;
+use convoy_data::{ImageReader, Split};
 use convoy_network::{BuiltInNetwork, NetworkDescription, NetworkFile};
 use convoy_output::{eprint_line, print_line};
 use serde_json::{Value, json};
 
 use super::block_on;
+use super::evaluate::selection::write_split;
 use super::model::{exporter_command, missing_python_message};
 use super::predict::predictor::PredictionResults;
 use crate::arguments::ExportModelArguments;
@@ -145,6 +146,9 @@ fn export_plan(
         (data, _) => data.clone(),
     };
     let worker = WorkerProgram::find_with_libtorch()?.command();
+    let splits = data
+        .map(|data| write_splits(model, &data, out))
+        .transpose()?;
     let variables = worker
         .get_envs()
         .filter_map(|(name, value)| name.to_str().zip(value?.to_str()));
@@ -157,10 +161,25 @@ fn export_plan(
         "nms": arguments.nms,
         "max_detections": convoy_metrics::MAX_DETECTIONS,
         "metadata": metadata(&trained, &network, file),
-        "data": data.as_deref().map(Path::to_string_lossy),
+        "data": splits,
         "worker": [worker.get_program().to_string_lossy(), "predict", "--model", model.to_string_lossy()],
         "environment": BTreeMap::from_iter(variables),
     }))
+}
+
+/// Writes the splits of `data` that quantisation needs next to `out`. Returns their files, keyed by
+/// the worker's `--exchange` mode.
+fn write_splits(model: &Path, data: &Path, out: &Path) -> anyhow::Result<Value> {
+    let (mut files, mut warnings) = (json!({}), Vec::new());
+    for (mode, split) in [("calibration", Split::Train), ("rows", Split::Test)] {
+        let file = out.with_file_name(format!("{mode}.json"));
+        let mut added = write_split(model, data, split, &file)?;
+        added.retain(|warning| !warnings.contains(warning));
+        warnings.extend(added);
+        files[mode] = file.to_string_lossy().into();
+    }
+    warnings.iter().for_each(eprint_line);
+    Ok(files)
 }
 
 fn load_network(trained: &TrainedModel, model: &Path) -> anyhow::Result<NetworkDescription> {

@@ -14,7 +14,7 @@ from torch import Tensor
 
 def exchange(plan: Any, kind: str, answer: Callable[[list[Tensor]], Tensor | None]) -> dict[str, float]:
     """Calls `answer` with each batch, sends back the rows that it returns, and returns the metrics."""
-    command = [*plan["worker"], f"--exchange={kind}", *([] if kind == "noise" else ["--evaluate", f"--data={plan['data']}"])]
+    command = [*plan["worker"], f"--exchange={kind}", *([] if kind == "noise" else ["--evaluate", f"--data={plan['data'][kind]}"])]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=os.environ | plan["environment"]) as worker:
         assert worker.stdin and worker.stdout
         while line := worker.stdout.readline():
