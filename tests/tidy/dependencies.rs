@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::tree::{self, Finding};
 
 /// Each workspace crate, with the workspace crates that it may depend on directly.
-const ALLOWED: [(&str, &[&str]); 41] = [
+const ALLOWED: [(&str, &[&str]); 42] = [
     ("convoy-common", &[]),
     ("convoy-proto", &[]),
     ("convoy-files", &[]),
@@ -99,6 +99,15 @@ const ALLOWED: [(&str, &[&str]); 41] = [
             "convoy-stores",
         ],
     ),
+    (
+        "convoy-datasets",
+        &[
+            "convoy-common",
+            "convoy-data",
+            "convoy-files",
+            "convoy-inputs",
+        ],
+    ),
     ("convoy-jpeg", &[]),
     ("convoy-checkpoint", &["convoy-common", "convoy-files"]),
     ("convoy-metrics", &["convoy-common"]),
@@ -161,7 +170,6 @@ const ALLOWED: [(&str, &[&str]); 41] = [
             "convoy-collective",
             "convoy-common",
             "convoy-data",
-            "convoy-documents",
             "convoy-files",
             "convoy-inputs",
             "convoy-membership",
@@ -186,6 +194,7 @@ const ALLOWED: [(&str, &[&str]); 41] = [
             "convoy-client",
             "convoy-common",
             "convoy-data",
+            "convoy-datasets",
             "convoy-documents",
             "convoy-files",
             "convoy-hub",
@@ -208,6 +217,7 @@ const ALLOWED: [(&str, &[&str]); 41] = [
             "convoy-client",
             "convoy-common",
             "convoy-data",
+            "convoy-datasets",
             "convoy-documents",
             "convoy-files",
             "convoy-network",
@@ -230,6 +240,7 @@ const ALLOWED: [(&str, &[&str]); 41] = [
             "convoy-common",
             "convoy-coordinator",
             "convoy-data",
+            "convoy-datasets",
             "convoy-documents",
             "convoy-files",
             "convoy-hub",
@@ -284,6 +295,7 @@ const ALLOWED: [(&str, &[&str]); 41] = [
             "convoy-consensus",
             "convoy-coordinator",
             "convoy-data",
+            "convoy-datasets",
             "convoy-inputs",
             "convoy-journal",
             "convoy-membership",

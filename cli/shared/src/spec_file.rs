@@ -8,7 +8,8 @@ use anyhow::Context;
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::{DataSpec, JobSpec, ModelSpec, NetworkSource, is_remote};
 use convoy_common::task::Task;
-use convoy_data::{Files, ImageShape, LayoutChoices, RecognisedDataset, Splits, Transform};
+use convoy_data::{Files, ImageShape, Splits, Transform};
+use convoy_datasets::{LayoutChoices, RecognisedDataset};
 use convoy_files::sha256_of;
 use convoy_inputs::Store;
 use convoy_network::{BuiltInNetwork, NetworkFile};
@@ -150,19 +151,20 @@ pub fn recognise(
 ) -> anyhow::Result<RecognisedDataset> {
     let classifier = Task::classifier([3, 0, 0], 0);
     Ok(with_files(|files| {
-        files.recognise(path, task.unwrap_or(&classifier), choices)
+        convoy_datasets::recognise(files, path, task.unwrap_or(&classifier), choices)
     })?)
 }
 
-/// Opens the data as [`Files::inspect`] does, with a line for each kind of file or row that is not
-/// used.
+/// Opens the data as [`convoy_datasets::inspect`] does, with a line for each kind of file or row
+/// that is not used.
 pub fn inspect_data(
     data: &DataSpec,
     classes: Option<u32>,
     task: Option<&Task>,
     is_new: bool,
 ) -> anyhow::Result<(Splits, Vec<String>)> {
-    let (splits, notes) = with_files(|files| files.inspect(data, classes, task, is_new))?;
+    let (splits, notes) =
+        with_files(|files| convoy_datasets::inspect(files, data, classes, task, is_new))?;
     Ok((splits, notes.iter().map(|note| printable(note)).collect()))
 }
 

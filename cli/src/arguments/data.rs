@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use convoy_common::spec::DataLayout;
-use convoy_data::LayoutChoices;
+use convoy_datasets::LayoutChoices;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataCommand {

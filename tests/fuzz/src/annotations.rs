@@ -7,7 +7,8 @@ use std::path::Path;
 
 use convoy_common::spec::DataSpec;
 use convoy_common::task::Task;
-use convoy_data::{Files, LayoutChoices, RecognisedDataset, open_for};
+use convoy_data::{Files, open_for};
+use convoy_datasets::{LayoutChoices, RecognisedDataset};
 use image::{GrayImage, ImageFormat};
 use serde_json::{Value, json};
 use zip::ZipWriter;
@@ -147,7 +148,7 @@ fn task(targets: Value) -> Task {
 }
 
 fn check_recognised_layout(path: &Path, task: &Task) {
-    match Files::default().recognise(path, task, &LayoutChoices::default()) {
+    match convoy_datasets::recognise(&Files::default(), path, task, &LayoutChoices::default()) {
         Ok(RecognisedDataset { mut images, .. }) => {
             images.test = Some(images.train.clone());
             images.folders[1] = images.folders[0].clone();

@@ -6,7 +6,8 @@ use std::path::Path;
 
 use convoy_common::spec::{DataFiles, DataSpec, ImagesSpec};
 use convoy_data::synthetic::tiff;
-use convoy_data::{Files, PackOptions, open, pack};
+use convoy_data::{Files, open};
+use convoy_datasets::{PackOptions, pack};
 use image::{DynamicImage, ImageFormat, Rgb, RgbImage};
 
 const MANIFEST_EXTENSIONS: [&str; 3] = ["csv", "tsv", "jsonl"];
@@ -38,7 +39,7 @@ pub(crate) fn fuzz_image(bytes: &[u8]) {
         images.pixels.background = Some([255; 3].into());
     }
     let plain = open(&spec(folder.path()), None).expect("two classes");
-    let inspected = Files::default().inspect(&float_spec, None, None, true);
+    let inspected = convoy_datasets::inspect(&Files::default(), &float_spec, None, None, true);
     plain.train.is_truncated(0);
     for splits in [plain, inspected.expect("two classes").0] {
         match splits.train.get(0, None) {
@@ -173,7 +174,7 @@ fn check_packed_file(extension: &str, bytes: &[u8]) {
     if extension == "parquet" {
         crate::annotations::read_parquet_annotations(folder.path());
     }
-    match Files::default().inspect(&spec(&path), None, None, false) {
+    match convoy_datasets::inspect(&Files::default(), &spec(&path), None, None, false) {
         Ok((splits, _)) => {
             let sample = splits.train.get(0, None);
             assert!(sample.is_err() || splits.train.label(0).is_ok());
@@ -227,8 +228,7 @@ pub(crate) fn fuzz_shard_names(bytes: &[u8]) {
     }
     fs::write(folder.path().join("_info.json"), info).expect("a file");
     assert!(
-        Files::default()
-            .inspect(&spec(folder.path()), None, None, false)
+        convoy_datasets::inspect(&Files::default(), &spec(folder.path()), None, None, false)
             .is_err()
     );
 }

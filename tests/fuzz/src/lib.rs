@@ -21,7 +21,7 @@ mod inputs;
 mod journal;
 pub mod mutation;
 mod networks;
-#[path = "../../../worker/data/src/images/tests/layouts/parquet_writer.rs"]
+#[path = "../../../cli/datasets/src/tests/layouts/parquet_writer.rs"]
 mod parquet_writer;
 mod replicas;
 mod ring;

@@ -9,9 +9,8 @@ use comfy_table::Cell;
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec};
-use convoy_data::{
-    LayoutChoices, PackOptions, Pipeline, SampleOrdering, Transform, pack, spec_lines,
-};
+use convoy_data::{Pipeline, SampleOrdering, Transform};
+use convoy_datasets::{LayoutChoices, PackOptions, pack, spec_lines};
 use convoy_output::{eprint_line, print_line};
 use convoy_process::Spawner;
 use serde::{Deserialize, Serialize};
