@@ -1,7 +1,7 @@
 //! The split that a command has chosen for an evaluation, and its encoding for the worker.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{DataFiles, DataSpec, ImagesSpec};

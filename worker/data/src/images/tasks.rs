@@ -18,11 +18,11 @@ use convoy_common::task::{FieldKind, Task};
 use convoy_common::trained::TrainedModel;
 use samples::Samples;
 
+use super::class_list;
 use super::error::{ImagesError, format_names, quote_truncated, unusable};
 use super::listing::Listing;
 use super::resolved::ResolvedSpec;
 use super::view::View;
-use super::{build_splits, class_list, pad_class_names};
 use crate::batch::Split;
 use crate::dataset::Dataset;
 use crate::error::DataError;

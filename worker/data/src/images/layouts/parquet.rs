@@ -250,7 +250,7 @@ impl Table {
             let ColumnReader::ByteArrayColumnReader(mut reader) =
                 group.get_column_reader(column)?
             else {
-                return Err(ParquetError::General("its images are no bytes"));
+                return Err(ParquetError::General("its images are no bytes".to_owned()));
             };
             loop {
                 let (mut levels, mut images) = (Vec::new(), Vec::new());
@@ -261,7 +261,9 @@ impl Table {
                     break;
                 }
                 if row + read.0 > self.row_count() {
-                    return Err(ParquetError::General("it has more images than rows"));
+                    return Err(ParquetError::General(
+                        "it has more images than rows".to_owned(),
+                    ));
                 }
                 levels.resize(read.0, non_null_level);
                 let mut images = images.iter().map(|image| image.data());
