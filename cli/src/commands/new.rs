@@ -52,17 +52,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let exported = arguments.network.as_deref().map(exported).transpose()?;
     let data = if is_spec_in_cwd { folder } else { &absolute };
     check_enough_images(folder)?;
-    let (mut dataset, network) = match exported {
-        Some(network_template) => (
-            spec_file::recognise(
-                data,
-                network_template.task.as_ref(),
-                &arguments.reading.choices(),
-            )?,
-            network_template,
-        ),
-        None => detect_built_in_task(data, arguments)?,
-    };
+    let (mut dataset, network) = detect_layout(data, exported, arguments)?;
     if arguments.skip_broken {
         dataset.images.on_broken = OnBroken::Skip;
         dataset.images.labels.skip_missing = true;
@@ -104,6 +94,20 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     }
     print_line(next_steps(&out, &draft_spec, workers, min));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Recognises the data for the `exported` network, or else chooses a built-in one for them.
+fn detect_layout(
+    data: &Path,
+    exported: Option<NetworkTemplate>,
+    arguments: &NewArguments,
+) -> anyhow::Result<(RecognisedDataset, NetworkTemplate)> {
+    let Some(network) = exported else {
+        return detect_built_in_task(data, arguments);
+    };
+    let choices = arguments.reading.choices();
+    let dataset = spec_file::recognise(data, network.task.as_ref(), &choices)?;
+    Ok((dataset, network))
 }
 
 pub(super) fn print_guesses(dataset: &RecognisedDataset) {

@@ -159,6 +159,11 @@ fn complete_part(
     }
     part.evidence = describe_evidence(&part);
     part.notes.splice(..0, guess_notes(&part.labels_spec));
+    note_unused_labels(table, is_class, &mut part);
+    Some(part)
+}
+
+fn note_unused_labels(table: &TableProfile, is_class: bool, part: &mut DatasetPart) {
     if let Some((edges, _)) = table.box_columns().filter(|_| is_class) {
         part.notes.push(format!(
             "the boxes in {} are not used; `convoy new --task detection` learns them",
@@ -172,7 +177,6 @@ fn complete_part(
             format_names(&other_columns)
         ));
     }
-    Some(part)
 }
 
 /// Whether the cell is null or lists no class or object.

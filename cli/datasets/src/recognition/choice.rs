@@ -98,16 +98,7 @@ pub(super) fn choose(
             Ok(exclude_masks((*candidate).clone(), &candidates))
         }
         ([first, ..], _) if choices.is_exact && !survey.task.is_classifier => {
-            let paired = best
-                .iter()
-                .find(|candidate| candidate.train.labels.is_some());
-            let mut interpretation = (*paired.unwrap_or(first)).clone();
-            let note = format!(
-                "of several readings this one is taken: {}; a job spec in --data says which",
-                interpretation.train.evidence
-            );
-            interpretation.train.notes.push(note);
-            Ok(interpretation)
+            Ok(pick_with_note(&best, first))
         }
         ([], Some(other)) => Err(other_task_error(survey, other, "")),
         ([], None) if has_user_choice && !candidates.is_empty() => {
@@ -122,6 +113,21 @@ pub(super) fn choose(
             interpretations::format_options(survey, several)
         ))),
     }
+}
+
+/// Picks one of several equally good interpretations, preferably one with a folder of labels.
+fn pick_with_note(best: &[&Interpretation], first: &Interpretation) -> Interpretation {
+    let paired = best
+        .iter()
+        .copied()
+        .find(|candidate| candidate.train.labels.is_some());
+    let mut interpretation = paired.unwrap_or(first).clone();
+    let note = format!(
+        "of several readings this one is taken: {}; a job spec in --data says which",
+        interpretation.train.evidence
+    );
+    interpretation.train.notes.push(note);
+    interpretation
 }
 
 fn flags_mismatch_error(candidates: &[Interpretation]) -> ChoiceError {

@@ -97,6 +97,12 @@ pub(super) fn from_parts(survey: &Survey<'_>, parts: Vec<DatasetPart>) -> Vec<In
     };
     let mut interpretations =
         Vec::from_iter(parts.iter().filter(can_be_train_split).map(interpret));
+    remove_held_out(&mut interpretations);
+    interpretations
+}
+
+/// Removes the interpretations that train on a held-out split of another.
+fn remove_held_out(interpretations: &mut Vec<Interpretation>) {
     let held_out = interpretations
         .iter()
         .flat_map(|interpret| &interpret.held_out);
@@ -110,7 +116,6 @@ pub(super) fn from_parts(survey: &Survey<'_>, parts: Vec<DatasetPart>) -> Vec<In
                 candidate.train.subset.clone(),
             ))
     });
-    interpretations
 }
 
 pub(super) fn held_out_roles(train: &DatasetPart) -> &'static [SplitRole] {

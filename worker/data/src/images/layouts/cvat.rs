@@ -86,14 +86,8 @@ pub fn for_each_image(
     let (mut open_tags, mut names, mut image) = (Vec::<String>::new(), Vec::new(), None);
     loop {
         let event = reader.read_event();
-        let error_here = |reason: String| {
-            let before = text.bytes().take(reader.buffer_position() as usize);
-            line_error(
-                path,
-                1 + before.filter(|byte| *byte == b'\n').count() as u64,
-                reason,
-            )
-        };
+        let error_here =
+            |reason: String| line_error(path, line_at(&text, reader.buffer_position()), reason);
         match event.map_err(|error| error_here(error.to_string()))? {
             Event::Start(start) => {
                 let element = Element::new(&start).map_err(error_here)?;
@@ -142,6 +136,11 @@ pub fn for_each_image(
             | Event::GeneralRef(_) => {}
         }
     }
+}
+
+fn line_at(text: &str, offset: u64) -> u64 {
+    let before = text.bytes().take(offset as usize);
+    1 + before.filter(|byte| *byte == b'\n').count() as u64
 }
 
 fn inner_text(

@@ -101,6 +101,13 @@ fn for_each_label(list: &mut SampleList, task: &Task, visit: &mut dyn FnMut(&mut
     }
 }
 
+fn has_class_labels(field: &Field) -> bool {
+    matches!(
+        field.kind,
+        FieldKind::Class | FieldKind::Classes | FieldKind::Boxes { .. } | FieldKind::Mask { .. }
+    )
+}
+
 struct ClassMap {
     names: Vec<String>,
     indexes: BTreeMap<String, u32>,
@@ -122,15 +129,8 @@ impl ClassMap {
         has_background: bool,
     ) -> Self {
         let index_offset = u32::from(has_background);
-        let has_classes = task.fields().any(|field| {
-            matches!(
-                field.kind,
-                FieldKind::Class
-                    | FieldKind::Classes
-                    | FieldKind::Boxes { .. }
-                    | FieldKind::Mask { .. }
-            )
-        });
+
+        let has_classes = task.fields().any(has_class_labels);
         let labels = list.labels.texts().filter(|_| has_classes);
         let number = |label: &str| label.parse::<u32>().ok();
         let mut dataset_names = list.class_names.clone();

@@ -1,7 +1,7 @@
 //! Maps each field (input or target) of a task to table columns, and parses its value from a row.
 
 use convoy_common::spec::{BoxFormat, LabelsSpec, RunOrder};
-use convoy_common::task::{Field, FieldKind};
+use convoy_common::task::{Field, FieldKind, Task};
 use serde_json::Value;
 
 use crate::files::Audit;
@@ -79,20 +79,8 @@ impl FieldColumns {
             };
             return column.ok_or_else(|| line_error(&sheet.path, 1, reason()));
         }
-        let (mut names, classes) = (field_aliases(field, task), &task.class_names);
-        if is_mask(&field.kind) && sheet.types.has_images() {
-            names.retain(|name| {
-                sheet.types.images.contains(name) || *name == column_name(&field.name)
-            });
-            names.extend(
-                sheet
-                    .types
-                    .images
-                    .iter()
-                    .filter(|name| has_label_word(name))
-                    .cloned(),
-            );
-        }
+        let (names, classes) = (column_aliases(field, task, sheet), &task.class_names);
+
         let has_each_class = || {
             let mut classes = classes.iter();
             classes.all(|name| sheet.find_column(&[name]).is_some())
@@ -246,6 +234,23 @@ impl FieldColumns {
         };
         check_complete(&cell, kind, is_input).map(|()| cell)
     }
+}
+
+/// Possible names of the column of `field`. With embedded images, a mask is one of those.
+fn column_aliases(field: &Field, task: &Task, sheet: &Sheet) -> Vec<String> {
+    let mut names = field_aliases(field, task);
+    if is_mask(&field.kind) && sheet.types.has_images() {
+        names.retain(|name| sheet.types.images.contains(name) || *name == column_name(&field.name));
+        names.extend(
+            sheet
+                .types
+                .images
+                .iter()
+                .filter(|name| has_label_word(name))
+                .cloned(),
+        );
+    }
+    names
 }
 
 pub(crate) fn check_complete(cell: &Cell, kind: &FieldKind, is_input: bool) -> Result<(), String> {
