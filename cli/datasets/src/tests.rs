@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use convoy_common::ids::StepIndex;
 use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec};
 use convoy_common::task::Task;
-use convoy_data::{Dataset, Files, ImageShape, SampleRng, Split, image_input, open};
+use convoy_data::{DataError, Dataset, Files, ImageShape, SampleRng, Split, image_input, open};
 use image::{DynamicImage, ImageFormat, Rgb};
 use tempfile::TempDir;
 

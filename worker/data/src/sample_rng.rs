@@ -9,7 +9,8 @@ pub struct SampleRng(SplitMix64);
 
 impl SampleRng {
     /// `stream` is a constant that gives each use of randomness its own independent sequence.
-    pub(crate) fn new(stream: u64, seed: u64, step: StepIndex, position: u64) -> Self {
+    #[must_use]
+    pub fn new(stream: u64, seed: u64, step: StepIndex, position: u64) -> Self {
         let keyed = mix(seed.wrapping_add(stream));
         let step_key = hash_u64(keyed.wrapping_add(step.0));
         Self(SplitMix64::new(hash_u64(step_key.wrapping_add(position))))

@@ -264,7 +264,8 @@ impl Transform {
     }
 
     /// Normalises one image. Meant for a [`Transform::evaluation`], which does not augment.
-    pub(crate) fn normalised(&self, pixels: &Pixels<'_>) -> Vec<f32> {
+    #[must_use]
+    pub fn normalised(&self, pixels: &Pixels<'_>) -> Vec<f32> {
         let mut values = vec![0.0; pixels.len()];
         self.apply_pixels(pixels, StepIndex(0), 0, &mut values);
         values

@@ -62,11 +62,7 @@ fn is_list_of_objects(json: &str) -> bool {
 }
 
 /// Returns one part per split and column assignment. `template` provides the layout and split role.
-pub(super) fn parts(
-    survey: &Survey<'_>,
-    table: &TableProfile,
-    template: &DatasetPart,
-) -> Vec<DatasetPart> {
+fn parts(survey: &Survey<'_>, table: &TableProfile, template: &DatasetPart) -> Vec<DatasetPart> {
     let image_column = table.image_column(survey);
     if table.rows.is_empty() || (image_column.is_none() && !survey.task.without_image) {
         return Vec::new();

@@ -67,7 +67,7 @@ impl BoundingBox {
 
 /// Builds a [`Kind::Boxes`](convoy_common::task::Kind::Boxes) target of `count` values. A box that
 /// is cropped away becomes padding, so that the other boxes keep their rows.
-pub(crate) fn target_values(
+pub(in crate::images) fn target_values(
     objects: &[BoundingBox],
     placement: &Placement,
     count: usize,

@@ -30,13 +30,13 @@ pub(crate) struct Region {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Shape {
+pub enum Shape {
     Polygon(Box<[[f32; 2]]>),
     Runs(Box<Runs>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Runs {
+pub struct Runs {
     /// The 0-based start and the length of each run.
     pub(crate) runs: Vec<[u32; 2]>,
     /// Left, top, width and height of the area that the runs index. Defaults to the whole image.

@@ -343,7 +343,7 @@ pub fn box_numbers(row: &Value, columns: &[String]) -> Result<Option<[f64; 4]>, 
         [column] => split_items(&row[column], &['|', ';', ',', ' '])?,
         names => names.iter().map(|name| row[name].clone()).collect(),
     };
-    let numbers = cells.iter().map(|cell| parse_number(cell));
+    let numbers = cells.iter().map(parse_number);
     let numbers: Vec<f64> = numbers.collect::<Result<_, _>>()?;
     if numbers.iter().all(|number| number.is_nan()) {
         return Ok(None);

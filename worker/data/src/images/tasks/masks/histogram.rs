@@ -19,7 +19,7 @@ const MAX_SHARED_COLOURS: usize = 32;
 const MIN_RUN: usize = 6;
 
 /// A distinct pixel value: its grey value or palette index, if any, and its RGBA colour.
-pub type Shade = (Option<u16>, [u8; 4]);
+type Shade = (Option<u16>, [u8; 4]);
 
 #[derive(Default)]
 pub struct MaskHistogram {
