@@ -13,7 +13,8 @@ use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::starting_weights;
 use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{ImagesSpec, JobSpec, MasksSpec, OnBroken, TaskName, is_remote};
-use convoy_data::{RecognisedDataset, TaskStats, image_files};
+use convoy_data::image_files;
+use convoy_datasets::{RecognisedDataset, TaskStats};
 use convoy_files::CreateOutcome;
 use convoy_output::{eprint_line, print_line};
 
@@ -51,17 +52,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let exported = arguments.network.as_deref().map(exported).transpose()?;
     let data = if is_spec_in_cwd { folder } else { &absolute };
     check_enough_images(folder)?;
-    let (mut dataset, network) = match exported {
-        Some(network_template) => (
-            spec_file::recognise(
-                data,
-                network_template.task.as_ref(),
-                &arguments.reading.choices(),
-            )?,
-            network_template,
-        ),
-        None => detect_built_in_task(data, arguments)?,
-    };
+    let (mut dataset, network) = detect_layout(data, exported, arguments)?;
     if arguments.skip_broken {
         dataset.images.on_broken = OnBroken::Skip;
         dataset.images.labels.skip_missing = true;
@@ -105,6 +96,20 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Recognises the data for the `exported` network, or else chooses a built-in one for them.
+fn detect_layout(
+    data: &Path,
+    exported: Option<NetworkTemplate>,
+    arguments: &NewArguments,
+) -> anyhow::Result<(RecognisedDataset, NetworkTemplate)> {
+    let Some(network) = exported else {
+        return detect_built_in_task(data, arguments);
+    };
+    let choices = arguments.reading.choices();
+    let dataset = spec_file::recognise(data, network.task.as_ref(), &choices)?;
+    Ok((dataset, network))
+}
+
 pub(super) fn print_guesses(dataset: &RecognisedDataset) {
     for note in &dataset.notes {
         eprint_line(format_args!("note: {}", printable(note)));
@@ -123,8 +128,9 @@ fn detect_built_in_task(
         ..
     } = *arguments;
     let choices = arguments.reading.choices();
-    let result =
-        spec_file::with_files(|files| files.recognise_task(data, task, ignore_index, &choices));
+    let result = spec_file::with_files(|files| {
+        convoy_datasets::recognise_task(files, data, task, ignore_index, &choices)
+    });
     let (mut dataset, task) = match task {
         Some(name) => result.with_context(|| format!("the data can't be read for --task {name}; without that flag, their labels choose the task"))?,
         None => result?,

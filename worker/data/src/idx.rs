@@ -8,14 +8,15 @@ use std::borrow::Cow;
 
 use convoy_common::limits::MAX_CLASSES;
 use convoy_common::placeholder::{PlaceholderFile, SNIFF_BYTES};
+use header::ChannelOrder;
 
 use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::error::DataError;
+use crate::files::Files;
 use crate::problem::FileProblem;
 use crate::sample_rng::SampleRng;
 use crate::storage::{FileBytes, NamedFile, open_bytes};
 
-use header::ChannelOrder;
 pub use header::MAX_IMAGE_SIDE_PX;
 pub(crate) use header::{Content, Header};
 
@@ -32,14 +33,15 @@ impl IdxDataset {
     /// Opens a pair of files and validates headers, lengths and labels. `classes` defaults to the
     /// largest label plus one.
     pub(crate) fn open(
+        files: &Files,
         images: &NamedFile<'_>,
         labels: &NamedFile<'_>,
         classes: Option<u32>,
     ) -> Result<Self, DataError> {
-        let image_bytes = open_bytes(images, Content::Images)?;
+        let image_bytes = open_bytes(files, images, Content::Images)?;
         let header = checked_header(&image_bytes, Content::Images)
             .map_err(|problem| problem.in_file(images))?;
-        let label_bytes = open_bytes(labels, Content::Labels)?;
+        let label_bytes = open_bytes(files, labels, Content::Labels)?;
         let label_values = read_labels(&label_bytes, classes.unwrap_or(MAX_CLASSES));
         let label_values = label_values.map_err(|problem| problem.in_file(labels))?;
         if u64::from(header.samples) != label_values.len() as u64 {
@@ -105,32 +107,21 @@ impl Dataset for IdxDataset {
     }
 
     fn get(&self, index: usize, _rng: Option<SampleRng>) -> Result<Sample<'_>, DataError> {
-        let label = *self.labels.get(index).ok_or(DataError::NoSuchSample {
-            index,
-            samples: self.labels.len(),
-        })?;
+        let samples = self.labels.len();
+        let no_such_sample = || DataError::NoSuchSample { index, samples };
+        let label = *self.labels.get(index).ok_or_else(no_such_sample)?;
         let image_bytes = self.header.sample_bytes();
         let start = self.header.header_bytes + index as u64 * image_bytes;
         // Can't fail, since `open` checked the length. An error is still better than a panic.
-        let pixels =
-            self.images
-                .slice(start, image_bytes)
-                .map_err(|_| DataError::NoSuchSample {
-                    index,
-                    samples: self.labels.len(),
-                })?;
+        let pixels = self.images.slice(start, image_bytes);
+        let pixels = pixels.map_err(|_| no_such_sample())?;
         let pixels = match self.header.order {
             ChannelOrder::Interleaved if self.header.shape.channels > 1 => {
                 Cow::Owned(to_planar(pixels, self.header.shape.channels))
             }
             ChannelOrder::Planar | ChannelOrder::Interleaved => Cow::Borrowed(pixels),
         };
-        Ok(Sample {
-            pixels: crate::Pixels::Bytes(pixels),
-            label: Some(label),
-            fields: Vec::new(),
-            issues: crate::SampleIssues::default(),
-        })
+        Ok(Sample::labelled(crate::Pixels::Bytes(pixels), label))
     }
 
     fn index_hash(&self) -> [u8; 32] {

@@ -1,205 +1,143 @@
-//! Records which files dataset readers use and what they skip, so that a CLI command that checks a
-//! dataset can print warnings. Inactive in workers.
+//! Readers report which files they use and what they skip, so that a command that checks a dataset
+//! can print warnings. A training worker has no [`Auditor`], and the reports go nowhere.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashSet};
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use super::archive::normalised;
-use super::{CURRENT, Files, locked};
+use convoy_common::spec::{DataLayout, PixelsSpec};
 
-/// The noun for READMEs and licences, the only skipped files that get a note instead of a warning.
-pub(crate) const DOCUMENT: &str = "document";
-/// Maximum number of distinct reasons reported per noun.
-const MAX_LINES: usize = 8;
-/// Maximum number of examples per message.
-const MAX_EXAMPLES: usize = 3;
+use super::Files;
+use crate::images::ImagesError;
+use crate::images::layouts::SplitRequest;
+use crate::images::listing::Listing;
+use crate::images::resolved::ResolvedSpec;
+use crate::images::samples::SampleList;
+use crate::images::tasks::masks::MaskHistogram;
 
-/// A count, and the first examples.
-type Tally = (usize, Vec<String>);
-
-#[derive(Debug, Default)]
-pub(crate) struct Audit {
-    /// Used files and their ancestor folders.
-    used: Mutex<HashSet<PathBuf>>,
-    /// Keyed by `(singular noun, reason)`.
-    counts: Mutex<BTreeMap<(String, String), Tally>>,
-    notes: Mutex<Vec<String>>,
-    /// The class lists found next to label files.
-    class_lists: Mutex<Vec<LocalClasses>>,
+/// Receives the reports described in [`Audit`], and runs the checks that only commands need.
+pub trait Auditor: Debug + Send + Sync {
     /// Whether no job has started with this data yet.
-    is_new_job: bool,
+    fn is_new_job(&self) -> bool;
+
+    fn mark_used(&self, path: &Path);
+
+    fn count(&self, noun: &str, reason: &str, example: &dyn Fn() -> String);
+
+    fn warn(&self, message: String);
+
+    /// Checks what a reader has just read from `files`. An error rejects the data.
+    fn check(&self, files: &Files, subject: Subject<'_>) -> Result<(), ImagesError>;
 }
 
-/// The list of classes that some label files were written with.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct LocalClasses {
-    pub(crate) file: PathBuf,
-    pub(crate) names: Vec<String>,
-    /// Whether the label files are also read with this list.
-    pub(crate) is_applied: bool,
+/// What a reader submits to [`Auditor::check`].
+pub enum Subject<'a> {
+    /// A split's pattern, and the shards that match it.
+    Shards(&'a Path, &'a [PathBuf]),
+    /// The first Parquet file of a split.
+    Parquet(&'a Path),
+    /// A folder of YOLO label files, and the class names that they are read with.
+    YoloLabels(&'a Path, &'a [String]),
+    /// The samples of a split, and the layout that they were read in.
+    Split(&'a SplitRequest<'a>, DataLayout, &'a SampleList),
+    /// The training images, and how their values are converted.
+    Pixels(&'a Listing, &'a PixelsSpec),
+    /// Some training masks that are read with the default settings.
+    Masks(&'a MaskHistogram),
+    /// The dataset, after all its splits were read.
+    Dataset(&'a ResolvedSpec),
+}
+
+/// Where readers report what they use, skip and would misread.
+#[derive(Clone, Debug, Default)]
+pub struct Audit {
+    auditor: Option<Arc<dyn Auditor>>,
+    /// See [`Audit::reject_if_strict`].
+    is_strict: bool,
 }
 
 impl Files {
-    /// Enables recording of what readers use and skip.
-    pub(crate) fn audited(&self, is_new_job: bool) -> Self {
-        let audit = Audit {
-            is_new_job,
-            ..Audit::default()
-        };
-        Self {
-            audit: Some(Arc::new(audit)),
-            ..self.clone()
-        }
+    /// Sends the readers' reports to `auditor`.
+    #[must_use]
+    pub fn audited(&self, auditor: Arc<dyn Auditor>) -> Self {
+        let mut files = self.clone();
+        files.audit.auditor = Some(auditor);
+        files
     }
 
-    /// Drains the record and formats it as messages for the user.
-    pub(crate) fn take_notes(&self) -> Vec<String> {
-        let Some(audit) = &self.audit else {
-            return Vec::new();
-        };
-        let notes = std::mem::take(&mut *locked(&audit.notes));
-        let mut notes = Vec::from_iter(notes.iter().map(|note| format!("warning: {note}")));
-        let counts = std::mem::take(&mut *locked(&audit.counts));
-        for ((noun, reason), (count, examples)) in merge_small_counts(counts) {
-            let plural = if count == 1 { "" } else { "s" };
-            let more = match count - examples.len() {
-                0 => String::new(),
-                more => format!(" and {more} more"),
-            };
-            let examples = examples.join(", ");
-            let level = if noun == DOCUMENT { "note" } else { "warning" };
-            notes.push(format!(
-                "{level}: {count} {noun}{plural} {reason}: {examples}{more}"
-            ));
-        }
-        *locked(&audit.used) = HashSet::new();
-        notes
+    /// Reports nothing, for open datasets and for checks whose reads don't count as a use.
+    #[must_use]
+    pub fn unaudited(&self) -> Self {
+        let mut files = self.clone();
+        files.audit.auditor = None;
+        files
     }
 
-    /// Disables recording, for use by datasets once they are open.
-    pub(crate) fn unaudited(self) -> Self {
-        Self {
-            audit: None,
-            ..self
-        }
+    /// Makes readers reject data that they would otherwise misread.
+    #[must_use]
+    pub fn strict(mut self, is_strict: bool) -> Self {
+        self.audit.is_strict |= is_strict;
+        self
+    }
+
+    /// Lets the auditor, if there is one, check `subject`.
+    pub(crate) fn check(&self, subject: Subject<'_>) -> Result<(), ImagesError> {
+        let auditor = self.audit.auditor.as_ref();
+        auditor.map_or(Ok(()), |auditor| auditor.check(self, subject))
     }
 }
 
-/// Keeps the `MAX_LINES` largest counts of each noun, and merges the rest into one.
-fn merge_small_counts(
-    counts: BTreeMap<(String, String), Tally>,
-) -> BTreeMap<(String, String), Tally> {
-    let mut counts = Vec::from_iter(counts);
-    counts.sort_by_key(|(_, (count, _))| Reverse(*count));
-    let (mut shortened, mut lines) = (BTreeMap::<_, Tally>::new(), BTreeMap::<_, usize>::new());
-    for ((noun, mut reason), (count, examples)) in counts {
-        let line = lines.entry(noun.clone()).or_default();
-        *line += 1;
-        if *line > MAX_LINES {
-            reason = "elsewhere, likewise left out".to_owned();
-        }
-        let tally = shortened.entry((noun, reason)).or_insert((0, examples));
-        tally.0 += count;
+impl Audit {
+    pub(crate) fn is_active(&self) -> bool {
+        self.auditor.is_some()
     }
-    shortened
-}
 
-fn with_audit<T>(work: impl FnOnce(&Audit) -> T) -> Option<T> {
-    let audit = CURRENT.with_borrow(|files| files.audit.clone());
-    audit.map(|audit| work(&audit))
-}
+    /// Notes that a split needs this file.
+    pub fn mark_used(&self, path: &Path) {
+        if let Some(auditor) = &self.auditor {
+            auditor.mark_used(path);
+        }
+    }
 
-pub(crate) fn is_active() -> bool {
-    with_audit(|_| ()).is_some()
-}
+    /// Counts a file, row or object toward the message "3 `noun`s `reason`: `example`, ...".
+    /// `reason` must read correctly after both a singular and a plural noun.
+    pub fn count(&self, noun: &str, reason: &str, example: impl Fn() -> String) {
+        if let Some(auditor) = &self.auditor {
+            auditor.count(noun, reason, &example);
+        }
+    }
 
-/// Runs a check whose reads don't count as a use of the files.
-pub(crate) fn unrecorded<T>(check: impl FnOnce() -> T) -> T {
-    Files::current().unaudited().scope(check)
-}
+    /// Adds a warning, unless it is a duplicate.
+    pub fn warn(&self, message: String) {
+        if let Some(auditor) = &self.auditor {
+            auditor.warn(message);
+        }
+    }
 
-fn key(path: &Path) -> PathBuf {
-    normalised(path).unwrap_or_else(|| path.to_path_buf())
-}
-
-pub(crate) fn mark_used(path: &Path) {
-    with_audit(|audit| {
-        let (mut used, path) = (locked(&audit.used), key(path));
-        for ancestor in path.ancestors() {
-            if !used.insert(ancestor.to_path_buf()) {
-                break;
+    /// Rejects data that would be misread, or only warns if not in strict mode. Released builds
+    /// accepted such data, so workers of a job without `data.layout` still do, and the job keeps
+    /// its samples.
+    pub(crate) fn reject_if_strict<E: Display>(&self, error: E) -> Result<(), E> {
+        match self.is_strict {
+            true => Err(error),
+            false => {
+                self.count("sign", "that the data are misread", || error.to_string());
+                Ok(())
             }
         }
-    });
-}
-
-/// Whether the file, or any file under the folder, was used.
-pub(crate) fn is_used(path: &Path) -> bool {
-    with_audit(|audit| locked(&audit.used).contains(&key(path))).unwrap_or(false)
-}
-
-/// Counts a file, row or object toward the message "3 `noun`s `reason`: `example`, ...". `reason`
-/// must read correctly after both a singular and a plural noun.
-pub(crate) fn count(noun: &str, reason: &str, example: impl FnOnce() -> String) {
-    with_audit(|audit| {
-        let mut counts = locked(&audit.counts);
-        let (count, examples) = counts.entry((noun.into(), reason.into())).or_default();
-        *count += 1;
-        if examples.len() < MAX_EXAMPLES {
-            examples.push(example());
-            examples.dedup();
-        }
-    });
-}
-
-/// Records `list`, and returns the file of an earlier list that names some class index differently.
-/// Two lists that are both applied never conflict.
-pub(crate) fn conflicting_classes(list: LocalClasses) -> Option<PathBuf> {
-    with_audit(|audit| {
-        let mut lists = locked(&audit.class_lists);
-        let conflicts = |other: &&LocalClasses| {
-            !(list.is_applied && other.is_applied)
-                && list.names.iter().zip(&other.names).any(|(a, b)| a != b)
-        };
-        let other = lists.iter().find(conflicts).map(|other| other.file.clone());
-        lists.push(list);
-        lists.dedup();
-        other
-    })?
-}
-
-/// Adds a warning, unless it is a duplicate.
-pub(crate) fn warn(message: String) {
-    with_audit(|audit| {
-        let mut notes = locked(&audit.notes);
-        if !notes.contains(&message) {
-            notes.push(message);
-        }
-    });
-}
-
-/// Rejects data that would be misread, or only warns if not in strict mode. Released builds
-/// accepted such data, so workers of a job without `data.layout` still do, and the job keeps its
-/// samples.
-pub(crate) fn reject_if_strict<E: Display>(error: E) -> Result<(), E> {
-    match CURRENT.with_borrow(|files| files.is_strict) {
-        true => Err(error),
-        false => {
-            count("sign", "that the data are misread", || error.to_string());
-            Ok(())
-        }
     }
-}
 
-/// Like [`reject_if_strict`], for data that released builds accepted even with `data.layout`. Fails
-/// only for a new job.
-pub(crate) fn reject_if_new_job<E: Display>(error: E) -> Result<(), E> {
-    if with_audit(|audit| audit.is_new_job) == Some(true) {
-        return Err(error);
+    /// Like [`Self::reject_if_strict`], for data that released builds accepted even with
+    /// `data.layout`. Fails only for a new job.
+    pub fn reject_if_new_job<E: Display>(&self, error: E) -> Result<(), E> {
+        if self
+            .auditor
+            .as_ref()
+            .is_some_and(|auditor| auditor.is_new_job())
+        {
+            return Err(error);
+        }
+        self.warn(error.to_string());
+        Ok(())
     }
-    warn(error.to_string());
-    Ok(())
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::ImagesError;
 use super::sources;
-use crate::files;
+use crate::files::Files;
 
 /// Extensions that mark a file as an image. The actual format is detected from the content.
 const IMAGE_EXTENSIONS: [&str; 14] = [
@@ -12,6 +12,12 @@ const IMAGE_EXTENSIONS: [&str; 14] = [
     // Unsupported phone formats, listed so that users get an error for them.
     "avif", "heic", "heif",
 ];
+/// The extensions of files that may hold labels.
+pub const LABEL_EXTENSIONS: [&str; 14] = [
+    "csv", "tsv", "json", "jsonl", "ndjson", "xml", "txt", "yaml", "yml", "parquet", "xlsx", "mat",
+    "cls", "names",
+];
+
 /// Folders that tools leave behind.
 const JUNK_FOLDERS: [&str; 2] = ["__MACOSX", "@eaDir"];
 /// Folders with these names are treated as splits, even if the spec has no layout.
@@ -33,17 +39,17 @@ const MAX_LEVELS: usize = 16;
 
 /// The names in one folder, by kind.
 #[derive(Default)]
-pub(crate) struct Entries {
+pub struct Entries {
     pub(crate) images: Vec<PathBuf>,
     pub(crate) folders: Vec<PathBuf>,
     /// Files with many images each.
-    pub(crate) packed: Vec<PathBuf>,
+    pub packed: Vec<PathBuf>,
 }
 
 /// All images under `folder`, recursively, as sorted relative paths.
-pub(crate) fn images_within(folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
+pub(crate) fn images_within(files: &Files, folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let mut images = Vec::new();
-    add_images(folder, Path::new(""), 0, &mut images)?;
+    add_images(files, folder, Path::new(""), 0, &mut images)?;
     images.sort_unstable();
     Ok(images)
 }
@@ -55,6 +61,7 @@ pub(crate) fn is_split(name: &Path) -> bool {
 
 /// Recursively adds the images under `root/name`, as paths relative to `root`.
 fn add_images(
+    files: &Files,
     root: &Path,
     name: &Path,
     level: usize,
@@ -65,26 +72,25 @@ fn add_images(
         let levels = MAX_LEVELS;
         return Err(ImagesError::TooDeep { path, levels });
     }
-    let children = entries(&path)?;
+    let children = entries(files, &path)?;
     images.extend(children.images.iter().map(|image| name.join(image)));
     for folder in children.folders {
-        add_images(root, &name.join(folder), level + 1, images)?;
+        add_images(files, root, &name.join(folder), level + 1, images)?;
     }
     Ok(())
 }
 
 /// Lists one folder, skipping junk and files that contain no images.
-pub(crate) fn entries(folder: &Path) -> Result<Entries, ImagesError> {
-    let io_error = |source| ImagesError::Io {
-        path: folder.to_path_buf(),
-        source,
-    };
+pub fn entries(files: &Files, folder: &Path) -> Result<Entries, ImagesError> {
     let mut children = Entries::default();
     let keep = |name: &Path, is_folder| {
         let text = name.to_string_lossy();
         !is_junk_name(&text) && (is_folder || is_image(name) || sources::is_packed(&text))
     };
-    for (name, is_folder) in files::entries(folder, keep).map_err(io_error)? {
+    for (name, is_folder) in files
+        .entries(folder, keep)
+        .map_err(ImagesError::io(folder))?
+    {
         if is_folder {
             children.folders.push(name);
         } else if is_image(&name) {
@@ -103,11 +109,11 @@ pub(crate) fn is_junk_name(name: &str) -> bool {
     (name.starts_with('.') && name != ".") || JUNK_FOLDERS.contains(&name)
 }
 
-pub(crate) fn is_image(name: &Path) -> bool {
+pub fn is_image(name: &Path) -> bool {
     has_extension(name, &IMAGE_EXTENSIONS)
 }
 
-pub(crate) fn has_extension(path: &Path, extensions: &[&str]) -> bool {
+pub fn has_extension(path: &Path, extensions: &[&str]) -> bool {
     let actual = path.extension().unwrap_or_default();
     extensions
         .iter()
@@ -116,7 +122,7 @@ pub(crate) fn has_extension(path: &Path, extensions: &[&str]) -> bool {
 
 /// All files under `folder`, recursively, as sorted relative paths. Dangling symlinks count as
 /// files.
-pub(crate) fn all_files(folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
+pub fn all_files(files: &Files, folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let (mut paths, mut pending) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(name) = pending.pop() {
         let path = folder.join(&name);
@@ -125,7 +131,7 @@ pub(crate) fn all_files(folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
             return Err(ImagesError::TooDeep { path, levels });
         }
         let keep = |name: &Path, _| !is_junk_name(&name.to_string_lossy());
-        let entries = match files::entries(&path, keep) {
+        let entries = match files.entries(&path, keep) {
             // Skip unreadable subfolders such as `lost+found`. If a split needs one, reading it
             // fails later.
             Err(error)

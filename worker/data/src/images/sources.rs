@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use super::error::{ImagesError, format_names, unusable};
-use super::folders::{self, Entries};
+use super::folders::{self, Entries, has_extension};
 use super::unsupported::describe;
-use crate::files;
+use crate::files::Files;
 
 /// File names of a manifest stored next to its images.
 pub(crate) const MANIFEST_NAMES: [&str; 4] = [
@@ -22,7 +22,7 @@ const MAX_RANGE_FILES: u64 = 1_000_000;
 
 /// How a split's images and labels are stored.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub enum Source {
     /// A folder for each class.
     Folders(PathBuf),
     /// A table that lists image files.
@@ -34,16 +34,16 @@ pub(crate) enum Source {
 }
 
 /// Determines the source at `path`. `key` is the spec key to name in errors.
-pub(crate) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError> {
-    if files::is_dir(path) {
-        return find_in_folder(key, path, 0);
+pub fn find(files: &Files, key: &'static str, path: &Path) -> Result<Source, ImagesError> {
+    if files.is_dir(path) {
+        return find_in_folder(files, key, path, 0);
     }
-    let files = match files::exists(path) {
+    let paths = match files.exists(path) {
         true => vec![path.to_path_buf()],
-        false => expand_pattern(path)?,
+        false => expand_pattern(files, path)?,
     };
     let unsupported = || describe(&[path.to_path_buf()]).map(|reason| unusable(path, reason));
-    let Some(first) = files.first() else {
+    let Some(first) = paths.first() else {
         let missing = ImagesError::Missing {
             key,
             path: path.to_path_buf(),
@@ -53,8 +53,8 @@ pub(crate) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError
             .unwrap_or(missing));
     };
     match Container::from_path(first) {
-        Some(container) => Ok(container.source(files)),
-        None if is_unsupported_archive(first) => Err(ImagesError::Archive {
+        Some(container) => Ok(container.source(paths)),
+        None if has_extension(first, &["7z", "rar", "xz", "bz2"]) => Err(ImagesError::Archive {
             key,
             path: first.clone(),
         }),
@@ -62,20 +62,18 @@ pub(crate) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError
     }
 }
 
-fn is_unsupported_archive(file: &Path) -> bool {
-    let extension = file.extension().unwrap_or_default();
-    ["7z", "rar", "xz", "bz2"]
-        .iter()
-        .any(|known| extension.eq_ignore_ascii_case(known))
-}
-
-pub(crate) fn manifest_inside(folder: &Path) -> Option<PathBuf> {
+pub(crate) fn manifest_inside(files: &Files, folder: &Path) -> Option<PathBuf> {
     let mut paths = MANIFEST_NAMES.iter().map(|name| folder.join(name));
-    paths.find(|path| files::is_file(path))
+    paths.find(|path| files.is_file(path))
 }
 
-fn find_in_folder(key: &'static str, folder: &Path, level: usize) -> Result<Source, ImagesError> {
-    if let Some(manifest) = manifest_inside(folder) {
+fn find_in_folder(
+    files: &Files,
+    key: &'static str,
+    folder: &Path,
+    level: usize,
+) -> Result<Source, ImagesError> {
+    if let Some(manifest) = manifest_inside(files, folder) {
         return Ok(match Container::from_path(&manifest) {
             Some(container) => container.source(vec![manifest]),
             None => Source::Manifest(manifest),
@@ -85,7 +83,7 @@ fn find_in_folder(key: &'static str, folder: &Path, level: usize) -> Result<Sour
         images,
         folders,
         packed,
-    } = folders::entries(folder)?;
+    } = folders::entries(files, folder)?;
     match (&folders[..], &packed[..]) {
         ([], [first, ..]) if images.is_empty() => {
             let splits = split_patterns(&packed);
@@ -102,7 +100,7 @@ fn find_in_folder(key: &'static str, folder: &Path, level: usize) -> Result<Sour
         }
         // Unpacking or downloading may have added a wrapper folder.
         ([only], []) if images.is_empty() && level < MAX_WRAPPER_DEPTH => {
-            match find_in_folder(key, &folder.join(only), level + 1)? {
+            match find_in_folder(files, key, &folder.join(only), level + 1)? {
                 Source::Folders(_) => Ok(Source::Folders(folder.to_path_buf())),
                 found @ (Source::Manifest(_) | Source::Shards(_) | Source::Tables(_)) => Ok(found),
             }
@@ -163,13 +161,11 @@ fn split_patterns(packed: &[PathBuf]) -> Vec<String> {
 
 /// Whether `name` has the extension of a manifest.
 pub(crate) fn is_manifest(name: &str) -> bool {
-    let extension = Path::new(name).extension().unwrap_or_default();
-    let extension = extension.to_string_lossy().to_lowercase();
-    ["csv", "tsv", "jsonl", "ndjson"].contains(&&*extension)
+    has_extension(Path::new(name), &["csv", "tsv", "jsonl", "ndjson"])
 }
 
 /// The text that `*` matches in `name`, or `None` if `name` does not match the pattern.
-pub(crate) fn wildcard_match<'n>(pattern: &str, name: &'n str) -> Option<&'n str> {
+pub fn wildcard_match<'n>(pattern: &str, name: &'n str) -> Option<&'n str> {
     let Some((prefix, suffix)) = pattern.split_once('*') else {
         return (pattern == name).then_some("");
     };
@@ -182,23 +178,23 @@ pub(crate) fn matches_pattern(pattern: &str, name: &str) -> bool {
 }
 
 /// The files that match a pattern such as `train-{0000..0127}.tar` or `train-*.tar`.
-fn expand_pattern(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
+fn expand_pattern(files: &Files, path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let folder = path.parent().unwrap_or(Path::new(""));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if let Some(names) = expand_range(&name) {
-        let files: Vec<PathBuf> = names.map(|name| folder.join(name)).collect();
-        return match files.iter().find(|file| !files::is_file(file)) {
+        let paths: Vec<PathBuf> = names.map(|name| folder.join(name)).collect();
+        return match paths.iter().find(|file| !files.is_file(file)) {
             Some(missing) => Err(ImagesError::MissingShard {
                 path: missing.clone(),
             }),
-            None => Ok(files),
+            None => Ok(paths),
         };
     }
     if !name.contains('*') {
         return Ok(Vec::new());
     }
     let is_match = |file: &&PathBuf| matches_pattern(&name, &file.to_string_lossy());
-    let packed = folders::entries(folder)?.packed;
+    let packed = folders::entries(files, folder)?.packed;
     Ok(packed
         .iter()
         .filter(is_match)

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::files::audit;
-use crate::images::recognition::AnnotationContent;
+use crate::files::Audit;
 use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::{CoordinateUnit, enclosing_box};
 use crate::images::samples::regions::Shape;
@@ -16,15 +15,15 @@ const IGNORE: &str = "__ignore__";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct File {
-    shapes: Vec<RawShape>,
-    flags: Option<BTreeMap<String, bool>>,
+pub struct File {
+    pub shapes: Vec<RawShape>,
+    pub flags: Option<BTreeMap<String, bool>>,
     image_width: Option<f64>,
     image_height: Option<f64>,
 }
 
 #[derive(Deserialize)]
-struct RawShape {
+pub struct RawShape {
     label: String,
     points: Vec<[f64; 2]>,
     /// Absent in files of early releases, which had only polygons.
@@ -35,32 +34,18 @@ struct RawShape {
     other_keys: serde_json::Value,
 }
 
-/// Detects which kinds of labels the files contain. `None` if they are not LabelMe files.
-pub(crate) fn content(texts: &[String]) -> Option<AnnotationContent> {
-    let files = texts
-        .iter()
-        .filter_map(|text| serde_json::from_str(text).ok());
-    let files: Vec<File> = files.collect();
-    let has_shapes = files.iter().any(|file| !file.shapes.is_empty());
-    let mut flags = files.iter().flat_map(|file| file.flags.iter().flatten());
-    texts
-        .iter()
-        .any(|text| text.contains("\"shapes\""))
-        .then(|| AnnotationContent {
-            has_boxes: has_shapes || files.is_empty(),
-            has_masks: has_shapes || files.is_empty(),
-            has_tags: flags.any(|(_, is_set)| *is_set),
-        })
-}
-
-pub(crate) fn parse(text: &str, label_interner: &mut LabelInterner) -> Result<Annotation, String> {
+pub(crate) fn parse(
+    audit: &Audit,
+    text: &str,
+    label_interner: &mut LabelInterner,
+) -> Result<Annotation, String> {
     let file: File =
         serde_json::from_str(text).map_err(|error| format!("it is no file of LabelMe: {error}"))?;
     let (mut objects, mut groups) = (Vec::<AnnotatedObject>::new(), BTreeMap::new());
     for raw in &file.shapes {
         let Some(shape) = convert_shape(raw)?.filter(|_| raw.label != IGNORE) else {
             let example = || format!("in {:?}", label_interner.file);
-            audit::count(
+            audit.count(
                 "shape",
                 "of a kind that is not read (points, lines, bitmaps), left out",
                 example,
@@ -68,7 +53,7 @@ pub(crate) fn parse(text: &str, label_interner: &mut LabelInterner) -> Result<An
             continue;
         };
         if raw.shape_type.as_deref() == Some("rectangle") && raw.points.len() == 2 {
-            rotation::check(&raw.other_keys, &label_interner.file);
+            rotation::check(audit, &raw.other_keys, &label_interner.file);
         }
         let label = label_interner.add(raw.label.trim());
         let group = raw

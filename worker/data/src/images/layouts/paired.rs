@@ -2,8 +2,7 @@
 //! `images/train/a.jpg` with `masks/train/a.png` or `labels/train/a.txt`. YOLO, Pascal VOC and
 //! LabelMe work this way.
 
-mod groups;
-mod pairs;
+mod patterns;
 mod sets;
 
 use std::collections::{BTreeSet, HashMap};
@@ -12,22 +11,22 @@ use std::path::{Path, PathBuf};
 use convoy_common::spec::{DataLayout, LabelsSpec};
 use convoy_common::task::{Field, FieldKind};
 
+use self::patterns::shared_name;
 use super::table::columns::check_complete;
 use super::{SplitRequest, field_aliases, is_mask, labelme, main_target, voc, yolo};
-use crate::files;
-use crate::images::class_list;
+use crate::files::{Files, Subject};
 use crate::images::error::{ImagesError, unusable};
 use crate::images::folders::{entries, has_extension, is_image, is_junk_name};
 use crate::images::lookup::{FileLookup, file_name, fold_name, parent, stem};
-use crate::images::recognition::names::{SplitRole, common_folder};
+use crate::images::names::common_folder;
 use crate::images::samples::cells::Cell;
 use crate::images::samples::values::ValueReader;
 use crate::images::samples::{LabelInterner, SampleList};
-use crate::images::sheet;
-use crate::images::sources::wildcard_match;
+use crate::images::{class_list, sheet};
 
-pub(crate) use pairs::{recognise, unlabelled};
-pub(crate) use sets::ImageSet;
+pub use patterns::label_stem;
+pub(crate) use patterns::remove_masks;
+pub use sets::ImageSet;
 
 const IMAGE_FOLDER_NAMES: [&str; 5] = ["images", "jpegimages", "image", "img", "imgs"];
 /// Files with a line for each class.
@@ -38,60 +37,19 @@ const CLASS_LIST_FILES: [&str; 4] = [
     "../classes.txt",
 ];
 
-pub(crate) fn is_image_folder(folder: &Path) -> bool {
+pub fn is_image_folder(folder: &Path) -> bool {
     let name = folder.file_name().unwrap_or_default();
     IMAGE_FOLDER_NAMES
         .iter()
         .any(|candidate| name.eq_ignore_ascii_case(candidate))
 }
 
-/// The part of a label file's name that matches the `*` in `data.labels.label_name`. The pattern
-/// may end in an image extension.
-fn label_stem(pattern: &str, file: &Path) -> Option<String> {
-    let (stem, name) = (stem(file), file_name(file));
-    let by_extension = || wildcard_match(pattern, &name).filter(|_| is_image(Path::new(pattern)));
-    wildcard_match(pattern, &stem)
-        .or_else(by_extension)
-        .map(str::to_owned)
-}
-
-/// Removes the mask files that match `pattern` from a list of images.
-pub(crate) fn remove_masks(pattern: &str, images: &mut Vec<PathBuf>) {
-    images.retain(|file| !is_label_file(pattern, file));
-    // If a pattern like `*.png` matches every image, it refers to label files such as `a.png.txt`.
-    let is_input_image = |file: &PathBuf| label_stem(pattern, file).is_none();
-    if images.iter().any(is_input_image) {
-        images.retain(is_input_image);
-    }
-}
-
-/// Whether the name marks the file as a mask. A trailing number is ignored: `a_mask_1` is another
-/// mask of `a`.
-fn is_label_file(pattern: &str, file: &Path) -> bool {
-    let name = stem(file);
-    let unnumbered = name
-        .trim_end_matches(char::is_numeric)
-        .trim_end_matches(['_', '-']);
-    [&*name, unnumbered]
-        .iter()
-        .any(|name| wildcard_match(pattern, name).is_some())
-}
-
-/// The part of an image's name that its label files share. A pattern with one split's suffix also
-/// matches the suffixes of other splits.
-fn shared_name<'n>(pattern: &str, name: &'n str) -> Option<&'n str> {
-    let strip_split_suffix = || {
-        let (shared, suffix) = name.rsplit_once(['_', '-'])?;
-        SplitRole::from_name(pattern)
-            .and(SplitRole::from_name(suffix))
-            .and(Some(shared))
-    };
-    wildcard_match(pattern, name).or_else(strip_split_suffix)
-}
-
 /// The subfolder of `folder` with a name like `images`, if any.
-pub(crate) fn image_subfolder(folder: &Path) -> Result<Option<PathBuf>, ImagesError> {
-    let mut folders = entries(folder)?.folders.into_iter();
+pub(crate) fn image_subfolder(
+    files: &Files,
+    folder: &Path,
+) -> Result<Option<PathBuf>, ImagesError> {
+    let mut folders = entries(files, folder)?.folders.into_iter();
     Ok(folders
         .find(|name| is_image_folder(name))
         .map(|name| folder.join(name)))
@@ -99,6 +57,7 @@ pub(crate) fn image_subfolder(folder: &Path) -> Result<Option<PathBuf>, ImagesEr
 
 /// Samples are in the order of their list file, or else sorted by name.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
+    let files = request.files;
     let (sets, task) = (sets::sets(request)?, request.task);
     let folders = sets.iter().flat_map(|set| {
         [set.labels.as_ref().map_or(set.root(), |_| &set.images)]
@@ -140,7 +99,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         voc::check_numeric_names(&list, request)?;
     }
     for folder in &reader.yolo_folders {
-        yolo::check_classes(folder, &list.class_names)?;
+        files.check(Subject::YoloLabels(folder, &list.class_names))?;
     }
     Ok(list)
 }
@@ -157,8 +116,10 @@ fn class_names(request: &SplitRequest<'_>, root: &Path) -> Result<Vec<String>, I
     let file = config
         .into_iter()
         .chain(candidates)
-        .find(|file| files::is_file(file));
-    file.map_or(Ok(Vec::new()), |file| Ok(class_list::read(&file)?.names))
+        .find(|file| request.files.is_file(file));
+    file.map_or(Ok(Vec::new()), |file| {
+        Ok(class_list::read(request.files, &file)?.names)
+    })
 }
 
 struct Reader<'a> {
@@ -189,7 +150,7 @@ impl<'a> Reader<'a> {
         let (mut folders, default_extensions) = (Vec::new(), extensions(&field.kind, None));
         if !is_main || set.labels.is_none() {
             folders.extend(
-                set.folders_named(&field_aliases(field, task))?
+                set.folders_named(request.files, &field_aliases(field, task))?
                     .into_iter()
                     .map(|folder| (folder, default_extensions)),
             );
@@ -227,8 +188,10 @@ impl<'a> Reader<'a> {
         let folder = folder.join(parent(image)).components().collect::<PathBuf>();
         let key = (folder, pattern);
         if !self.folders.contains_key(&key) {
-            self.folders
-                .insert(key.clone(), index_by_shared_name(&key.0, pattern)?);
+            self.folders.insert(
+                key.clone(),
+                index_by_shared_name(self.request.files, &key.0, pattern)?,
+            );
         }
         let (image_stem, has_explicit_layout) = (stem(image), self.request.has_explicit_layout());
         let image_pattern = self.request.spec.labels.image_name.as_deref();
@@ -265,7 +228,7 @@ impl<'a> Reader<'a> {
                     // In YOLO, an image without a label file has no objects.
                     (None, kind) if are_yolo[field_index] && self.txt_lists_objects(kind) => {
                         yolo::empty()
-                            .to_cell(kind, &image)
+                            .to_cell(&self.request.files.audit, kind, &image)
                             .map_err(|reason| unusable(&image, reason))?
                     }
                     (None, FieldKind::Text { .. }) if field_index < task.inputs.len() => {
@@ -300,10 +263,11 @@ impl<'a> Reader<'a> {
     fn read_field(&mut self, file: &Path, kind: &FieldKind) -> Result<Cell, ImagesError> {
         let name = file.strip_prefix(&self.list.folder).unwrap_or(file);
         if !has_extension(file, &["txt"]) || self.txt_lists_objects(kind) {
-            if has_extension(file, &["txt"]) && files::audit::is_active() {
+            if has_extension(file, &["txt"]) && self.request.files.audit.is_active() {
                 self.yolo_folders.insert(parent(file).to_path_buf());
             }
             return read_label_file(
+                self.request.files,
                 file,
                 name.to_path_buf(),
                 kind,
@@ -315,9 +279,13 @@ impl<'a> Reader<'a> {
         let mut reader = ValueReader {
             spec: &self.request.spec.labels,
             labels: &mut self.list.labels,
-            files: &mut FileLookup::new(&self.list.folder),
+            lookup: &mut FileLookup::new(self.request.files, &self.list.folder),
+            files: self.request.files,
         };
-        let cell = reader.parse_cell(&sheet::read_text(file)?.trim().into(), kind);
+        let cell = reader.parse_cell(
+            &sheet::read_text(self.request.files, file)?.trim().into(),
+            kind,
+        );
         cell.map_err(|reason| unusable(file, reason))
     }
 }
@@ -325,6 +293,7 @@ impl<'a> Reader<'a> {
 /// Parses an annotation file into a cell. A mask or image is not read; the cell refers to it by
 /// `name`.
 pub(crate) fn read_label_file(
+    files: &Files,
     path: &Path,
     name: PathBuf,
     kind: &FieldKind,
@@ -336,33 +305,37 @@ pub(crate) fn read_label_file(
     if !has_objects {
         return Ok(Cell::File(name));
     }
-    let text = sheet::read_text(path)?;
+    let text = sheet::read_text(files, path)?;
     let previous_file = std::mem::replace(&mut label_interner.file, path.to_path_buf());
     let annotation = match path {
-        _ if has_extension(path, &["xml"]) => voc::parse(&text, label_interner),
-        _ if has_extension(path, &["json"]) => labelme::parse(&text, label_interner),
+        _ if has_extension(path, &["xml"]) => voc::parse(&files.audit, &text, label_interner),
+        _ if has_extension(path, &["json"]) => labelme::parse(&files.audit, &text, label_interner),
         _ => yolo::parse(&text, spec, label_interner),
     };
     label_interner.file = previous_file;
-    let cell = annotation.and_then(|annotation| annotation.to_cell(kind, path));
+    let cell = annotation.and_then(|annotation| annotation.to_cell(&files.audit, kind, path));
     cell.map_err(|reason| unusable(path, reason))
 }
 
 fn index_by_shared_name(
+    files: &Files,
     folder: &Path,
     pattern: &str,
 ) -> Result<HashMap<String, Vec<PathBuf>>, ImagesError> {
-    let mut files: HashMap<String, Vec<PathBuf>> = HashMap::new();
-    if !files::is_dir(&Path::new(".").join(folder)) {
-        return Ok(files);
+    let mut by_name: HashMap<String, Vec<PathBuf>> = HashMap::new();
+    if !files.is_dir(&Path::new(".").join(folder)) {
+        return Ok(by_name);
     }
     let keep = |name: &Path, is_folder: bool| !is_folder && !is_junk_name(&name.to_string_lossy());
-    for (name, _) in files::entries(folder, keep).map_err(ImagesError::io(folder))? {
+    for (name, _) in files
+        .entries(folder, keep)
+        .map_err(ImagesError::io(folder))?
+    {
         if let Some(shared) = label_stem(pattern, &name).as_deref().map(fold_name) {
-            files.entry(shared).or_default().push(name);
+            by_name.entry(shared).or_default().push(name);
         }
     }
-    Ok(files)
+    Ok(by_name)
 }
 
 fn are_image_extensions(extensions: &[&str]) -> bool {

@@ -4,7 +4,6 @@
 //! Embedded images are compressed together, which prevents random access. They are unpacked once
 //! into a tar archive next to the file.
 
-mod card;
 mod rows;
 mod schema;
 
@@ -14,7 +13,6 @@ use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::DataLayout;
 use parquet::column::reader::ColumnReader;
 use parquet::errors::ParquetError;
 use parquet::file::reader::{FileReader, SerializedFileReader};
@@ -22,52 +20,36 @@ use serde_json::Value;
 use tar::Builder;
 
 use super::{SplitRequest, table, webdataset};
-use crate::files;
-use crate::images::error::ImagesError;
+use crate::files::{Files, Subject};
+use crate::images::error::{ImagesError, unusable};
 use crate::images::listing::Listing;
 use crate::images::lookup::{file_name, parent};
-use crate::images::recognition::{DatasetPart, Survey};
 use crate::images::samples::SampleList;
-use crate::images::shards;
 use crate::images::sources::{self, Source};
 
-pub(crate) use schema::ColumnTypes;
+pub use schema::ColumnTypes;
 
 /// Number of images read into memory at once.
 const IMAGE_BATCH_SIZE: usize = 16;
 
 struct Table {
+    files: Files,
     path: PathBuf,
     reader: SerializedFileReader<File>,
     /// The indexes of the columns with images, in the order in which they are unpacked.
     image_columns: Vec<usize>,
 }
 
-pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
-    let series = survey.packed_parts(DataLayout::Parquet, &["parquet"], have_embedded_images);
-    series
-        .iter()
-        .flat_map(|(whole, files)| table::embedded_parts(survey, whole, files))
-        .collect()
-}
-
-pub(crate) fn have_embedded_images(tables: &[PathBuf]) -> bool {
-    let first = tables.first();
-    first.is_some_and(|first| is_manifest(first).is_ok_and(|lists_images| !lists_images))
-}
-
 /// Reads the images that the files embed or refer to.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
-    let Source::Tables(tables) = sources::find(request.key, request.path)? else {
-        return Err(file_error(
-            request.path,
-            "it names no Parquet files".to_owned(),
-        ));
+    let files = request.files;
+    let Source::Tables(tables) = sources::find(files, request.key, request.path)? else {
+        return Err(unusable(request.path, "it names no Parquet files"));
     };
-    shards::check(request.path, &tables)?;
+    files.check(Subject::Shards(request.path, &tables))?;
     let path = tables.first().cloned().unwrap_or_default();
-    card::check(&path);
-    if is_manifest(&path)? {
+    files.check(Subject::Parquet(&path))?;
+    if is_manifest(files, &path)? {
         let path = &path;
         return table::read_all(&SplitRequest { path, ..*request }, &tables);
     }
@@ -83,10 +65,10 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     if list.labels.texts().any(|label| label == rows::NO_CLASS) {
         let note =
             "the label -1 is taken as a class; if it marks rows without a label, write null for it";
-        files::audit::warn(note.to_owned());
+        files.audit.warn(note.to_owned());
     }
     if !request.task.without_image {
-        list.files = with_offsets(&list.files, &tables)?;
+        list.images = with_offsets(files, &list.images, &tables)?;
     }
     Ok(list)
 }
@@ -99,21 +81,25 @@ fn catch_reader_panic<T>(
     let result = catch_unwind(AssertUnwindSafe(read));
     result.unwrap_or_else(|_| {
         let reason = "its reader panicked; the file is damaged";
-        Err(file_error(path, reason.to_owned()))
+        Err(unusable(path, reason))
     })
 }
 
 /// Resolves image names to offsets in the archives, so that workers need no archive index.
-fn with_offsets(by_name: &Listing, tables: &[PathBuf]) -> Result<Listing, ImagesError> {
+fn with_offsets(
+    files: &Files,
+    by_name: &Listing,
+    tables: &[PathBuf],
+) -> Result<Listing, ImagesError> {
     let archives = Vec::from_iter(tables.iter().map(|table| table.with_added_extension("tar")));
     let mut listing =
-        Listing::from_archives(&archives).map_err(ImagesError::io(by_name.folder()))?;
+        Listing::from_archives(files, &archives).map_err(ImagesError::io(by_name.folder()))?;
     let mut names = (0..by_name.len())
         .map(|index| by_name.name(index))
         .peekable();
     for (archive_index, archive) in (0..).zip(&archives) {
         let mut entries = Vec::new();
-        webdataset::scan(archive, archive_index, &mut entries)?;
+        webdataset::scan(files, archive, archive_index, &mut entries)?;
         let locations: HashMap<_, _> = entries
             .iter()
             .map(|entry| (&*entry.name, entry.location))
@@ -121,7 +107,7 @@ fn with_offsets(by_name: &Listing, tables: &[PathBuf]) -> Result<Listing, Images
         while let Some(name) = names.next_if(|name| name.starts_with(&*file_name(archive))) {
             let name = Path::new(name.file_name().unwrap_or_default());
             let missing_error = || {
-                file_error(
+                unusable(
                     archive,
                     format!("{name:?} was not unpacked into it: delete it"),
                 )
@@ -130,9 +116,9 @@ fn with_offsets(by_name: &Listing, tables: &[PathBuf]) -> Result<Listing, Images
         }
     }
     match names.next() {
-        Some(name) => Err(file_error(
+        Some(name) => Err(unusable(
             name,
-            "other shards hold their images, and this one is only named".to_owned(),
+            "other shards hold their images, and this one is only named",
         )),
         None => Ok(listing),
     }
@@ -140,9 +126,9 @@ fn with_offsets(by_name: &Listing, tables: &[PathBuf]) -> Result<Listing, Images
 
 /// Unpacks the first `columns` of [`ColumnTypes::images`], so that the paths in their cells can be
 /// read.
-pub(crate) fn unpack(path: &Path, columns: usize) -> Result<(), ImagesError> {
+pub fn unpack(files: &Files, path: &Path, columns: usize) -> Result<(), ImagesError> {
     catch_reader_panic(path, || {
-        let mut table = Table::open(path)?;
+        let mut table = Table::open(files, path)?;
         table.image_columns.truncate(columns);
         table.ensure_unpacked().map(drop)
     })
@@ -158,27 +144,34 @@ fn archive_entry_name(row: usize, image_column: usize) -> String {
 }
 
 /// Whether the file only refers to images instead of embedding them.
-pub(crate) fn is_manifest(path: &Path) -> Result<bool, ImagesError> {
-    catch_reader_panic(path, || Ok(Table::open(path)?.image_columns.is_empty()))
+pub fn is_manifest(files: &Files, path: &Path) -> Result<bool, ImagesError> {
+    catch_reader_panic(path, || {
+        Ok(Table::open(files, path)?.image_columns.is_empty())
+    })
+}
+
+/// The number of rows that the file declares.
+pub fn row_count(files: &Files, path: &Path) -> Result<usize, ImagesError> {
+    catch_reader_panic(path, || Ok(Table::open(files, path)?.row_count()))
 }
 
 /// Returns the header, rows and column types. An image cell holds a path relative to the file's
 /// folder, valid after [`unpack`].
-pub(crate) fn rows(path: &Path) -> Result<(Vec<String>, Vec<Value>, ColumnTypes), ImagesError> {
-    catch_reader_panic(path, || Table::open(path)?.rows())
+pub(crate) fn rows(
+    files: &Files,
+    path: &Path,
+) -> Result<(Vec<String>, Vec<Value>, ColumnTypes), ImagesError> {
+    catch_reader_panic(path, || Table::open(files, path)?.rows())
 }
 
 impl Table {
-    fn open(path: &Path) -> Result<Self, ImagesError> {
-        let file = files::locate(path).and_then(File::open);
-        let file = file.map_err(|source| ImagesError::Io {
-            path: path.to_path_buf(),
-            source,
-        })?;
-        let reader =
-            SerializedFileReader::new(file).map_err(|error| file_error(path, error.to_string()))?;
+    fn open(files: &Files, path: &Path) -> Result<Self, ImagesError> {
+        let file = files.locate(path).and_then(File::open);
+        let file = file.map_err(ImagesError::io(path))?;
+        let reader = SerializedFileReader::new(file).map_err(|error| unusable(path, error))?;
         Ok(Self {
             path: path.to_path_buf(),
+            files: files.clone(),
             image_columns: schema::image_columns(&reader),
             reader,
         })
@@ -189,7 +182,7 @@ impl Table {
         if reason.contains("Disabled feature") {
             reason += "; write it again with compression=\"snappy\" or \"gzip\"";
         }
-        file_error(&self.path, reason)
+        unusable(&self.path, reason)
     }
 
     /// Whether the archive has all requested image columns. Every archive has the first.
@@ -197,21 +190,20 @@ impl Table {
         let (mut entries, image_column) = (Vec::new(), self.image_columns.len().saturating_sub(1));
         let expected = PathBuf::from(archive_entry_name(0, image_column));
         image_column == 0
-            || (webdataset::scan(archive, 0, &mut entries).is_ok()
+            || (webdataset::scan(&self.files, archive, 0, &mut entries).is_ok()
                 && entries.iter().any(|entry| entry.name == expected))
     }
 
     /// Returns the path of the image archive, rebuilding it if the Parquet file has changed.
     fn ensure_unpacked(&self) -> Result<PathBuf, ImagesError> {
-        let mut name = self.path.clone().into_os_string();
-        name.push(".tar");
-        let name = PathBuf::from(name);
-        let archive = files::register_unpacked(&self.path, &name);
-        let io = |source| ImagesError::Io {
-            path: self.path.clone(),
-            source,
-        };
-        let file = files::locate(&self.path).and_then(File::open).map_err(io)?;
+        let name = self.path.with_added_extension("tar");
+        let archive = self.files.register_unpacked(&self.path, &name);
+        let io = |source| ImagesError::io(&self.path)(source);
+        let file = self
+            .files
+            .locate(&self.path)
+            .and_then(File::open)
+            .map_err(io)?;
         // Several workers may start at once. If locking is unsupported, each unpacks the file.
         let _ = file.lock();
         let modified = file
@@ -264,7 +256,7 @@ impl Table {
                 let (mut levels, mut images) = (Vec::new(), Vec::new());
                 let read =
                     reader.read_records(IMAGE_BATCH_SIZE, Some(&mut levels), None, &mut images)?;
-                files::report_progress()?;
+                self.files.report_progress()?;
                 if read.0 == 0 {
                     break;
                 }
@@ -285,12 +277,5 @@ impl Table {
             }
         }
         Ok(())
-    }
-}
-
-fn file_error(path: &Path, reason: String) -> ImagesError {
-    ImagesError::Unusable {
-        path: path.to_path_buf(),
-        reason,
     }
 }

@@ -1,21 +1,20 @@
 //! The YOLO layout: one text file of boxes or polygons per image, and a YAML file that lists the
 //! classes and splits.
 
-pub(super) mod yaml;
+pub mod yaml;
 
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::{BoxFormat, DataLayout, LabelsSpec};
+use convoy_common::spec::{BoxFormat, LabelsSpec};
 
 use super::SplitRequest;
 use super::paired::ImageSet;
-use crate::files::{self, audit};
-use crate::images::class_list::{self, names_by_index};
+use crate::files::Files;
+use crate::images::class_list::names_by_index;
 use crate::images::error::{ImagesError, quote_truncated, unusable};
 use crate::images::folders::{has_extension, images_within};
 use crate::images::lookup::parent;
-use crate::images::recognition::names::{SplitRole, quote_path};
-use crate::images::recognition::{AnnotationContent, DatasetPart, Survey, sample_evenly};
+use crate::images::names::SplitRole;
 use crate::images::samples::LabelInterner;
 use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::CoordinateUnit;
@@ -25,25 +24,6 @@ use crate::images::sheet::{self, non_empty_lines};
 
 /// Coordinates are fractions of the image size. Rounding can put them slightly outside 0 to 1.
 const COORDINATE_RANGE: std::ops::RangeInclusive<f64> = -0.1..=1.1;
-
-/// Returns the kinds of annotation in `texts`, or `None` if they are not YOLO label files.
-pub(crate) fn detect_content(texts: &[String]) -> Option<AnnotationContent> {
-    let lines = texts.iter().flat_map(|text| non_empty_lines(text));
-    let numbers = |(_, line): (u64, &str)| {
-        let numbers = line.split_whitespace().skip(1);
-        let are_numbers = numbers
-            .clone()
-            .all(|word| word.replace(',', ".").parse::<f64>().is_ok());
-        if are_numbers { numbers.count() } else { 0 }
-    };
-    let counts = Vec::from_iter(lines.map(numbers));
-    let objects = counts.iter().filter(|count| **count >= 4).count();
-    (!texts.is_empty() && 2 * objects >= counts.len()).then_some(AnnotationContent {
-        has_boxes: true,
-        has_masks: counts.is_empty() || counts.iter().any(|count| *count >= 6),
-        has_tags: false,
-    })
-}
 
 pub(crate) fn empty() -> Annotation {
     Annotation::new(CoordinateUnit::Normalized, Vec::new())
@@ -95,55 +75,35 @@ pub(crate) fn parse(
     ))
 }
 
-/// Fails if the class list in `folder` or its parent numbers the classes differently from a list
-/// seen earlier. `applied_names` are the names actually used for these labels.
-pub(super) fn check_classes(folder: &Path, applied_names: &[String]) -> Result<(), ImagesError> {
-    let folders = folder.ancestors().take(2);
-    let mut lists =
-        folders.flat_map(|folder| ["classes.txt", "obj.names"].map(|name| folder.join(name)));
-    let read = |file: PathBuf| Some((class_list::read(&file).ok()?.names, file));
-    let Some((names, file)) = audit::unrecorded(|| lists.find_map(read)) else {
-        return Ok(());
-    };
-    let list = audit::LocalClasses {
-        file: file.clone(),
-        is_applied: names == applied_names,
-        names,
-    };
-    let Some(other) = audit::conflicting_classes(list) else {
-        return Ok(());
-    };
-    let reason = format!(
-        "it numbers the classes otherwise than {other:?}, so labels would be swapped; delete it if it is outdated. To match classes by name, give each split a folder with images, labels and classes.txt, and use neither data.labels.class_names nor a YAML file"
-    );
-    audit::reject_if_new_job(unusable(&file, reason))
-}
-
-pub(crate) fn is_config(path: &Path) -> bool {
+pub fn is_config(path: &Path) -> bool {
     has_extension(path, &["yaml", "yml"])
 }
 
 /// A YAML file with classes and splits.
-pub(crate) struct YoloConfig {
+pub struct YoloConfig {
     path: PathBuf,
-    keys: yaml::TopLevelKeys,
+    pub keys: yaml::TopLevelKeys,
 }
 
 impl YoloConfig {
-    pub(crate) fn read(path: &Path) -> Result<Self, ImagesError> {
-        Self::read_up_to(path, None)
+    pub fn read(files: &Files, path: &Path) -> Result<Self, ImagesError> {
+        Self::read_up_to(files, path, None)
     }
 
     /// Like [`Self::read`], but ignores syntax errors after `last_key`.
-    pub(crate) fn read_up_to(path: &Path, last_key: Option<&str>) -> Result<Self, ImagesError> {
-        let keys = yaml::top_level_keys(&sheet::read_text(path)?, last_key);
+    pub(crate) fn read_up_to(
+        files: &Files,
+        path: &Path,
+        last_key: Option<&str>,
+    ) -> Result<Self, ImagesError> {
+        let keys = yaml::top_level_keys(&sheet::read_text(files, path)?, last_key);
         Ok(Self {
             path: path.to_path_buf(),
             keys: keys.map_err(|error| unusable(path, format!("it is no YAML: {error}")))?,
         })
     }
 
-    fn values(&self, key: &str) -> impl Iterator<Item = &String> {
+    pub fn values(&self, key: &str) -> impl Iterator<Item = &String> {
         let texts = self.keys.get(key).into_iter().flat_map(|(texts, _)| texts);
         texts.filter(|text| !["", "~", "null"].contains(&text.as_str()))
     }
@@ -172,7 +132,7 @@ impl YoloConfig {
 
     /// Resolves a path from the config. Such paths often come from another machine or have an extra
     /// `..`, so their suffixes are tried too.
-    fn resolve(&self, raw_path: &str) -> Option<PathBuf> {
+    fn resolve(&self, files: &Files, raw_path: &str) -> Option<PathBuf> {
         let (folder, raw_path) = (
             parent(&self.path),
             PathBuf::from(raw_path.replace('\\', "/")),
@@ -199,7 +159,7 @@ impl YoloConfig {
         let mut paths = paths.iter().filter(is_inside).chain(&paths);
         Some(
             paths
-                .find(|path| files::exists(path))?
+                .find(|path| files.exists(path))?
                 .components()
                 .collect(),
         )
@@ -207,8 +167,8 @@ impl YoloConfig {
 }
 
 /// Collects the images from the folders and list files that the YAML file gives for the split.
-pub(crate) fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesError> {
-    let config = YoloConfig::read(request.path)?;
+pub fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesError> {
+    let config = YoloConfig::read(request.files, request.path)?;
     let key = request.subset.unwrap_or(if request.key == "data.train" {
         "train"
     } else {
@@ -223,10 +183,10 @@ pub(crate) fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, Im
             )
         };
         let path = &config
-            .resolve(raw_path)
+            .resolve(request.files, raw_path)
             .ok_or_else(|| unusable(request.path, reason()))?;
-        let (folder, files) = match files::is_dir(path) {
-            true => (path.as_path(), images_within(path)?),
+        let (folder, files) = match request.files.is_dir(path) {
+            true => (path.as_path(), images_within(request.files, path)?),
             false => (
                 parent(request.path),
                 SplitRequest { path, ..*request }.listed_images(parent(request.path))?,
@@ -242,7 +202,7 @@ pub(crate) fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, Im
                 None => sets.push(ImageSet {
                     images: images.to_path_buf(),
                     files: vec![name],
-                    labels: Some(labels_folder(images)),
+                    labels: Some(labels_folder(request.files, images)),
                 }),
             }
         }
@@ -252,7 +212,7 @@ pub(crate) fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, Im
 
 /// Follows Ultralytics: replaces the last `images` in the path with `labels`, and falls back to the
 /// image folder.
-fn labels_folder(images: &Path) -> PathBuf {
+fn labels_folder(files: &Files, images: &Path) -> PathBuf {
     let images_root = images
         .ancestors()
         .find(|ancestor| ancestor.ends_with("images"));
@@ -262,87 +222,9 @@ fn labels_folder(images: &Path) -> PathBuf {
             images.strip_prefix(top).unwrap_or(images),
         )
     });
-    let mirrored = images_root.filter(|(labels, _)| files::is_dir(labels));
+    let mirrored = images_root.filter(|(labels, _)| files.is_dir(labels));
     mirrored.map_or_else(
         || images.to_path_buf(),
         |(labels, relative)| labels.join(relative),
     )
-}
-
-/// If a YAML file defines splits, they replace the YOLO parts that were inferred from folders.
-pub(crate) fn apply_configs(survey: &Survey<'_>, mut parts: Vec<DatasetPart>) -> Vec<DatasetPart> {
-    let yolo_parts = parts.iter().filter(|part| part.layout == DataLayout::Yolo);
-    let Some(template) = yolo_parts.min_by_key(|part| part.fit.clone()).cloned() else {
-        return parts;
-    };
-    let is_selected = |path: &&Path| survey.named_path.as_ref().is_none_or(|named| named == path);
-    let configs = survey
-        .documents(&["yaml", "yml"])
-        .into_iter()
-        .filter(is_selected);
-    let configured = Vec::from_iter(configs.flat_map(|path| config_parts(survey, path, &template)));
-    if configured
-        .iter()
-        .any(|part| part.role == Some(SplitRole::Train))
-    {
-        parts.retain(|part| part.layout != DataLayout::Yolo);
-        parts.extend(configured);
-    }
-    parts
-}
-
-fn config_parts(survey: &Survey<'_>, path: &Path, template: &DatasetPart) -> Vec<DatasetPart> {
-    let file = survey.root.join(path);
-    let Some(config) = survey.ok_or_record(path, YoloConfig::read(&file)) else {
-        return Vec::new();
-    };
-    let spec = convoy_common::spec::ImagesSpec::new(file.clone(), None);
-    let part = |key: &String| {
-        let role = SplitRole::from_name(key).filter(|_| key.len() <= "validation".len())?;
-        let duplicates_train = !role.is_training() && config.values(key).eq(config.values("train"));
-        let request = SplitRequest {
-            key: "data.train",
-            path: &file,
-            images: None,
-            labels: None,
-            subset: Some(key),
-            spec: &spec,
-            task: survey.task,
-            is_url: false,
-        };
-        // Exported datasets often name a test split that does not exist.
-        let sets = if role == SplitRole::Test {
-            image_sets(&request).ok()
-        } else {
-            survey.ok_or_record(path, image_sets(&request))
-        }?;
-        let has_labels = |set: &ImageSet| {
-            survey.has_other_files_in(set.labels.as_deref().unwrap_or(&set.images))
-        };
-        let files = sets.iter().flat_map(|set| {
-            set.files
-                .iter()
-                .map(|file| survey.relative(&set.images.join(file)))
-        });
-        let files = Vec::from_iter(files);
-        (!duplicates_train && sets.iter().any(has_labels)).then(|| DatasetPart {
-            subset: Some(key.clone()),
-            role: Some(role),
-            samples: files.len(),
-            examples: sample_evenly(&files, 2_000).cloned().collect(),
-            labels_spec: LabelsSpec {
-                box_format: config
-                    .keys
-                    .contains_key("kpt_shape")
-                    .then_some(BoxFormat::Cxcywh),
-                ..LabelsSpec::default()
-            },
-            evidence: format!("{} lists the splits", quote_path(path)),
-            ..DatasetPart::new(DataLayout::Yolo, path, template.fit.clone())
-        })
-    };
-    match config.keys.contains_key("names") || config.keys.contains_key("nc") {
-        true => config.keys.keys().filter_map(part).collect(),
-        false => Vec::new(),
-    }
 }

@@ -16,7 +16,7 @@ const MAX_POINTS: usize = 1 << 16;
 const ELLIPSE_POINTS: u32 = 64;
 
 #[derive(Debug)]
-pub(crate) struct Regions {
+pub struct Regions {
     pub(crate) unit: CoordinateUnit,
     pub(crate) regions: Vec<Region>,
 }
@@ -30,13 +30,13 @@ pub(crate) struct Region {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Shape {
+pub enum Shape {
     Polygon(Box<[[f32; 2]]>),
     Runs(Box<Runs>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Runs {
+pub struct Runs {
     /// The 0-based start and the length of each run.
     pub(crate) runs: Vec<[u32; 2]>,
     /// Left, top, width and height of the area that the runs index. Defaults to the whole image.
@@ -230,11 +230,7 @@ impl Canvas {
 
 impl Regions {
     /// Rasterises the regions to a class or instance number per pixel; 0 is the background.
-    pub(crate) fn draw(
-        &self,
-        (width, height): (u32, u32),
-        kind: &FieldKind,
-    ) -> Result<Vec<f32>, String> {
+    pub fn draw(&self, (width, height): (u32, u32), kind: &FieldKind) -> Result<Vec<f32>, String> {
         let scales = self.unit.scales([width, height].map(f64::from))?;
         let (width, height) = (width as usize, height as usize);
         let mut canvas = Canvas {

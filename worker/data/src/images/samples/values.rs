@@ -1,5 +1,7 @@
 //! Parses the content of a table cell, or of a text file next to an image, into an input or target.
 
+use std::str::FromStr;
+
 use convoy_common::spec::{BoxFormat, DecimalMark, LabelsSpec};
 use convoy_common::task::{FieldKind, MISSING, encode};
 use serde::Deserialize;
@@ -8,9 +10,9 @@ use serde_json::Value;
 use super::annotation::{AnnotatedObject, Annotation};
 use super::boxes::CoordinateUnit;
 use super::cells::{Cell, strip_zero_fraction};
-use super::objects::{CLASS_KEYS, DEFAULT_CLASS, ObjectList};
+use super::objects::{CLASS_KEYS, DEFAULT_CLASS, ObjectList, parse_json_text};
 use super::{LabelInterner, rotation};
-use crate::files::audit;
+use crate::files::Files;
 use crate::images::error::quote_truncated;
 use crate::images::layouts::{label_studio, paired};
 use crate::images::lookup::FileLookup;
@@ -22,7 +24,8 @@ pub(crate) struct ValueReader<'a> {
     pub(crate) spec: &'a LabelsSpec,
     pub(crate) labels: &'a mut LabelInterner,
     /// Finds the files that cells refer to.
-    pub(crate) files: &'a mut FileLookup,
+    pub(crate) lookup: &'a mut FileLookup,
+    pub(crate) files: &'a Files,
 }
 
 impl ValueReader<'_> {
@@ -34,7 +37,7 @@ impl ValueReader<'_> {
             FieldKind::View => Cell::Missing,
             FieldKind::Class => Cell::Class(self.intern_label(value)?),
             FieldKind::Classes => Cell::Classes(self.parse_classes(value)?),
-            FieldKind::Image => Cell::File(self.files.find(&cell_text(value)?)?),
+            FieldKind::Image => Cell::File(self.lookup.find(&cell_text(value)?)?),
             FieldKind::Mask { .. } | FieldKind::Instances { .. } | FieldKind::Boxes { .. } => {
                 self.parse_objects(value, kind)?
             }
@@ -71,28 +74,28 @@ impl ValueReader<'_> {
         if let Some(object_list) = ObjectList::new(value, &Value::Null) {
             return self.parse_object_list(&object_list, kind);
         }
-        let json_text = value.as_str().filter(|text| text.starts_with(['[', '{']));
-        let parsed: Option<Value> = json_text.and_then(|text| serde_json::from_str(text).ok());
+        let parsed = parse_json_text(value);
         let annotation = match parsed.as_ref().unwrap_or(value) {
             Value::Array(regions) if regions.iter().all(label_studio::is_region) => {
-                label_studio::parse_regions(regions, self.labels)?
+                label_studio::parse_regions(&self.files.audit, regions, self.labels)?
             }
             Value::Array(object_list) => self.parse_create_ml(object_list)?,
             Value::Object(_) => return Err(format!("it has no list `bbox`; {OBJECTS_HINT}")),
             name @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) => {
-                let name = self.files.find(&cell_text(name)?)?;
-                let path = self.files.folder.join(&name);
-                let cell = paired::read_label_file(&path, name, kind, self.spec, self.labels);
+                let name = self.lookup.find(&cell_text(name)?)?;
+                let path = self.lookup.folder.join(&name);
+                let cell =
+                    paired::read_label_file(self.files, &path, name, kind, self.spec, self.labels);
                 return cell.map_err(|error| error.to_string());
             }
         };
-        annotation.to_cell(kind, &self.labels.file)
+        annotation.to_cell(&self.files.audit, kind, &self.labels.file)
     }
 
     /// Apple's Create ML format gives the centre and size of each box.
     fn parse_create_ml(&mut self, objects: &[Value]) -> Result<Annotation, String> {
         let object = |object: &Value| {
-            rotation::check(object, &self.labels.file);
+            rotation::check(&self.files.audit, object, &self.labels.file);
             let numbers =
                 ["x", "y", "width", "height"].map(|key| object["coordinates"][key].as_f64());
             let [Some(x), Some(y), Some(width), Some(height)] = numbers else {
@@ -117,14 +120,14 @@ impl ValueReader<'_> {
         object_list: &ObjectList,
         kind: &FieldKind,
     ) -> Result<Cell, String> {
-        rotation::check(&object_list.0, &self.labels.file);
+        rotation::check(&self.files.audit, &object_list.0, &self.labels.file);
         let (boxes, default_class) = (
             object_list.boxes().unwrap_or_default(),
             Value::from(DEFAULT_CLASS),
         );
         let classes = object_list.list(&CLASS_KEYS).unwrap_or_else(|| {
             let reason = "with boxes and no list `category` or `label`, so with one class";
-            audit::count("row", reason, || {
+            self.files.audit.count("row", reason, || {
                 quote_truncated(&object_list.0.to_string())
             });
             vec![&default_class; boxes.len()]
@@ -157,7 +160,7 @@ impl ValueReader<'_> {
                 Deserialize::deserialize(&object_list.0["image_size"]).unwrap_or_default(),
             ),
         };
-        Annotation::new(unit, annotated?).to_cell(kind, &self.labels.file)
+        Annotation::new(unit, annotated?).to_cell(&self.files.audit, kind, &self.labels.file)
     }
 
     /// Parses a multi-label cell: either a list of the classes present, or a flag for each class.
@@ -188,7 +191,7 @@ impl ValueReader<'_> {
                 .collect();
         }
         if items.len() > 2 && items.iter().all(is_binary_flag) {
-            audit::reject_if_strict(format!(
+            self.files.audit.reject_if_strict(format!(
                 "{} is read as the classes 0 and 1; if it has a mark for each class, set data.labels.multi_hot = true",
                 quote_truncated(&value.to_string())
             ))?;
@@ -201,7 +204,7 @@ impl ValueReader<'_> {
 
     fn parse_class_flag(&mut self, name: &str, flag: &Value) -> Result<(u32, f32), String> {
         let label = self.labels.add(name.trim());
-        match parse_number(flag, None)? as f32 {
+        match parse_number(flag)? as f32 {
             -1.0 if self.spec.minus_one_is_absent => Ok((label, 0.0)),
             flag if flag.is_nan() || flag < 0.0 => Ok((label, MISSING)),
             flag if flag <= 1.0 => Ok((label, flag)),
@@ -218,14 +221,7 @@ impl ValueReader<'_> {
             1 => &['|', ';', ' '],
             _ => &['|', ';', ',', ' '],
         };
-        let parse = |item: &Value| {
-            let normalised = normalise_number(item, self.spec.decimal_mark)?;
-            let number = normalised
-                .parse()
-                .ok()
-                .filter(|candidate: &f32| !candidate.is_infinite());
-            number.ok_or_else(|| format!("{} is no number", quote_truncated(&normalised)))
-        };
+        let parse = |item: &Value| parse_finite(item, self.spec.decimal_mark);
         split_items(value, separators)?.iter().map(parse).collect()
     }
 }
@@ -239,7 +235,7 @@ pub(crate) fn check_length(actual: usize, length: usize, unit: &str) -> Result<(
     }
 }
 
-pub(crate) fn cell_text(value: &Value) -> Result<String, String> {
+pub fn cell_text(value: &Value) -> Result<String, String> {
     match value {
         Value::String(text) => Ok(text.clone()),
         Value::Number(_) | Value::Bool(_) => Ok(value.to_string()),
@@ -251,13 +247,13 @@ pub(crate) fn cell_text(value: &Value) -> Result<String, String> {
 }
 
 /// Whether the value is 0 or 1 in any notation, including booleans.
-pub(crate) fn is_binary_flag(value: &Value) -> bool {
-    parse_number(value, None).is_ok_and(|flag| flag == 0.0 || flag == 1.0)
+pub fn is_binary_flag(value: &Value) -> bool {
+    parse_number(value).is_ok_and(|flag| flag == 0.0 || flag == 1.0)
 }
 
 /// Returns the items of a JSON array or of a list written as text, including Python's syntax.
 /// Splits on the first of `separators` that occurs. Empty items become null.
-pub(crate) fn split_items(value: &Value, separators: &[char]) -> Result<Vec<Value>, String> {
+pub fn split_items(value: &Value, separators: &[char]) -> Result<Vec<Value>, String> {
     if let Value::Array(items) = value {
         return Ok(items.clone());
     }
@@ -277,15 +273,18 @@ pub(crate) fn split_items(value: &Value, separators: &[char]) -> Result<Vec<Valu
 }
 
 /// Returns NaN for a missing value.
-pub(crate) fn parse_number(
+pub fn parse_number(value: &Value) -> Result<f64, String> {
+    parse_finite(value, None)
+}
+
+/// Parses directly to `T`, since going through `f64` could round an `f32` differently.
+fn parse_finite<T: FromStr + Copy + Into<f64>>(
     value: &Value,
     decimal_mark: Option<DecimalMark>,
-) -> Result<f64, String> {
+) -> Result<T, String> {
     let normalised = normalise_number(value, decimal_mark)?;
-    let number = normalised
-        .parse()
-        .ok()
-        .filter(|candidate: &f64| !candidate.is_infinite());
+    let number: Option<T> = normalised.parse().ok();
+    let number = number.filter(|number| !(*number).into().is_infinite());
     number.ok_or_else(|| format!("{} is no number", quote_truncated(&normalised)))
 }
 
@@ -307,7 +306,7 @@ fn normalise_number(value: &Value, decimal_mark: Option<DecimalMark>) -> Result<
 }
 
 /// Whether the commas in `text` could be thousands separators, as in `16,800`.
-pub(crate) fn has_thousands_separators(text: &str) -> bool {
+pub fn has_thousands_separators(text: &str) -> bool {
     let integer_part = text.trim_start_matches('-').split('.').next();
     let groups: Vec<&str> = integer_part.unwrap_or_default().split(',').collect();
     let are_digits = groups.iter().all(|group| group.parse::<u16>().is_ok());

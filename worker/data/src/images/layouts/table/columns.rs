@@ -1,13 +1,13 @@
 //! Maps each field (input or target) of a task to table columns, and parses its value from a row.
 
 use convoy_common::spec::{BoxFormat, LabelsSpec, RunOrder};
-use convoy_common::task::{Field, FieldKind};
+use convoy_common::task::{Field, FieldKind, Task};
 use serde_json::Value;
 
-use crate::files::audit;
+use crate::files::Audit;
 use crate::images::error::{ImagesError, line_error, quote_truncated};
 use crate::images::layouts::{SplitRequest, field_aliases, is_mask, takes_only_classes};
-use crate::images::recognition::names::has_label_word;
+use crate::images::names::has_label_word;
 use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::CoordinateUnit;
 use crate::images::samples::cells::Cell;
@@ -79,20 +79,8 @@ impl FieldColumns {
             };
             return column.ok_or_else(|| line_error(&sheet.path, 1, reason()));
         }
-        let (mut names, classes) = (field_aliases(field, task), &task.class_names);
-        if is_mask(&field.kind) && sheet.types.has_images() {
-            names.retain(|name| {
-                sheet.types.images.contains(name) || *name == column_name(&field.name)
-            });
-            names.extend(
-                sheet
-                    .types
-                    .images
-                    .iter()
-                    .filter(|name| has_label_word(name))
-                    .cloned(),
-            );
-        }
+        let (names, classes) = (column_aliases(field, task, sheet), &task.class_names);
+
         let has_each_class = || {
             let mut classes = classes.iter();
             classes.all(|name| sheet.find_column(&[name]).is_some())
@@ -195,7 +183,11 @@ impl FieldColumns {
     ) -> Result<Cell, String> {
         let cell = match self {
             Self::None => return Ok(Cell::Missing),
-            Self::Verbatim(name) => Cell::Class(reader.labels.add(&verbatim_label(row, name)?)),
+            Self::Verbatim(name) => Cell::Class(reader.labels.add(&verbatim_label(
+                &reader.files.audit,
+                row,
+                name,
+            )?)),
             Self::Single(name)
                 if row[name].is_null() && is_input && matches!(kind, FieldKind::Text { .. }) =>
             {
@@ -203,7 +195,7 @@ impl FieldColumns {
             }
             Self::Single(name) => reader.parse_cell(&row[name], kind)?,
             Self::AmbiguousNumber(name) => {
-                check_thousands(&row[name])?;
+                check_thousands(&reader.files.audit, &row[name])?;
                 reader.parse_cell(&row[name], kind)?
             }
             Self::PerClass(names) if *kind == FieldKind::Class => {
@@ -224,7 +216,7 @@ impl FieldColumns {
                     .as_ref()
                     .is_none_or(|list| rotation::angle_key(&list.0).is_none())
                 {
-                    rotation::check(row, &reader.labels.file);
+                    rotation::check(&reader.files.audit, row, &reader.labels.file);
                 }
                 if let Some(object_list) = object_list {
                     return reader.parse_object_list(&object_list, kind);
@@ -244,6 +236,23 @@ impl FieldColumns {
     }
 }
 
+/// Possible names of the column of `field`. With embedded images, a mask is one of those.
+fn column_aliases(field: &Field, task: &Task, sheet: &Sheet) -> Vec<String> {
+    let mut names = field_aliases(field, task);
+    if is_mask(&field.kind) && sheet.types.has_images() {
+        names.retain(|name| sheet.types.images.contains(name) || *name == column_name(&field.name));
+        names.extend(
+            sheet
+                .types
+                .images
+                .iter()
+                .filter(|name| has_label_word(name))
+                .cloned(),
+        );
+    }
+    names
+}
+
 pub(crate) fn check_complete(cell: &Cell, kind: &FieldKind, is_input: bool) -> Result<(), String> {
     let is_needed = *kind != FieldKind::View && (is_input || *kind == FieldKind::Image);
     if is_needed && matches!(cell, Cell::Missing) {
@@ -255,19 +264,19 @@ pub(crate) fn check_complete(cell: &Cell, kind: &FieldKind, is_input: bool) -> R
     }
 }
 
-fn verbatim_label(row: &Value, column: &str) -> Result<String, String> {
+fn verbatim_label(audit: &Audit, row: &Value, column: &str) -> Result<String, String> {
     if let Some(label) = scalar(&row[column]) {
         return Ok(label);
     }
     let fallback = LABEL_COLUMNS.iter().find_map(|name| scalar(&row[*name]));
     let reason = "there is no label; with data.layout = \"table\", such rows are left out";
-    audit::reject_if_strict(reason)?;
+    audit.reject_if_strict(reason)?;
     Ok(fallback.ok_or(reason)?)
 }
 
-fn check_thousands(value: &Value) -> Result<(), String> {
+fn check_thousands(audit: &Audit, value: &Value) -> Result<(), String> {
     match value.as_str().filter(|text| has_thousands_separators(text)) {
-        Some(text) => audit::reject_if_strict(format!(
+        Some(text) => audit.reject_if_strict(format!(
             "the comma in {} may group thousands or begin a fraction; set data.labels.decimal_mark to \"point\" or \"comma\"",
             quote_truncated(text)
         )),
@@ -282,7 +291,7 @@ fn parse_one_hot(
 ) -> Result<Cell, String> {
     let mut marked = Vec::new();
     for name in names {
-        match parse_number(&row[column_name(name)], None)? {
+        match parse_number(&row[column_name(name)])? {
             1.0 => marked.push(name),
             mark if mark == 0.0 || mark.is_nan() => {}
             mark => {
@@ -324,17 +333,17 @@ fn object_cell(
         true => CoordinateUnit::Normalized,
         false => CoordinateUnit::Pixels([0.0; 2]),
     };
-    Annotation::new(unit, objects).to_cell(kind, &reader.labels.file)
+    Annotation::new(unit, objects).to_cell(&reader.files.audit, kind, &reader.labels.file)
 }
 
 /// Parses a box's coordinates from one or four columns. Returns `None` if all are missing.
-pub(super) fn box_numbers(row: &Value, columns: &[String]) -> Result<Option<[f64; 4]>, String> {
+pub fn box_numbers(row: &Value, columns: &[String]) -> Result<Option<[f64; 4]>, String> {
     let cells = match columns {
         [column] if row[column].is_null() => Vec::new(),
         [column] => split_items(&row[column], &['|', ';', ',', ' '])?,
         names => names.iter().map(|name| row[name].clone()).collect(),
     };
-    let numbers = cells.iter().map(|cell| parse_number(cell, None));
+    let numbers = cells.iter().map(parse_number);
     let numbers: Vec<f64> = numbers.collect::<Result<_, _>>()?;
     if numbers.iter().all(|number| number.is_nan()) {
         return Ok(None);
@@ -355,7 +364,7 @@ fn box_edges(
 }
 
 /// Parses pairs of a 1-based start and a length. Returns `None` if the cell has no region.
-pub(super) fn parse_run_lengths(value: &Value, order: RunOrder) -> Result<Option<Shape>, String> {
+pub fn parse_run_lengths(value: &Value, order: RunOrder) -> Result<Option<Shape>, String> {
     let text = if value.is_null() {
         String::new()
     } else {

@@ -1,0 +1,143 @@
+//! Checks from their file names that a split's shards form one complete series.
+//!
+//! A gap is only a warning, because users may download part of a large dataset on purpose.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use convoy_data::images::error::{format_names, unusable};
+use convoy_data::images::lookup::{file_name, stem};
+use convoy_data::images::sheet;
+use convoy_data::{Files, ImagesError};
+use serde_json::Value;
+
+/// A larger number in a name is a date or an id.
+const MAX_INDEX: u32 = 100_000;
+/// Tools that pad the index to this width number shards from 0.
+const ZERO_BASED_DIGITS: usize = 5;
+
+/// The parts of `train-00001-of-00003`, `train-000001` or `part-00001-c0.snappy`.
+struct ShardName {
+    file: String,
+    prefix: String,
+    index: u32,
+    digits: usize,
+    total: Option<u32>,
+}
+
+impl ShardName {
+    fn parse(path: &Path) -> Option<Self> {
+        let (stem, is_digit) = (stem(path), |ch: char| ch.is_ascii_digit());
+        let leading_number = |text: &str| {
+            let digits = text.len() - text.trim_start_matches(is_digit).len();
+            let leading_number: u32 = text[..digits].parse().ok()?;
+            (leading_number <= MAX_INDEX).then_some((leading_number, digits))
+        };
+        let with_total = stem.rsplit_once("-of-").or(stem.rsplit_once("_of_"));
+        let with_total = with_total.and_then(|(head, tail)| Some((head, leading_number(tail)?.0)));
+        let head = with_total.map_or(&*stem, |(head, _)| head);
+        let start = match head.ends_with(is_digit) {
+            true => head.trim_end_matches(is_digit).len(),
+            false => head.find(is_digit)?,
+        };
+        let (index, digits) = leading_number(&head[start..])?;
+        Some(Self {
+            file: file_name(path).into_owned(),
+            prefix: head[..start].to_owned(),
+            index,
+            digits,
+            total: with_total.map(|(_, total)| total),
+        })
+    }
+}
+
+/// Checks the `shards` that match `pattern`. An explicit range in braces is not checked.
+pub(super) fn check(files: &Files, pattern: &Path, shards: &[PathBuf]) -> Result<(), ImagesError> {
+    if file_name(pattern).contains('{') {
+        return Ok(());
+    }
+    let (mut series, mut repeats) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, u32>::new());
+    let mut first_names = Vec::new();
+    for file in shards {
+        let Some(shard) = ShardName::parse(file) else {
+            first_names.push(file_name(file).into_owned());
+            continue;
+        };
+        // An index that occurs again, with another hash or padding, belongs to another series.
+        let key = (shard.prefix.clone(), shard.total);
+        let repeat = repeats.entry((key.clone(), shard.index)).or_default();
+        *repeat += 1;
+        series.entry((key, *repeat)).or_default().push(shard);
+    }
+    let first_shards = Vec::from_iter(series.values().map(|shards| &shards[0]));
+    first_names.extend(first_shards.iter().map(|shard| shard.file.clone()));
+    let message = format!(
+        "{} series of shards are read as one split, beginning with {}; move outdated ones away, or name one series with a pattern",
+        first_names.len(),
+        format_names(&first_names)
+    );
+    if first_shards
+        .array_windows()
+        .any(|[a, b]| a.prefix == b.prefix && a.total.is_some())
+    {
+        files.audit.reject_if_new_job(unusable(pattern, message))?;
+    } else if first_names.len() > 1 && first_shards.iter().any(|shard| shard.index <= 1) {
+        files.audit.warn(message);
+    }
+    let gaps = || {
+        series
+            .values()
+            .flat_map(|shards| missing_names(shards))
+            .take(MAX_INDEX as usize)
+            .collect()
+    };
+    let reason = format!(
+        "of the series {:?} missing (fetch all for the whole split)",
+        file_name(pattern)
+    );
+    for name in missing_from_info(files, shards).unwrap_or_else(gaps) {
+        files.audit.count("shard", &reason, || format!("{name:?}"));
+    }
+    Ok(())
+}
+
+/// The names of the shards missing from one series, without hash or extension.
+fn missing_names(shards: &[ShardName]) -> Vec<String> {
+    let ShardName {
+        prefix,
+        digits,
+        total,
+        ..
+    } = &shards[0];
+    let present = BTreeSet::from_iter(shards.iter().map(|shard| shard.index));
+    let [first, last] = [present.first(), present.last()].map(|end| end.copied().unwrap_or(0));
+    let is_dense = |start: u32| ((last - start) as usize) < 2 * present.len();
+    let expected = match *total {
+        Some(total) if last == total => 1..total,
+        Some(total) => 0..total,
+        None if *digits >= ZERO_BASED_DIGITS && is_dense(0) => 0..last,
+        None if first <= 1 || is_dense(first) => first..last,
+        None => 0..0,
+    };
+    let suffix = total.map_or(String::new(), |total| format!("-of-{total:0digits$}"));
+    let missing = expected.filter(|index| !present.contains(index));
+    missing
+        .map(|index| format!("{prefix}{index:0digits$}{suffix}"))
+        .collect()
+}
+
+/// Finds missing shards using the `_info.json` of timm or `convoy data pack`. Unlike file names,
+/// this also reveals a missing last shard.
+fn missing_from_info(files: &Files, shards: &[PathBuf]) -> Option<Vec<String>> {
+    let text = sheet::read_text(files, &shards.first()?.with_file_name("_info.json")).ok()?;
+    let info: Value = serde_json::from_str(&text).ok()?;
+    let present = BTreeSet::from_iter(shards.iter().map(|file| file_name(file)));
+    info["splits"].as_object()?.values().find_map(|split| {
+        let names = split["filenames"]
+            .as_array()?
+            .iter()
+            .filter_map(sheet::scalar);
+        let (found, missing): (Vec<_>, _) = names.partition(|name| present.contains(&**name));
+        (!found.is_empty()).then_some(missing)
+    })
+}

@@ -1,0 +1,140 @@
+//! Guesses a table's label columns from their types (class, list, objects or image), as part of
+//! layout recognition.
+
+use convoy_common::spec::LabelsSpec;
+use convoy_common::task::{Field, FieldKind};
+use convoy_data::images::layouts::main_target;
+use convoy_data::images::names::has_label_word;
+use convoy_data::images::samples::objects::CLASS_KEYS;
+use convoy_data::images::sheet::{LABEL_COLUMNS, column_name};
+use serde_json::Value;
+
+use super::{ColumnGuess, may_hold, used_columns};
+use crate::layouts::table::profile::TableProfile;
+use crate::part::LabelKind;
+use crate::survey::Survey;
+
+/// The columns that have a label type, excluding the image and split columns.
+fn typed_label_columns<'t>(
+    table: &'t TableProfile,
+    labels_spec: &LabelsSpec,
+) -> Vec<(&'t String, LabelKind)> {
+    let reserved = [
+        labels_spec.image_column.as_ref(),
+        labels_spec.split_column.as_ref(),
+    ];
+    let free = table
+        .leading_columns()
+        .filter(|column| !reserved.contains(&Some(column)));
+    free.filter_map(|column| Some((column, table.label_kind(column)?)))
+        .collect()
+}
+
+/// Detects a label type that a classifier would misread. Checks the column that the user chose, or
+/// else the likely label columns.
+pub(super) fn other_task_by_type(
+    survey: &Survey<'_>,
+    table: &TableProfile,
+    labels_spec: &LabelsSpec,
+) -> Option<LabelKind> {
+    main_target(survey.task).filter(|target| target.kind == FieldKind::Class)?;
+    let is_other = |kind: &LabelKind| *kind != LabelKind::Class;
+    if let Some(chosen) = survey.choices.columns.last() {
+        let is_box = table
+            .box_columns()
+            .is_some_and(|(box_columns, _)| box_columns.contains(chosen));
+        return table
+            .label_kind(chosen)
+            .filter(is_other)
+            .or(is_box.then_some(LabelKind::Boxes));
+    }
+    if let Some(label) = table.label_column() {
+        table.label_kind(label).filter(is_other)?;
+    }
+    let is_confident = |(column, kind): &(&String, LabelKind)| match kind {
+        LabelKind::Masks => has_label_word(column),
+        LabelKind::SeveralClasses => table.types.has_images(),
+        LabelKind::Boxes | LabelKind::BoxesAndMasks | LabelKind::Class => is_other(kind),
+    };
+    typed_label_columns(table, labels_spec)
+        .into_iter()
+        .filter(is_confident)
+        .map(|(_, kind)| kind)
+        .min()
+}
+
+/// Returns the columns whose type matches the field, preferring `name_match` if it is among them.
+pub(super) fn guess_by_type(
+    survey: &Survey<'_>,
+    table: &TableProfile,
+    field: &Field,
+    labels_spec: &LabelsSpec,
+    name_match: Option<&String>,
+) -> Vec<ColumnGuess> {
+    let is_untyped = name_match.is_some_and(|candidate| table.label_kind(candidate).is_none());
+    let expected_kind = match field.kind {
+        FieldKind::Class if !is_untyped => LabelKind::Class,
+        FieldKind::Classes if !is_untyped && table.types.has_images() => LabelKind::SeveralClasses,
+        FieldKind::Boxes { .. } => LabelKind::Boxes,
+        FieldKind::Mask { .. } | FieldKind::Instances { .. } => LabelKind::Masks,
+        FieldKind::Class
+        | FieldKind::Classes
+        | FieldKind::Text { .. }
+        | FieldKind::Numbers { .. }
+        | FieldKind::Image
+        | FieldKind::View => return Vec::new(),
+    };
+    let mut columns = typed_label_columns(table, labels_spec);
+    columns.retain(|(_, kind)| *kind == expected_kind);
+    let mut prefer = |is_better: &dyn Fn(&String) -> bool| {
+        if columns.iter().any(|(column, _)| is_better(column)) {
+            columns.retain(|(column, _)| is_better(column));
+        }
+    };
+    // For a trained model, prefer the column with the model's number of classes.
+    let class_count = |column: &str| {
+        table
+            .types
+            .class_names
+            .get(&column_name(column))
+            .map(Vec::len)
+    };
+    prefer(&|column| {
+        survey.choices.is_exact && class_count(column) == Some(survey.task.classes as usize)
+    });
+    prefer(&|column| Some(column) == name_match);
+    let guess = |(column, _): (&String, _)| {
+        let is_bare_box_list = table.cells(column).any(|cell| {
+            cell[0].is_array() || cell.as_str().is_some_and(|text| text.starts_with("[["))
+        });
+        let class = table.find(&CLASS_KEYS).filter(|_| is_bare_box_list);
+        ColumnGuess {
+            columns: class.into_iter().chain([column]).cloned().collect(),
+            is_named: expected_kind != LabelKind::Masks || has_label_word(column),
+        }
+    };
+    columns.into_iter().map(guess).collect()
+}
+
+/// Columns that `labels_spec` does not use, although their type, name or values suggest labels.
+pub(crate) fn unused_label_columns(table: &TableProfile, labels_spec: &LabelsSpec) -> Vec<String> {
+    let used = used_columns(labels_spec);
+    let free = table.free_columns(&[]);
+    let has_class_names = |column: &String| {
+        free.contains(&column)
+            && table.all_cells(column, Value::is_string)
+            && may_hold(table, column, &FieldKind::Class)
+    };
+    let is_unused_label = |column: &&String| {
+        let name = column_name(column);
+        let is_named = has_label_word(column) || LABEL_COLUMNS.contains(&&*name) || name == "bbox";
+        let is_label = table.label_kind(column).is_some()
+            || (table.types.has_images() && (is_named || has_class_names(column)));
+        is_label && !used.contains(column)
+    };
+    table
+        .leading_columns()
+        .filter(is_unused_label)
+        .cloned()
+        .collect()
+}

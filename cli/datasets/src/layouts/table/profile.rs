@@ -1,0 +1,397 @@
+//! Samples rows from across a table and infers what its columns hold: image names, splits, boxes or
+//! masks. Used for layout recognition.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use convoy_common::spec::{BoxFormat, RunOrder};
+use convoy_data::ImagesError;
+use convoy_data::images::folders::is_image;
+use convoy_data::images::layouts::parquet::ColumnTypes;
+use convoy_data::images::layouts::table::MAX_COLUMNS_INSPECTED;
+use convoy_data::images::layouts::table::columns::{box_numbers, parse_run_lengths};
+use convoy_data::images::layouts::table::splits::SPLIT_WORDS;
+use convoy_data::images::lookup::parent;
+use convoy_data::images::names::{SplitRole, has_label_word, split_words};
+use convoy_data::images::samples::objects::{CLASS_KEYS, ObjectList};
+use convoy_data::images::samples::values::{cell_text, is_binary_flag, parse_number};
+use convoy_data::images::sheet::{FILE_COLUMNS, LABEL_COLUMNS, Sheet, column_name, scalar};
+use serde_json::Value;
+
+use crate::part::LabelKind;
+use crate::sampling::StreamSampler;
+use crate::survey::Survey;
+
+/// Cells sampled to test whether a column names images.
+const MAX_NAMES_SAMPLED: usize = 50;
+/// A column with more distinct values is not a split column.
+const MAX_SUBSETS: usize = 8;
+/// A column with one of these words in its name describes the row, not the image.
+const METADATA_WORDS: [&str; 17] = [
+    "unnamed",
+    "index",
+    "annotator",
+    "annotation",
+    "created",
+    "updated",
+    "lead",
+    "fold",
+    "kfold",
+    "url",
+    "license",
+    "width",
+    "height",
+    "agreement",
+    "confidence",
+    "date",
+    "timestamp",
+];
+/// Common names of the class column, in addition to [`LABEL_COLUMNS`].
+pub(super) const EXTRA_LABEL_COLUMNS: [&str; 9] = [
+    "labels",
+    "choice",
+    "class_id",
+    "classid",
+    "classname",
+    "labelname",
+    "category_id",
+    "category_name",
+    "cls",
+];
+
+/// Names of the four columns of a box, without `_`.
+const BOX_COLUMNS: [([&str; 4], BoxFormat); 14] = [
+    (["xmin", "ymin", "xmax", "ymax"], BoxFormat::Xyxy),
+    (["x1", "y1", "x2", "y2"], BoxFormat::Xyxy),
+    (["x0", "y0", "x1", "y1"], BoxFormat::Xyxy),
+    (["minx", "miny", "maxx", "maxy"], BoxFormat::Xyxy),
+    (["left", "top", "right", "bottom"], BoxFormat::Xyxy),
+    (["xtl", "ytl", "xbr", "ybr"], BoxFormat::Xyxy),
+    (["xcenter", "ycenter", "w", "h"], BoxFormat::Cxcywh),
+    (["centerx", "centery", "w", "h"], BoxFormat::Cxcywh),
+    (["cx", "cy", "w", "h"], BoxFormat::Cxcywh),
+    (["xc", "yc", "w", "h"], BoxFormat::Cxcywh),
+    (["x", "y", "w", "h"], BoxFormat::Xywh),
+    (["xmin", "ymin", "w", "h"], BoxFormat::Xywh),
+    (["x1", "y1", "w", "h"], BoxFormat::Xywh),
+    (["left", "top", "w", "h"], BoxFormat::Xywh),
+];
+
+#[derive(Default)]
+pub(super) struct TableProfile {
+    pub(super) path: PathBuf,
+    /// Column names as spelled in the file.
+    pub(super) header: Vec<String>,
+    pub(super) has_header: bool,
+    pub(super) is_comma_separated: bool,
+    /// A sample of the rows.
+    pub(super) rows: Vec<Value>,
+    pub(super) total_rows: usize,
+    pub(super) types: ColumnTypes,
+    /// The Parquet files, if the images are embedded.
+    pub(super) shards: Vec<PathBuf>,
+}
+
+impl TableProfile {
+    /// `path` is relative to the survey's root.
+    pub(super) fn read(survey: &Survey<'_>, path: &Path) -> Result<Self, ImagesError> {
+        let file = survey.root.join(path);
+        let mut sheet = Sheet::open(survey.files, &file, true)?;
+        let is_file = |name: &String| {
+            let is_id = !name.bytes().all(|byte| byte.is_ascii_alphabetic()) && name.len() > 2;
+            is_image(Path::new(name)) || (is_id && !survey.index().matches(name).is_empty())
+        };
+        let has_header = !sheet.header.iter().take(2).any(is_file);
+        if !has_header {
+            sheet = Sheet::open(survey.files, &file, false)?;
+        }
+        let mut rows = StreamSampler::default();
+        sheet.for_each_row(&mut |_, row| {
+            rows.offer(|| row.clone());
+            Ok(())
+        })?;
+        Ok(Self {
+            path: path.to_path_buf(),
+            is_comma_separated: sheet.is_comma_separated(),
+            header: sheet.header,
+            has_header,
+            total_rows: rows.offered,
+            rows: rows.items,
+            ..Self::default()
+        })
+    }
+
+    /// Profiles the Parquet shards that `path` matches. All are sampled, because rows may be sorted
+    /// by class or split.
+    pub(super) fn read_shards(
+        survey: &Survey<'_>,
+        path: &Path,
+        shards: &[PathBuf],
+    ) -> Result<Self, ImagesError> {
+        let (mut table, mut rows) = (Self::default(), StreamSampler::default());
+        for shard in shards {
+            let sheet = Sheet::open(survey.files, &survey.root.join(shard), true)?;
+            sheet.for_each_row(&mut |_, row| {
+                rows.offer(|| row.clone());
+                Ok(())
+            })?;
+            if table.header.is_empty() {
+                (table.header, table.types) = (sheet.header, sheet.types);
+            }
+        }
+        Ok(Self {
+            path: path.to_path_buf(),
+            has_header: true,
+            total_rows: rows.offered,
+            rows: rows.items,
+            shards: shards.to_vec(),
+            ..table
+        })
+    }
+
+    /// The kind of label that the column's type implies.
+    pub(super) fn label_kind(&self, column: &str) -> Option<LabelKind> {
+        let name = column_name(column);
+        let has_names = self.types.class_names.contains_key(&name);
+        let holds_classes = has_names || CLASS_KEYS.contains(&&*name) || name == "tags";
+        let has_objects = |cell: &Value| {
+            (name.contains("box") || !cell[0].is_array())
+                && ObjectList::new(cell, &Value::Null).is_some()
+        };
+        if self.types.images.contains(&name) {
+            Some(LabelKind::Masks)
+        } else if self.cells(column).any(has_objects) {
+            Some(LabelKind::Boxes)
+        } else if self.all_cells(column, |cell| cell.is_array() || cell.is_object()) {
+            holds_classes.then_some(LabelKind::SeveralClasses)
+        } else {
+            has_names.then_some(LabelKind::Class)
+        }
+    }
+
+    /// The cells of a column that are not empty.
+    pub(super) fn cells(&self, column: &str) -> impl Iterator<Item = &Value> {
+        let name = column_name(column);
+        let cells = self.rows.iter().map(move |row| &row[&name]);
+        cells.filter(|cell| !cell.is_null())
+    }
+
+    pub(super) fn distinct(&self, column: &str) -> BTreeSet<String> {
+        let to_text = |cell: &Value| cell_text(cell).unwrap_or_else(|_| cell.to_string());
+        self.cells(column).map(to_text).collect()
+    }
+
+    /// Whether the column has non-empty cells and all of them satisfy `predicate`.
+    pub(super) fn all_cells(&self, column: &str, predicate: impl Fn(&Value) -> bool) -> bool {
+        let mut cells = self.cells(column).peekable();
+        cells.peek().is_some() && cells.all(predicate)
+    }
+
+    pub(super) fn is_numeric(&self, column: &str) -> bool {
+        self.all_cells(column, |cell| parse_number(cell).is_ok())
+    }
+
+    /// Finds the first of `names` that is a non-empty column, and returns its spelling in the
+    /// header.
+    pub(super) fn find<S: AsRef<str>>(&self, names: &[S]) -> Option<&String> {
+        names.iter().find_map(|name| {
+            let mut header = self.header.iter();
+            let column =
+                header.find(|candidate| column_name(candidate) == column_name(name.as_ref()));
+            column.filter(|column| self.cells(column).next().is_some())
+        })
+    }
+
+    /// The column with a common name for classes.
+    pub(super) fn label_column(&self) -> Option<&String> {
+        self.find(&LABEL_COLUMNS)
+            .or(self.find(&EXTRA_LABEL_COLUMNS))
+    }
+
+    /// The columns that may hold something other than one class's flags.
+    pub(super) fn leading_columns(&self) -> impl DoubleEndedIterator<Item = &String> {
+        self.header.iter().take(MAX_COLUMNS_INSPECTED)
+    }
+
+    /// The column that names the most images of the survey.
+    pub(super) fn image_column(&self, survey: &Survey<'_>) -> Option<&String> {
+        if self.types.has_images() {
+            return self.types.input_column(&survey.choices.columns);
+        }
+        let scored = self.leading_columns().rev().filter_map(|column| {
+            let step = self.rows.len().div_ceil(MAX_NAMES_SAMPLED).max(1);
+            let names = self.cells(column).step_by(step).filter_map(scalar);
+            let names = Vec::from_iter(names);
+            let files = survey.locate(&names, parent(&self.path), None)?.files;
+            let distinct_count = BTreeSet::from_iter(&files).len();
+            let is_usual = FILE_COLUMNS.contains(&&*column_name(column));
+            let has_extensions = names.iter().all(|name| is_image(Path::new(name)));
+            let is_confident = (is_usual || has_extensions) && !has_label_word(column);
+            let usual_rank = FILE_COLUMNS
+                .iter()
+                .rev()
+                .position(|name| *name == column_name(column));
+            // If images are called 0.jpg, 1.jpg and so on, row numbers match them as well as
+            // the real ids do.
+            let has_prefix = |prefixes: &[&str]| {
+                split_words(column)
+                    .iter()
+                    .any(|word| prefixes.iter().any(|text| word.starts_with(text)))
+            };
+            let is_row_number =
+                column.is_empty() || has_prefix(&["unnamed", "index", "idx", "row"]);
+            let is_named = has_prefix(&["im", "file", "photo", "pic"]);
+            let distinct_quartile = (4 * distinct_count).div_ceil(names.len().max(1));
+            Some((
+                (
+                    is_confident,
+                    distinct_quartile,
+                    !is_row_number,
+                    is_named,
+                    usual_rank,
+                    has_prefix(&["id"]),
+                    distinct_count,
+                ),
+                column,
+            ))
+        });
+        scored
+            .max_by_key(|(score, _)| *score)
+            .map(|(_, column)| column)
+    }
+
+    /// Finds the column that assigns rows to splits, and the values that select each split.
+    pub(super) fn split_column(&self) -> Option<(&String, Vec<(String, SplitRole)>)> {
+        self.leading_columns().find_map(|column| {
+            let values = self.distinct(column);
+            if values.len() > MAX_SUBSETS || values.iter().any(|text| is_image(Path::new(text))) {
+                return None;
+            }
+            let flag_role =
+                SplitRole::from_name(column).filter(|_| self.all_cells(column, is_binary_flag));
+            let flag_role =
+                flag_role.filter(|_| split_words(column).len() > 1 || self.header.len() <= 3);
+            let names = self.types.class_names.get(&column_name(column));
+            let name_of = |value: &str| names?.get(value.parse::<usize>().ok()?);
+            let role = |value: &String| match flag_role {
+                Some(role) if parse_number(&value.as_str().into()) == Ok(1.0) => Some(role),
+                Some(SplitRole::Train) => Some(SplitRole::Test),
+                Some(_) => Some(SplitRole::Train),
+                None => SplitRole::from_name(name_of(value).unwrap_or(value)),
+            };
+            let mut roles =
+                Vec::from_iter(values.iter().filter_map(|v| Some((v.clone(), role(v)?))));
+            let are_mostly_splits = values.len() <= 2 * roles.len();
+            roles.sort_by_key(|(value, role)| (*role, value.to_lowercase()));
+            roles.dedup_by(|(a, _), (b, _)| a.eq_ignore_ascii_case(b));
+            let join_spellings = |group: &[(String, SplitRole)]| {
+                let spellings = Vec::from_iter(group.iter().map(|(value, _)| value.as_str()));
+                (spellings.join("|"), group[0].1)
+            };
+            let roles = Vec::from_iter(roles.chunk_by(|a, b| a.1 == b.1).map(join_spellings));
+            let training_count = roles.iter().filter(|(_, role)| role.is_training()).count();
+            (training_count > 0 && training_count < roles.len() && are_mostly_splits)
+                .then_some((column, roles))
+        })
+    }
+
+    /// Columns that may hold a target, excluding `used_columns`.
+    pub(super) fn free_columns(&self, used_columns: &[String]) -> Vec<&String> {
+        let is_free = |column: &&String| {
+            let is_metadata = split_words(column)
+                .iter()
+                .any(|word| METADATA_WORDS.contains(&&**word));
+            let is_class_name =
+                self.all_cells(column, is_binary_flag) && !column_name(column).contains("fold");
+            (!is_metadata || is_class_name)
+                && !column.is_empty()
+                && !SPLIT_WORDS.contains(&&*column_name(column))
+                && !used_columns.contains(column)
+        };
+        self.header.iter().filter(is_free).collect()
+    }
+
+    /// Finds the columns with box coordinates, and their format.
+    pub(super) fn box_columns(&self) -> Option<(Vec<String>, BoxFormat)> {
+        let normalise = |name: &str| {
+            let name = column_name(name).replace(['_', '.'], "");
+            let candidate = ["bbox", "box", "roi"]
+                .iter()
+                .find_map(|word| name.strip_prefix(word));
+            let name = candidate
+                .unwrap_or(&name)
+                .replace("width", "w")
+                .replace("height", "h");
+            (name, candidate.is_some())
+        };
+        let find = |coordinate: &str| {
+            let named = self
+                .header
+                .iter()
+                .filter(|candidate| normalise(candidate).0 == coordinate);
+            // If there is also a `w`, then `width` may be the image's width.
+            let best = named.max_by_key(|candidate| {
+                (normalise(candidate).1, std::cmp::Reverse(candidate.len()))
+            });
+            best.filter(|column| self.is_numeric(column)).cloned()
+        };
+        let four_columns = BOX_COLUMNS.iter().find_map(|(names, format)| {
+            let columns: Option<Vec<String>> = names.iter().map(|name| find(name)).collect();
+            Some((columns?, *format))
+        });
+        four_columns.or_else(|| {
+            let column = self
+                .find(&["bbox", "box", "bounding_box"])
+                .map(|text| vec![text.clone()]);
+            // Without a header, use the numeric columns if there are exactly four.
+            let numbers = self
+                .header
+                .iter()
+                .filter(|text| !self.has_header && self.is_numeric(text));
+            let numbers =
+                Some(Vec::from_iter(numbers.cloned())).filter(|numeric| numeric.len() == 4);
+            let columns = column.or(numbers)?;
+            let format = self.box_format(&columns)?;
+            Some((columns, format))
+        })
+    }
+
+    /// Guesses `Xyxy` or `Xywh` from the values. A small sample of boxes may fit both.
+    pub(super) fn box_format(&self, columns: &[String]) -> Option<BoxFormat> {
+        let are_corners = self
+            .boxes(columns)?
+            .iter()
+            .all(|[x, y, a, b]| a > x && b > y);
+        Some(if are_corners {
+            BoxFormat::Xyxy
+        } else {
+            BoxFormat::Xywh
+        })
+    }
+
+    /// Returns `None` if the columns cannot be parsed as boxes.
+    pub(super) fn boxes(&self, columns: &[String]) -> Option<Vec<[f64; 4]>> {
+        let names = Vec::from_iter(columns.iter().map(|column| column_name(column)));
+        let boxes = self
+            .rows
+            .iter()
+            .filter_map(|row| box_numbers(row, &names).transpose());
+        boxes.collect::<Result<_, _>>().ok()
+    }
+
+    /// The column with run lengths.
+    pub(super) fn runs_column(&self) -> Option<&String> {
+        self.leading_columns().find(|column| {
+            let is_long = |cell: &Value| {
+                cell.as_str()
+                    .is_some_and(|text| text.split(' ').count() > 4)
+            };
+            let is_named = split_words(column)
+                .iter()
+                .any(|word| ["rle", "encoded"].contains(&&**word));
+            self.all_cells(column, |cell| {
+                parse_run_lengths(cell, RunOrder::Columns).is_ok()
+            }) && (is_named || self.cells(column).any(is_long))
+        })
+    }
+}

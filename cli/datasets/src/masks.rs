@@ -1,0 +1,319 @@
+//! Guesses the `[data.masks]` settings from a histogram of sampled masks.
+
+mod count;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use convoy_common::spec::{Colour, MasksSpec};
+use convoy_data::images::tasks::masks::MaskHistogram;
+use convoy_data::images::tasks::masks::{MAX_LISTED, WHITE, colour_distance, format_list};
+
+/// Grey values closer together than this may be class indexes, some of them out of range.
+pub(crate) const MIN_GAP: u16 = 16;
+/// In blurred masks, colours within this squared distance count as the same.
+const SAME_COLOUR_DISTANCE: u32 = 40 * 40;
+/// The colour of the unlabelled object outlines in Pascal VOC masks.
+pub(crate) const VOC_VOID: [u8; 3] = [224, 224, 192];
+
+/// The guessed settings, and a note that explains them to the user.
+type MasksGuess = (MasksSpec, String);
+
+/// Infers how masks encode their classes.
+pub(crate) struct MaskEncoding<'a> {
+    pub(crate) histogram: &'a MaskHistogram,
+}
+
+impl MaskEncoding<'_> {
+    /// Warnings about masks that the default settings would silently misread.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> + use<> {
+        let palettes = self.histogram.palettes_disagree.then(|| {
+            format!(
+                "the palettes of the masks disagree: one colour has different indexes, and indexes are the classes; list the colour of each class in data.masks.palette (found: {})",
+                format_list(self.colours().into_iter().map(Colour::from))
+            )
+        });
+        let alpha = self.is_in_alpha().then(|| {
+            "the masks hold one value, and differ only in transparency: set data.masks.alpha = true".to_owned()
+        });
+        palettes.into_iter().chain(alpha)
+    }
+
+    /// Returns `None` if the pixels are already class indexes, or if nothing fits; reading the
+    /// masks then fails with a hint. `listed_colours` come from the dataset's label map.
+    pub(crate) fn guess(
+        &self,
+        classes: usize,
+        ignore: Option<u16>,
+        listed_colours: &[[u8; 3]],
+    ) -> Option<MasksGuess> {
+        if let Some(alphas) = self.alphas() {
+            let (spec, rest) = self
+                .guess_from_numbers(&alphas, classes, ignore)
+                .unwrap_or_default();
+            let note = "masks are painted in the alpha channel (data.masks.alpha)";
+            let separator = if rest.is_empty() { "" } else { "; " };
+            return Some((
+                MasksSpec {
+                    alpha: true,
+                    ..spec
+                },
+                format!("{note}{separator}{rest}"),
+            ));
+        }
+        match self.numbers(listed_colours) {
+            Some(numbers) => self.guess_from_numbers(&numbers, classes, ignore),
+            None if listed_colours.is_empty() => Some(self.guess_from_colours(classes)),
+            None => Some(self.guess_from_label_map(listed_colours)),
+        }
+    }
+
+    /// Flat-area pixel counts by alpha value, if the masks are stored in the alpha channel.
+    pub(crate) fn alphas(&self) -> Option<BTreeMap<u16, usize>> {
+        let alphas = self
+            .histogram
+            .shades
+            .iter()
+            .map(|((_, rgba), flat_count)| (rgba[3].into(), *flat_count));
+        self.is_in_alpha().then(|| sum_by_value(alphas))
+    }
+
+    /// Flat-area pixel counts by grey value or index, unless the masks must be read by colour.
+    pub(crate) fn numbers(&self, listed_colours: &[[u8; 3]]) -> Option<BTreeMap<u16, usize>> {
+        let colours = self.colours();
+        let is_grey = |[red, green, blue]: &[u8; 3]| {
+            red.abs_diff(*green).max(red.abs_diff(*blue))
+                <= if self.histogram.is_lossy { 16 } else { 0 }
+        };
+        let numbers = self
+            .histogram
+            .shades
+            .iter()
+            .map(|((number, _), flat_count)| Some(((*number)?, *flat_count)));
+        let numbers: Option<Vec<_>> = numbers.collect();
+        let numbers = numbers.filter(|_| !self.histogram.is_lossy || colours.iter().all(is_grey));
+        let all_listed =
+            colours.len() > 1 && colours.iter().all(|colour| listed_colours.contains(colour));
+        let numbers = numbers.filter(|_| !self.histogram.palettes_disagree && !all_listed);
+        numbers.map(|numbers| sum_by_value(numbers.into_iter()))
+    }
+
+    pub(crate) fn colours(&self) -> BTreeSet<[u8; 3]> {
+        self.histogram
+            .shades
+            .keys()
+            .map(|(_, [rgb @ .., _])| *rgb)
+            .collect()
+    }
+
+    fn is_in_alpha(&self) -> bool {
+        let numbers = BTreeSet::from_iter(self.histogram.shades.keys().map(|(number, _)| number));
+        self.histogram.shades.len() > 1 && numbers.len() == 1 && self.colours().len() == 1
+    }
+
+    fn guess_from_numbers(
+        &self,
+        counts: &BTreeMap<u16, usize>,
+        classes: usize,
+        ignore: Option<u16>,
+    ) -> Option<MasksGuess> {
+        let values = Vec::from_iter(counts.keys().copied());
+        let labelled = Vec::from_iter(
+            values
+                .iter()
+                .copied()
+                .filter(|value| Some(*value) != ignore),
+        );
+        let are_indexes = labelled.iter().all(|value| usize::from(*value) < classes);
+        let is_black_and_white = classes == 2 && values == [0, WHITE];
+        if !self.histogram.is_lossy
+            && (is_black_and_white && ignore != Some(WHITE) || !is_black_and_white && are_indexes)
+        {
+            return None;
+        }
+        let is_blurred = self.histogram.is_lossy || values.len() > classes.max(MAX_LISTED) + 1;
+        if is_blurred && classes == 2 && values.last() > Some(&(WHITE / 2)) {
+            let threshold = Some(128);
+            let note =
+                "masks are taken to be black and white with soft edges (data.masks.threshold)";
+            return Some((
+                MasksSpec {
+                    threshold,
+                    ..MasksSpec::default()
+                },
+                note.to_owned(),
+            ));
+        }
+        let levels = match () {
+            () if is_blurred => dominant_levels(counts),
+            () if values.len() == classes => values,
+            () => labelled,
+        };
+        let is_spread = levels.windows(2).all(|pair| pair[1] - pair[0] >= MIN_GAP);
+        let starts_at_one = levels
+            .iter()
+            .map(|level| usize::from(*level))
+            .eq(1..=classes);
+        let fits = match is_blurred {
+            true => levels.len() == classes,
+            false => (2..=classes).contains(&levels.len()),
+        };
+        (fits && (is_spread || starts_at_one)).then(|| {
+            let note = format!(
+                "the grey values {} of the masks are taken to be the classes 0 to {} (data.masks.levels)",
+                format_list(levels.iter()),
+                levels.len() - 1
+            );
+            (MasksSpec { levels, nearest: is_blurred, ..MasksSpec::default() }, note)
+        })
+    }
+
+    fn guess_from_label_map(&self, listed_colours: &[[u8; 3]]) -> MasksGuess {
+        let mut unlisted = Vec::from_iter(
+            self.colours()
+                .into_iter()
+                .filter(|rgb| !listed_colours.contains(rgb)),
+        );
+        let nearest = unlisted.len() > MAX_LISTED;
+        let mut note =
+            "masks are read by the colours of the label map (data.masks.palette)".to_owned();
+        if nearest {
+            let is_far = |rgb: &[u8; 3]| {
+                listed_colours
+                    .iter()
+                    .all(|class_colour| colour_distance(*class_colour, *rgb) > SAME_COLOUR_DISTANCE)
+            };
+            unlisted = self
+                .dominant_colours()
+                .into_iter()
+                .filter(is_far)
+                .take(MAX_LISTED)
+                .collect();
+            note += "; other colours are taken to be blurred edges (data.masks.nearest)";
+        }
+        let ignore = Vec::from_iter(unlisted.into_iter().map(Colour::from));
+        if !ignore.is_empty() {
+            note += &format!(
+                "; it lacks {}, which get no class (data.masks.ignore)",
+                format_list(ignore.iter())
+            );
+        }
+        let palette = listed_colours.iter().copied().map(Colour::from).collect();
+        (
+            MasksSpec {
+                palette,
+                ignore,
+                nearest,
+                ..MasksSpec::default()
+            },
+            note,
+        )
+    }
+
+    fn guess_from_colours(&self, classes: usize) -> MasksGuess {
+        let mut colours = Vec::from_iter(self.colours());
+        let nearest = self.histogram.is_lossy || colours.len() > classes + MAX_LISTED;
+        if nearest {
+            colours = self.dominant_colours();
+        }
+        let voc = Vec::from_iter((0..classes.min(255)).map(|class| voc_colour(class as u8)));
+        let mut ignore = Vec::new();
+        if colours
+            .iter()
+            .all(|rgb| *rgb == VOC_VOID || voc.contains(rgb))
+        {
+            (colours, ignore) = (voc, vec![VOC_VOID.into()]);
+        } else {
+            // Black is the background; then red comes before green and blue.
+            colours.sort_by_key(|colour| {
+                (
+                    colour_distance(*colour, [0; 3]) > 3 * 8 * 8,
+                    Reverse(*colour),
+                )
+            });
+        }
+        let palette = Vec::from_iter(colours.into_iter().map(Colour::from));
+        let cause = match self.histogram.palettes_disagree {
+            true => "the palettes of the masks disagree, so they are read by colour",
+            false => "masks are in colour",
+        };
+        let note = format!(
+            "{cause}: {} are taken to be the classes in this order; correct data.masks.palette if they are not",
+            format_list(palette.iter())
+        );
+        (
+            MasksSpec {
+                palette,
+                ignore,
+                nearest,
+                ..MasksSpec::default()
+            },
+            note,
+        )
+    }
+
+    pub(crate) fn dominant_colours(&self) -> Vec<[u8; 3]> {
+        dominant(
+            self.histogram
+                .shades
+                .iter()
+                .map(|((_, [rgb @ .., _]), flat_count)| (*rgb, *flat_count)),
+        )
+    }
+}
+
+fn sum_by_value(counts: impl Iterator<Item = (u16, usize)>) -> BTreeMap<u16, usize> {
+    let mut sums = BTreeMap::new();
+    for (value, count) in counts {
+        *sums.entry(value).or_default() += count;
+    }
+    sums
+}
+
+/// The grey values of flat areas, in ascending order.
+pub(crate) fn dominant_levels(counts: &BTreeMap<u16, usize>) -> Vec<u16> {
+    let greys = counts
+        .iter()
+        .map(|(value, flat_count)| ([(*value).min(WHITE) as u8; 3], *flat_count));
+    let mut levels = Vec::from_iter(
+        dominant(greys)
+            .into_iter()
+            .map(|[grey, ..]| u16::from(grey)),
+    );
+    levels.sort_unstable();
+    levels
+}
+
+/// The colours of flat areas, most frequent first, omitting any that is close to a more frequent
+/// one.
+fn dominant(colours: impl Iterator<Item = ([u8; 3], usize)>) -> Vec<[u8; 3]> {
+    let mut colours = Vec::from_iter(colours.filter(|(_, flat_count)| *flat_count > 0));
+    colours.sort_by_key(|(_, flat_count)| Reverse(*flat_count));
+    // Straight blurred edges also form runs, but far fewer than the areas that they bound.
+    let min_count = colours
+        .iter()
+        .skip(1)
+        .map(|(_, flat_count)| flat_count)
+        .sum::<usize>()
+        / 50;
+    let mut selected: Vec<[u8; 3]> = Vec::new();
+    for (colour, flat_count) in colours {
+        if flat_count >= min_count
+            && selected
+                .iter()
+                .all(|other| colour_distance(*other, colour) > SAME_COLOUR_DISTANCE)
+        {
+            selected.push(colour);
+        }
+    }
+    selected
+}
+
+/// Pascal VOC's palette: the index's bits go to red, green and blue in turn, filling each from its
+/// highest bit.
+pub(crate) fn voc_colour(index: u8) -> [u8; 3] {
+    let bit = |channel: u32, position: u32| {
+        (u32::from(index) >> (3 * position + channel) & 1) << (7 - position)
+    };
+    [0, 1, 2].map(|channel| (0..3).map(|position| bit(channel, position)).sum::<u32>() as u8)
+}

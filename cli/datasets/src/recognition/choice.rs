@@ -1,0 +1,357 @@
+//! The last step of layout recognition: picks one interpretation of a dataset, or explains why none
+//! can be picked.
+
+use std::path::{Path, PathBuf};
+
+use convoy_common::spec::DataLayout;
+use convoy_data::ImagesError;
+use convoy_data::files::archive::normalised;
+use convoy_data::images::error::format_names;
+use convoy_data::images::folders::{LABEL_EXTENSIONS, has_extension};
+use convoy_data::images::layouts::{takes_only_classes, yolo};
+use convoy_data::images::lookup::{file_name, fold_name, parent};
+use convoy_data::images::{sheet, unsupported};
+
+use super::RecognitionError;
+use super::interpretations::{self, Interpretation};
+use crate::names::{is_documentation, is_label_file_name, quote_path};
+use crate::part::{DatasetPart, LabelKind, TaskFit};
+use crate::sampling::sample_evenly;
+use crate::survey::Survey;
+
+/// Starts the last clause of an "other task" error. That clause is kept as a note if recognition
+/// switches to the other task.
+pub(super) const CLASS_FOLDERS_HINT: &str = "to take the folders as classes instead";
+
+pub(super) enum ChoiceError {
+    /// No labels were found. The caller may retry in the parent folder.
+    NotFound(String),
+    Fatal(String),
+    /// The labels are for another task.
+    OtherTask(String, LabelKind),
+    Unreadable(ImagesError),
+}
+
+impl ChoiceError {
+    /// `path` is the path that the user gave.
+    pub(super) fn into_error(self, path: &Path) -> RecognitionError {
+        let (reason, other) = match self {
+            Self::NotFound(reason) | Self::Fatal(reason) => (reason, None),
+            Self::OtherTask(reason, labels) => (reason, Some(labels)),
+            Self::Unreadable(error) => return error.into(),
+        };
+        let path = path.to_path_buf();
+        RecognitionError::Unrecognised {
+            path,
+            reason,
+            other,
+        }
+    }
+}
+
+pub(super) fn choose(
+    survey: &Survey<'_>,
+    parts: Vec<DatasetPart>,
+) -> Result<Interpretation, ChoiceError> {
+    let unusable = unusable_reason(survey, &parts);
+    let candidates = Vec::from_iter(
+        interpretations::from_parts(survey, parts)
+            .into_iter()
+            .filter_map(|candidate| restrict_to_named_path(survey, candidate)),
+    );
+    let chosen = Vec::from_iter(
+        candidates
+            .iter()
+            .filter(|interpretation| matches_choices(survey, interpretation)),
+    );
+    let best = interpretations::best(&chosen);
+    let choices = survey.choices;
+    let has_user_choice = choices.layout.is_some() || choices.labels.is_some();
+    if let Some(error) = label_file_error(survey, has_user_choice, best.is_empty()) {
+        return Err(ChoiceError::Unreadable(error));
+    }
+    let other = chosen
+        .iter()
+        .filter(|candidate| matches!(candidate.train.fit, TaskFit::OtherTask(_)))
+        .max_by_key(|candidate| candidate.samples());
+    match (&best[..], other) {
+        ([candidate], Some(other))
+            if candidate.train.layout == DataLayout::ClassFolders
+                && labels_majority(other, candidate) =>
+        {
+            let classes = format_names(&Vec::from_iter(candidate.train.classes.iter().cloned()));
+            let folders = format!("; {CLASS_FOLDERS_HINT} ({classes}), add --layout class_folders");
+            let are_several = candidate.train.classes.len() > 1;
+            Err(other_task_error(
+                survey,
+                other,
+                if are_several { &folders } else { "" },
+            ))
+        }
+        ([candidate], _) => {
+            if candidate.train.layout == DataLayout::ClassFolders
+                && !has_user_choice
+                && !choices.is_exact
+            {
+                check_label_files(survey, candidate, &candidates)?;
+            }
+            Ok(exclude_masks((*candidate).clone(), &candidates))
+        }
+        ([first, ..], _) if choices.is_exact && !survey.task.is_classifier => {
+            Ok(pick_with_note(&best, first))
+        }
+        ([], Some(other)) => Err(other_task_error(survey, other, "")),
+        ([], None) if has_user_choice && !candidates.is_empty() => {
+            Err(flags_mismatch_error(&candidates))
+        }
+        ([], None) => Err(ChoiceError::NotFound(
+            unusable.unwrap_or_else(|| not_found_message(survey)),
+        )),
+        (several, _) => Err(ChoiceError::Fatal(format!(
+            "it can be read in {} ways; choose one with `convoy new`:{}",
+            several.len(),
+            interpretations::format_options(survey, several)
+        ))),
+    }
+}
+
+/// Picks one of several equally good interpretations, preferably one with a folder of labels.
+fn pick_with_note(best: &[&Interpretation], first: &Interpretation) -> Interpretation {
+    let paired = best
+        .iter()
+        .copied()
+        .find(|candidate| candidate.train.labels.is_some());
+    let mut interpretation = paired.unwrap_or(first).clone();
+    let note = format!(
+        "of several readings this one is taken: {}; a job spec in --data says which",
+        interpretation.train.evidence
+    );
+    interpretation.train.notes.push(note);
+    interpretation
+}
+
+fn flags_mismatch_error(candidates: &[Interpretation]) -> ChoiceError {
+    let describe = |candidate: &Interpretation| {
+        format!(
+            "{} ({})",
+            candidate.train.layout.name(),
+            candidate.train.evidence
+        )
+    };
+    ChoiceError::Fatal(format!(
+        "no labels that the network takes were found as the flags say; found: {}",
+        Vec::from_iter(candidates.iter().take(4).map(describe)).join("; ")
+    ))
+}
+
+/// Rejects class folders if at least half of the images have label files and those do not match the
+/// folder names. The folders may then be dates or cameras.
+fn check_label_files(
+    survey: &Survey<'_>,
+    folders: &Interpretation,
+    candidates: &[Interpretation],
+) -> Result<(), ChoiceError> {
+    /// Label files whose content is compared with their folder's name.
+    const MAX_FILES_SAMPLED: usize = 16;
+    let belongs_to_image = |file: &&PathBuf| {
+        has_extension(file, &LABEL_EXTENSIONS)
+            && !survey
+                .index()
+                .matches(&file.with_extension("").to_string_lossy())
+                .is_empty()
+    };
+    let labels = Vec::from_iter(survey.other_files.iter().filter(belongs_to_image));
+    let names_its_folder = |file: &&PathBuf| {
+        let text = sheet::read_text(survey.files, &survey.root.join(file));
+        text.is_ok_and(|text| fold_name(text.trim()) == fold_name(&file_name(parent(file))))
+    };
+    if 2 * labels.len() < folders.samples()
+        || sample_evenly(&labels, MAX_FILES_SAMPLED).all(names_its_folder)
+    {
+        return Ok(());
+    }
+    let hint = match candidates
+        .iter()
+        .any(|candidate| candidate.train.fit == TaskFit::LastResort)
+    {
+        true => "add --layout paired_files",
+        false => "list them in a metadata.csv with the columns file_name and label",
+    };
+    Err(ChoiceError::Fatal(format!(
+        "{} files such as {} are named after its images and may hold their labels; to use those, {hint}; to take the folders as classes ({}), add --layout class_folders",
+        labels.len(),
+        quote_path(labels[0]),
+        format_names(&Vec::from_iter(folders.train.classes.iter().cloned()))
+    )))
+}
+
+/// Whether `other` labels at least half of the images in `folders`, whose count includes mask
+/// files.
+fn labels_majority(other: &Interpretation, folders: &Interpretation) -> bool {
+    2 * other.samples() * (1 + usize::from(!other.train.masks.is_empty())) >= folders.samples()
+}
+
+/// The error of an unreadable file that probably holds the labels.
+fn label_file_error(
+    survey: &Survey<'_>,
+    has_user_choice: bool,
+    has_no_candidate: bool,
+) -> Option<ImagesError> {
+    let is_likely_labels =
+        |file: &Path| has_no_candidate || is_label_file_name(file) || yolo::is_config(file);
+    let is_fatal = |(file, _): &(PathBuf, ImagesError)| match &survey.named_path {
+        Some(named_path) => named_path == file,
+        None => !has_user_choice && !has_extension(file, &["txt"]) && is_likely_labels(file),
+    };
+    let mut errors = survey.errors.take().into_iter();
+    errors.find(is_fatal).map(|(_, error)| error)
+}
+
+/// Prevents masks stored in class folders from being read as images.
+fn exclude_masks(
+    mut interpretation: Interpretation,
+    candidates: &[Interpretation],
+) -> Interpretation {
+    let masks = candidates
+        .iter()
+        .map(|candidate| &candidate.train)
+        .find(|part| !part.masks.is_empty() && part.layout == DataLayout::PairedFiles);
+    let Some(masks) = masks.filter(|_| interpretation.train.layout == DataLayout::ClassFolders)
+    else {
+        return interpretation;
+    };
+    let folder = file_name(&masks.path).into_owned();
+    let is_in_classes = masks.labels.as_ref() != Some(&masks.path)
+        && masks.path.iter().count() > interpretation.train.path.iter().count() + 1;
+    for part in [&mut interpretation.train]
+        .into_iter()
+        .chain(&mut interpretation.held_out)
+    {
+        part.labels_spec
+            .label_name
+            .clone_from(&masks.labels_spec.label_name);
+        part.subset = part.subset.take().or(is_in_classes.then(|| folder.clone()));
+    }
+    interpretation
+}
+
+/// Why the likeliest table or annotation file is unusable.
+fn unusable_reason(survey: &Survey<'_>, parts: &[DatasetPart]) -> Option<String> {
+    let unusable = parts.iter().filter_map(|part| {
+        let TaskFit::Unusable(reason) = &part.fit else {
+            return None;
+        };
+        let is_named = survey.named_path.as_ref() == Some(&part.path);
+        Some((
+            is_named,
+            is_label_file_name(&part.path),
+            part.samples,
+            reason,
+        ))
+    });
+    unusable.max().map(|(.., reason)| reason.clone())
+}
+
+/// Narrows the interpretation to the path that the user gave. Returns `None` if it does not use
+/// that path.
+fn restrict_to_named_path(
+    survey: &Survey<'_>,
+    interpretation: Interpretation,
+) -> Option<Interpretation> {
+    let Some(named_path) = &survey.named_path else {
+        return Some(interpretation);
+    };
+    let is_named = |part: &&DatasetPart| {
+        part.path == *named_path || (part.images.is_none() && part.path.starts_with(named_path))
+    };
+    let named_parts = Vec::from_iter(interpretation.parts().filter(is_named));
+    let keeps_all_splits =
+        named_parts.len() > 1 || (is_named(&&interpretation.train) && !survey.choices.is_exact);
+    let train = (*named_parts.first()?).clone();
+    Some(if keeps_all_splits {
+        interpretation
+    } else {
+        Interpretation {
+            train,
+            held_out: Vec::new(),
+        }
+    })
+}
+
+fn matches_choices(survey: &Survey<'_>, interpretation: &Interpretation) -> bool {
+    let (choices, source) = (survey.choices, interpretation.train.label_source());
+
+    let is_source = |labels: &PathBuf| {
+        let sources = [&source].into_iter().chain(&interpretation.train.labels);
+        sources
+            .flat_map(|source_path| [source_path.clone(), survey.root.join(source_path)])
+            .any(|source_path| normalised(&source_path) == normalised(labels))
+    };
+    choices
+        .layout
+        .is_none_or(|layout| layout == interpretation.train.layout)
+        && choices.labels.as_ref().is_none_or(is_source)
+        && (choices.columns.is_empty()
+            || matches!(
+                interpretation.train.layout,
+                DataLayout::Table | DataLayout::Parquet
+            ))
+}
+
+/// `alternative` is appended to the message.
+fn other_task_error(
+    survey: &Survey<'_>,
+    interpretation: &Interpretation,
+    alternative: &str,
+) -> ChoiceError {
+    let TaskFit::OtherTask(labels) = interpretation.train.fit else {
+        unreachable!("only such readings are of another task");
+    };
+    let mismatch = match survey.task.is_classifier {
+        true => "and the network learns one class for each image".to_owned(),
+        false => {
+            let fields = Vec::from_iter(survey.task.fields().map(|field| field.name.clone()));
+            format!(
+                "which don't give what the network takes ({})",
+                format_names(&fields)
+            )
+        }
+    };
+    let reason = format!(
+        "it has {} ({}), {mismatch}; `convoy new` takes a network for them as --network, or a built-in one with --task {}{alternative}",
+        labels.describe(),
+        interpretation.train.evidence,
+        labels.task()
+    );
+    ChoiceError::OtherTask(reason, labels)
+}
+
+fn not_found_message(survey: &Survey<'_>) -> String {
+    let Some(first) = survey.images.first() else {
+        let default_message = "there are no images in it (JPEG, PNG, WebP, BMP, TIFF or GIF)";
+        return unsupported::describe(&survey.other_files).unwrap_or(default_message.to_owned());
+    };
+    let hint = match takes_only_classes(survey.task) {
+        true => {
+            "put those of each class into a folder named after it, or write a metadata.csv with the columns file_name and label"
+        }
+        false => "docs/reference/data.md shows the layouts that are read",
+    };
+    let may_be_labels = |file: &&PathBuf| {
+        !is_documentation(file)
+            && (has_extension(file, &LABEL_EXTENSIONS) || file.extension().is_none())
+    };
+    let unknown_file = survey
+        .other_files
+        .iter()
+        .filter(may_be_labels)
+        .min_by_key(|file| !is_label_file_name(file));
+    let unknown_file =
+        unknown_file.map(|file| format!(", and {} has no known format", quote_path(file)));
+    format!(
+        "no labels were found for its {} images, such as {}{}; {hint}",
+        survey.images.len(),
+        quote_path(first),
+        unknown_file.unwrap_or_default()
+    )
+}
