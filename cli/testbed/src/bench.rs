@@ -47,7 +47,7 @@ fn find_bench_program() -> anyhow::Result<PathBuf> {
     sibling_binary("convoy-bench").map_err(|error| match error {
         SiblingError::NotFound { path, .. } => anyhow!(
             "this benchmark needs {}, which does not exist or can't be executed: install Convoy \
-             again, or in a source tree run `cargo build --release -p convoy-bench`",
+             again, or in a source tree run `cargo xtask build`",
             path.display()
         ),
         SiblingError::UnknownCurrentExe { .. } => error.into(),
@@ -130,7 +130,7 @@ mod tests {
     fn missing_bench_program_is_reported_with_the_command_that_builds_it() {
         // No program is installed beside a test binary.
         let error = find_bench_program().unwrap_err().to_string();
-        let hint = "`cargo build --release -p convoy-bench`";
+        let hint = "`cargo xtask build`";
         assert!(error.contains(hint), "{error}");
     }
 }

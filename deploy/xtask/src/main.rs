@@ -46,6 +46,8 @@ enum Command {
     Setup(CommonOptions),
     /// Set up, build, and train the example job on two workers.
     Quickstart(CommonOptions),
+    /// Build all programs into target/release, optimised for clusters and benchmarks too.
+    Build(CommonOptions),
     /// Set up and run every check and test.
     Test {
         /// Add the slow steps. With names, run only those steps.
@@ -102,7 +104,7 @@ struct CommonOptions {
 impl Command {
     fn common(&self) -> &CommonOptions {
         match self {
-            Self::Setup(common) | Self::Quickstart(common) => common,
+            Self::Setup(common) | Self::Quickstart(common) | Self::Build(common) => common,
             Self::Test { common, .. }
             | Self::Lint { common, .. }
             | Self::Dist { common, .. }
@@ -116,6 +118,7 @@ impl Command {
         match self {
             Self::Setup(_) => setup::install_all(workspace, custom_libtorch.as_deref(), steps),
             Self::Quickstart(_) => quickstart::run(workspace, custom_libtorch.as_deref(), steps),
+            Self::Build(_) => quickstart::build_all(workspace, custom_libtorch.as_deref(), steps),
             Self::Test { long, .. } => test_run::run(
                 workspace,
                 custom_libtorch.as_deref(),

@@ -1,4 +1,5 @@
 //! `cargo xtask quickstart`: sets up a fresh clone, builds the programs and trains the demo job.
+//! Also `cargo xtask build`, which builds all programs for clusters and benchmarks.
 
 use std::fs;
 use std::path::Path;
@@ -18,6 +19,9 @@ use crate::workspace::{BENCH_PROGRAM, PROGRAMS, Workspace};
 /// The exit codes of `convoy run` after SIGHUP, SIGINT and SIGTERM.
 const INTERRUPTED_EXIT_CODES: [u8; 3] = [129, 130, 143];
 
+/// Cargo settings that shorten the build by optimising only what training and loading need.
+const PROFILE_OVERRIDES: &str = "deploy/xtask/quickstart.toml";
+
 /// Runs the quickstart. The training's exit code becomes this process's exit code.
 pub(crate) fn run(
     workspace: &Workspace,
@@ -28,11 +32,8 @@ pub(crate) fn run(
     let mut programs = PROGRAMS.to_vec();
     programs.retain(|program| *program != BENCH_PROGRAM);
     let mut build = build_command(workspace, "release", &programs);
-    steps.run(
-        "build",
-        "the programs, optimised; takes some minutes the first time",
-        || commands::run(&mut build, "the build").map(|()| StepOutcome::Done),
-    )?;
+    build.args(["--config", PROFILE_OVERRIDES]);
+    run_build(&mut build, steps)?;
     let mut convoy = Command::new(workspace.target.join("release/convoy"));
     convoy
         .args([
@@ -45,6 +46,24 @@ pub(crate) fn run(
     steps.run("training", &description, || {
         train(&mut convoy, &description)
     })
+}
+
+/// Builds every program in the profile `release`.
+pub(crate) fn build_all(
+    workspace: &Workspace,
+    custom_libtorch: Option<&Path>,
+    steps: &mut Steps,
+) -> Result<()> {
+    setup::install_build_dependencies(workspace, custom_libtorch, steps)?;
+    run_build(&mut build_command(workspace, "release", &PROGRAMS), steps)
+}
+
+fn run_build(build: &mut Command, steps: &mut Steps) -> Result<()> {
+    steps.run(
+        "build",
+        "the programs, into target/release; takes some minutes the first time",
+        || commands::run(build, "the build").map(|()| StepOutcome::Done),
+    )
 }
 
 /// Builds only `programs`: a workspace build would enable test-only features in them.
