@@ -83,17 +83,18 @@ pub fn pending_actions(cluster: &Cluster, worker: &WorkerRef) -> Vec<WorkerActio
     }
     let mut actions = Vec::new();
     let is_member = |members: &[Member]| members.iter().any(|member| member.worker == *worker);
-    let newest = job.newest_generation();
-    let newest = newest.filter(|newest| is_member(&newest.members));
-    if let Some(newest) = newest {
+    let current = job.newest_generation();
+    let current = current.filter(|generation| is_member(&generation.members));
+    if let Some(current) = current {
         actions.push(WorkerAction::Go {
-            attempt: newest.attempt,
-            generation: newest.number,
+            attempt: current.attempt,
+            generation: current.number,
         });
     }
-    // Workers that are leaving must also learn when the others switch.
+    // Current members that are not in the planned generation get this too, so that they know when
+    // the others switch.
     if let Some(planned) = &job.planned
-        && (newest.is_some() || is_member(&planned.members))
+        && (current.is_some() || is_member(&planned.members))
     {
         actions.push(WorkerAction::Go {
             attempt: planned.attempt,

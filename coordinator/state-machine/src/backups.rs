@@ -32,8 +32,9 @@ pub struct Shortfall<'a> {
     blocks_job: bool,
 }
 
-/// The holders that are neither lost nor draining and have the manifest. A holder whose worker is
-/// about to write the manifest also counts, unless another holder is lost or draining.
+/// The holders whose copy can be relied on: their node is neither lost nor draining, and the copy
+/// has its manifest. A copy whose manifest a worker is about to write counts too, but only while
+/// all holders are in service.
 pub fn healthy_holders<'a>(
     cluster: &'a Cluster,
     job: &'a Job,
@@ -71,10 +72,16 @@ pub fn shortfalls<'a>(cluster: &'a Cluster, job: &'a Job) -> Vec<Shortfall<'a>> 
     all.filter(Shortfall::needs_copy).collect()
 }
 
-/// Puts the most urgent of a job's shortfalls first.
+/// Sorts a job's shortfalls, most urgent first:
+///
+/// 1. the checkpoint that the job is waiting to restore;
+/// 2. those with fewer copies;
+/// 3. those that will outlive the next checkpoint, in case copying can't keep up.
 pub fn sort_by_urgency(job: &Job, shortfalls: &mut [Shortfall<'_>]) {
-    if let Some(rule) = job.spec.retention().filter(|_| shortfalls.len() > 1) {
-        // If copying can't keep up, checkpoints that will soon be deleted come last.
+    if shortfalls.len() > 1
+        && let Some(rule) = job.spec.retention()
+    {
+        // Retaining only the newest checkpoint reveals which ones will soon be deleted.
         let rule = Retention { last: 1, ..rule };
         let expiring = expired_checkpoints(&job.checkpoints, &job.evaluations, rule, []);
         shortfalls.sort_by_key(|shortfall| {
@@ -89,12 +96,13 @@ pub fn sort_by_urgency(job: &Job, shortfalls: &mut [Shortfall<'_>]) {
 
 impl<'a> Shortfall<'a> {
     fn needs_copy(&self) -> bool {
-        // Two nodes that share a folder have only one copy, so try a third. If it shares the folder
-        // too, assume a file server that is responsible for durability.
-        let may_be_single = self.copies == COPIES && self.holders().any(|holder| holder.is_shared);
+        // If the two holders share a folder, there is really only one copy, so try a third node. If
+        // that shares the folder too, assume that it is on a durable file server and stop.
+        let may_be_one_copy =
+            self.copies == COPIES && self.holders().any(|holder| holder.is_shared);
         self.copies < COPIES
             || self.blocks_job
-            || (may_be_single && self.candidates().next().is_some())
+            || (may_be_one_copy && self.candidates().next().is_some())
     }
 
     /// See [`healthy_holders`].
@@ -127,14 +135,13 @@ impl<'a> Shortfall<'a> {
             let workers = free.unwrap_or(0) / job.spec.slots_per_worker() as usize;
             (id, (busy.contains(id), workers, node.accepts_workers()))
         });
-        // With enough copies, another one only helps on a node where a worker can run.
-        let is_only_for_workers = self.blocks_job && self.copies >= COPIES;
+        // If there are enough copies and the job only needs one that it can restore from, the node
+        // must be able to run a worker.
+        let must_fit_worker = self.blocks_job && self.copies >= COPIES;
         // Without a source, the nodes can only look for the checkpoint in a shared folder.
         let is_search = is_idle(job) && self.sources().next().is_none();
         ranked
-            .filter(move |(_, (is_busy, workers, _))| {
-                !is_only_for_workers || *is_busy || *workers > 0
-            })
+            .filter(move |(_, (is_busy, workers, _))| !must_fit_worker || *is_busy || *workers > 0)
             .take(if is_search {
                 MAX_SEARCHING_NODES
             } else {

@@ -91,11 +91,11 @@ impl Evidence {
     /// Adds a cause unless one of the same kind exists for the same worker or node. Returns whether
     /// it was added.
     pub fn record(&mut self, cause: Cause, now: MonotonicTime) -> bool {
-        let existing = self
+        let is_duplicate = self
             .causes
             .iter()
             .any(|(_, existing)| existing.same_subject(&cause));
-        let is_new = !existing && self.causes.len() < MAX_EVIDENCE;
+        let is_new = !is_duplicate && self.causes.len() < MAX_EVIDENCE;
         if is_new {
             self.causes.push((now, cause));
         }
@@ -195,6 +195,7 @@ impl Evidence {
         ))
     }
 
+    /// The cause that explains the failure best. The earliest wins a tie.
     fn best(&self) -> Option<(CauseRank, MonotonicTime, &Cause)> {
         let ranked = self
             .causes
@@ -204,10 +205,10 @@ impl Evidence {
     }
 
     fn rank(&self, cause: &Cause) -> CauseRank {
-        let after_break = |subject: &WorkerId, base_rank: CauseRank| {
-            let earlier = self.causes.iter().take_while(|(_, other)| other != cause);
-            let mut broken = earlier.filter(|(_, other)| other.is_break_of(*subject));
-            if broken.next().is_some() {
+        // A worker that fails after it reported a broken collective is probably only a victim.
+        let demote_after_break = |subject: &WorkerId, base_rank: CauseRank| {
+            let mut earlier = self.causes.iter().take_while(|(_, other)| other != cause);
+            if earlier.any(|(_, other)| other.is_break_of(*subject)) {
                 CauseRank::Consequence
             } else {
                 base_rank
@@ -215,8 +216,8 @@ impl Evidence {
         };
         match cause {
             Cause::CoordinatorDecision(_) | Cause::Unusable { .. } => CauseRank::Explicit,
-            Cause::Failed { worker, .. } => after_break(worker, CauseRank::Explicit),
-            Cause::Ended { worker, .. } => after_break(worker, CauseRank::Exit),
+            Cause::Failed { worker, .. } => demote_after_break(worker, CauseRank::Explicit),
+            Cause::Ended { worker, .. } => demote_after_break(worker, CauseRank::Exit),
             Cause::NodeLost { .. } => CauseRank::Exit,
             Cause::Silent { .. } => CauseRank::Silence,
             Cause::Broken { .. } | Cause::Detached { .. } => CauseRank::Symptom,
@@ -310,6 +311,7 @@ fn describe_exit(job: &Job, worker: WorkerId, exit_report: &ExitReport) -> Strin
         cause: _,
     } = exit_report;
     let label = worker_label(job, worker);
+    // No verb for a process that never started (pid 0), or if the description has its own.
     let verb = if *pid == 0 || description.starts_with("ended") {
         ""
     } else {

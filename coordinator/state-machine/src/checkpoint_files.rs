@@ -1,4 +1,6 @@
-//! Decides which worker writes checkpoint manifests and deletes released checkpoints.
+//! Decides which worker writes checkpoint manifests and deletes *released* checkpoints (those that
+//! are no longer retained). A checkpoint's *holders* are the nodes with a local copy; it has none
+//! if it is in a folder that all nodes share.
 //!
 //! For a shared folder it is the live worker of lowest rank among [`Job::last_members`]. For
 //! node-local folders the same rule applies on each node that has a copy.
@@ -32,8 +34,8 @@ impl Job {
         };
         let is_first_in_job = self.live_last_members().next() == Some(worker);
         let is_first_on_node = self.first_member_on(node) == Some(worker);
-        // Whether this worker acts on a checkpoint: on a shared one if it is first in the job,
-        // otherwise if it acts for its node and the copy there is not done yet.
+        // The first worker of the job handles checkpoints in a shared folder. A local copy is
+        // handled by the worker that acts for its node, until `is_done`.
         let is_responsible = |checkpoint: &Checkpoint,
                               acts_for_node: bool,
                               is_done: fn(&Holder) -> bool| {
@@ -63,9 +65,9 @@ impl Job {
         unwritten.chain(released).collect()
     }
 
-    /// Whether this non-member writes the node's manifests because all live members are on other
-    /// nodes; a fully trained job admits no new members. False if no member is live: the job then
-    /// rolls back, and must not gain checkpoints meanwhile.
+    /// Whether `worker` writes its node's manifests although it is not a member. That is needed if
+    /// all live members are on other nodes, because a fully trained job admits no new members.
+    /// Without any live member the job is about to roll back, so nobody may complete a checkpoint.
     fn is_substitute_writer(&self, worker: &WorkerRef, node: &NodeId) -> bool {
         let first = self
             .live_workers()
@@ -154,8 +156,8 @@ impl Checkpoint {
         self.holders.is_empty() || self.holder(node).is_some()
     }
 
-    /// A copy with all manifest flags cleared. The action then stays equal while other holders
-    /// finish, and is not sent twice.
+    /// A clone with all manifest flags cleared. The action that contains it then doesn't change
+    /// when other holders finish, so it is not sent twice.
     fn for_manifest(&self) -> Self {
         let mut checkpoint = self.clone();
         checkpoint.manifest_written = false;
@@ -165,7 +167,7 @@ impl Checkpoint {
         checkpoint
     }
 
-    /// A copy without holders, for the same reason as [`Self::for_manifest`].
+    /// A clone without holders, for the same reason as [`Self::for_manifest`].
     fn for_deletion(&self) -> Self {
         Self {
             holders: Vec::new(),

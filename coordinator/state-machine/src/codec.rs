@@ -70,7 +70,7 @@ pub enum CodecError {
         subject: &'static str,
         source: rmp_serde::decode::Error,
     },
-    #[error("something follows {subject} that does not belong to it: it is damaged")]
+    #[error("{subject} is followed by unexpected bytes: it is damaged")]
     TrailingBytes { subject: &'static str },
     /// Serialization failed, which is a bug.
     #[error("{subject} can't be encoded: {source}")]

@@ -124,11 +124,11 @@ impl Curve {
             count += 1;
             count % 2 == 1
         });
-        let steps = match self.points.as_slice() {
+        let mean_gap = match self.points.as_slice() {
             [first, .., last] => (last.step.0 - first.step.0) / (self.points.len() as u64 - 1),
             [] | [_] => 0,
         };
-        self.min_gap = (2 * self.min_gap).max(steps);
+        self.min_gap = (2 * self.min_gap).max(mean_gap);
     }
 }
 

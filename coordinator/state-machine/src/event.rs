@@ -314,9 +314,9 @@ impl EventLog {
     /// freeze time.
     pub(crate) fn advance_clock(&mut self, unix_ms: Option<u64>) -> u64 {
         let unix_ms = unix_ms.unwrap_or(self.latest_unix_ms);
-        let is_behind =
-            (1..=MAX_CLOCK_SKEW_MS).contains(&self.latest_unix_ms.saturating_sub(unix_ms));
-        if !is_behind {
+        let behind_ms = self.latest_unix_ms.saturating_sub(unix_ms);
+        let is_small_skew = behind_ms > 0 && behind_ms <= MAX_CLOCK_SKEW_MS;
+        if !is_small_skew {
             self.latest_unix_ms = unix_ms;
         }
         self.latest_unix_ms

@@ -18,8 +18,8 @@ impl Job {
             self.last_rollback(),
         ) {
             (None, Some(rollback)) => {
-                // Estimate the samples that survived the rollback; steps differ by at most one
-                // sample.
+                // The report predates the last rollback, so scale its sample count to the step that
+                // the job went back to. All steps have almost the same number of samples.
                 let steps = progress.position.step.0.max(1);
                 progress.samples / steps * rollback.start.0.min(steps)
             }
@@ -43,7 +43,8 @@ impl Job {
             return self.time_before;
         }
         let mut before = concat_accounts(self.time_before, self.recorded_account())?;
-        // Shift the start by the length of the pause, so that the pause is not counted in the gap.
+        // The time between two accounts counts as waiting. Shift the start by the length of any
+        // pause, so that the pause is left out.
         before.began_unix_ms = before.began_unix_ms.saturating_add(self.pending_idle_ms);
         Some(before)
     }

@@ -39,15 +39,16 @@ impl Job {
         if moves.is_empty() {
             return None;
         }
+        // Two generations ran on the same kind if equally many moves precede them.
         let moves_before = |number| moves.partition_point(|first| *first <= number);
         let history = self.history().map(|part| part.generation);
         let mut history: Vec<_> = history
             .filter(|generation| generation.restored.is_none())
             .collect();
         history.reverse();
-        let first = moves_before(history.first()?.number);
+        let initial_moves = moves_before(history.first()?.number);
         let mut later = history.into_iter();
-        let moved = later.find(|generation| moves_before(generation.number) != first)?;
+        let moved = later.find(|generation| moves_before(generation.number) != initial_moves)?;
         Some(moved.start)
     }
 
@@ -84,7 +85,7 @@ pub struct HardwareSearch<'a> {
     /// Even if all nodes that were not tried yet are of its own kind, they are too few.
     is_exhausted: bool,
     /// A node is being tried, or is about to be.
-    is_trying: bool,
+    is_trying_a_node: bool,
 }
 
 impl<'a> HardwareSearch<'a> {
@@ -106,20 +107,23 @@ impl<'a> HardwareSearch<'a> {
         let excluded = job.excluded_nodes.iter();
         let excluded =
             excluded.filter_map(|excluded| Some((&excluded.node, excluded.numerics.as_ref()?)));
-        let slots = |id: &NodeId| {
+        // Slots are counted in workers, each of which may take several.
+        let slots_on = |id: &NodeId| {
             let node = cluster
                 .node(id)
                 .filter(|node| node.accepts_workers() && job.request.matches(&node.offer.labels));
             node.map_or(0, Node::usable_slots) / job.spec.slots_per_worker()
         };
-        // Later entries are more recent and override earlier ones.
+        // The kind of every usable node that was tried. More recent sources override earlier ones.
         let known = job.known_nodes().map(|node| (node, own_kind));
         let mut kinds: BTreeMap<&NodeId, &NumericsClass> = BTreeMap::new();
         kinds.extend(known.chain(reported.iter().copied()).chain(excluded));
-        kinds.retain(|id, _| !job.is_faulty_node(id) && slots(id) > 0);
+        kinds.retain(|id, _| !job.is_faulty_node(id) && slots_on(id) > 0);
         let slots_of = |kind: &NumericsClass| {
             let nodes = kinds.iter().filter(|(_, known)| known.matches(kind));
-            nodes.map(|(id, _)| slots(id)).fold(0, u32::saturating_add)
+            nodes
+                .map(|(id, _)| slots_on(id))
+                .fold(0, u32::saturating_add)
         };
         // Nodes of the job's kind are useless until its checkpoint can be copied to them.
         let holder_kinds = foreign_holder_kinds(cluster, job);
@@ -142,6 +146,7 @@ impl<'a> HardwareSearch<'a> {
                     .any(|holder_kind| holder_kind.matches(kind));
             has_state && slots_of(kind) >= min_members
         });
+        // Of the kinds that have the state and enough slots, prefer GPUs, then more slots.
         let other_kind = others.max_by_key(|(_, kind)| (kind.is_on_gpu(), slots_of(kind)));
         // Beyond this limit old exclusions are dropped, so the search would never end.
         let has_tried_enough = job.excluded_nodes.len() >= MAX_EXCLUDED_NODES;
@@ -150,20 +155,26 @@ impl<'a> HardwareSearch<'a> {
             own_kind,
             other_kind: other_kind.filter(|_| is_checkpoint_reachable(cluster, job)),
             is_exhausted: max_own_slots < min_members || has_tried_enough,
-            is_trying: !has_tried_enough
+            is_trying_a_node: !has_tried_enough
                 && other_kind.is_some()
-                && is_trying(cluster, job, reported.len()),
+                && is_trying_a_node(cluster, job, reported.len()),
         })
     }
 
-    /// The kind to move to now. `has_waited`: the job has lacked its own kind for long enough.
+    /// The kind to move to now, if any. `has_waited`: the job has lacked its own kind for long
+    /// enough.
+    ///
+    /// A job moves once it has waited and the search for its own kind is over, but never from GPUs
+    /// to CPUs. If a user requested the move, it may go to CPUs, and it doesn't wait if the untried
+    /// nodes can't suffice.
     #[must_use]
     pub fn destination(&self, has_waited: bool) -> Option<&'a NumericsClass> {
-        let (_, other_kind) = self
-            .other_kind
-            .filter(|_| !self.job.spec.needs_same_hardware())?;
+        if self.job.spec.needs_same_hardware() {
+            return None;
+        }
+        let (_, other_kind) = self.other_kind?;
         let is_requested = self.job.hardware.is_move_requested;
-        let is_search_done = self.is_exhausted || !self.is_trying;
+        let is_search_done = self.is_exhausted || !self.is_trying_a_node;
         let is_due = match is_requested {
             true => self.is_exhausted || (has_waited && is_search_done),
             false => has_waited && is_search_done && !self.leaves_gpus(other_kind),
@@ -197,7 +208,7 @@ impl<'a> HardwareSearch<'a> {
 }
 
 /// Whether a worker is still loading the job, or a slot is free for a lost worker.
-fn is_trying(cluster: &Cluster, job: &Job, reported: usize) -> bool {
+fn is_trying_a_node(cluster: &Cluster, job: &Job, reported: usize) -> bool {
     let live = job.live_workers().count();
     live > reported || (live < job.size() as usize && has_replacement_slot(cluster, job))
 }

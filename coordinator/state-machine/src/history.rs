@@ -104,8 +104,8 @@ impl Job {
         steps.into_iter().flatten().max().unwrap_or_default()
     }
 
-    /// Counts the evaluation at `index`, which is about to be dropped, in `forgotten_epochs` if its
-    /// sums equal the next epoch's. Auditing the next epoch then covers both.
+    /// Call this before dropping the evaluation at `index`. If its epoch has the same sums as the
+    /// next one, it is counted in `forgotten_epochs`: auditing the next epoch then covers both.
     pub(crate) fn compact_epoch(&mut self, index: usize) {
         let sums = |index: usize| self.evaluations.get(index)?.epoch;
         let (Some(current), Some(next)) = (sums(index), sums(index + 1)) else {
@@ -126,18 +126,18 @@ impl Job {
             return;
         }
         let oldest = self.evaluations.first();
-        let steps = oldest.and_then(|oldest| {
+        let steps_per_epoch = oldest.and_then(|oldest| {
             let epochs = u64::from(oldest.epoch?.epoch.next().0);
             oldest.step.0.checked_div(epochs)
         });
-        if let Some(complete) = steps.and_then(|steps| start.0.checked_div(steps)) {
+        if let Some(complete) = steps_per_epoch.and_then(|steps| start.0.checked_div(steps)) {
             let complete = u32::try_from(complete).unwrap_or(u32::MAX);
             self.forgotten_epochs = self.forgotten_epochs.min(complete);
         }
     }
 
-    /// Merges the skipped steps that workers `listed` with those before the last rollback, which
-    /// workers don't know. Returns only the first ones.
+    /// The earliest skipped steps of the job. Workers only know those since the last rollback
+    /// (`listed`), so the recorded ones from before it are added.
     #[must_use]
     pub fn skipped_steps(&self, listed: &[StepIndex]) -> Vec<StepIndex> {
         let rollback = self.last_rollback().map(|rollback| rollback.start);

@@ -1,4 +1,5 @@
-//! Tracks checkpoint copies that are missing or damaged, or whose node was removed.
+//! Tracks checkpoint copies that are missing or damaged, or whose node was removed. A *holder* is a
+//! node with a copy.
 //!
 //! **Invariant:** a checkpoint leaves [`Job::checkpoints`] when its last copy is lost, but stays in
 //! [`Job::lost_copies`]. The disk may merely be unmounted, and the checkpoint is listed again once
@@ -42,8 +43,10 @@ impl Job {
                 .checkpoints
                 .iter()
                 .any(|retained| retained.key.step == step);
-            let Some(Holder { node, .. }) = checkpoint.holders.first().filter(|_| !is_retained)
-            else {
+            if is_retained {
+                continue;
+            }
+            let Some(Holder { node, .. }) = checkpoint.holders.first() else {
                 continue;
             };
             let cause = format!("with node {node} ({reason})");
@@ -99,8 +102,8 @@ impl Job {
     /// Records a copy, restoring the checkpoint if it was lost. Returns whether anything changed.
     pub(crate) fn add_copy(&mut self, id: (Generation, StepIndex), mut holder: Holder) -> bool {
         let (node, (_, step)) = (holder.node.clone(), id);
-        // An agent reports any copy that it did not just make as shared, so trust an earlier
-        // record.
+        // An agent reports every copy that it finds, rather than makes, as shared. If an earlier
+        // record says that this node's copy is its own, that record wins.
         let lost = self.lost_copies.iter().map(|lost| &lost.checkpoint);
         let mut records = self
             .checkpoints
@@ -123,6 +126,7 @@ impl Job {
                 return false;
             }
             retained.holders.retain(|entry| entry.node != node);
+            // A sole holder has nobody to share with.
             holder.is_shared &= !retained.holders.is_empty();
             retained.holders.push(holder);
             copy_count = retained.holders.len();
@@ -142,7 +146,7 @@ impl Job {
         } else {
             return false;
         }
-        // Records of lost copies stay until they are found again or there are enough others.
+        // Forget this node's loss. Forget the other nodes' losses too once there are enough copies.
         self.lost_copies.retain(|LostCopy { checkpoint, .. }| {
             checkpoint.id() != id || (copy_count < COPIES && checkpoint.holder(&node).is_none())
         });

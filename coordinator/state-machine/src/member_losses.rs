@@ -1,12 +1,15 @@
 //! Detects crash loops: jobs whose workers keep failing while training makes no progress.
 //!
 //! A *member loss* is the crash or eviction of a worker that was training; it has nothing to do
-//! with the training loss. After each one the remaining workers form a new *generation*.
+//! with the training loss. After each one the remaining workers form a new *generation*. A job
+//! fails once too many generations have lost a member. They are counted by these rules:
 //!
-//! - Failures are counted per generation: several workers that fail together count once.
-//! - A generation is not counted if it started at a later step than the previous failed one,
-//!   because the job is then advancing, if only to catch up after a rollback.
-//! - The count is reset by a step that the job never reached before, or by a newer checkpoint.
+//! 1. Several losses in one generation count once.
+//! 2. A generation is not counted if it started at a later step than the last one that lost a
+//!    member: the job is advancing, if only to catch up after a rollback.
+//! 3. The count starts over when the job reaches a new step or saves a newer checkpoint.
+//!
+//! For example, if generations 4, 5 and 6 all start at step 100 and lose a member, the count is 3.
 
 use convoy_common::exit::{ExitCause, MemoryLimit};
 use convoy_common::ids::{Generation, JobId, StepIndex, WorkerRef};
@@ -16,7 +19,7 @@ use crate::job::Job;
 use crate::limits::{MAX_LOSS_DESCRIPTION_BYTES, MAX_MEMBER_LOSSES, MAX_OUT_OF_MEMORY_LOSSES};
 use crate::text::{first_line, truncate_text};
 
-/// The worker failures since a job last made progress.
+/// The member losses since a job last made progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberLosses {
     /// The highest step that the job is known to have reached.
@@ -25,7 +28,8 @@ pub struct MemberLosses {
     pub checkpoint: StepIndex,
     /// The generation that lost a member last.
     pub generation: Generation,
-    /// The start step of that generation, or `checkpoint` if that is later.
+    /// The start step of that generation, or `checkpoint` if that is later. A generation that
+    /// starts after this step has advanced (rule 2).
     pub start: StepIndex,
     /// The number of generations that count towards [`MAX_MEMBER_LOSSES`].
     pub count: u32,
@@ -60,8 +64,8 @@ impl Job {
             format!("worker {id} on node {node}: {description}"),
             MAX_LOSS_DESCRIPTION_BYTES,
         );
-        // Continue the current count, or start a new one after progress.
-        let furthest = self
+        // Rule 3: continue the current count, or start a new one if the job made progress.
+        let previous_furthest = self
             .member_losses
             .as_ref()
             .map(|previous| previous.furthest);
@@ -69,7 +73,7 @@ impl Job {
             .losses_without_progress()
             .cloned()
             .unwrap_or(MemberLosses {
-                furthest: self.reached().max(furthest.unwrap_or_default()),
+                furthest: self.reached().max(previous_furthest.unwrap_or_default()),
                 checkpoint: StepIndex(0),
                 generation,
                 start,
@@ -78,18 +82,21 @@ impl Job {
                 last_out_of_memory: None,
                 last: String::new(),
             });
+        // Rules 1 and 2.
         let has_advanced = start > losses.start;
         let is_new_generation = generation > losses.generation;
         if is_new_generation && !has_advanced {
             losses.count = losses.count.saturating_add(1);
         }
         losses.checkpoint = self.newest_checkpoint_step();
-        (losses.generation, losses.start) = (generation, start.max(losses.checkpoint));
-        // Once a member ran out of memory, further losses in its generation add no information.
+        losses.generation = generation;
+        losses.start = start.max(losses.checkpoint);
+        // Out-of-memory exits have their own count, by the same rules. Such an exit also stays the
+        // reported cause if more members of its generation are lost.
         let out_of_memory_generation = losses.last_out_of_memory.map(|(previous, _)| previous);
         if out_of_memory_generation != Some(generation) {
             losses.last = summary;
-            if let Some(limit) = cause.memory_limit().filter(|_| !has_advanced) {
+            if !has_advanced && let Some(limit) = cause.memory_limit() {
                 losses.out_of_memory = losses.out_of_memory.saturating_add(1);
                 losses.last_out_of_memory = Some((generation, limit));
             }
@@ -151,7 +158,7 @@ fn memory_hint(job: &Job, limit: MemoryLimit) -> String {
         MemoryLimit::Allocation => "free memory on the node, or raise `ulimit -v` and `ulimit -d`",
         MemoryLimit::Gpu => "end other processes on the GPU, or use one with more memory",
     };
-    // A run that never trained leaves nothing to resume.
+    // A job that never trained has nothing to resume.
     let next_step = match job.generations.is_empty() {
         true => "start the job again".to_owned(),
         false => format!("resume job {}", job.id),

@@ -33,7 +33,7 @@ impl NumericsClass {
         self.canary == other.canary
     }
 
-    /// Falls back on the description, in which older workers name an instruction set only for CPUs.
+    /// Older workers don't report this. Their description names an instruction set only on CPUs.
     #[must_use]
     pub fn is_on_gpu(&self) -> bool {
         self.on_gpu

@@ -217,8 +217,8 @@ impl ClassResults {
     pub(crate) fn truncate_to_limits(&mut self) {
         self.classes.truncate(MAX_LISTED_CLASSES);
         for class in &mut self.classes {
-            let other = class.confused.as_mut().map(|(name, _)| name);
-            for name in other.into_iter().chain([&mut class.name]) {
+            let confused_with = class.confused.as_mut().map(|(name, _)| name);
+            for name in confused_with.into_iter().chain([&mut class.name]) {
                 *name = truncate_text(std::mem::take(name), MAX_CLASS_NAME_BYTES);
             }
         }

@@ -42,7 +42,7 @@ pub enum Rejection {
     NotOwner { job: JobId, user: UserName },
     #[error(transparent)]
     Account(AccountError),
-    #[error("job name {name:?} makes no id")]
+    #[error("job name {name:?} does not form a valid job id")]
     InvalidName { name: String },
     #[error("job {name} can't run: {reason}")]
     Workers {
@@ -93,7 +93,7 @@ pub enum Rejection {
         max: usize,
     },
     #[error(
-        "job {job} has {annotations} annotations, the limit is {MAX_ANNOTATIONS}: take one away first"
+        "job {job} has {annotations} annotations, the limit is {MAX_ANNOTATIONS}: remove one first"
     )]
     TooManyAnnotations { job: JobId, annotations: usize },
 
@@ -200,7 +200,7 @@ pub enum Rejection {
     #[error("slot {slot} of node {node} is named twice")]
     SlotNamedTwice { node: NodeId, slot: SlotIndex },
 
-    #[error("{given} is not the current life of that worker: that is incarnation {current}")]
+    #[error("{given} is stale: the current incarnation of that worker is {current}")]
     StaleIncarnation {
         given: WorkerRef,
         current: Incarnation,
@@ -233,7 +233,7 @@ pub enum Rejection {
         given: Attempt,
         formed: Attempt,
     },
-    #[error("{worker} is no member of generation {generation}")]
+    #[error("{worker} is not a member of generation {generation}")]
     NotAMember {
         worker: WorkerRef,
         generation: Generation,
@@ -244,7 +244,7 @@ pub enum Rejection {
         given: Attempt,
         newest: Attempt,
     },
-    #[error("generation {planned} of job {job} is committed already, and did not begin yet")]
+    #[error("generation {planned} of job {job} is already committed and has not started yet")]
     PlannedAlready { job: JobId, planned: Generation },
     #[error("{given} members were given for job {job}, it wants {wanted}")]
     WrongMemberCount {
@@ -252,7 +252,7 @@ pub enum Rejection {
         given: usize,
         wanted: u32,
     },
-    #[error("{worker} stands at place {index} with rank {rank}: members must come by rank")]
+    #[error("{worker} is at index {index} with rank {rank}: members must be ordered by rank")]
     RanksOutOfOrder {
         worker: WorkerRef,
         #[serde(rename = "place")]
@@ -281,7 +281,7 @@ pub enum Rejection {
         given: DatasetFingerprint,
         pinned: DatasetFingerprint,
     },
-    #[error("workers of job {job} make {pinned} of fixed input, not {given}")]
+    #[error("workers of job {job} must have the canary digest {pinned}, not {given}")]
     NumericsDiffer {
         job: JobId,
         given: Digest,
@@ -326,7 +326,7 @@ pub enum Rejection {
     #[error("the evaluation after step {given} comes after the one after step {newest}")]
     EvaluationTooLate { given: StepIndex, newest: StepIndex },
 
-    #[error("a checkpoint after step {step} is none of generation {generation}: it starts at step {start} and reaches {}", describe_end(*.end))]
+    #[error("a checkpoint after step {step} does not belong to generation {generation}: it starts at step {start} and reaches {}", describe_end(*.end))]
     CheckpointOutside {
         step: StepIndex,
         generation: Generation,
@@ -355,7 +355,7 @@ pub enum Rejection {
         other_digest: Digest,
     },
     #[error(
-        "a checkpoint after step {step} is kept where one node's disk may fail only if several nodes have the same copy; these don't: {}",
+        "a checkpoint after step {step} needs identical copies on at least two nodes, which these nodes don't have: {}",
         nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     CopiesDiffer { step: StepIndex, nodes: Vec<NodeId> },

@@ -77,14 +77,15 @@ pub fn best_checkpoint(
 /// The step of the best evaluation, with or without a checkpoint. [`best_checkpoint`] wins a tie.
 #[must_use]
 pub fn best_step(checkpoints: &[Checkpoint], evaluations: &[Evaluation]) -> Option<StepIndex> {
-    let retained = best_checkpoint(checkpoints, evaluations);
+    let best_saved = best_checkpoint(checkpoints, evaluations);
     let best = evaluations
         .iter()
-        .max_by_key(|evaluation| (rank(evaluation), Some(evaluation.step) == retained));
+        .max_by_key(|evaluation| (rank(evaluation), Some(evaluation.step) == best_saved));
     best.map(|evaluation| evaluation.step)
 }
 
-/// Evaluations from before an upgrade of the cluster lack the validation split, and rank lowest.
+/// Orders evaluations; higher is better. Those without validation results predate a cluster upgrade
+/// and are not comparable, so they rank below all others.
 fn rank(evaluation: &Evaluation) -> (bool, u64) {
     (evaluation.validation.is_some(), evaluation.ranking_score())
 }

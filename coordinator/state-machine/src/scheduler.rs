@@ -64,6 +64,7 @@ pub struct Plan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JobPlan {
     number: u64,
+    /// The index of the job's placement constraint in `Plan::queue_heads`.
     constraint: usize,
     /// The target number of workers; 0 while the job has to wait.
     pub target: u32,
@@ -116,10 +117,13 @@ impl Plan {
     /// None for a job that is over or paused, or newer than the plan.
     #[must_use]
     pub fn job(&self, job: &Job) -> Option<JobPlan> {
+        if job.phase.is_over() || job.paused.is_some() {
+            return None;
+        }
         let index = self
             .jobs
             .binary_search_by_key(&job.number, |plan| plan.number);
-        Some(self.jobs[index.ok()?]).filter(|_| !job.phase.is_over() && job.paused.is_none())
+        Some(self.jobs[index.ok()?])
     }
 
     fn has_command_for(&self, job: &Job) -> bool {

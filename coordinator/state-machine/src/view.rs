@@ -185,8 +185,8 @@ fn write_warnings(job: &Job, live: LiveState<'_>) -> Vec<String> {
     live.write_errors.iter().flat_map(worker_warnings).collect()
 }
 
-/// The job's progress, without values that were not measured at that step. `None` until training
-/// members have reported to this leader, because they are past the committed step.
+/// The job's progress, without values that were not measured at its step. `None` for a training job
+/// until its members have reported to this leader, because the committed step is out of date.
 fn progress(job: &Job, live: LiveState<'_>) -> Option<Progress> {
     let mut progress = live.progress.or(job.progress.as_ref())?.clone();
     let (step, reached) = (progress.position.step, job.reached());
@@ -195,7 +195,8 @@ fn progress(job: &Job, live: LiveState<'_>) -> Option<Progress> {
     if live.progress.is_none() && is_training && !is_rolled_back {
         return None;
     }
-    // The job rolled back, or its workers saved the state some steps after their last report.
+    // The last report is not from the current step if the job rolled back, or saved its state some
+    // steps later. Estimate the epoch and samples at the current step.
     if is_rolled_back || (job.is_queued() && step < reached) {
         let steps_per_epoch = (progress.steps / u64::from(progress.epochs.max(1))).max(1);
         let epoch = reached.0.saturating_sub(1) / steps_per_epoch;

@@ -54,7 +54,7 @@ impl WorkerSet {
         worker_set
     }
 
-    /// Whether a member is left that may hold the state.
+    /// Whether any worker may still hold the training state: a present member, or an absent one.
     #[must_use]
     pub fn holds_state(&self) -> bool {
         self.present.len() > self.joiners.len() || !self.absent.is_empty()
@@ -62,8 +62,9 @@ impl WorkerSet {
 }
 
 impl Job {
-    /// The [`failed_starts`](crate::job::AssignedWorker::failed_starts) that the worker's next
-    /// incarnation would get.
+    /// The [`failed_starts`](crate::job::AssignedWorker::failed_starts) of the worker's next
+    /// incarnation: 0 if this one joined a generation, unchanged if it was asked to leave, and
+    /// otherwise one more.
     #[must_use]
     pub fn failed_starts_after(&self, id: WorkerId) -> u32 {
         let was_member = self

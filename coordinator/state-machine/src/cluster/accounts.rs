@@ -58,8 +58,8 @@ impl Job {
             .is_some_and(|owner| owner.role < Role::Admin)
     }
 
-    /// An agent without a certificate may be too old to confine a job, and would give it the
-    /// cluster key.
+    /// A confined job runs only on nodes with a certificate. Other agents may be too old to confine
+    /// it, and would expose the cluster key to it.
     pub(crate) fn may_run_on(&self, node: &Node) -> bool {
         node.offer.has_certificate || !self.is_confined()
     }

@@ -41,6 +41,7 @@ impl Cluster {
         job.number = self.newest_job;
         if !job.phase.is_over() {
             job.paused = Some(RUN_ENDED.to_owned());
+            // A job that had started and was not yet paused counts as paused since its run ended.
             job.times.paused = job.times.paused.or(job.times.started.and(ended_unix_ms));
         }
         self.jobs.insert(job);

@@ -1,4 +1,5 @@
-//! Deduplicates client retries by storing each client's newest sequence number and result.
+//! Deduplicates client retries by storing each client's newest sequence number and result. `now` is
+//! logical time: the number of commands applied so far.
 
 use serde::{Deserialize, Serialize};
 

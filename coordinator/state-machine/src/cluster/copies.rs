@@ -59,8 +59,9 @@ impl Cluster {
             .checkpoints
             .iter()
             .find(|checkpoint| checkpoint.id() == (generation, step));
-        // Older cluster versions neither complete a copy whose writer left no manifest, nor start
-        // tracking a checkpoint in a folder that all nodes share.
+        // A checkpoint without holders is in a shared folder, and is tracked only once a node
+        // reports it as shared. Older cluster versions never track it, and also ignore reports from
+        // a known holder whose manifest is missing.
         let is_ignored = |checkpoint: &Checkpoint| match self.version >= ClusterVersion::DURABLE {
             true => checkpoint.holders.is_empty() && !is_shared,
             false => checkpoint.holders.is_empty() || checkpoint.holder(&agent.node).is_some(),
@@ -113,6 +114,7 @@ impl Cluster {
                     .into_iter()
                     .flat_map(|writers| &writers.members);
                 let nodes = BTreeSet::from_iter(members.map(|member| job.node_of(&member.worker)));
+                // Only if all writers ran on one node, and that node is still known.
                 if let [Some(node)] = Vec::from_iter(nodes)[..]
                     && self.nodes.contains_key(node)
                 {
@@ -153,10 +155,11 @@ impl Cluster {
 /// Checks that there are at least two copies, identical and on distinct nodes. Returns the first.
 fn check_copies(step: StepIndex, copies: &[CopyReport]) -> Result<&CopyReport, Rejection> {
     let nodes: BTreeSet<&NodeId> = copies.iter().map(|copy| &copy.node).collect();
-    let is_same = |first: &CopyReport| copies.iter().all(|copy| copy.report == first.report);
-    let first = copies.first().filter(|first| is_same(first));
-    first
-        .filter(|_| nodes.len() > 1 && nodes.len() == copies.len())
+    let are_on_distinct_nodes = nodes.len() > 1 && nodes.len() == copies.len();
+    let all_match = |first: &CopyReport| copies.iter().all(|copy| copy.report == first.report);
+    copies
+        .first()
+        .filter(|first| are_on_distinct_nodes && all_match(first))
         .ok_or_else(|| Rejection::CopiesDiffer {
             step,
             nodes: copies.iter().map(|copy| copy.node.clone()).collect(),

@@ -40,7 +40,9 @@ impl Cluster {
     pub(super) fn check_reporter(&self, worker: &WorkerRef) -> Result<&Job, Rejection> {
         let job = self.training_job(&worker.job)?;
         let (_, assigned) = self.current_worker(worker)?;
-        if let Some(description) = assigned.exit_reason().filter(|_| assigned.is_evicted) {
+        if assigned.is_evicted
+            && let Some(description) = assigned.exit_reason()
+        {
             return Err(Rejection::WorkerHasEnded {
                 worker: worker.clone(),
                 description: description.to_owned(),
@@ -103,7 +105,7 @@ impl Cluster {
 }
 
 impl Fence {
-    /// `formed` is the attempt that formed the fence's generation.
+    /// Checks that the fence names `formed`, the attempt that formed its generation.
     pub(super) fn check_attempt(&self, formed: Attempt) -> Result<(), Rejection> {
         if formed == self.attempt {
             return Ok(());

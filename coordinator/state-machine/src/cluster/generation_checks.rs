@@ -1,4 +1,5 @@
-//! Checks a proposed generation against its job: the attempt, parent, members and data shards.
+//! Validates a proposed generation (a fixed set of workers that train together) against its job:
+//! the attempt, parent, members and data shards.
 
 use std::collections::BTreeSet;
 
@@ -161,9 +162,9 @@ fn check_parent(job: &Job, given: Generation) -> Result<Option<&GenerationRecord
     if given == Generation(0) && job.generations.is_empty() {
         return Ok(None);
     }
-    match job.generation(given).filter(|_| given >= oldest) {
-        Some(parent) => Ok(Some(parent)),
-        None => Err(job.stale_generation(given)),
+    match job.generation(given) {
+        Some(parent) if given >= oldest => Ok(Some(parent)),
+        Some(_) | None => Err(job.stale_generation(given)),
     }
 }
 

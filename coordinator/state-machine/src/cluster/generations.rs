@@ -30,8 +30,8 @@ impl Cluster {
         } = formation;
         let job = self.job_mut(&id)?;
         let number = job.next_generation();
-        // The planned generation started only if a worker that switched to it reports its start
-        // step.
+        // `parent_start` is set if workers had already switched to the planned generation, which
+        // then enters the history. Otherwise it never started and is dropped.
         if let (Some(planned), Some(start)) = (job.planned.take(), parent_start) {
             let before = job.current_generation();
             add_generation(job, planned.into_record(before, start));
@@ -49,7 +49,8 @@ impl Cluster {
         add_generation(job, formed);
         job.dataset = Some(dataset);
         job.build = build;
-        (job.hardware.is_move_requested, job.skipped_generations) = (false, None);
+        job.hardware.is_move_requested = false;
+        job.skipped_generations = None;
         pin_numerics(job, numerics);
         self.jobs.set_phase(&id, JobPhase::Training);
         Ok(Outcome::Formed(number))
@@ -163,13 +164,14 @@ pub(super) fn add_generation(job: &mut Job, generation: GenerationRecord) {
     prune_member_lists(job);
 }
 
+/// Only the newest [`MAX_MEMBERSHIPS`] generations keep their member lists.
 fn prune_member_lists(job: &mut Job) {
-    let old = job.generations.len().saturating_sub(MAX_MEMBERSHIPS);
+    let expired_count = job.generations.len().saturating_sub(MAX_MEMBERSHIPS);
     // Earlier calls already cleared all older generations.
-    if let Some(oldest) = old
+    if let Some(just_expired) = expired_count
         .checked_sub(1)
         .and_then(|last| job.generations.get_mut(last))
     {
-        oldest.members = Vec::new();
+        just_expired.members = Vec::new();
     }
 }

@@ -1,5 +1,8 @@
-//! Moves a job to another hardware kind (nodes that compute bit-identical results), and lifts the
-//! exclusions of nodes whose kind may have changed.
+//! Moves a job to different hardware, and lets jobs retry nodes whose hardware may have changed.
+//!
+//! All workers of a job must compute bit-identical results. Hardware that does so forms one *kind*,
+//! identified by a [`NumericsClass`]. A job stores its kind in `numerics`, and excludes the nodes
+//! of other kinds.
 
 use convoy_common::ids::{Generation, JobId, NodeId, WorkerId};
 
@@ -10,39 +13,41 @@ use crate::job::Job;
 use crate::numerics::{NodeExclusion, NumericsClass};
 
 impl Cluster {
+    /// Switches the job to `new_kind`. Rejected unless `current` is its newest generation.
     pub(super) fn move_job(
         &mut self,
         id: &JobId,
         current: Generation,
-        numerics: NumericsClass,
+        new_kind: NumericsClass,
     ) -> CommandResult {
         let job = self.training_job(id)?;
         check_current(job, current)?;
-        let pinned = job.numerics.as_ref();
-        if pinned.is_some_and(|pinned| pinned.matches(&numerics)) {
+        let is_new_kind = |kind: &NumericsClass| kind.matches(&new_kind);
+        if job.numerics.as_ref().is_some_and(is_new_kind) {
             return Ok(Outcome::Unchanged);
         }
         let job = self.job_mut(id)?;
-        // The remaining members are too few to train, and can't hand over their state because a
-        // generation can't mix hardware kinds.
+        // Evict the workers that trained on the old kind. They are too few to continue, and they
+        // can't train together with workers of the new kind.
         let members = job.live_workers().filter(|worker| job.was_member(worker));
         let members: Vec<WorkerId> = members.map(|worker| worker.worker).collect();
         for worker in members {
             job.evict_without_fault(worker, "the job moves to other hardware".to_owned());
         }
-        let is_of_new_kind = |class: &NumericsClass| class.matches(&numerics);
+        // Nodes that were excluded for being of the new kind are usable now.
         job.excluded_nodes
-            .retain(|exclusion| !exclusion.numerics.as_ref().is_some_and(is_of_new_kind));
-        job.numerics = Some(numerics.truncated());
-        let first = job.next_generation();
+            .retain(|exclusion| !exclusion.numerics.as_ref().is_some_and(is_new_kind));
+        job.numerics = Some(new_kind.truncated());
+        // Forget the nodes of the old kind, and record from which generation the new one applies.
         job.hardware.nodes.clear();
-        job.hardware.moves.push(first);
+        let first_generation_after_move = job.next_generation();
+        job.hardware.moves.push(first_generation_after_move);
         job.hardware.moves.dedup();
         Ok(Outcome::Done)
     }
 
-    /// Lifts the temporary and hardware-kind exclusions of all open jobs, for `node` or for all
-    /// nodes.
+    /// Lets all open jobs retry `node` (every node if `None`) if they excluded it for its kind or
+    /// after a failed start. Nodes excluded as faulty stay excluded.
     pub(super) fn lift_hardware_exclusions(&mut self, node: Option<&NodeId>) {
         let is_lifted = |exclusion: &NodeExclusion| {
             (exclusion.is_kind_mismatch() || exclusion.is_temporary)
@@ -65,7 +70,9 @@ impl Job {
     pub(super) fn evict_without_fault(&mut self, worker: WorkerId, reason: String) {
         self.evict(worker, reason);
         if let Some(assigned) = self.workers.get_mut(&worker) {
-            (assigned.is_drained, assigned.failed_starts) = (true, 0);
+            // `is_drained` marks the exit as planned.
+            assigned.is_drained = true;
+            assigned.failed_starts = 0;
         }
     }
 }

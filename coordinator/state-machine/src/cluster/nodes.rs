@@ -18,8 +18,9 @@ use crate::text::{TextField, check_labels, truncate_reason};
 use crate::version::ClusterVersion;
 
 impl Cluster {
-    /// A copy of the state with the slots that agents withhold right now. Those may not be
-    /// committed yet, or the cluster version may be too old to store them.
+    /// A clone of the state in which each node's withheld (unusable) slots are taken from `offers`.
+    /// Those are more current: they may not be committed yet, or the cluster version may be too old
+    /// to store them.
     #[must_use]
     pub fn with_current_offers<'a>(
         &self,
@@ -182,7 +183,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// An agent that uses the cluster key has no certificate to lose, and stays connected.
+    /// Marks a node as lost because its certificate was revoked. An agent that uses the cluster key
+    /// instead has no certificate, and stays connected.
     pub(super) fn mark_revoked(&mut self, id: &NodeId) {
         if self.version >= ClusterVersion::DURABLE
             && let Some(node) = self.nodes.get_mut(id)
@@ -252,6 +254,8 @@ impl Cluster {
         }
     }
 
+    /// Like [`Self::remove_node`], but records the node's checkpoint copies as lost. Without
+    /// `force`, refuses to lose the last copy of a checkpoint.
     pub(super) fn forget_node(
         &mut self,
         NodeRemoval { node, force }: NodeRemoval,

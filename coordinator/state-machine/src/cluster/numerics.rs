@@ -13,6 +13,8 @@ use crate::text::truncate_text;
 use crate::version::ClusterVersion;
 
 impl Cluster {
+    /// Evicts the worker and excludes its node from the job. `numerics` is set if the node is
+    /// healthy but of another hardware kind; the eviction is then not the worker's fault.
     pub(super) fn exclude_node(
         &mut self,
         worker: &WorkerRef,
@@ -21,25 +23,25 @@ impl Cluster {
     ) -> CommandResult {
         let (job, assigned) = self.current_worker(worker)?;
         let node = assigned.node.clone();
-        let is_new = job.exclusion(&node).is_none();
-        let evicted = self.evict_worker(worker, reason.clone())?;
+        let is_new_exclusion = job.exclusion(&node).is_none();
+        let eviction_outcome = self.evict_worker(worker, reason.clone())?;
         // A command proposed just before the upgrade lacks the hardware kind. Don't exclude the
         // node, so that it is tried again and its kind is recorded.
         let lacks_kind = self.version >= ClusterVersion::PORTABLE
             && numerics.is_none()
             && is_legacy_kind_mismatch(&reason);
         if numerics.is_some() || lacks_kind {
-            if evicted == Outcome::Unchanged {
+            if eviction_outcome == Outcome::Unchanged {
                 // The worker may have exited with its agent, and the node may be another machine by
                 // now.
-                return Ok(evicted);
+                return Ok(eviction_outcome);
             }
             let job = self.job_mut(&worker.job)?;
             job.evict_without_fault(worker.worker, reason.clone());
             job.hardware.nodes.retain(|id| *id != node);
         }
-        if !is_new || lacks_kind {
-            return Ok(evicted);
+        if !is_new_exclusion || lacks_kind {
+            return Ok(eviction_outcome);
         }
         let numerics = numerics.map(NumericsClass::truncated);
         let exclusions = &mut self.job_mut(&worker.job)?.excluded_nodes;

@@ -35,7 +35,7 @@ impl Cluster {
         let existing = job.as_ref().and_then(|job| self.jobs.get(job));
         let before = JobStage::from_job(existing);
         let idle_since = existing.and_then(|job| job.times.paused.or(job.times.ended));
-        let size = job.as_ref().and_then(|job| self.scheduled_size(job));
+        let size_before = job.as_ref().and_then(|job| self.scheduled_size(job));
         let result = self.dispatch(command);
         let Ok(outcome) = &result else {
             return result;
@@ -50,7 +50,7 @@ impl Cluster {
         };
         if let Some(job) = job {
             self.record_times(&job, unix_ms, before, is_progress);
-            self.record_size_change(&job, size, unix_ms);
+            self.record_size_change(&job, size_before, unix_ms);
             self.record_pause(&job, unix_ms, idle_since, is_progress);
         }
         if let Some((fact, subject)) =
@@ -66,8 +66,8 @@ impl Cluster {
     /// Timestamps only the transitions made by this command. For a job that predates cluster
     /// version 3, the earlier times stay unknown.
     fn record_times(&mut self, id: &JobId, unix_ms: u64, before: JobStage, is_progress: bool) {
-        let now = JobStage::from_job(self.jobs.get(id));
-        if now == before && !is_progress {
+        let after = JobStage::from_job(self.jobs.get(id));
+        if after == before && !is_progress {
             return;
         }
         // Not `job_mut`: a missing job must not reject the command here.
@@ -80,21 +80,22 @@ impl Cluster {
         if before < JobStage::Started && !job.generations.is_empty() {
             job.times.started = Some(unix_ms);
         }
-        if before < JobStage::Over && now == JobStage::Over {
+        if before < JobStage::Over && after == JobStage::Over {
             job.times.ended = Some(unix_ms);
             job.curve.compact();
             if self.version >= ClusterVersion::RESUMABLE {
                 self.endings.record(&job.phase);
             }
         }
-        if let Some(progress) = job.progress.as_ref().filter(|_| is_progress) {
+        if is_progress && let Some(progress) = &job.progress {
             let point = CurvePoint::from_progress(progress, unix_ms);
             job.curve.add(point);
         }
     }
 
-    /// A pause lasts from the pause command, or the last progress report after it, until the job is
-    /// resumed.
+    /// Tracks how long a job is idle. A pause lasts from the pause command, or the last progress
+    /// report after it, until the job is resumed. `idle_since` is when the job had been paused or
+    /// had ended before this command.
     fn record_pause(
         &mut self,
         id: &JobId,
@@ -106,8 +107,10 @@ impl Cluster {
         let Some(job) = job.filter(|job| JobStage::from_job(Some(job)) == JobStage::Started) else {
             return;
         };
+        if self.version < ClusterVersion::PORTABLE {
+            return;
+        }
         let (paused, idle_ms) = match (job.is_suspended(), idle_since) {
-            _ if self.version < ClusterVersion::PORTABLE => return,
             // The job had ended, and was resumed into the queue: its idle time continues.
             (true, _) if job.times.paused.is_none() && idle_since.is_some() => (idle_since, 0),
             // The pause starts now, or its workers were still training.
@@ -124,7 +127,7 @@ impl Cluster {
     }
 }
 
-/// The stages of a job that get a timestamp.
+/// The stages of a job that get a timestamp, in chronological order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum JobStage {
     Unknown,

@@ -40,7 +40,8 @@ impl Job {
         let all = self.checkpoints.iter().chain(&self.released);
         let mut on_node = all.filter(is_on_node);
         let predates_tokens = self.owner_token.is_none() && !self.generations.is_empty();
-        // Even a job with a token has unmarked checkpoints if an older agent ran it.
+        // Adoption decides whether the job may claim existing folders that have no owner mark. Even
+        // a job with a token has unmarked checkpoints if an older agent ran it.
         let checkpoints = if on_node.clone().any(|checkpoint| checkpoint.key.last) {
             Adoption::Always
         } else if predates_tokens || on_node.next().is_some() {

@@ -36,7 +36,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Resumes from the newest state, or from step 0 if `from_start` is set.
+    /// Resumes from the newest state, or from step 0 if `from_start` is set. `may_move` also lets a
+    /// stalled job move to other hardware.
     pub(super) fn resume_job(
         &mut self,
         id: &JobId,
@@ -67,7 +68,8 @@ impl Cluster {
         let must_requeue =
             self.version >= ClusterVersion::PORTABLE && (is_over || job.paused.is_some());
         let job = self.job_mut(id)?;
-        (job.paused, job.member_losses) = (None, None);
+        job.paused = None;
+        job.member_losses = None;
         job.excluded_nodes
             .retain(|exclusion| !exclusion.is_temporary);
         if may_move {
@@ -79,10 +81,13 @@ impl Cluster {
             self.reopen(id)?;
         }
         let job = self.job_mut(id)?;
+        // Releasing all workers puts the job back into the queue.
         if must_requeue && job.phase == JobPhase::Training && job.live_workers().next().is_none() {
             job.release(|_| true, RESUMED_REASON);
         }
-        if let Some(attempt) = from_start.filter(|_| !job.generations.is_empty()) {
+        if let Some(attempt) = from_start
+            && !job.generations.is_empty()
+        {
             let reason = "it was asked to begin again from its first step".to_owned();
             roll_back(job, attempt, (Generation(0), StepIndex(0)), reason);
             job.skipped_generations = None;

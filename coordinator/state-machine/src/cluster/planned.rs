@@ -35,6 +35,7 @@ impl Cluster {
             return Err(job.not_started(current));
         }
         check_numerics(job, numerics.as_ref())?;
+        // No members means that all workers save the state and leave.
         if !members.is_empty() {
             self.check_members(job, &members)?;
             check_shards(job.spec.bounds().data_shards, &members)?;
@@ -58,6 +59,7 @@ impl Cluster {
             return Err(job.stale_generation(fence.generation));
         };
         fence.check_attempt(attempt)?;
+        // Another worker has already reported the switch.
         if job.generation(fence.generation).is_some() {
             return Ok(Outcome::Unchanged);
         }

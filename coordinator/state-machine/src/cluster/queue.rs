@@ -47,11 +47,12 @@ impl Cluster {
     }
 
     pub(super) fn set_quota(&mut self, user: UserName, quota: u32) -> CommandResult {
-        let may_be_revoked = self.version < ClusterVersion::DURABLE || quota == 0;
+        // A revoked user's quota can only be removed, except at older cluster versions.
+        let allows_revoked_user = self.version < ClusterVersion::DURABLE || quota == 0;
         if !self
             .accounts
             .users()
-            .any(|(name, entry)| *name == user && (may_be_revoked || !entry.is_revoked))
+            .any(|(name, entry)| *name == user && (allows_revoked_user || !entry.is_revoked))
         {
             return Err(Rejection::Account(AccountError::UnknownUser { name: user }));
         }
@@ -78,16 +79,18 @@ impl Cluster {
         priority: Option<Priority>,
     ) -> CommandResult {
         let job = self.open_job(id)?;
-        let before = (job.worker_range(), job.request.priority);
-        let (workers, priority) = (workers.unwrap_or(before.0), priority.unwrap_or(before.1));
+        let (old_workers, old_priority) = (job.worker_range(), job.request.priority);
+        let workers = workers.unwrap_or(old_workers);
+        let priority = priority.unwrap_or(old_priority);
         check_range(&job.spec, workers)?;
-        if (workers, priority) == before {
+        if workers == old_workers && priority == old_priority {
             return Ok(Outcome::Unchanged);
         }
         let job = self.job_mut(id)?;
         (job.max_workers, job.request.min_workers) = (workers.max, workers.min);
         job.request.priority = priority;
-        if workers != before.0 && !job.has_leaving_workers() {
+        // Clear the resize cooldown, so that the new range takes effect at once.
+        if workers != old_workers && !job.has_leaving_workers() {
             job.scheduling.resized_unix_ms = None;
         }
         Ok(Outcome::Done)
@@ -172,6 +175,8 @@ impl Cluster {
         Ok(Outcome::Placed(placed))
     }
 
+    /// Takes a preempted job out of the queue. Its first `workers` workers are no longer released,
+    /// so they are restarted like lost ones.
     fn readmit_job(&mut self, id: &JobId, workers: u32) -> CommandResult {
         let job = self.training_job(id)?;
         ensure_resize_is_current(
@@ -228,6 +233,7 @@ impl Cluster {
             }
             (Some(_), _) => scheduling.resized_unix_ms = Some(unix_ms),
         }
+        // Users take turns: starting a job, or giving up its slots, sends its owner to the back.
         let is_first_start = job.scheduling.turn_unix_ms.is_none() && size > Some(0);
         let is_served = is_first_start || (before > Some(0) && size.is_none());
         if let Some(user) = job.owner_name().filter(|_| is_served).cloned() {
@@ -290,6 +296,7 @@ fn check_range(spec: &StoredSpec, workers: WorkerRange) -> Result<(), Rejection>
         })
 }
 
+/// A resize that is not valid was planned from an older state, so it is rejected as stale.
 fn ensure_resize_is_current(job: &Job, is_valid: bool) -> Result<(), Rejection> {
     match is_valid {
         true => Ok(()),

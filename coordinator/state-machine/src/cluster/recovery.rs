@@ -182,9 +182,9 @@ impl Job {
         self.skipped_generations = self.skipped_generations.max(Some(last));
     }
 
-    /// The lost cluster may have deleted these checkpoints' folders, and a worker would retry
-    /// writing the manifests forever. Checkpoints that it completed and kept are found again, so
-    /// none is released for deletion.
+    /// Forgets the checkpoints that have no manifest. The lost cluster may have deleted their
+    /// folders, and a worker would then retry the manifest forever. Their files are not deleted: if
+    /// the lost cluster completed a checkpoint, agents will find it again.
     fn drop_checkpoints_without_manifest(&mut self) {
         self.checkpoints.retain_mut(|existing| {
             let is_shared = existing.holders.is_empty();
@@ -199,8 +199,9 @@ impl Job {
         let started_later = self
             .generation(generation)
             .is_some_and(|existing| existing.start > step);
-        let is_in_range = (1..u64::MAX / 2).contains(&generation.0);
-        is_in_range && !started_later && !self.released.iter().any(is_target)
+        // The number comes from a file, so leave room for later generations.
+        let is_valid_number = (1..u64::MAX / 2).contains(&generation.0);
+        is_valid_number && !started_later && !self.released.iter().any(is_target)
     }
 
     fn add_adopted(&mut self, found: Checkpoint) {

@@ -28,7 +28,10 @@ impl Cluster {
         let job = self.job_mut(id)?;
         let released = job.checkpoints.remove(index);
         let best = best_step(&job.checkpoints, &job.evaluations);
-        let lost = job.abandon_lost(|lost| lost == step || (lost < step && Some(lost) != best));
+        // Also stop looking for lost copies of this checkpoint and of older ones, except the best.
+        let lost = job.abandon_lost(|lost_step| {
+            lost_step == step || (lost_step < step && Some(lost_step) != best)
+        });
         release(job, lost.into_iter().chain([released]));
         Ok(Outcome::Done)
     }
@@ -70,11 +73,12 @@ impl Cluster {
         }
         let released = &mut self.job_mut(id)?.released;
         released.retain_mut(|checkpoint| {
-            let is_target = is_target(checkpoint);
-            checkpoint
-                .holders
-                .retain(|holder| !is_target || holder.node != *node);
-            !is_target || !checkpoint.holders.is_empty()
+            if !is_target(checkpoint) {
+                return true;
+            }
+            // Keep tracking the checkpoint until its last copy is deleted.
+            checkpoint.holders.retain(|holder| holder.node != *node);
+            !checkpoint.holders.is_empty()
         });
         Ok(Outcome::Done)
     }

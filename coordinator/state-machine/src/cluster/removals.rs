@@ -93,8 +93,8 @@ impl Job {
         Ok((removal_record, retained_steps))
     }
 
-    /// The steps of the final and best models. Includes both a lost model, which may be found
-    /// again, and its substitute.
+    /// The steps of the final and best models. If one of them is lost, both it and the checkpoint
+    /// that now takes its place are included, because the lost one may be found again.
     fn model_steps(&self) -> Vec<StepIndex> {
         let lost = self.lost_copies.iter().map(|lost| &lost.checkpoint);
         let with_lost = Vec::from_iter(self.checkpoints.iter().chain(lost).cloned());
@@ -115,6 +115,7 @@ impl Job {
     }
 }
 
+/// The parent folder of each copy of the checkpoint, with its node (`None` if shared).
 fn job_folders(checkpoint: &Checkpoint) -> impl Iterator<Item = (Option<NodeId>, String)> {
     let holders = checkpoint.holders.iter();
     let per_node = holders.map(|holder| (Some(holder.node.clone()), &holder.folder));

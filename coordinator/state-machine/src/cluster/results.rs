@@ -48,7 +48,8 @@ impl Cluster {
         } else {
             self.check_fence_is_newest(fence)?
         };
-        if check_evaluation(job, &evaluation, self.is_elastic())? {
+        let is_duplicate = check_evaluation(job, &evaluation, self.is_elastic())?;
+        if is_duplicate {
             return Ok(Outcome::Unchanged);
         }
         let is_elastic = self.is_elastic();
@@ -57,11 +58,13 @@ impl Cluster {
         let evaluations = &mut job.evaluations;
         let index = evaluations.partition_point(|existing| existing.step < evaluation.step);
         evaluations.insert(index, evaluation);
+        // Drop the oldest evaluations beyond the limit.
         if let Some(last_expired) = evaluations.len().checked_sub(MAX_EVALUATIONS + 1) {
             if is_elastic {
                 job.compact_epoch(last_expired);
             }
-            // Without its evaluation a checkpoint has no rank, and `keep_best` would delete it.
+            // Keep the best evaluation and those of retained checkpoints. Without its evaluation a
+            // checkpoint can't be ranked, and `keep_best` would delete it.
             let best = best_step(&job.checkpoints, &job.evaluations);
             let has_checkpoint = |step| {
                 job.checkpoints
@@ -152,8 +155,9 @@ impl Cluster {
         let node = writer.node.clone();
         let is_written = |checkpoint: &Checkpoint| {
             let mut copies = checkpoint.holders.iter();
-            let is_new = copies.any(|holder| holder.node == node && !holder.manifest_written);
-            checkpoint.manifest_written && !is_new
+            let is_pending_on_node =
+                copies.any(|holder| holder.node == node && !holder.manifest_written);
+            checkpoint.manifest_written && !is_pending_on_node
         };
         if job.checkpoints.get(index).is_some_and(is_written) {
             return Ok(Outcome::Unchanged);

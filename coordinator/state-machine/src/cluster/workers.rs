@@ -267,7 +267,8 @@ impl Cluster {
         if self.is_elastic() && cause.is_crash() && is_live {
             self.count_crash(worker);
         }
-        // A worker that runs out of memory may first be evicted for missing heartbeats.
+        // An evicted worker was already counted. Count it again if it ran out of memory, which may
+        // be why it missed its heartbeats.
         if is_live || cause.memory_limit().is_some() {
             self.count_member_loss(worker, cause, &exit_report.description);
         }
@@ -307,7 +308,8 @@ impl Cluster {
             return;
         };
         let (start, shards) = (newest.start, member.shards.clone());
-        // Keep counting after a rollback, which approaches the same step from an earlier start.
+        // Start a new count only if this generation began at a later step. After a rollback it
+        // begins earlier, and may be about to crash at the same step again.
         let crashes = job.crashes.take().filter(|crashes| start <= crashes.start);
         let mut crashes = crashes.unwrap_or(Crashes {
             start,

@@ -4,7 +4,9 @@ use super::{Command, Formation, PlannedFormation};
 use crate::version::ClusterVersion;
 
 impl Command {
-    /// The command is rejected until this cluster version is committed.
+    /// The command is rejected until this cluster version is committed. A command that sets a field
+    /// added later needs that field's version, so the arms with conditions come before the plain
+    /// arm of the same command.
     #[must_use]
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     pub fn since(&self) -> ClusterVersion {

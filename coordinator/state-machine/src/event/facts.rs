@@ -11,8 +11,8 @@ use crate::limits::MAX_EVENT_BYTES;
 use crate::text::{first_line, saturating_u32, truncate_text};
 
 use jobs::{
-    checkpoint_saved, generation_formed, job_ended, metrics, worker_ended, worker_evicted,
-    workers_replaced,
+    checkpoint_saved, generation_formed, job_ended, metrics, replacements_placed, worker_ended,
+    worker_evicted,
 };
 
 /// An event without its timestamp.
@@ -106,7 +106,7 @@ pub(crate) fn from_command(
             let slots = saturating_u32(slots.len()) * cluster.job(job)?.spec.slots_per_worker();
             (Fact::JobPlaced { slots }, EventSubject::job(job))
         }
-        Command::ReplaceWorkers { job, placements } => workers_replaced(job, placements),
+        Command::ReplaceWorkers { job, placements } => replacements_placed(job, placements),
         Command::WorkerStarted {
             agent, worker, pid, ..
         } => {
@@ -233,7 +233,10 @@ pub(crate) fn from_command(
         Command::CopyLost(loss) => {
             // A replaced disk may have held thousands of copies, so only losing the last copy is an
             // event.
-            cluster.job(&loss.job)?.lost_checkpoints().get(&loss.step)?;
+            let lost_checkpoints = cluster.job(&loss.job)?.lost_checkpoints();
+            if !lost_checkpoints.contains_key(&loss.step) {
+                return None;
+            }
             let mut subject = EventSubject::job(&loss.job).at_step(loss.step);
             subject.node = Some(loss.node.clone());
             let reason = summary(&loss.reason);
@@ -290,6 +293,7 @@ fn account_fact(change: &AccountChange) -> Option<EventContent> {
     Some((fact, EventSubject::default()))
 }
 
+/// The first line of `reason`, truncated to fit an event.
 fn summary(reason: &str) -> String {
     truncate_text(first_line(reason).to_owned(), MAX_EVENT_BYTES)
 }

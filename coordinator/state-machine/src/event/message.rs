@@ -29,13 +29,13 @@ pub(super) fn describe(fact: &Fact, subject: &EventSubject) -> String {
         }
         Fact::JobFinished {
             epochs,
-            tested,
+            tested: counts,
             metrics,
         } => {
             let epochs = pluralize(*epochs, "epoch");
-            let tested =
-                results(metrics, *tested).map_or_else(String::new, |all| format!(", {all}"));
-            format!("job {job} finished after {epochs}{tested}")
+            let suffix =
+                format_results(metrics, *counts).map_or_else(String::new, |all| format!(", {all}"));
+            format!("job {job} finished after {epochs}{suffix}")
         }
         Fact::JobFailed { reason } => format!("job {job} failed: {reason}"),
         Fact::JobCancelled { reason } => format!("job {job} was cancelled: {reason}"),
@@ -109,7 +109,7 @@ pub(super) fn describe(fact: &Fact, subject: &EventSubject) -> String {
             samples,
             metrics,
         } => {
-            let results = results(metrics, correct.zip(Some(*samples)));
+            let results = format_results(metrics, correct.zip(Some(*samples)));
             format!(
                 "{} after step {step}",
                 results.as_deref().unwrap_or("evaluated")
@@ -164,7 +164,7 @@ pub(super) fn describe(fact: &Fact, subject: &EventSubject) -> String {
 
 /// Formats test results. Events of older cluster versions have no metrics, only (correct, total)
 /// `counts`.
-fn results(metrics: &[(String, u64)], counts: Option<(u64, u64)>) -> Option<String> {
+fn format_results(metrics: &[(String, u64)], counts: Option<(u64, u64)>) -> Option<String> {
     if metrics.is_empty() {
         let (correct, samples) = counts?;
         let percent = 100.0 * correct as f64 / samples.max(1) as f64;

@@ -82,8 +82,8 @@ impl Job {
         self.workers.values().any(AssignedWorker::is_leaving)
     }
 
-    /// Orders jobs of users that hold equally many slots: they take turns. Preemption changes no
-    /// job's turn, so it can't lead to further preemption.
+    /// The job's turn in the round robin among users that hold equally many slots; lower goes
+    /// first. It is fixed at the job's first start, so that one preemption can't cause another.
     pub(crate) fn turn_unix_ms(&self, owner_served_unix_ms: u64) -> u64 {
         let next = owner_served_unix_ms.max(self.scheduling.queued_unix_ms);
         self.scheduling.turn_unix_ms.unwrap_or(next)
@@ -114,14 +114,15 @@ impl Job {
     /// generation.
     pub(crate) fn measure_rate(&mut self, next: &Progress) {
         let totals = |progress: &Progress| (progress.position.step.0, progress.step_seconds);
-        let (from, to) = match &self.progress {
+        let ((from_step, from_seconds), (to_step, to_seconds)) = match &self.progress {
             Some(last) if last.position.generation == next.position.generation => {
                 (totals(last), totals(next))
             }
             Some(_) => return,
             None => ((0, 0.0), totals(next)),
         };
-        let (steps, seconds) = (to.0.saturating_sub(from.0), to.1 - from.1);
+        let (steps, seconds) = (to_step.saturating_sub(from_step), to_seconds - from_seconds);
+        // A step takes as long as the member with the most data shards needs.
         let shards = self.members().map(|member| member.shards.len()).max();
         let Some(shards) = shards.filter(|shards| *shards > 0 && steps > 0 && seconds > 0.0) else {
             return;

@@ -77,6 +77,7 @@ impl FormationInput {
             let source = start.source.as_ref();
             source.is_some_and(|source| source.receivers.contains(&rank) || source.restores())
         };
+        // Members that don't receive the state must already have identical states.
         let holders = members.iter().filter(|member| !receives(member.rank));
         let digests = holders.filter_map(|member| {
             let id = member.worker.worker;

@@ -62,7 +62,9 @@ pub fn next_workers(
     let staying: Vec<WorkerRef> = staying.cloned().collect();
     let staying_members = staying.iter().filter(|worker| members.contains(worker));
     let staying_members = staying_members.count();
-    if staying_members == members.len() && staying.len() == staying_members {
+    let nobody_leaves = staying_members == members.len();
+    let nobody_joins = staying.len() == staying_members;
+    if nobody_leaves && nobody_joins {
         return None;
     }
     if staying.len() < job.min_members() as usize {
@@ -197,8 +199,8 @@ impl SwitchAttempt {
         joiners.filter(|worker| !self.is_ready(worker))
     }
 
-    /// The joiners among the `unreachable` ranks. If there are none and the reporter is a joiner,
-    /// the reporter itself.
+    /// The joiners to blame when `reporter` can't reach these ranks: the unreachable joiners or, if
+    /// there are none, the reporter if it is a joiner. Current members are never blamed.
     #[must_use]
     pub fn suspects(&self, reporter: &WorkerRef, unreachable: &[Rank]) -> Vec<WorkerRef> {
         let members = self.next_generation.members.iter();

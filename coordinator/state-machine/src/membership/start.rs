@@ -149,6 +149,7 @@ impl HistorySummary {
                 .map_or(Generation(0), |(generation, _)| generation),
             generation => generation,
         };
+        // The start step of a planned generation is known only to the workers that switched to it.
         let planned_member = holders.first().filter(|_| self.planned == Some(parent));
         StartPoint {
             parent,
@@ -163,8 +164,9 @@ impl HistorySummary {
         }
     }
 
-    /// For when no worker holds the state. Restores the checkpoint if the job already rolled back
-    /// to it or all workers left there; otherwise requests a rollback.
+    /// Used when no worker holds the state. The checkpoint can be restored directly if the job has
+    /// just rolled back to it, or if all workers left at its step. Otherwise work is lost, and a
+    /// rollback must be committed first.
     fn start_from_checkpoint(
         &self,
         worker_states: &[(Rank, &WorkerState)],

@@ -1,5 +1,6 @@
 //! The scheduler's last stage: turns the difference between the slots that each job holds and those
-//! it was granted into commands that start, grow or shrink it.
+//! it was granted into commands that start, grow or shrink it. A [`Claim`] is one job's demand and
+//! grant, counted per *pool* of interchangeable nodes.
 
 use std::cmp::Reverse;
 
@@ -54,8 +55,9 @@ pub(super) fn commands<'a>(
         let stranded = stranded.filter_map(|claim| readmit(claim.job, 0));
         commands.extend(shrunk.chain(stranded).take(MAX_COMMANDS));
     }
-    // Starts precede growth only within a level. The slots granted for a start may not be free yet,
-    // and if it took those of a higher level instead, the next plan could pause it again.
+    // Serve higher levels first, and within a level starts before growth. A start must not take the
+    // slots of a higher level just because its own are not free yet: the next plan would pause it
+    // again.
     gaining.sort_by_key(|claim| (Reverse(level(claim)), !needs_slots(claim)));
     let gains = gaining
         .into_iter()
@@ -102,6 +104,9 @@ impl CommandBuilder<'_, '_> {
         since_unix_ms.is_none_or(|since| now_unix_ms.abs_diff(since) >= resize_ms)
     }
 
+    /// Shrinks a job that exceeds its maximum, or whose surplus slots were granted to a `gaining`
+    /// job. A job that urgently needs them (within its quota, or at a higher priority) gets them at
+    /// once. Others wait for the cooldown, and leave alone a job that is about to end.
     fn shrink(&self, claim: &Claim<'_>, gaining: &[&Claim<'_>]) -> Option<Command> {
         let job = claim.job;
         let is_training = job.phase == JobPhase::Training;
@@ -118,8 +123,8 @@ impl CommandBuilder<'_, '_> {
             other.job.id != job.id
                 && excess(&other.granted, &other.held).any(|(pool, _)| surplus.contains(&pool))
         });
-        let first = recipients.clone().next()?;
-        // Take the last one: it is the job for which the free or soon-free slots don't suffice.
+        let first_recipient = recipients.clone().next()?;
+        // Name the last urgent job: free slots go to the earlier ones, so it is the one left short.
         let urgent = recipients.rfind(|other| {
             needs_slots(other) && (other.is_guaranteed || other.priority > claim.priority)
         });
@@ -131,7 +136,7 @@ impl CommandBuilder<'_, '_> {
         let may_change = self.cooldown_elapsed(last_change)
             && !is_ending
             && (is_training || claim.target() == 0);
-        let recipient = urgent.or(may_change.then_some(first))?;
+        let recipient = urgent.or(may_change.then_some(first_recipient))?;
         let quota_note = match recipient.is_guaranteed {
             true => ", within its owner's quota",
             false => "",
@@ -147,8 +152,9 @@ impl CommandBuilder<'_, '_> {
         let job = claim.job;
         let mut workers = Vec::from_iter(job.current_workers());
         let is_member = |id: &WorkerId| job.members().any(|member| member.worker.worker == *id);
+        // Sort the workers to keep first: live before lost, members before joiners.
         workers.sort_by_key(|(id, worker)| (!worker.is_live(), !is_member(id)));
-        // The job grows into slots granted in other pools later.
+        // Slots granted in other pools don't keep a worker here; the job grows into them later.
         let elsewhere: u32 = excess(&claim.granted, &claim.held)
             .map(|(_, count)| count)
             .sum();
@@ -158,9 +164,11 @@ impl CommandBuilder<'_, '_> {
         for (id, worker) in workers {
             let pool = self.pools.pool(&worker.node).filter(|_| worker.is_live());
             match pool.map(|pool| granted.entry(pool).or_default()) {
+                // The grant in this worker's pool is used up.
                 Some(0) => released.push(*id),
                 Some(_) | None if capacity == 0 => released.push(*id),
                 Some(left) => (*left, capacity) = (*left - 1, capacity - 1),
+                // The worker is lost or outside all pools, so it uses no granted slot.
                 None => capacity -= 1,
             }
         }
@@ -175,7 +183,8 @@ impl CommandBuilder<'_, '_> {
         })
     }
 
-    /// Sets free slots aside for the job, even while it waits for more.
+    /// Returns the command that starts or grows the job, if it can do so now. Either way, its
+    /// granted slots that are free are set aside, so that later jobs don't take them.
     fn start_or_grow(&mut self, claim: &Claim<'_>) -> Option<Command> {
         let job = claim.job;
         let mut available = PoolCounts::new();
@@ -270,6 +279,7 @@ impl CommandBuilder<'_, '_> {
 fn useful_size(claim: &Claim<'_>, size: u32) -> u32 {
     let job = claim.job;
     let (shards, size) = (job.spec.bounds().data_shards, size.min(job.max_workers));
+    // E.g. with 8 shards and 5 workers, some worker has 2 shards, so 4 workers are as fast.
     let useful = shards.div_ceil(shards.div_ceil(size.max(1)));
     useful.max(job.worker_range().min_workers()).min(size)
 }

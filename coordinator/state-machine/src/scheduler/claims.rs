@@ -1,5 +1,5 @@
 //! The scheduler's first stage: builds a [`Claim`] for each job, with the slots that it holds and
-//! needs and the keys that rank it.
+//! needs and the keys that rank it. Slots are counted per *pool* of interchangeable nodes.
 
 use std::collections::BTreeMap;
 
@@ -31,9 +31,10 @@ pub(super) struct Claim<'a> {
     pub(super) owner: usize,
     /// Includes the levels gained by waiting.
     pub(super) priority: Priority,
-    /// Orders one user's jobs: queue time plus remaining work. Short jobs come first, and no job
-    /// waits for one queued after this time. It rises once, when the rate is first measured, and
-    /// then only falls, so two jobs can't keep displacing each other.
+    /// Orders one user's jobs: the time when the job was queued plus its remaining work. So short
+    /// jobs come first, but no job waits for one that was queued after its due time. The value
+    /// rises only once, when the job's rate is first measured, so two jobs can't keep displacing
+    /// each other.
     pub(super) due_unix_ms: u64,
     /// Orders users that hold equally many slots.
     pub(super) turn_unix_ms: u64,
@@ -137,6 +138,7 @@ pub(super) fn collect<'a>(
         Vec::from_iter((0..pools.constraint_count()).map(|index| pools.capacity(index)));
     for claim in &mut claims {
         let (job, capacity) = (claim.job, capacities[claim.constraint]);
+        // Fast path: `new_claim` already has the right values.
         if claim.is_new && claim.needed <= capacity {
             continue;
         }
@@ -166,17 +168,18 @@ fn new_claim(job: &Job, owner: Owner, constraint: usize, now_unix_ms: u64) -> Cl
         false if since_ms < AGED_PRIORITY_MS => scheduling.waited_ms,
         false => 0,
     };
-    let mut higher = Priority::ALL
+    // From the job's own priority upwards, one level per `AGEING_MS` of waiting.
+    let mut own_and_higher = Priority::ALL
         .into_iter()
         .rev()
         .filter(|level| *level >= job.request.priority);
-    let levels = usize::try_from(waited_ms / AGEING_MS).unwrap_or(usize::MAX);
+    let levels_gained = usize::try_from(waited_ms / AGEING_MS).unwrap_or(usize::MAX);
     Claim {
         job,
         constraint,
         slots_per_worker: job.spec.slots_per_worker(),
         owner: owner.index,
-        priority: higher.nth(levels).unwrap_or(Priority::High),
+        priority: own_and_higher.nth(levels_gained).unwrap_or(Priority::High),
         due_unix_ms: scheduling
             .queued_unix_ms
             .saturating_add(job.remaining_work_ms().unwrap_or(0)),
@@ -197,7 +200,8 @@ fn new_claim(job: &Job, owner: Owner, constraint: usize, now_unix_ms: u64) -> Cl
     }
 }
 
-/// A job that has trained continues with fewer workers if the cluster has shrunk meanwhile.
+/// The workers that a queued job needs; 0 if it can't fit. A job that has trained accepts fewer
+/// than it asked for if the cluster has shrunk meanwhile.
 fn needed_to_start(job: &Job, capacity: u32) -> u32 {
     let min_workers = job.worker_range().min_workers();
     match job.phase == JobPhase::Training && capacity >= job.min_members() {
@@ -223,7 +227,8 @@ fn count_held(claim: &mut Claim<'_>, cluster: &Cluster, pools: &Pools<'_>, reser
                 .is_some()
         };
         // Consecutive workers usually share a node, so cache the lookup.
-        if previous_node.replace(&worker.node) != Some(&worker.node) {
+        if previous_node != Some(&worker.node) {
+            previous_node = Some(&worker.node);
             pool = pools.pool(&worker.node);
         }
         match (pool, worker.is_live()) {
@@ -232,6 +237,7 @@ fn count_held(claim: &mut Claim<'_>, cluster: &Cluster, pools: &Pools<'_>, reser
             (None, is_live) => claim.outside_pools += u32::from(is_live && !is_draining()),
         }
     }
+    // One entry per worker, up to the job's size: live ones, then reserved, then evicted.
     let all = live
         .iter()
         .chain(reserved.iter().step_by(claim.slots_per_worker as usize))
@@ -241,13 +247,15 @@ fn count_held(claim: &mut Claim<'_>, cluster: &Cluster, pools: &Pools<'_>, reser
     }
 }
 
-/// Lost workers are replaced from free slots. A running job displaces others only if it can't train
-/// otherwise, or to reach a minimum raised by `convoy scale`.
+/// Sets `needed`, `shortfall` and `max` for a running job. Lost workers are normally replaced from
+/// free slots. The job displaces others (`shortfall`) only if it can't train otherwise, or to reach
+/// a minimum raised by `convoy scale`.
 fn set_running_demand(claim: &mut Claim<'_>, capacity: u32, context: SchedulerContext<'_>) {
     let job = claim.job;
     let (min_workers, size) = (job.worker_range().min_workers(), job.size());
     let (held, outside_pools) = (claim.held_total(), claim.outside_pools);
-    // Need no more than when queued, or the job could be started and paused in turns.
+    // Never need more than the job would need when queued, or it could be started and paused over
+    // and over.
     let wanted = min_workers
         .saturating_sub(outside_pools)
         .min(capacity.max(held));
@@ -256,7 +264,8 @@ fn set_running_demand(claim: &mut Claim<'_>, capacity: u32, context: SchedulerCo
     if can_train && (size < min_workers || held + outside_pools < job.min_members()) {
         claim.shortfall = wanted - claim.needed;
     }
-    // A job also can't grow while its lost workers have no slots.
+    // A job doesn't grow before it trains, shortly before its end, or while lost workers lack
+    // slots.
     if job.phase != JobPhase::Training || ends_soon(job, context) || held + outside_pools < size {
         claim.max = claim.max.min(held + outside_pools);
     }

@@ -48,6 +48,7 @@ impl<'a> NodeFilter<'a> {
             .workers
             .values()
             .filter(|worker| job.exclusion(&worker.node).is_none());
+        // The job's kind is that of its newest worker's node, preferring live workers.
         let newest = usable.max_by_key(|worker| (worker.is_live(), worker.incarnation));
         let Some(node) = newest.and_then(|worker| cluster.node(&worker.node)) else {
             return any_kind;
@@ -57,9 +58,8 @@ impl<'a> NodeFilter<'a> {
             ..any_kind
         };
         let min_workers = job.min_members();
-        match (node.accepts_workers() && own_kind.capacity_of(node) >= min_workers)
-            || own_kind.has_capacity(min_workers)
-        {
+        let node_suffices = node.accepts_workers() && own_kind.capacity_of(node) >= min_workers;
+        match node_suffices || own_kind.has_capacity(min_workers) {
             true => own_kind,
             false => any_kind,
         }

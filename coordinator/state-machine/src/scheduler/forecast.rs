@@ -45,6 +45,8 @@ impl Forecast {
         start.checked_next_multiple_of(PRECISION_MS)
     }
 
+    /// Gives the job the slots that become free first, and returns when the last of them does. A
+    /// job uses one group of pools (one hardware kind): the one with the most slots.
     fn take_earliest_slots(&mut self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
         let (heaps, slots) = (
             &mut self.free_unix_ms,
@@ -58,6 +60,7 @@ impl Forecast {
             .max_by_key(slot_count)?;
         let (mut start, mut taken) = (self.now_unix_ms, Vec::new());
         for _ in 0..slots {
+            // The heaps hold `Reverse` times, so the maximum is the earliest.
             let pool = *group.iter().max_by_key(|pool| heaps[**pool].peek())?;
             start = start.max(heaps[pool].pop()?.0);
             taken.push(pool);
@@ -66,6 +69,8 @@ impl Forecast {
         Some(start)
     }
 
+    /// Runs the job with `size` workers from `start`, and frees its slots (one per item of `pools`)
+    /// when it ends.
     fn occupy(
         &mut self,
         claim: &Claim<'_>,

@@ -67,6 +67,7 @@ impl<'a> Pools<'a> {
                 .iter()
                 .zip(&worker_slot_counts)
                 .any(|(is_allowed, slots_per_worker)| *is_allowed && *slots_per_worker > 1);
+            // Nodes with equal keys share a pool.
             let key = (kind(node), allowed, needs_own_pool.then_some(id));
             let pool = *pools.entry(key).or_insert(slots.len());
             slots.resize(pools.len(), 0);
@@ -129,9 +130,13 @@ impl<'a> Pools<'a> {
         free
     }
 
-    /// Takes free slots for up to `wanted` workers, on few nodes and within the per-pool `limits`.
-    /// Returns one slot per worker. Among nodes that fit all workers it picks the fullest, which
-    /// leaves whole nodes for large jobs.
+    /// Takes free slots for up to `wanted` workers, within the per-pool `limits`. Returns one slot
+    /// per worker. Nodes are preferred in this order:
+    ///
+    /// 1. those that already run workers of the job;
+    /// 2. those that fit more of the missing workers;
+    /// 3. those that have more of the job's inputs;
+    /// 4. the fullest, which leaves whole nodes for large jobs.
     pub(super) fn take(
         &mut self,
         wanted: u32,
@@ -164,6 +169,7 @@ impl<'a> Pools<'a> {
             limits.entry(node.pool).and_modify(|limit| *limit -= count);
             for _ in 0..count {
                 taken.extend(node.free.pop().map(|slot| (node.id.clone(), slot)));
+                // A multi-slot worker's other slots are not named; they only reduce the count.
                 node.free.drain(..slots_per_worker as usize - 1);
             }
         }

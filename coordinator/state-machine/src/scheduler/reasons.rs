@@ -186,21 +186,18 @@ impl Plan {
             NodeFilter::new(cluster, job),
             job.worker_range().min_workers(),
         );
-        match saturating_u32(
-            filter
-                .available_slots(|node_slot| !self.reserved.is_firm(node_slot))
-                .len(),
-        ) {
-            free if free < wanted => Some(self.shortage_reason(cluster, job, wanted, free)),
-            _ if filter
-                .nodes()
-                .any(|(_, node)| filter.capacity_of(node) < wanted)
-                && filter.spans_kinds() =>
-            {
-                Some(WaitReason::MixedHardware { wanted })
-            }
-            _ => plan.map(|_| WaitReason::GrantedToOthers),
+        let available = filter.available_slots(|node_slot| !self.reserved.is_firm(node_slot));
+        let free = saturating_u32(available.len());
+        if free < wanted {
+            return Some(self.shortage_reason(cluster, job, wanted, free));
         }
+        let may_need_several_nodes = filter
+            .nodes()
+            .any(|(_, node)| filter.capacity_of(node) < wanted);
+        if may_need_several_nodes && filter.spans_kinds() {
+            return Some(WaitReason::MixedHardware { wanted });
+        }
+        plan.map(|_| WaitReason::GrantedToOthers)
     }
 
     /// Why `wanted` lost workers of a running job find no slot now; none while one is free for

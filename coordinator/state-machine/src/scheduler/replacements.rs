@@ -13,9 +13,9 @@ use crate::job::{Job, JobPhase};
 use crate::node::Node;
 
 impl Plan {
-    /// Places as many of the due workers as possible, preferring their previous slots. A worker
-    /// that failed to start there goes elsewhere, preferably to an untried node. Before the job's
-    /// first generation, either all go to untried nodes or none is placed.
+    /// Chooses slots for as many as possible of the workers whose restart `is_due`. Before the
+    /// job's first generation, either all of them go to nodes that were not tried yet, or none is
+    /// placed.
     ///
     /// The plan must have been computed from `cluster`.
     #[must_use]
@@ -73,6 +73,12 @@ impl Plan {
     }
 }
 
+/// Gives each worker the first of these that is free:
+///
+/// 1. for the first worker, a slot on a node with the checkpoint, if the job needs one;
+/// 2. after a failed start, a different slot, preferably on an untried node;
+/// 3. its previous slot;
+/// 4. a slot on a node with other workers of the job, or else any slot.
 fn place_restarts<'a>(
     job: &'a Job,
     workers: &[WorkerId],

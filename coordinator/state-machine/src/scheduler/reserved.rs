@@ -23,8 +23,8 @@ pub(super) struct Reservations {
     starved: BTreeSet<JobId>,
 }
 
-#[derive(Clone, Debug)]
 /// The job for which a slot is reserved.
+#[derive(Clone, Debug)]
 struct Owner {
     job: JobId,
     /// Whether waiting jobs must leave the slot alone. False for a worker that keeps failing to
@@ -89,6 +89,7 @@ impl Reservations {
         let all = || job.reclaimable.iter().chain(free);
         let restore_slot = all()
             .find(|node_slot| is_on_restore_node(node_slot) && self.owner(**node_slot).is_none());
+        // Try a node with the job's checkpoint first, then previous slots, then any free slot.
         let candidates = restore_slot.into_iter().chain(all());
         let slots_per_worker = job.job.spec.slots_per_worker() as usize;
         // Each worker's slots are consecutive in this list.
@@ -108,6 +109,7 @@ impl Reservations {
             let others = others
                 .filter(|other| *other != node_slot)
                 .filter(is_available);
+            // A multi-slot worker takes its other slots from the same node.
             let slots = Vec::from_iter(
                 [node_slot]
                     .into_iter()

@@ -13,7 +13,8 @@ use crate::node::Node;
 /// state, or a worker is already on one of them.
 pub(super) fn required_nodes(job: &Job) -> Vec<&NodeId> {
     let mut restore_nodes = job.restore_nodes();
-    // Copies on faulty nodes are not used. Those on a node of another hardware kind are copied.
+    // Copies on faulty nodes are not used. A node of another hardware kind stays in the list,
+    // because its checkpoint can be copied from there.
     restore_nodes.retain(|id| !job.is_faulty_node(id));
     if job
         .live_entries()
@@ -48,7 +49,8 @@ pub fn blocked_restore_nodes<'j>(cluster: &Cluster, job: &'j Job) -> Vec<&'j Nod
     }
     let free = replacement_slots(cluster, job, &Reservations::new(cluster));
     let all_live = job.current_workers().all(|(_, worker)| worker.is_live());
-    match !all_live && free.iter().any(|(node, _)| restore_nodes.contains(node)) {
+    let has_free_slot = free.iter().any(|(node, _)| restore_nodes.contains(node));
+    match !all_live && has_free_slot {
         true => Vec::new(),
         false => restore_nodes,
     }

@@ -43,9 +43,17 @@ struct User {
     to_grow: VecDeque<usize>,
 }
 
-/// Orders grants, lowest first: (the user's slots after the grant, is growth, needs slots that the
-/// job does not hold, the job's turn, its number).
-type Rank = (u32, bool, bool, u64, u64);
+/// Orders grants, lowest first. The fields are compared from top to bottom.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The user's slots after the grant. An admission counts as one slot, whatever its size.
+    user_slots: u32,
+    is_growth: bool,
+    /// The job would grow beyond the slots that it holds.
+    exceeds_held: bool,
+    turn_unix_ms: u64,
+    job_number: u64,
+}
 
 struct Allocator<'s, 'a> {
     claims: &'s mut [Claim<'a>],
@@ -61,6 +69,7 @@ pub(super) fn allocate<'a>(
     pools: &Pools<'a>,
     context: SchedulerContext<'_>,
 ) -> Shares {
+    // Slots of workers that are overdue to leave can't be granted to anyone.
     let mut slots = pools.slots.clone();
     for job in cluster
         .started_jobs()
@@ -97,6 +106,7 @@ pub(super) fn allocate<'a>(
 fn users(cluster: &Cluster, claims: &[Claim<'_>]) -> Vec<User> {
     let mut users: Vec<User> = Vec::new();
     for (index, claim) in claims.iter().enumerate() {
+        // Owners are numbered in the order of their first claim, so this is a new user.
         if claim.owner == users.len() {
             let quota = claim.job.owner_name().map_or(0, |name| cluster.quota(name));
             users.push(User {
@@ -171,25 +181,24 @@ impl Allocator<'_, '_> {
     /// The rank of the user's next grant; `None` if the user is done at this level.
     fn next_rank(&self, user: &mut User) -> Option<Rank> {
         if let Some(claim) = user.to_admit.front().map(|index| &self.claims[*index]) {
-            return Some((
-                user.used + 1,
-                false,
-                false,
-                claim.turn_unix_ms,
-                claim.number,
-            ));
+            return Some(Rank {
+                user_slots: user.used + 1,
+                is_growth: false,
+                exceeds_held: false,
+                turn_unix_ms: claim.turn_unix_ms,
+                job_number: claim.number,
+            });
         }
         loop {
             let claim = &self.claims[*user.to_grow.front()?];
             if let Some(count) = growth(claim) {
-                let is_new = claim.granted_total() + count > claim.held_total();
-                return Some((
-                    user.used + count * claim.slots_per_worker,
-                    true,
-                    is_new,
-                    claim.turn_unix_ms,
-                    claim.number,
-                ));
+                return Some(Rank {
+                    user_slots: user.used + count * claim.slots_per_worker,
+                    is_growth: true,
+                    exceeds_held: claim.granted_total() + count > claim.held_total(),
+                    turn_unix_ms: claim.turn_unix_ms,
+                    job_number: claim.number,
+                });
             }
             user.to_grow.pop_front();
         }
@@ -215,11 +224,13 @@ impl Allocator<'_, '_> {
             && shortfall > 0
             && !self.spare.grant(claim, shortfall, entitlement, self.pools)
         {
+            // The whole shortfall doesn't fit, so try for just enough workers to train.
             let missing_to_train = claim.job.min_members().saturating_sub(claim.target());
             self.spare
                 .grant(claim, missing_to_train, entitlement, self.pools);
         }
         claim.is_guaranteed = entitlement.overrides_priority && claim.target() > 0;
+        // A claim that got nothing within the quota is served again at its priority.
         if claim.is_guaranteed || !entitlement.overrides_priority {
             self.order.push(index);
         }

@@ -36,8 +36,9 @@ pub(super) struct Entitlement {
 }
 
 impl Entitlement {
-    /// Growth never pauses a job of lower priority. It may pause one of equal priority, which is
-    /// only still unserved if its user holds more slots.
+    /// Whether a job of this `priority` may take a slot of this `cost`. It may shrink or pause jobs
+    /// of the same or a lower priority, but growth never pauses a job of lower priority. Growth may
+    /// pause an equal one: that job is still unserved only if its user holds more slots.
     fn allows(self, cost: Cost, priority: Priority) -> bool {
         match cost {
             _ if self.overrides_priority => true,
@@ -64,6 +65,7 @@ impl SpareSlots {
     pub(super) fn new(claims: &[Claim<'_>], slots: &[u32]) -> Self {
         let mut spare = vec![[0; COSTS.len()]; slots.len()];
         for claim in claims {
+            // Taking one of the job's `needed` slots pauses it; taking any other only shrinks it.
             let mut needed = claim.needed;
             for (pool, held) in &claim.held {
                 let required = needed.min(*held);
@@ -86,6 +88,7 @@ impl SpareSlots {
         for costs in &mut self.0 {
             let ungranted = [Cost::Shrink(priority), Cost::Pause(priority)]
                 .map(|cost| std::mem::take(&mut costs[cost_index(cost)]));
+            // Every priority may take slots at this cost.
             costs[cost_index(Cost::Shrink(Priority::Low))] += ungranted[0] + ungranted[1];
         }
     }
@@ -192,13 +195,13 @@ impl SpareSlots {
         count: u32,
         entitlement: Entitlement,
     ) -> u32 {
-        let first = match entitlement.is_growth {
+        let own_cost = match entitlement.is_growth {
             true => Cost::Shrink(claim.priority),
             false => Cost::Pause(claim.priority),
         };
         // Take the job's own slots first, then the others from the cheapest on.
         let mut costs = COSTS;
-        costs[..=cost_index(first)].rotate_right(1);
+        costs[..=cost_index(own_cost)].rotate_right(1);
         let mut taken = 0;
         for (pool, max_workers) in held {
             taken += self.take(

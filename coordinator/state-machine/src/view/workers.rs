@@ -76,10 +76,9 @@ pub(super) fn worker_view(
     worker: &AssignedWorker,
     live: LiveState<'_>,
 ) -> WorkerView {
-    let mut membership = job.members().filter(|member| {
+    let membership = job.members().find(|member| {
         member.worker.worker == id && member.worker.incarnation == worker.incarnation
     });
-    let membership = membership.next();
     let rank = membership.map(|member| member.rank);
     let stage = match &worker.process {
         WorkerProcess::Ended(_) | WorkerProcess::Evicted { .. } => WorkerStage::Exited,

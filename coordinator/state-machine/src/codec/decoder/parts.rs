@@ -21,7 +21,8 @@ impl<'a, 'b> Items<'a, 'b> {
         }
     }
 
-    fn has_next(&mut self) -> bool {
+    /// Counts one item as read. Returns false if none was left.
+    fn advance(&mut self) -> bool {
         let next = self.remaining.checked_sub(1);
         self.remaining = next.unwrap_or_default();
         next.is_some()
@@ -43,7 +44,7 @@ impl<'de> de::SeqAccess<'de> for Items<'_, '_> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, Error> {
-        match self.has_next() {
+        match self.advance() {
             true => seed.deserialize(&mut *self.decoder).map(Some),
             false => Ok(None),
         }

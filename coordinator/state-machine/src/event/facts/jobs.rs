@@ -1,4 +1,5 @@
-//! Builds the events of a job's end, workers, generations and checkpoints.
+//! Builds event log entries about jobs: their end, workers, generations and checkpoints. Each entry
+//! is a [`Fact`] (what happened) and an [`EventSubject`] (to which job, worker or step).
 
 use convoy_common::ids::{JobId, NodeId, SlotIndex, StepIndex, WorkerId, WorkerRef};
 use convoy_common::limits::MAX_METRIC_NAME_BYTES;
@@ -13,17 +14,20 @@ use crate::records::{Checkpoint, Evaluation};
 use crate::text::{saturating_u32, truncate_text};
 use crate::version::ClusterVersion;
 
+/// The evaluation's first metrics as (name, `f64` bits); bits, because events must be `Eq`. Empty
+/// at older cluster versions, whose coordinators don't store metrics in events.
 pub(super) fn metrics(cluster: &Cluster, evaluation: Option<&Evaluation>) -> Vec<(String, u64)> {
-    let evaluation = evaluation.filter(|_| cluster.version() >= ClusterVersion::PORTABLE);
+    if cluster.version() < ClusterVersion::PORTABLE {
+        return Vec::new();
+    }
     let all = evaluation
         .into_iter()
-        .flat_map(|item| item.all_metrics().all);
-    let first = all.take(MAX_EVENT_METRICS);
-    first
-        .map(|item| {
+        .flat_map(|evaluation| evaluation.all_metrics().all);
+    all.take(MAX_EVENT_METRICS)
+        .map(|metric| {
             (
-                truncate_text(item.name, MAX_METRIC_NAME_BYTES),
-                item.value.to_bits(),
+                truncate_text(metric.name, MAX_METRIC_NAME_BYTES),
+                metric.value.to_bits(),
             )
         })
         .collect()
@@ -35,6 +39,7 @@ pub(super) fn job_ended(cluster: &Cluster, id: &JobId) -> Option<EventContent> {
         JobPhase::Waiting | JobPhase::Forming | JobPhase::Training => return None,
         JobPhase::Finished { .. } => Fact::JobFinished {
             epochs: job.epochs(),
+            // (correct, total) test samples. The field's name is part of the stored format.
             tested: job
                 .evaluations
                 .last()
@@ -60,7 +65,8 @@ pub(super) fn worker_ended(
 ) -> EventContent {
     let description = summary(&exit_report.description);
     let entry = cluster.current_worker(worker).ok();
-    // An evicted worker was already reported as lost, and a drained one is not lost.
+    // Don't report a loss if the worker was already replaced or evicted (that was reported then),
+    // if it was asked to leave, or if its job has ended.
     let is_expected = entry.is_none_or(|(job, assigned)| {
         assigned.is_evicted || assigned.is_drained || job.phase.is_over()
     });
@@ -105,14 +111,15 @@ pub(super) fn generation_formed(
     ))
 }
 
-/// Only the first manifest creates an event, although every node with a copy writes one.
+/// Every node with a copy of a checkpoint writes a manifest, but only the first one creates an
+/// event. Older cluster versions logged them all, and their logs must replay identically.
 pub(super) fn checkpoint_saved(
     cluster: &Cluster,
     fence: &Fence,
     step: StepIndex,
 ) -> Option<EventContent> {
     let id = &fence.worker.job;
-    let is_target = |entry: &&Checkpoint| entry.id() == (fence.generation, step);
+    let is_target = |checkpoint: &&Checkpoint| checkpoint.id() == (fence.generation, step);
     let checkpoint = cluster.job(id)?.checkpoints.iter().find(is_target)?;
     let holders = checkpoint.holders.iter();
     let copies = holders.filter(|holder| holder.manifest_written).count();
@@ -122,13 +129,16 @@ pub(super) fn checkpoint_saved(
     Some((Fact::CheckpointSaved, EventSubject::job(id).at_step(step)))
 }
 
-pub(super) fn workers_replaced(
+/// The event for lost workers that were given new slots. Its subject names the worker and node only
+/// if there is exactly one.
+pub(super) fn replacements_placed(
     job: &JobId,
     placements: &[(WorkerId, NodeId, SlotIndex)],
 ) -> EventContent {
     let mut subject = EventSubject::job(job);
     if let [(worker, node, _)] = placements {
-        (subject.worker, subject.node) = (Some(*worker), Some(node.clone()));
+        subject.worker = Some(*worker);
+        subject.node = Some(node.clone());
     }
     let workers = placements.iter().map(|(worker, _, _)| *worker).collect();
     (Fact::WorkerPlaced { workers }, subject)
