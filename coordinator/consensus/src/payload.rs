@@ -10,6 +10,7 @@ use crate::output::ProposalId;
 const COMMAND_OVERHEAD_BYTES: u64 = 32;
 
 /// Identifies one incarnation (process) of a replica, so that it recognises only its own proposals.
+/// The protobuf field for the incarnation is called `life`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Author {
     pub(crate) replica: u64,
@@ -37,6 +38,7 @@ pub(crate) fn accounted_bytes(data: &Bytes) -> u64 {
 
 pub(crate) fn encode(author: Author, commands: Vec<(ProposalId, Bytes)>) -> Bytes {
     let batch = v1::Batch {
+        // The id is unused here: each command carries its own.
         proposer: Some(author.proposer(ProposalId(0))),
         commands: commands
             .into_iter()

@@ -75,18 +75,18 @@ impl Proposals {
     pub(crate) fn reject_waiting(&mut self, error: &ProposalError) {
         self.waiting_bytes = 0;
         let waiting = self.waiting.drain(..);
-        let proposal_error = waiting.map(|(id, _)| (id, error.clone()));
-        self.rejected.extend(proposal_error);
+        let rejections = waiting.map(|(id, _)| (id, error.clone()));
+        self.rejected.extend(rejections);
     }
 
     /// Fails the in-flight proposals of terms other than `leader_term` with an unknown outcome.
     /// `leader_term` is `None` if this replica is not the leader.
     pub(crate) fn reject_stale(&mut self, leader_term: Option<u64>) {
-        let proposal_error = &mut self.rejected;
+        let rejected = &mut self.rejected;
         self.in_flight.retain(|id, term| {
             let is_current = leader_term == Some(*term);
             if !is_current {
-                proposal_error.push((*id, ProposalError::OutcomeUnknown));
+                rejected.push((*id, ProposalError::OutcomeUnknown));
             }
             is_current
         });

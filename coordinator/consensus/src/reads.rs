@@ -88,19 +88,19 @@ impl Reads {
 
     /// Completes all waiting reads without confirmation. Used only to inject a bug in simulations.
     pub(crate) fn confirm_waiting(&mut self, index: u64) {
-        let pending_read = self.waiting.drain(..);
+        let waiting = self.waiting.drain(..);
         self.results
-            .extend(pending_read.map(|read| (read.id, Ok(index))));
+            .extend(waiting.map(|read| (read.id, Ok(index))));
     }
 
     /// Requeues the reads of rounds that may have been lost. `should_retry` gets the tick at which
     /// a round was sent.
     pub(crate) fn retry(&mut self, should_retry: impl Fn(u64) -> bool) {
-        let pending_read = &mut self.waiting;
+        let waiting = &mut self.waiting;
         self.rounds.retain(|_, round| {
             let is_lost = should_retry(round.sent_tick);
             if is_lost {
-                pending_read.append(&mut round.reads);
+                waiting.append(&mut round.reads);
             }
             !is_lost
         });

@@ -103,6 +103,7 @@ impl BootstrapVoter {
         let (mut journal, _) = Journal::open(Arc::clone(&disk), limits).map_err(convert_error)?;
         journal.initialise(self.identity).map_err(convert_error)?;
         let meta = SnapshotMeta {
+            // Index 0 means "no snapshot", so the state takes the place of the first entry.
             index: 1,
             term: self.term,
             voters: vec![self.identity.replica],

@@ -57,6 +57,7 @@ pub struct Replica<D: Disk> {
     /// The random id of this replica's data folder.
     storage_id: u64,
     storage_ids: StorageIds<D>,
+    /// The raft-rs state machine.
     raw: RawNode<LogStore>,
     journal: Journal<D>,
     snapshots: Snapshots<D>,
@@ -256,7 +257,8 @@ impl<D: Disk> Replica<D> {
         let voters_ahead = voters
             .filter(|voter| **voter < own_id && **voter != id)
             .count() as u64;
-        // raft-rs rejects timeouts below the minimum, so advance the elapsed time instead.
+        // Campaign after `1 + 2 * voters_ahead` ticks. raft-rs rejects such short timeouts, so
+        // advance the elapsed time instead.
         let fast_forward = self
             .election_timer
             .timeout

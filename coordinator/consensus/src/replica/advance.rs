@@ -125,8 +125,8 @@ impl<D: Disk> Replica<D> {
         let retry_before = self.now.saturating_sub(self.config.read_retry_ticks());
         self.reads
             .retry(|sent| has_changed || (!is_leader && sent < retry_before));
-        // Only a leader waits for its current round, which its next heartbeat retries. A follower's
-        // request may stay lost for a long time.
+        // A leader runs one round at a time, since its heartbeats retry that round. A follower
+        // doesn't wait, because its request may have been lost.
         if !self.reads.has_waiting() || (is_leader && self.reads.has_round()) {
             return;
         }
@@ -168,12 +168,12 @@ impl<D: Disk> Replica<D> {
                 .confirm(self.author, &state.request_ctx, state.index);
         }
         let mut committed = ready.take_committed_entries();
-        let mut light = self.raw.advance_append(ready);
-        if let Some(commit) = light.commit_index() {
+        let mut light_ready = self.raw.advance_append(ready);
+        if let Some(commit) = light_ready.commit_index() {
             self.hard_state.commit = commit;
         }
-        self.send_all(light.take_messages(), send, out);
-        committed.append(&mut light.take_committed_entries());
+        self.send_all(light_ready.take_messages(), send, out);
+        committed.append(&mut light_ready.take_committed_entries());
         for entry in committed {
             self.deliver_entry(entry, out)?;
         }
@@ -228,9 +228,9 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    /// Appends `entries` with one sync. The commit index is written before each membership change,
-    /// so that a torn write can't keep a change but lose the fact that the previous one is
-    /// committed.
+    /// Appends `entries` with one sync. They are split before each membership change, so that the
+    /// commit index is written there. Otherwise a torn write could keep a change but lose the fact
+    /// that the previous one is committed.
     fn write(&mut self, entries: &[Entry]) -> Result<(), FatalError> {
         let is_change = |entry: &Entry| entry.get_entry_type() != EntryType::EntryNormal;
         let mut rest: Vec<_> = entries.iter().map(to_journal).collect();

@@ -34,9 +34,9 @@ impl<D: Disk> Replica<D> {
                 Ok(())
             }
             IncomingMessage::Raft(message, storage_ids) => {
-                for storage_id in storage_ids {
+                for peer in storage_ids {
                     // An id that can't be stored now is sent again with the next heartbeat.
-                    match self.record_storage_id(storage_id.replica, storage_id.birth) {
+                    match self.record_storage_id(peer.replica, peer.birth) {
                         Ok(()) | Err(MessageError::DiskFull { .. }) => {}
                         Err(error) => return Err(error),
                     }
@@ -118,11 +118,12 @@ impl<D: Disk> Replica<D> {
     /// with no entries from a leader must be reusing the id, and stops. Any other continues,
     /// because the peer may be wrong.
     fn on_rejection(&mut self, by: ReplicaId, rejection: &v1::Refusal) {
-        let is_new = self.raw.raft.raft_log.last_term() <= BOOTSTRAP_TERM;
+        let has_leader_entries = self.raw.raft.raft_log.last_term() > BOOTSTRAP_TERM;
+        // Ignore a report that is not about this storage id, or that shows no mismatch.
         if rejection.given_birth != self.storage_id || rejection.known_birth == self.storage_id {
             return;
         }
-        if !is_new {
+        if has_leader_entries {
             tracing::error!(%by, known = rejection.known_birth, own = self.storage_id, "refused: it knows another folder");
             return;
         }
@@ -157,7 +158,8 @@ impl<D: Disk> Replica<D> {
             let reason = reason.clone();
             return Err(MessageError::DiskFull { from, reason });
         }
-        // A heartbeat's commit index never exceeds what the follower has acknowledged.
+        // A heartbeat's commit index never exceeds what this follower has acknowledged. If it is
+        // beyond the end of the log, the disk has lost synced writes.
         if kind == MessageType::MsgHeartbeat
             && message.term >= raft.term
             && message.commit > last_index

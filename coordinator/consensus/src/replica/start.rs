@@ -78,6 +78,8 @@ impl<D: Disk> Replica<D> {
         }
         let initial_entries = bootstrap_entries(&initial_voters);
         let existing = &recovered.entries;
+        // An interrupted creation leaves a prefix of the initial entries. Any other log belongs to
+        // a replica that has run and then lost its storage id file.
         if !initial_entries.starts_with(existing) || recovered.start != Position::default() {
             return Err(ReplicaError::StorageIdsMissing {
                 file: storage_ids::FILE,
@@ -94,6 +96,7 @@ impl<D: Disk> Replica<D> {
         }
         drop(journal);
         let seeded = SeededValues::from_seed(config.seed);
+        // Written last: this file marks the creation as complete.
         StorageIds::create(Arc::clone(&disk), config.id.0, seeded.storage_id)?;
         Self::open(disk, config)
     }

@@ -1,5 +1,5 @@
 //! Validates peer messages and converts them to raft-rs types. Input that would panic raft-rs is
-//! rejected here.
+//! rejected here. In the protobuf types, a *birth* is a storage id and a *rehearsal* is a pre-vote.
 
 use std::collections::BTreeSet;
 
@@ -211,14 +211,16 @@ fn checked_meta(install: v1::InstallSnapshot) -> Result<SnapshotMeta, String> {
     };
     let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
     let (voters, outgoing) = (set(&meta.voters), set(&meta.voters_outgoing));
-    let (learners, next) = (set(&meta.learners), set(&meta.learners_next));
+    let (learners, next_learners) = (set(&meta.learners), set(&meta.learners_next));
+    // Raft's invariants: no replica is both voter and learner, only outgoing voters become
+    // learners, only a joint configuration is left automatically, and 0 is not a valid id.
     let is_consistent = meta.index > 0
         && meta.term > 0
         && !voters.is_empty()
         && learners.is_disjoint(&voters)
         && learners.is_disjoint(&outgoing)
-        && next.is_subset(&outgoing)
-        && next.is_disjoint(&voters)
+        && next_learners.is_subset(&outgoing)
+        && next_learners.is_disjoint(&voters)
         && (!meta.auto_leave || !outgoing.is_empty())
         && [&voters, &outgoing, &learners]
             .iter()

@@ -1,4 +1,5 @@
-//! Converts outgoing raft-rs messages to our protobuf types.
+//! Converts outgoing raft-rs messages to our protobuf types. There, a *birth* is a storage id and a
+//! *rehearsal* is a pre-vote.
 
 use convoy_proto::raft::v1;
 use convoy_proto::raft::v1::raft_message::Body;
