@@ -42,7 +42,9 @@ pub struct Journal<D: Disk> {
     /// A snapshot has replaced the log, but no segment records that yet. The next write starts a
     /// segment that does.
     restart_pending: bool,
+    /// The size of the reserve segment, which is used when the disk is full; 0 if there is none.
     reserve_bytes: u64,
+    /// Whether the disk was asked to preallocate the next segment.
     is_next_prepared: bool,
     /// The message of the fatal error that closed the log, if any.
     poison: Option<String>,
@@ -126,6 +128,8 @@ impl<D: Disk> Journal<D> {
             None => self.state.log_index.last().index,
         };
         let end = entries.last().map_or(previous_index, |last| last.index);
+        // The term and vote go before the entries. A commit index that covers them goes after them,
+        // so that a crash can't leave it pointing past the end of the log.
         let mut records = Vec::with_capacity(entries.len() + 2);
         if let Some(new_state) = hard_state {
             self.check_hard_state(new_state, end)?;
@@ -166,9 +170,9 @@ impl<D: Disk> Journal<D> {
         }
         let min_index = self.state.hard_state.commit.max(start.index);
         let log_term = self.state.log_index.term_at(end.index);
-        if end.index < min_index
-            || (end.index == min_index && min_index > 0 && log_term != Some(end.term))
-        {
+        let conflicts_with_committed =
+            end.index == min_index && min_index > 0 && log_term != Some(end.term);
+        if end.index < min_index || conflicts_with_committed {
             let reason = format!(
                 "it cannot begin after entry {} of term {}, entries to {min_index} are committed",
                 end.index, end.term

@@ -11,7 +11,7 @@ pub(super) struct ActiveSegment<F> {
     pub(super) file: F,
     pub(super) sequence: u64,
     length: usize,
-    /// The checksum of the segment header.
+    /// The checksum of the segment header, which seeds the checksums of its records.
     seed: u32,
     /// The checksum of the last record, to which the next one is chained.
     chain: u32,

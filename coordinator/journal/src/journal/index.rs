@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 
 use crate::types::Position;
 
-/// Where the log begins and ends, and the terms in between.
+/// Where the log begins and ends, and the terms in between. `start` is the position just before the
+/// first entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LogIndex {
     start: Position,
@@ -89,6 +90,7 @@ impl LogIndex {
 
     /// Makes the log start after `start`. Later entries are kept only if `last > start.index`.
     pub(super) fn restart(&mut self, start: Position, last: u64) {
+        // If entries remain, drop only the runs that end before the first of them.
         if last > start.index {
             while self
                 .runs
@@ -144,6 +146,7 @@ impl Segments {
     /// Records that entry `index` was written to the newest segment. `last` is the log's previous
     /// last index.
     pub(super) fn on_append(&mut self, index: u64, last: u64) {
+        // Overwriting an entry discards all later ones, also in older segments.
         if index <= last {
             for segment in &mut self.list {
                 segment.max_index = segment.max_index.min(index - 1);

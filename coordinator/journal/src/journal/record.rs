@@ -30,6 +30,13 @@ const ENTRY_HEAD_BYTES: usize = 16;
 /// The size of an entry record, excluding its data.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = HEADER_BYTES + ENTRY_HEAD_BYTES;
 
+// The values of the header's kind byte.
+const KIND_HARD_STATE: u8 = 1;
+const KIND_COMMAND: u8 = 2;
+const KIND_MEMBERSHIP: u8 = 3;
+const KIND_START: u8 = 4;
+const KIND_SEAL: u8 = 5;
+
 /// The contents of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Record<'a> {
@@ -84,13 +91,13 @@ pub(super) enum ParseOutcome<'a> {
 impl<'a> Record<'a> {
     fn kind(&self) -> u8 {
         match self {
-            Self::HardState(_) => 1,
+            Self::HardState(_) => KIND_HARD_STATE,
             Self::Entry { kind, .. } => match kind {
-                EntryKind::Command => 2,
-                EntryKind::Membership => 3,
+                EntryKind::Command => KIND_COMMAND,
+                EntryKind::Membership => KIND_MEMBERSHIP,
             },
-            Self::Start { .. } => 4,
-            Self::Seal { .. } => 5,
+            Self::Start { .. } => KIND_START,
+            Self::Seal { .. } => KIND_SEAL,
         }
     }
 
@@ -136,25 +143,27 @@ impl<'a> Record<'a> {
         let field = |index: usize| u64_at(payload, index * 8);
         let has_fields = |count: usize| payload.len() == count * 8;
         match kind {
-            1 if has_fields(3) => Some(Self::HardState(HardState {
+            KIND_HARD_STATE if has_fields(3) => Some(Self::HardState(HardState {
                 term: field(0),
                 vote: field(1),
                 commit: field(2),
             })),
-            2 | 3 if payload.len() >= ENTRY_HEAD_BYTES => Some(Self::Entry {
-                at: position(field(0), field(1)),
-                kind: if kind == 2 {
-                    EntryKind::Command
-                } else {
-                    EntryKind::Membership
-                },
-                data: &payload[ENTRY_HEAD_BYTES..],
-            }),
-            4 if has_fields(3) => Some(Self::Start {
+            KIND_COMMAND | KIND_MEMBERSHIP if payload.len() >= ENTRY_HEAD_BYTES => {
+                Some(Self::Entry {
+                    at: position(field(0), field(1)),
+                    kind: if kind == KIND_COMMAND {
+                        EntryKind::Command
+                    } else {
+                        EntryKind::Membership
+                    },
+                    data: &payload[ENTRY_HEAD_BYTES..],
+                })
+            }
+            KIND_START if has_fields(3) => Some(Self::Start {
                 start: position(field(0), field(1)),
                 last: field(2),
             }),
-            5 if has_fields(1) => Some(Self::Seal { next: field(0) }),
+            KIND_SEAL if has_fields(1) => Some(Self::Seal { next: field(0) }),
             _ => None,
         }
     }

@@ -153,13 +153,14 @@ fn plan_recovery(
     };
     check_commit_index(newest_segment, commit, last.index.max(meta.index))?;
     let matches_log = state.log_index.term_at(meta.index) == Some(meta.term);
+    // A snapshot may replace uncommitted entries, but must agree with committed ones.
     if !matches_log && meta.index <= commit.max(start.index) {
-        let newest_snapshot = format!(
+        let reason = format!(
             "it ends with entry {} of term {}, and the log has another committed entry there",
             meta.index, meta.term
         );
         let name = snapshots::name(meta.position());
-        return Err(JournalError::corrupt(&name, 0, newest_snapshot));
+        return Err(JournalError::corrupt(&name, 0, reason));
     }
     Ok(RecoveryPlan {
         restart: (!matches_log).then(|| meta.position()),

@@ -1,4 +1,7 @@
 //! Replays the log's segments in order to rebuild its state and entries. Changes nothing on disk.
+//!
+//! Every segment but the newest ends with a *seal* record. Each record stores the checksum of the
+//! one before it (`chain`), starting with that of the segment's header (`seed`).
 
 use super::record::{self, ParseOutcome, Record};
 use super::segment::{self, Header};
@@ -68,17 +71,14 @@ pub(super) fn replay<D: Disk>(
     let mut replayer = Replayer::default();
     let mut files = Vec::new();
     let mut chain = None;
-    let mut next = None;
     for (index, sequence) in sequences.iter().enumerate() {
-        let loaded = match next.take() {
-            Some(loaded) => loaded,
-            None => LoadedSegment::read(disk, *sequence)?,
-        };
+        let loaded = LoadedSegment::read(disk, *sequence)?;
         replayer.start_segment(&loaded, chain)?;
         let end = replayer.replay_records(&loaded)?;
         chain = Some(end.chain);
         let following = sequences.get(index + 1);
         let EndReason::NoRecord(reason) = end.reason else {
+            // The segment is sealed, so its successor must exist.
             if following.is_none() {
                 return Err(JournalError::MissingSegment {
                     file: segment::name(sequence + 1),
@@ -91,7 +91,8 @@ pub(super) fn replay<D: Disk>(
         // An unsealed segment must be the last, or be followed only by one blank segment.
         if let Some(following) = following {
             let unused = LoadedSegment::read(disk, *following)?;
-            if !unused.is_blank() || index + 2 < sequences.len() {
+            let more_segments_follow = index + 2 < sequences.len();
+            if !unused.is_blank() || more_segments_follow {
                 let last_lost_index = unused.header.last.index;
                 return Err(replayer.corruption_error(
                     &loaded.name,

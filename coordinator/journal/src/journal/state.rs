@@ -25,8 +25,9 @@ impl LogState {
         }
     }
 
-    /// Checks that `header` continues this log. The error is the byte offset of the mismatching
-    /// field and a description.
+    /// Checks that `header` continues this log. `chain` is the checksum of the previous segment's
+    /// last record. The error is the byte offset of the mismatching header field (see the table in
+    /// `segment.rs`) and a description.
     pub(super) fn check_next_header(
         &self,
         header: &Header,
@@ -80,6 +81,8 @@ impl LogState {
                 self.log_index.push(*at);
             }
             Record::Start { start, last } => {
+                // Compaction keeps the entries after `start`. An installed snapshot may discard
+                // them all.
                 let keeps_suffix = *last > start.index;
                 let (log_start, log_end) =
                     (self.log_index.start().index, self.log_index.last().index);
@@ -92,8 +95,10 @@ impl LogState {
                         start.index
                     ));
                 }
-                let log_term = self.log_index.term_at(start.index).filter(|_| keeps_suffix);
-                if let Some(log_term) = log_term.filter(|log_term| *log_term != start.term) {
+                if keeps_suffix
+                    && let Some(log_term) = self.log_index.term_at(start.index)
+                    && log_term != start.term
+                {
                     return Err(format!(
                         "a new start at {} has term {}, where the log has {log_term}",
                         start.index, start.term

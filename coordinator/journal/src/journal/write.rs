@@ -90,10 +90,13 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// Seals the active segment and starts the next. Recovery relies on the order of the syncs. The
-    /// next segment is durable before the seal, so a sealed last segment means that one was lost.
-    /// The seal is durable before more records are written, so the segment after an unsealed one
-    /// must be blank.
+    /// Ends the active segment with a seal record and starts the next. Recovery relies on the order
+    /// of the syncs:
+    ///
+    /// 1. The next segment is durable before the seal. So if the last segment is sealed, its
+    ///    successor was lost.
+    /// 2. The seal is durable before any further record is written. So the segment after an
+    ///    unsealed one must be blank.
     fn roll(&mut self) -> Result<(), JournalError> {
         let Some(identity) = self.state.identity else {
             return Err(JournalError::misuse("the log", "it was not initialised"));

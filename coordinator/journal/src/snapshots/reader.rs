@@ -24,6 +24,7 @@ pub struct SnapshotReader<D: Disk> {
     consumed: usize,
     /// Where the next chunk begins.
     offset: u64,
+    /// The totals of the chunks read so far. They must equal `trailer` at the end.
     progress: Trailer,
 }
 

@@ -26,6 +26,7 @@ pub struct SnapshotWriter<D: Disk> {
     chunk: Vec<u8>,
     offset: u64,
     unsynced_bytes: u64,
+    /// The totals of the chunks written so far, which become the file's trailer.
     written: Trailer,
     state: WriterState,
 }

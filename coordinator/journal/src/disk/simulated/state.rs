@@ -159,8 +159,9 @@ impl DiskState {
     }
 
     pub(super) fn sync_folder(&mut self) -> io::Result<()> {
-        if self.faults.begin_change()? {
-            return self.faults.end_change(true);
+        let crashes = self.faults.begin_change()?;
+        if crashes {
+            return self.faults.end_change(crashes);
         }
         if self.faults.begin_sync() {
             for change in &mut self.unsynced_names {
@@ -248,8 +249,9 @@ impl DiskState {
     }
 
     pub(super) fn sync(&mut self, inode: u64) -> io::Result<()> {
-        if self.faults.begin_change()? {
-            return self.faults.end_change(true);
+        let crashes = self.faults.begin_change()?;
+        if crashes {
+            return self.faults.end_change(crashes);
         }
         let fails = self.faults.begin_sync();
         let unsynced = &mut self.inode(inode)?.unsynced;
@@ -259,6 +261,7 @@ impl DiskState {
             }
             return Err(Errno::IO.into());
         }
+        // Everything is durable now, except for changes whose earlier sync failed.
         unsynced.retain(|change| change.sync_failed);
         Ok(())
     }

@@ -160,10 +160,10 @@ impl DiskState {
     }
 }
 
-/// Applies the surviving part of the write `after`. Never extends the file, because a resize is a
-/// separate change.
-fn write_part(bytes: &mut [u8], offset: usize, after: &[u8], survival: &Survival) {
-    for (index, byte) in after.iter().enumerate() {
+/// Applies the surviving part of a write of `written` at `offset`. Never extends the file, because
+/// a resize is a separate change.
+fn write_part(bytes: &mut [u8], offset: usize, written: &[u8], survival: &Survival) {
+    for (index, byte) in written.iter().enumerate() {
         let survives = match survival {
             Survival::Nothing => false,
             Survival::Everything => true,
