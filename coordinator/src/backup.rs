@@ -25,6 +25,7 @@ const FORMAT_WITHOUT_AUTHORITY: u32 = 1;
 const MAX_AUTHORITY_BYTES: u64 = 16 << 10;
 const LENGTH_OFFSET: usize = 20;
 const HEADER_BYTES: usize = 28;
+/// The bytes around the content: the header and the checksum.
 const FRAME_BYTES: u64 = (HEADER_BYTES + blake3::OUT_LEN) as u64;
 
 /// Follows from the size limit of the state.
@@ -77,6 +78,7 @@ impl Backup {
             .as_ref()
             .map_or(FORMAT_WITHOUT_AUTHORITY, |_| FORMAT);
         let (format, unix_ms) = (format.to_le_bytes(), self.unix_ms.to_le_bytes());
+        // The zeros are a placeholder for the length, which is filled in below.
         let mut bytes = [MAGIC.as_slice(), &format, &unix_ms, &[0; 8]].concat();
         if let Some(pem) = self.authority.as_ref().map(Authority::to_pem) {
             bytes.extend((pem.len() as u32).to_le_bytes());
@@ -95,6 +97,7 @@ impl Backup {
     /// # Errors
     /// If the bytes are corrupt, come from a newer build, or aren't a backup.
     pub fn decode(bytes: &[u8]) -> Result<Self, BackupError> {
+        // A file that ends within the magic bytes passes, and is reported as truncated.
         if !MAGIC.starts_with(&bytes[..bytes.len().min(MAGIC.len())]) {
             return Err(BackupError::NotABackup);
         }

@@ -79,6 +79,7 @@ impl Accounts for Api {
             attempts += 1;
             let command = Command::ChangeAccounts(AccountChange::ReserveCoordinator { id });
             match self.change_state(command, None).await {
+                // Another host reserved this id first, so try the next one.
                 Err(status)
                     if status.code() == Code::FailedPrecondition
                         && attempts < MAX_RESERVE_ATTEMPTS => {}
@@ -109,6 +110,7 @@ impl Accounts for Api {
             actor.role = Role::Viewer;
         }
         let requested_expiry = unix_seconds() + request.lifetime_s.min(MAX_LIFETIME_S);
+        // The new token must not outlive the caller's own.
         let expires_unix_s = Some(requested_expiry.min(expires_unix_s.unwrap_or(requested_expiry)));
         let claims = Claims {
             principal: Principal::User {
@@ -164,7 +166,8 @@ impl Accounts for Api {
     ) -> Result<Response<v1::NodeCertificate>, Status> {
         let (caller, request) = self.split_request(request)?;
         let Principal::Node { node, epoch } = &caller else {
-            // Another coordinator may have a certificate already.
+            // An unrestricted caller gets a retryable error: this coordinator may not use TLS yet,
+            // while another one does.
             return Err(match caller == Principal::Unrestricted {
                 true => Status::unavailable("it was called without a node's certificate"),
                 false => Rule::Node.denied(&caller).into(),

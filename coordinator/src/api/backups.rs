@@ -24,8 +24,8 @@ impl Backups for Api {
         request: Request<v1::SaveBackupRequest>,
     ) -> Result<Response<Self::SaveStream>, Status> {
         let (caller, request) = self.split_request(request)?;
-        // The cluster key is sent in plaintext, so it must not give access to the certificate
-        // authority that replaces it.
+        // Omit the certificate authority for a caller that has only the cluster key. That key is
+        // used without TLS, so it must not give access to the authority's private key.
         let authority = self
             .authority()
             .filter(|_| caller != Principal::Unrestricted);

@@ -38,6 +38,7 @@ impl Api {
         caller: &Principal,
         job: &JobId,
     ) -> Result<(), Status> {
+        // A caller who may manage a job without an owner may manage any job.
         if caller.manages(None) {
             return Ok(());
         }
@@ -62,6 +63,7 @@ pub(super) fn origin(caller: &Principal, client_id: String, sequence: u64) -> Op
     let actor = caller.actor().cloned();
     let client_id = match (client_id.is_empty(), &actor) {
         (false, _) => client_id,
+        // A random id still records the user, but deduplicates no retries.
         (true, Some(_)) => format!("{:016x}", random_u64()),
         (true, None) => return None,
     };
@@ -92,7 +94,9 @@ pub(super) fn mask_secrets(
     owner: Option<&UserName>,
     json: &str,
 ) -> Option<String> {
-    (!caller.manages(owner))
-        .then(|| masked_spec(json))
-        .filter(|masked| masked != json)
+    if caller.manages(owner) {
+        return None;
+    }
+    let masked = masked_spec(json);
+    (masked != json).then_some(masked)
 }

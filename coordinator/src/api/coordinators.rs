@@ -167,9 +167,9 @@ impl Api {
         id: ReplicaId,
         standing: v1::CoordinatorStanding,
         replica: &ReplicaStatus,
-        known: &ClusterInfo,
+        info: &ClusterInfo,
     ) -> v1::CoordinatorMember {
-        let record = known.replicas.iter().find(|(known, _)| *known == id);
+        let record = info.replicas.iter().find(|(member, _)| *member == id);
         let record = record.map(|(_, replica)| replica);
         let address = self.directory.address_of(id);
         let progress = replica.peers.iter().find(|peer| peer.id == id);
@@ -209,7 +209,7 @@ fn member_standings(members: &Replicas) -> Vec<(ReplicaId, v1::CoordinatorStandi
 
 fn replica_id(id: u64) -> Result<ReplicaId, Status> {
     if id == 0 {
-        return Err(Status::invalid_argument("0 is no coordinator's id"));
+        return Err(Status::invalid_argument("0 is not a valid coordinator id"));
     }
     Ok(ReplicaId(id))
 }

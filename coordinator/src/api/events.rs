@@ -56,7 +56,9 @@ impl Api {
             // Don't rescan the events that were filtered out.
             query.after = page.next;
             let is_done = !page.events.is_empty() || wait.is_zero();
-            if is_done || !matches!(timeout_at(deadline, newest.changed()).await, Ok(Ok(()))) {
+            let should_retry =
+                !is_done && matches!(timeout_at(deadline, newest.changed()).await, Ok(Ok(())));
+            if !should_retry {
                 return Ok(convert::events(page));
             }
         }

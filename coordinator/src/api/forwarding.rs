@@ -97,8 +97,8 @@ fn has_token(request: &Request) -> bool {
         .is_some_and(|token| token.parse::<Token>().is_ok())
 }
 
-/// A token that arrived in plaintext must be rejected here, because the leader couldn't detect
-/// that.
+/// Whether the call needs the leader and is safe to forward. One whose token arrived without TLS
+/// isn't: it must be rejected here, because the leader would see only the forwarded connection.
 fn may_forward(request: &Request) -> bool {
     let is_tls = request.extensions().get().is_some_and(Peer::is_tls);
     method_policy(request.uri().path()).is_some_and(|method| method.route == Route::Leader)
@@ -114,8 +114,10 @@ pub(super) async fn forward_grpc(
 ) -> Response {
     let (forwarder, gate) = &*shared;
     let wants_forwarding = request.headers_mut().remove(FORWARD_HEADER).is_some();
-    let leader = (wants_forwarding && may_forward(&request)).then(|| forwarder.leader());
-    let Some((leader, address)) = leader.flatten() else {
+    if !wants_forwarding || !may_forward(&request) {
+        return next.run(request).await;
+    }
+    let Some((leader, address)) = forwarder.leader() else {
         return next.run(request).await;
     };
     // Authenticate first, so that an unknown peer can't cause a connection to the leader.
@@ -132,7 +134,7 @@ pub(super) async fn forward_grpc(
     };
     match result {
         Ok(mut response) => {
-            // The client can't reach any other coordinator.
+            // Drop any redirect: the client can't reach another coordinator.
             response.headers_mut().remove(LEADER);
             let replaced = forwarder.wait_until_replaced(leader);
             let end = async move {

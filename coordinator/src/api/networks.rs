@@ -57,7 +57,7 @@ impl NetworkStore {
     fn path(&self, sha256: &str) -> Result<PathBuf, Status> {
         match is_sha256(sha256) {
             true => Ok(self.folder.join(sha256)),
-            false => Err(Status::invalid_argument("that is no SHA-256")),
+            false => Err(Status::invalid_argument("that is not a valid SHA-256")),
         }
     }
 }
@@ -148,7 +148,7 @@ fn write_file(
         while let Some(part) = receiver.blocking_recv() {
             bytes += part.len() as u64;
             if bytes > expected_bytes {
-                return Err(io::Error::other("it is longer than it was said to be"));
+                return Err(io::Error::other("it is longer than its declared size"));
             }
             file.write_all(&part)?;
         }
@@ -166,8 +166,9 @@ async fn send_file(mut file: File, parts: mpsc::Sender<Result<v1::NetworkPart, S
     loop {
         let read = spawn_blocking(move || {
             let mut content = Vec::with_capacity(PART_BYTES);
-            let read = Read::by_ref(&mut file).take(PART_BYTES as u64);
-            let read = { read }.read_to_end(&mut content);
+            let read = Read::by_ref(&mut file)
+                .take(PART_BYTES as u64)
+                .read_to_end(&mut content);
             (file, read.map(|_| content))
         });
         let Ok((returned_file, content)) = read.await else {

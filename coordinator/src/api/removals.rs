@@ -35,6 +35,7 @@ impl Removals for Api {
         let (caller, request) = self.split_request(request)?;
         let options = request.options.unwrap_or_default();
         if !options.list_after.is_empty() {
+            // Only validated here; the agent gets the text.
             convert::job_id(&options.list_after)?;
         }
         let jobs = request.job_ids.iter().take(MAX_NAMED_JOBS);
@@ -51,6 +52,7 @@ impl Removals for Api {
                 uploads_idle_s: options.uploads_idle_s,
             },
         };
+        // These options delete files of no known job, so there is no owner to check.
         if clean_request.options.forgotten_idle_s.is_some()
             || clean_request.options.uploads_idle_s.is_some()
         {

@@ -66,6 +66,7 @@ impl CheckpointSearches {
         self.pending.retain(|node, pending| {
             let is_overdue = now.ms_since(pending.sent_at) >= JOB_NODES_TIMEOUT_MS;
             if is_overdue {
+                // Give up on this agent: treat it as having found nothing.
                 let responded = self.responded.entry(pending.job.clone()).or_default();
                 responded.insert(node.clone());
             }
@@ -82,13 +83,16 @@ impl CheckpointSearches {
                 continue;
             }
             awaits_response = true;
-            let query = || CheckpointQuery {
+            if self.pending.contains_key(node) {
+                continue;
+            }
+            let query = CheckpointQuery {
                 job: job.id.clone(),
                 spec_json: Arc::clone(job.spec.json()),
                 owner: job.owner_on(node),
             };
-            let send_query = || agent.outbound.send(AgentDirective::FindCheckpoint(query()));
-            if !self.pending.contains_key(node) && send_query().is_ok() {
+            let directive = AgentDirective::FindCheckpoint(query);
+            if agent.outbound.send(directive).is_ok() {
                 let pending = PendingQuery {
                     session: agent.id,
                     job: job.id.clone(),

@@ -212,6 +212,7 @@ impl Coordinators {
         let replaced = self.replacements.get(&promote).copied();
         let replaced = replaced.filter(|old| members.contains(*old));
         if replaced == Some(directory.own_id()) {
+            // A leader can't remove itself, so the next leader completes the replacement.
             return proposals.log.transfer_leadership();
         }
         self.is_promoting = true;
@@ -223,14 +224,14 @@ impl Coordinators {
     }
 }
 
-/// Continues after the command of a `RecordAddress` step was applied or rejected.
+/// Adds the joining coordinator as a learner, once its `RecordAddress` step has been applied.
 pub(super) fn on_command_applied(
     step: CoordinatorStep,
     result: CommandResult,
     proposals: &mut Proposals,
 ) {
     let CoordinatorStep::RecordAddress { replica, reply } = step else {
-        return tracing::error!(?step, "is no step that a command ends");
+        return tracing::error!(?step, "a command completed an unexpected membership step");
     };
     match expect_done(result) {
         Ok(()) => {

@@ -1,6 +1,6 @@
 //! Keeps every checkpoint on two nodes. The leader orders agents to create and verify copies, and
-//! to delete those that no worker could. The bytes go from node to node, never through the
-//! coordinator.
+//! to delete the obsolete ones that no worker is left to delete. The bytes go from node to node,
+//! never through the coordinator.
 
 mod garbage;
 mod inventory;
@@ -80,8 +80,8 @@ pub(super) struct Copies {
     backlog: BTreeSet<u64>,
     /// The job number at which the next sweep of the backlog begins.
     cursor: u64,
-    /// Copies that agents created or should have deleted. An entry stays until the state records
-    /// the copy or the copy is deleted.
+    /// Copies that are on an agent's disk but may be missing from the replicated state. An entry
+    /// stays until the state records the copy or the copy is deleted.
     untracked: Vec<(NodeId, CheckpointRef)>,
 }
 
@@ -89,7 +89,7 @@ pub(super) struct Copies {
 struct CopyOrder {
     session: SessionId,
     target: CheckpointRef,
-    /// The nodes that are copied from, which must stay meanwhile. Empty for a deletion.
+    /// The nodes to copy from, which must not leave until the copy is done. Empty for a deletion.
     sources: Vec<NodeId>,
 }
 
@@ -161,6 +161,7 @@ impl Copies {
             let candidates = shortfall
                 .candidates()
                 .filter(|(node, _)| self.is_available(node, cluster, sessions));
+            // Among nodes of equal rank, prefer the one that stores the fewest jobs.
             let candidates = candidates
                 .map(|(node, rank)| (node, (rank, Reverse(self.inventory.jobs_on(node).len()))));
             let subject = (job.id.clone(), shortfall.checkpoint.key.step);
@@ -258,13 +259,15 @@ impl Copies {
         };
         let order = self.planner.order(&agent.node).filter(matches_report);
         let sources = order.map(|order| order.sources.clone()).unwrap_or_default();
-        let order = order.map(|order| order.target.clone());
-        if let Some(target) = order.as_ref().or(report.target.as_ref()) {
+        let ordered_target = order.map(|order| order.target.clone());
+        // Even a report that matches no current order shows what is on the agent's disk.
+        if let Some(target) = ordered_target.as_ref().or(report.target.as_ref()) {
             self.update_untracked(&agent.node, target, &report.outcome);
         }
-        let target = order?;
+        let target = ordered_target?;
         let (job, generation, step) = (target.job, target.key.generation, target.key.step);
-        if sources.is_empty() || matches!(report.outcome, CopyOutcome::Stored { .. }) {
+        let was_deletion = sources.is_empty();
+        if was_deletion || matches!(report.outcome, CopyOutcome::Stored { .. }) {
             self.planner.clear_streak(&agent.node);
         }
         match report.outcome {
@@ -284,7 +287,8 @@ impl Copies {
             }),
             CopyOutcome::Failed { reason } => {
                 tracing::warn!(%job, %step, node = %agent.node, why = reason, "no copy of a checkpoint was made");
-                if self.planner.fail(&agent.node, &reason, now) {
+                let source_may_be_corrupt = self.planner.fail(&agent.node, &reason, now);
+                if source_may_be_corrupt {
                     self.inventory.mark_suspect(&job, &sources);
                 }
                 None

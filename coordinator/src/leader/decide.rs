@@ -37,8 +37,9 @@ impl<L: Log> Leader<L> {
         let workers = self.sessions.workers().cloned();
         self.round.extend(workers.map(RoundTask::SendToWorker));
         // This scans all open jobs, so it runs only as often as the scheduler.
-        self.round
-            .extend(self.queue.is_current.then_some(RoundTask::OrderInputs));
+        if self.queue.is_current {
+            self.round.push_back(RoundTask::OrderInputs);
+        }
         let mut in_use = Vec::from_iter(self.cluster.slot_holders().map(|(node, _, _)| node));
         in_use.dedup();
         let agents = self.sessions.agents_to_sync(in_use.into_iter());
@@ -79,6 +80,8 @@ impl<L: Log> Leader<L> {
         }
     }
 
+    /// Sends the agent the workers that it should run and those that it should stop, unless it
+    /// already has these lists.
     fn send_desired_workers(&mut self, node: &NodeId) {
         let desired = self.desired_workers_on(node);
         let holders = self.cluster.holders_on(node).map(|(_, worker)| worker);

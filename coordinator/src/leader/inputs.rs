@@ -56,8 +56,8 @@ impl Inputs {
         &self.holders
     }
 
-    /// Whether a leaving node has the last copy of an input that another node is about to fetch, or
-    /// that isn't known yet.
+    /// Whether a leaving node must wait: another node is about to fetch an input of which it has
+    /// the last copy, or it may have such a copy and some nodes have yet to report theirs.
     pub(super) fn must_stay(&self, node: &NodeId) -> bool {
         let may_hold = self
             .stores
@@ -135,6 +135,7 @@ impl Inputs {
         }
     }
 
+    /// Updates `holders` after the inputs that `node` holds changed from `before` to `after`.
     fn reindex(&mut self, node: &NodeId, before: &BTreeSet<Digest>, after: &BTreeSet<Digest>) {
         for id in before.difference(after) {
             let holders = self.holders.entry(*id).or_default();
@@ -200,12 +201,9 @@ impl<L: Log> Leader<L> {
                 continue;
             };
             let unpinned = self.cluster.unpinned_inputs(job);
-            if before
-                .staging
-                .get(id)
-                .map_or(0, |before| before.progress_counter)
-                != staging.progress_counter
-            {
+            let previous = before.staging.get(id);
+            let previous_counter = previous.map_or(0, |previous| previous.progress_counter);
+            if staging.progress_counter != previous_counter {
                 self.inputs.record_progress(id, Some(node), now);
                 // Once the job's data are pinned, no node waits for the pinner.
                 if self.inputs.is_pinner(node, id) && orders::awaits_pin(job, &unpinned) {
@@ -232,7 +230,8 @@ impl<L: Log> Leader<L> {
         }
         let is_unchanged =
             before.held == report.held && before.staging.keys().eq(report.staging.keys());
-        self.needs_round |= !is_unchanged || self.inputs.sent_orders.get(node) == Some(&None);
+        let awaits_first_orders = self.inputs.sent_orders.get(node) == Some(&None);
+        self.needs_round |= !is_unchanged || awaits_first_orders;
     }
 }
 

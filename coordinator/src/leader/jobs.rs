@@ -217,8 +217,9 @@ impl LiveJob {
         }
     }
 
-    /// Normally the state changed between decision and commit, and the leader decides again. The
-    /// same rejection twice is a bug, and is recorded as a fault to avoid an endless loop.
+    /// Handles a decision that the state machine rejected. Normally the state changed between
+    /// decision and commit, and the leader decides again. The same rejection twice is a bug, and is
+    /// recorded as a fault to avoid an endless loop.
     pub(super) fn on_decision_rejected(&mut self, cx: &mut JobContext<'_>, rejection: &Rejection) {
         tracing::warn!(job = %cx.job.id, refusal = %rejection, "decision refused");
         self.restart_forming();
@@ -293,20 +294,20 @@ fn release_checkpoint(cx: &JobContext<'_>) -> Option<Command> {
     }
     let job = cx.job;
     let newest = job.newest_generation()?;
-    // The members of a generation that hasn't started may still be reading the restored checkpoint.
+    // Keep the restored checkpoint until a generation has started: its members may be reading it.
     let restored = job.last_rollback().map(|point| point.start);
     let is_starting = newest.restored.is_some() || !newest.started;
-    let in_use = restored.filter(|_| is_starting);
+    let restored = restored.filter(|_| is_starting);
     let retention = job.spec.retention()?;
     // Keep the newest verified checkpoint while the job may have to roll back to it.
     let verified = job.restorable_checkpoint(job.verified);
     let verified = verified.filter(|_| job.final_checkpoint().is_none());
-    let in_use = in_use
+    let in_use = restored
         .into_iter()
         .chain(verified.map(|candidate| candidate.key.step));
     let in_use = in_use.chain(cx.copies.steps_being_copied(&job.id));
     // Keep the newest fully replicated one, or losing a node while a newer one is being copied
-    // could lose them all.
+    // could lose them all. A checkpoint without holders is in a shared folder and needs no copies.
     let replicated = job.checkpoints.iter().rfind(|checkpoint| {
         checkpoint.manifest_written
             && (checkpoint.holders.is_empty()
@@ -315,8 +316,8 @@ fn release_checkpoint(cx: &JobContext<'_>) -> Option<Command> {
     let replicated =
         replicated.filter(|_| job.final_checkpoint().is_none() || cx.copies.is_busy(&job.id));
     let in_use = in_use.chain(replicated.map(|checkpoint| checkpoint.key.step));
-    let superfluous = expired_checkpoints(&job.checkpoints, &job.evaluations, retention, in_use);
-    superfluous.first().map(|key| Command::ReleaseCheckpoint {
+    let expired = expired_checkpoints(&job.checkpoints, &job.evaluations, retention, in_use);
+    expired.first().map(|key| Command::ReleaseCheckpoint {
         job: job.id.clone(),
         step: key.step,
     })

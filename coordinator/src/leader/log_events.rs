@@ -143,6 +143,7 @@ impl<L: Log> Leader<L> {
         }
     }
 
+    /// Updates the replication of checkpoints and inputs after a command was applied.
     fn update_copies(&mut self, effects: &CommandEffects, result: &CommandResult) {
         if effects.is_upgrade {
             self.cluster
@@ -152,8 +153,9 @@ impl<L: Log> Leader<L> {
         if let Some(node) = &effects.node {
             self.copies.on_node_changed(node);
             self.inputs.on_node_changed();
-            // Not for a repeated drain request, or a script that repeats it would never see the
-            // drain finish.
+            // When a drain begins, verify the copies that will remain. A repeated request
+            // (`Outcome::Unchanged`) must not restart that, or a script that polls by repeating it
+            // would never see the drain finish.
             let is_draining = self
                 .cluster
                 .node(node)
@@ -246,7 +248,7 @@ impl<L: Log> Leader<L> {
                 coordinators::on_command_applied(step, result, &mut self.proposals);
             }
             (Waiter::Nobody, Err(rejection)) if rejection.is_stale() => {
-                tracing::info!(refusal = %rejection, "command of the past refused");
+                tracing::info!(refusal = %rejection, "stale command refused");
             }
             (Waiter::Nobody, Err(rejection)) => {
                 tracing::warn!(refusal = %rejection, "command refused")

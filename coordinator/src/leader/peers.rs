@@ -303,7 +303,7 @@ impl<L: Log> Leader<L> {
             && !self.is_placed_on(&hello.worker, node)
         {
             return Err(LeaderError::Invalid(format!(
-                "{} does not run on node {node}, whose token it shows",
+                "{} does not run on node {node}, whose token it presented",
                 hello.worker
             )));
         }

@@ -78,6 +78,7 @@ impl<S: Clone + Ord, O> Planner<S, O> {
                 .get(node)
                 .filter(|(streak, _)| *streak >= FAILING_STREAK);
             let subject_reason = self.failure(subject, node).map(|failure| &failure.reason);
+            // Returns `None` as soon as one candidate hasn't failed.
             let reason = subject_reason.or(streak.map(|(_, reason)| reason))?;
             obstacle = format!("node {node} could not make a copy: {reason}");
         }
@@ -105,8 +106,8 @@ impl<S: Clone + Ord, O> Planner<S, O> {
         self.running.retain(|node, (_, order)| keep(node, order));
     }
 
-    /// Records that the node's order failed. Returns whether this is a first failure that the
-    /// source may have caused.
+    /// Records that the node's order failed. Returns whether the source should be suspected: it is
+    /// the node's first failure for this subject, and the node isn't failing in general.
     pub(super) fn fail(&mut self, node: &NodeId, reason: &str, now: MonotonicTime) -> bool {
         let Some((subject, _)) = self.running.remove(node) else {
             return false;
@@ -134,7 +135,7 @@ impl<S: Clone + Ord, O> Planner<S, O> {
         count == 1 && streak < FAILING_STREAK
     }
 
-    /// Call when a node has created a copy, or finished an order that had no sources.
+    /// Call when a node has created a copy, or responded to a deletion order.
     pub(super) fn clear_streak(&mut self, node: &NodeId) {
         self.streaks.remove(node);
     }

@@ -129,12 +129,11 @@ impl<L: Log + ?Sized> Proposals<L> {
     /// Removes a proposal whose result has arrived.
     pub(super) fn take(&mut self, proposal: ProposalId) -> Option<PendingProposal> {
         let pending = self.pending.remove(&proposal)?;
-        if let Some(job) = pending.waiter.decided_job() {
-            let is_last = |count: &mut u32| {
-                *count -= 1;
-                *count == 0
-            };
-            if self.deciding.get_mut(job).is_some_and(is_last) {
+        if let Some(job) = pending.waiter.decided_job()
+            && let Some(count) = self.deciding.get_mut(job)
+        {
+            *count -= 1;
+            if *count == 0 {
                 self.deciding.remove(job);
             }
         }

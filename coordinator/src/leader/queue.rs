@@ -76,12 +76,14 @@ impl Queue {
 }
 
 impl<L: Log> Leader<L> {
-    /// Computes a new plan or starts one in the background. Rate-limited in a large cluster.
+    /// Adopts a finished background plan if there is one. Otherwise computes a new plan, or in a
+    /// large cluster starts one in the background, at a limited rate.
     pub(super) fn replan(&mut self) {
         let (now, queue) = (self.clock.now(), &mut self.queue);
         queue.is_current = queue.snapshot.is_some();
         if let Some(snapshot) = queue.snapshot.take() {
-            // Jobs are copy-on-write, so an equal pointer means that the job is unchanged.
+            // Keep only the commands for jobs that haven't changed since the snapshot. Jobs are
+            // copy-on-write, so an equal pointer means that the job is unchanged.
             queue.plan.commands.retain(|command| {
                 let job = command
                     .job()
@@ -119,7 +121,8 @@ impl<L: Log> Leader<L> {
         self.needs_round = true;
     }
 
-    /// A command that is skipped here reappears in the next plan if it is still due.
+    /// Proposes the plan's commands, except for jobs that have a decision in flight or can't grow
+    /// now. A skipped command reappears in the next plan if it is still due.
     pub(super) fn propose_plan(&mut self) {
         for command in self.queue.plan.commands.clone() {
             let Some(job) = command.job().cloned() else {

@@ -152,13 +152,13 @@ impl<L: Log> Leader<L> {
     /// Publishes the job's view if it is missing or may be stale.
     pub(super) fn publish_now(&mut self, id: &JobId) {
         let is_outdated = self.views.outdated.remove(id) || self.views.changed.contains(id);
-        // Some changes do not mark the job: an ended job's inputs are evicted, a queued job moves
-        // up, or the inputs of a job paused before its start are copied.
-        let is_unmarked = self
+        // Always rebuild the views of ended, queued and paused jobs, because they change without
+        // being marked: inputs are evicted or copied, or the job moves up in the queue.
+        let may_change_unmarked = self
             .cluster
             .job(id)
             .is_some_and(|job| job.phase.is_over() || job.is_queued() || job.paused.is_some());
-        if is_outdated || is_unmarked || self.views.newest(id).is_none() {
+        if is_outdated || may_change_unmarked || self.views.newest(id).is_none() {
             self.publish(id);
         }
     }

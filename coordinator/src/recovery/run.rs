@@ -29,6 +29,7 @@ pub fn continue_run(
     let mut states = previous_clusters
         .iter()
         .map(|folders| newest_state(folders, job_number));
+    // The newest cluster that has a log. An error stops the search.
     let newest = states.find_map(Result::transpose).transpose()?;
     let has_trained = |cluster: &Cluster| cluster.jobs().any(|job| !job.generations.is_empty());
     let Some(mut cluster) = newest.filter(has_trained) else {
@@ -94,7 +95,8 @@ fn newest_state(folders: &[PathBuf], job_number: u64) -> anyhow::Result<Option<C
     }
     // A file server keeps a dead host's lock for a while. Tolerate a locked minority, which cannot
     // be a working cluster.
-    if let Some(folder) = locked.first().filter(|_| logs.len() <= locked.len()) {
+    let is_locked_minority = locked.len() < logs.len();
+    if !is_locked_minority && let Some(folder) = locked.first() {
         bail!(
             "{} is locked, so another run trains this job: wait for its end, or stop it. After a crash, a file server may keep the lock for some minutes",
             folder.display()

@@ -83,6 +83,7 @@ fn too_large(error: &CodecError) -> ProposalError {
     tracing::warn!(%error, "command refused");
     let limit_bytes = MAX_COMMAND_BYTES as u64;
     ProposalError::TooLarge {
+        // The actual size is unknown.
         bytes: limit_bytes + 1,
         limit_bytes,
     }
@@ -133,6 +134,7 @@ impl Log for ReplicatedLog {
         let introduced = self.introduced.clone().into_iter();
         let configured = self.configured.iter();
         let configured = configured.map(|(id, address)| (*id, address.clone()));
+        // For the same id, a later source overrides an earlier one.
         let mut addresses: Addresses = introduced.chain(committed).chain(configured).collect();
         addresses.epoch = cluster.epoch();
         self.addresses.send_if_modified(|published| {
@@ -147,6 +149,7 @@ impl Log for ReplicatedLog {
             return;
         };
         self.introduced.insert(id, address);
+        // Bound the map by starting over. Peers introduce themselves again when they reconnect.
         if self.introduced.len() > MAX_COORDINATORS {
             self.introduced.retain(|other, _| *other == id);
         }

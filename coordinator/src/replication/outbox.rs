@@ -67,8 +67,10 @@ impl Outbox {
     /// Drops all outgoing messages for `duration`; the driver drops the incoming ones. Never
     /// shortens an earlier isolation, but `None` ends it.
     pub(super) fn isolate(&mut self, duration: Option<Duration>) {
-        self.isolated_until =
-            duration.and_then(|duration| self.isolated_until.max(Some(Instant::now() + duration)));
+        self.isolated_until = match duration {
+            Some(duration) => self.isolated_until.max(Some(Instant::now() + duration)),
+            None => None,
+        };
     }
 
     pub(super) fn is_isolated(&self) -> bool {

@@ -172,7 +172,7 @@ impl PeerSender {
 
 fn stream_end(response: Result<Option<v1::Delivered>, tonic::Status>) -> StreamEnd {
     StreamEnd::Broken(match response {
-        Ok(_) => "it reads no further".to_owned(),
+        Ok(_) => "it closed the stream".to_owned(),
         Err(status) => status.message().to_owned(),
     })
 }

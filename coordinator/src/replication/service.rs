@@ -67,6 +67,7 @@ impl Raft for RaftService {
         // Respond before reading further, so that the sender knows that the handshake succeeded.
         tokio::spawn(async move {
             let result = service.forward_messages(first, deliveries).await;
+            // `close` returns whether the sender has no newer stream, and so is disconnected.
             let lost = stream.filter(|stream| service.streams.close(*stream));
             if let Err(status) = result {
                 // The sender may be gone.
@@ -124,6 +125,7 @@ impl RaftService {
         self.handle_introduction(introduction).await?;
         let first_message = messages.first().filter(|message| message.from == replica.0);
         let stream = first_message.and_then(|message| {
+            // `birth` is the protobuf name for the id of the sender's data folder.
             let storage_id = message.birth;
             self.streams.open(SenderId {
                 replica,
@@ -223,7 +225,7 @@ impl RaftService {
             )));
         }
         let Some(Body::InstallSnapshot(header)) = &message.body else {
-            return Err(malformed("a snapshot's message announces a snapshot"));
+            return Err(malformed("a snapshot's message must be InstallSnapshot"));
         };
         let meta = SnapshotMeta {
             index: header.index,
@@ -267,7 +269,7 @@ impl RaftService {
                 }
                 Ok(Some(Piece::ContentBytes(sent))) => {
                     break Err(malformed(&format!(
-                        "{received} bytes of a snapshot of {sent} came"
+                        "received {received} of the snapshot's {sent} bytes"
                     )));
                 }
                 Ok(Some(Piece::Message(_))) => break Err(malformed("a second message")),

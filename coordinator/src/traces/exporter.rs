@@ -159,7 +159,8 @@ impl Exporter {
         while !self.pending.is_empty() && self.source.directory.is_leader() {
             let batch = self.pending.len().min(BATCH_SPANS);
             let result = self.collector.export(self.pending[..batch].to_vec()).await;
-            let was_failing = std::mem::replace(&mut self.is_failing, result.is_err());
+            let was_failing = self.is_failing;
+            self.is_failing = result.is_err();
             if let Err(error) = result {
                 if !was_failing {
                     tracing::warn!(why = %error, "the collector takes no spans");

@@ -62,7 +62,8 @@ impl JobTraces {
         self.last_event_time
     }
 
-    /// The event's job, if this event starts its trace because the submission event was missed.
+    /// The event's job, if it has no open trace (its submission event was missed) and this event
+    /// can start one.
     pub(super) fn untracked_job(&self, event: &Event) -> Option<JobId> {
         let job = event.subject.job.clone()?;
         let starts_trace = matches!(event.kind, JobPlaced | GenerationStarted);

@@ -20,7 +20,7 @@ pub(in crate::api) fn node_fault(fault: Option<v1::NodeFault>) -> Result<WireFau
 }
 
 fn unknown_fault() -> Status {
-    Status::invalid_argument("no fault is named that this version knows")
+    Status::invalid_argument("the fault is missing or unknown to this version")
 }
 
 pub(super) fn wire_fault(WireFault(bytes): &WireFault) -> v1::NodeFault {

@@ -1,5 +1,8 @@
 //! Parses the protobuf messages of agents, workers and clients. A missing or malformed field yields
 //! an `InvalidArgument` status that names it.
+//!
+//! Protobuf names are frozen, so some differ from ours: `Pulse` is an `Activity`, for example, and
+//! `Disturbed` is `FaultInjected`.
 
 use convoy_access::gate::Principal;
 use convoy_common::ids::{ClusterEpoch, EpochIndex, Generation, JobId, NodeId, Rank, StepIndex};
@@ -84,6 +87,7 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
             worker_memory_bytes: hello.worker_memory_bytes,
             copies_address: hello.copies_address,
             withheld: hello.withheld.and_then(withheld),
+            // Set by the session from the caller's credentials.
             has_certificate: false,
         },
         allows_chaos: hello.allows_chaos,
@@ -146,6 +150,7 @@ pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHe
         ));
     };
     Ok(WorkerHello {
+        // Set by the session from the caller's credentials.
         token_node: None,
         protocol_version: hello.protocol_version,
         build: hello.build,

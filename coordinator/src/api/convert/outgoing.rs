@@ -1,5 +1,5 @@
 //! Converts errors, directives and job views to the protobuf messages sent to agents, workers and
-//! clients.
+//! clients. Worker tokens and ring keys are left empty here; `session::secrets` fills them in.
 
 use convoy_common::goodput::Goodput;
 use convoy_common::ids::{Attempt, JobId};
@@ -74,6 +74,7 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
             slowdown,
             coordinators: members.to_vec(),
             term,
+            // Unlike older leaders, this one sends `may_go` and input orders.
             lets_go: true,
             orders_inputs: true,
         }),

@@ -1,4 +1,5 @@
-//! Protobuf conversions for the checkpoint search that agents run after a cluster is recovered.
+//! Protobuf conversions for the search after a cluster is recovered from a backup, in which agents
+//! look for checkpoints that are newer than the backup.
 
 use convoy_common::ids::{EpochIndex, Generation, Rank, StepIndex};
 use convoy_proto::v1;

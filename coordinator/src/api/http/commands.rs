@@ -140,7 +140,7 @@ pub(super) async fn submit(
 
 fn from_toml(body: &RawBody) -> Result<Result<JobSpec, convoy_common::spec::SpecErrors>, ApiError> {
     let text = std::str::from_utf8(&body.bytes);
-    let text = text.map_err(|_| ApiError::invalid("the spec is no UTF-8"))?;
+    let text = text.map_err(|_| ApiError::invalid("the spec is not valid UTF-8"))?;
     Ok(JobSpec::parse(text, "job spec"))
 }
 
@@ -269,7 +269,9 @@ impl FromRequestParts<Api> for Requester {
         let key = parts.headers.get(IDEMPOTENCY_KEY);
         let key = key.and_then(|key| key.to_str().ok()).unwrap_or_default();
         if key.is_empty() {
-            return Err(ApiError::invalid("the Idempotency-Key is no visible ASCII"));
+            return Err(ApiError::invalid(
+                "the Idempotency-Key is not visible ASCII",
+            ));
         }
         let caller = api.caller(&parts.extensions)?;
         let origin = Origin {

@@ -211,10 +211,11 @@ struct JobStream {
 impl JobStream {
     /// The job after its next change, or `None` when this coordinator loses leadership.
     async fn next(mut self) -> Option<(Message, Self)> {
-        if std::mem::replace(&mut self.has_sent, true) {
+        if self.has_sent {
             // Changes during the sleep are coalesced.
             sleep(JOB_UPDATE_PERIOD).await;
         }
+        self.has_sent = true;
         let view = self.views.next().await?;
         let job = Job::from(convert::job_view(&view));
         let message = Message::default().event("job").json_data(&job).ok()?;

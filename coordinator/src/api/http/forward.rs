@@ -108,7 +108,9 @@ pub(super) async fn to_leader(
             return response;
         }
         // The timeout starts at the first failure, since the request may have been a long poll.
-        if Instant::now() > *deadline.get_or_insert_with(|| Instant::now() + LEADER_TIMEOUT) {
+        let now = Instant::now();
+        let retry_until = *deadline.get_or_insert_with(|| Instant::now() + LEADER_TIMEOUT);
+        if now > retry_until {
             return response;
         }
         sleep(RETRY_DELAY).await;

@@ -1,9 +1,11 @@
 //! Authentication and authorization for the status API.
 //!
 //! A cluster with certificates or a key requires a token. Scripts send it in the `Authorization`
-//! header; browsers send a cookie set by the `convoy dashboard` link. Otherwise only local programs
-//! can connect, but a local browser also sends requests for foreign pages. So `Host` must name this
-//! machine, and cross-origin changes are rejected.
+//! header; browsers send a cookie set by the `convoy dashboard` link.
+//!
+//! A cluster without credentials accepts only local connections, but any web page can make a local
+//! browser send requests. So `Host` must then name this machine. Cross-origin changes are always
+//! rejected.
 
 use std::net::IpAddr;
 
@@ -170,8 +172,8 @@ pub(super) async fn guard(
     })
 }
 
-/// `Sec-Fetch-Site` takes precedence: behind a reverse proxy, `Host` may differ from the page's
-/// host.
+/// Whether a page of another site sent the request. `Sec-Fetch-Site` takes precedence over
+/// comparing `Origin` with `Host`: behind a reverse proxy, `Host` may differ from the page's host.
 fn is_cross_origin(headers: &HeaderMap) -> bool {
     if let Some(site) = headers.get(FETCH_SITE) {
         return site != "same-origin" && site != "none";

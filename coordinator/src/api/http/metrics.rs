@@ -148,9 +148,9 @@ async fn register_jobs(registry: &mut Registry, api: &Api) -> Result<(), ApiErro
             by_state
                 .get_or_create(&vec![("state", state.to_string())])
                 .inc();
-            if state == JobState::Training
-                || (state == JobState::Waiting && summary.generation.0 > 0)
-            {
+            // A job that waits after it has trained keeps its training metrics.
+            let has_trained = summary.generation.0 > 0;
+            if state == JobState::Training || (state == JobState::Waiting && has_trained) {
                 let job = summary.id;
                 let view = api
                     .call_leader(|reply| Event::StaleRead(ClientRequest::Describe { job, reply }))

@@ -6,6 +6,7 @@ use convoy_common::accounts::Role;
 
 /// Mutating routes that aren't listed here require an admin.
 pub(super) fn rule(method: &Method, path: &str) -> Rule {
+    // One more than the five segments of the longest pattern, so that longer paths don't match.
     let segments: Vec<&str> = path.splitn(6, '/').collect();
     Rule::User(match segments[..] {
         _ if method.is_safe() => Role::Viewer,

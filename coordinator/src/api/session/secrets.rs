@@ -60,7 +60,8 @@ impl AgentSecrets {
             revocations.map(|accounts| Some(Ok(convert::revocations(accounts.revocations()))));
         let directives = directives
             .map(move |directive| Some(directive.and_then(|message| self.with_tokens(message))));
-        // The trailing `None` ends the merged stream when the directives end.
+        // The revocations never end, so items are wrapped in `Some`, and a `None` is appended to
+        // the directives. `scan` ends the merged stream at that `None`.
         let merged = stream::select(directives.chain(stream::iter([None])), revocations);
         Box::pin(merged.scan((), |(), next| future::ready(next)))
     }

@@ -99,8 +99,8 @@ fn not_sent_error(
         CallSendError::NoSession | CallSendError::Disconnected => {
             unreachable_reason(&node, cluster)
         }
-        CallSendError::Busy => format!("its agent causes {MAX_IN_FLIGHT} faults already"),
-        CallSendError::QueueFull => "its agent has other directives to read".to_owned(),
+        CallSendError::Busy => format!("its agent is already injecting {MAX_IN_FLIGHT} faults"),
+        CallSendError::QueueFull => "its agent's directive queue is full".to_owned(),
     };
     LeaderError::FaultNotSent { node, reason }
 }

@@ -44,8 +44,11 @@ pub(crate) struct EventPage {
 impl<L: Log> Leader<L> {
     pub(in crate::leader) fn publish_newest_event(&self) {
         let newest = self.cluster.events().newest();
-        self.newest_event
-            .send_if_modified(|published| std::mem::replace(published, newest) != newest);
+        self.newest_event.send_if_modified(|published| {
+            let has_changed = *published != newest;
+            *published = newest;
+            has_changed
+        });
     }
 
     pub(super) fn events(&self, query: &EventQuery) -> EventPage {
@@ -71,11 +74,13 @@ impl<L: Log> Leader<L> {
             more = oldest.next().is_some();
             page
         };
-        let last = events.last().map(|(number, _)| *number);
+        let next = match events.last() {
+            Some((number, _)) if more => *number,
+            // No further event matches, so the next page starts after the whole log.
+            _ => log.newest().max(query.after),
+        };
         EventPage {
-            next: last
-                .filter(|_| more)
-                .unwrap_or(log.newest().max(query.after)),
+            next,
             events,
             more,
             oldest: log.oldest(),

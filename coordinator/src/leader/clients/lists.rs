@@ -148,16 +148,21 @@ impl<L: Log> Leader<L> {
         let session = self.sessions.agent(id);
         let silent_ms = session.and_then(|_| self.sessions.silent_ms(id, self.clock.now()));
         let mut view = node_view(&self.cluster, id, node);
+        // A node that the state considers drained is shown as drained only once its files are safe
+        // too: no copy is pending, and nothing would be lost with its disk.
         let drain_waits_for = view.is_drained.then(|| self.drain_waits_for(id)).flatten();
         view.is_drained &= drain_waits_for.is_none();
         let would_lose = view.is_drained.then(|| self.would_lose(id)).flatten();
         view.is_drained &= would_lose.is_none();
-        let slow = self.cluster.holders_on(id).filter_map(|(_, worker)| {
+        let straggler_warnings = self.cluster.holders_on(id).filter_map(|(_, worker)| {
             let job = self.cluster.job(&worker.job)?;
             let (slow, warning) = self.jobs.get(&job.id)?.slow_worker(job)?;
             (slow == worker).then(|| format!("in job {}, {warning}", job.id))
         });
-        let warnings = self.node_copy_warning(id).into_iter().chain(slow);
+        let warnings = self
+            .node_copy_warning(id)
+            .into_iter()
+            .chain(straggler_warnings);
         let pins_uploads = self.cluster.version() >= ClusterVersion::PORTABLE;
         ListedNode {
             view,

@@ -79,10 +79,10 @@ impl ReadTarget {
                 self.unreachable_error(node, reason)
             }
             CallSendError::Busy => LeaderError::RetryLater(format!(
-                "the agent of node {node} reads {MAX_LOG_READS} files already"
+                "the agent of node {node} is already reading {MAX_LOG_READS} files"
             )),
             CallSendError::QueueFull => LeaderError::RetryLater(format!(
-                "the agent of node {node} has other directives to read"
+                "the directive queue of the agent of node {node} is full"
             )),
         }
     }
@@ -122,7 +122,8 @@ impl ReadTarget {
         }
     }
 
-    fn has_ended(&self) -> bool {
+    /// Whether the file can no longer grow.
+    fn is_complete(&self) -> bool {
         match self {
             Self::Log { has_ended, .. } => *has_ended,
             Self::Slice { .. } => true,
@@ -204,7 +205,7 @@ impl FileReads {
         };
         call.reply.send(match part {
             Ok(part) => Ok(LogPart {
-                is_complete: call.subject.has_ended(),
+                is_complete: call.subject.is_complete(),
                 ..part
             }),
             Err(reason) => Err(call.subject.read_error(call.node, reason)),

@@ -19,7 +19,8 @@ use super::agent_calls::{AgentCall, AgentCalls, CallSendError, unreachable_reaso
 use crate::leader::sessions::{SessionId, Sessions};
 use crate::leader::{AgentDirective, LeaderError, Reply};
 
-/// An agent starts on no further job after one second, but a single job may have many large files.
+/// An agent stops taking on further jobs after one second, but deleting a single job's files can
+/// take much longer.
 const RESPONSE_TIMEOUT_MS: u64 = 45_000;
 
 /// Per agent. More than one, because a client that times out retries while its first call is
@@ -87,8 +88,11 @@ impl Cleanups {
             Err(error) => return reply.send(Err(error)),
         };
         let CleanupRequest { node, options, .. } = cleanup;
-        let owners = cluster.jobs().filter(|_| options.uploads_idle_s.is_some());
-        let known_inputs = owners.flat_map(|job| job.pins().into_values()).collect();
+        // To delete unused uploads, the agent must know which inputs belong to a job.
+        let mut known_inputs = BTreeSet::new();
+        if options.uploads_idle_s.is_some() {
+            known_inputs.extend(cluster.jobs().flat_map(|job| job.pins().into_values()));
+        }
         let call = AgentCall {
             subject: (),
             node,

@@ -92,7 +92,7 @@ fn slice_file(query: SliceQuery, cluster: &Cluster) -> Result<SliceFile, LeaderE
         }),
         None => {
             let reason = match checkpoint {
-                Some(_) => "it does not lie there, or has no such part",
+                Some(_) => "it is not stored there, or has no such part",
                 None => "it is not kept",
             };
             let reason = reason.to_owned();
@@ -101,8 +101,8 @@ fn slice_file(query: SliceQuery, cluster: &Cluster) -> Result<SliceFile, LeaderE
     }
 }
 
-/// The checkpoint's folder on `node`. If no holders are recorded, the folder is either shared or
-/// found by trying each node.
+/// The checkpoint's folder on `node`. If no holders (nodes with a copy) are recorded, any node is
+/// accepted: either the folder is shared, or the client tries each node in turn.
 fn folder_on(checkpoint: &Checkpoint, node: &NodeId) -> Option<String> {
     if checkpoint.holders.is_empty() {
         return Some(checkpoint.key.folder.clone());

@@ -93,7 +93,8 @@ impl Coordinators {
         proposals.change_coordinators(MembershipChange::Remove(replica), step);
     }
 
-    /// Performs the next step of a replacement, which an earlier leader may have started.
+    /// Performs the next step of replacing `old` with `new`: add `new` as a learner, wait for its
+    /// promotion to voter, then remove `old`. An earlier leader may have done some of the steps.
     fn replace(
         &mut self,
         (old, new): (ReplicaId, ReplicaId),

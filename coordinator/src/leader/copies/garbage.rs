@@ -1,5 +1,6 @@
 //! Finds and deletes checkpoint copies that the replicated state doesn't list: those that arrived
-//! after their checkpoint was released, and those on a node that was away when their job ended.
+//! after their checkpoint was released (dropped by the job's retention rule), and those on a node
+//! that was away when their job ended.
 
 use convoy_common::ids::NodeId;
 use convoy_state_machine::Cluster;
@@ -18,7 +19,7 @@ impl Copies {
         let mut untracked = std::mem::take(&mut self.untracked);
         untracked.retain(|(node, target)| !is_recorded(node, target, cluster));
         for (node, target) in &untracked {
-            if !is_retained(target, cluster) && self.is_available(node, cluster, sessions) {
+            if !must_keep(target, cluster) && self.is_available(node, cluster, sessions) {
                 let directive = AgentDirective::DeleteCopy(target.clone());
                 self.send_order(node, target.clone(), Vec::new(), directive, sessions);
             }
@@ -66,17 +67,19 @@ impl CheckpointRef {
 /// Whether the state lists the node's copy, so that it is deleted the normal way once it is no
 /// longer retained.
 fn is_recorded(node: &NodeId, target: &CheckpointRef, cluster: &Cluster) -> bool {
-    let job = cluster.job(&target.job);
-    let released = job.filter(|job| !job.phase.is_over()).into_iter();
-    let released = released.flat_map(|job| &job.released);
-    let retained = job.into_iter().flat_map(|job| &job.checkpoints);
-    let mut records = retained.chain(released);
-    records.any(|record| target.refers_to(record) && record.holder(node).is_some())
+    let Some(job) = cluster.job(&target.job) else {
+        return false;
+    };
+    let lists_copy =
+        |record: &Checkpoint| target.refers_to(record) && record.holder(node).is_some();
+    // Released checkpoints are deleted the normal way only while their job is open.
+    job.checkpoints.iter().any(lists_copy)
+        || (!job.phase.is_over() && job.released.iter().any(lists_copy))
 }
 
 /// Whether the checkpoint must not be deleted. Always true if the job is unknown or belongs to
 /// another cluster.
-fn is_retained(target: &CheckpointRef, cluster: &Cluster) -> bool {
+fn must_keep(target: &CheckpointRef, cluster: &Cluster) -> bool {
     let job = cluster.job(&target.job);
     let job = job.filter(|job| job.token() == target.owner.token);
     // After a recovery, checkpoints that the old cluster wrote later are unknown but not garbage.

@@ -24,7 +24,7 @@ use crate::leader::sessions::{AgentSession, SessionId, Sessions};
 const PERIOD_MS: u64 = 10_000;
 /// Added to the period for each of the node's jobs, which bounds the request rate.
 const PERIOD_PER_JOB_MS: u64 = 50;
-/// A request takes no further job once it has this many copies.
+/// Jobs are added to a request until it has at least this many copies.
 const BATCH_COPIES: usize = 16;
 
 /// A copy that an agent is to verify.
@@ -55,6 +55,7 @@ struct NodeInventory {
     suspects: BTreeSet<JobId>,
     /// The session that the fields below refer to.
     session: Option<SessionId>,
+    /// Whether a pass has completed, and no new one has been demanded since.
     is_verified: bool,
     /// The job number at which the pass continues.
     cursor: u64,
@@ -142,7 +143,9 @@ impl Inventory {
             let Some(agent) = sessions.agent(node).filter(|agent| can_verify(agent)) else {
                 continue;
             };
-            if entry.session.replace(agent.id) != Some(agent.id) {
+            if entry.session != Some(agent.id) {
+                // A new session restarts the pass. Rehashes that got no response are repeated.
+                entry.session = Some(agent.id);
                 (entry.is_verified, entry.cursor) = (false, 0);
                 entry.suspects.extend(
                     entry
@@ -192,6 +195,8 @@ impl Inventory {
         cluster: &Cluster,
         now: MonotonicTime,
     ) -> Vec<Command> {
+        // `problems` has one entry per verified copy, in request order, and may cover only the
+        // first copies of the request.
         let matches_request = |entry: &&mut NodeInventory| {
             entry.session == Some(agent.id) && (1..=entry.pending.len()).contains(&problems.len())
         };
@@ -248,6 +253,7 @@ impl NodeInventory {
             },
         };
         if agent.outbound.send(request).is_err() {
+            // Makes the next `poll` restart the pass.
             self.session = None;
         }
     }
@@ -262,6 +268,7 @@ fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> 
     // they exit.
     let is_ending =
         (job.is_vacant() || job.final_checkpoint().is_some()) && job.has_writer_on(node);
+    // Newest first, so that `skip` omits the last checkpoint.
     let retained = job.checkpoints.iter().rev().skip(usize::from(is_ending));
     let lost = job
         .lost_copies
@@ -293,7 +300,9 @@ impl ExpectedCopy {
     /// `None` if the state is right about this copy. `problem` is empty for an intact one.
     fn correction(self, agent: AgentRef, problem: String) -> Option<Command> {
         let (job, (generation, step)) = (self.target.job, self.checkpoint.id());
-        match (self.is_lost, problem.is_empty()) {
+        let is_intact = problem.is_empty();
+        match (self.is_lost, is_intact) {
+            // A copy that the state relies on is missing or corrupt.
             (false, false) => {
                 tracing::warn!(%job, %step, node = %agent.node, problem, "a copy of a checkpoint is lost");
                 Some(Command::CopyLost(CopyLoss {
@@ -304,6 +313,7 @@ impl ExpectedCopy {
                     reason: problem,
                 }))
             }
+            // A lost copy has reappeared, or the agent has just written the missing manifest.
             (is_lost, true) if is_lost || self.write_manifest => Some(Command::CopyKept {
                 agent,
                 job,

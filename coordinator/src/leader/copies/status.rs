@@ -1,5 +1,6 @@
 //! Derives status from missing checkpoint copies: warnings for jobs and nodes, and whether a
-//! draining node can be removed without losing data.
+//! draining node can be removed without losing data. A *shortfall* is a checkpoint that has fewer
+//! copies than it should.
 
 use convoy_common::ids::NodeId;
 use convoy_state_machine::backups::{COPIES, Shortfall, shortfalls};
@@ -16,6 +17,7 @@ impl<L: Log> Leader<L> {
     pub(in crate::leader) fn job_copy_warning(&self, job: &Job) -> Option<String> {
         let missing = shortfalls(&self.cluster, job);
         let at_risk = missing.iter().filter(|entry| self.is_at_risk(job, entry));
+        // The one with the fewest copies; on a tie, the final model.
         let worst = at_risk.min_by_key(|entry| (entry.copies, !entry.checkpoint.key.last))?;
         let subject = if worst.checkpoint.key.last {
             "the final model"
@@ -112,7 +114,7 @@ impl<L: Log> Leader<L> {
             .planner
             .orders()
             .any(|(_, order)| order.sources.contains(node));
-        let can_be_saved = |(job, shortfall): (&Job, Shortfall<'_>)| {
+        let has_last_copy_to_save = |(job, shortfall): (&Job, Shortfall<'_>)| {
             // A usable node is worth retrying, even after a failure.
             let is_usable = |node| self.cluster.node(node).is_some_and(Node::accepts_workers);
             let has_target = shortfall.candidates().any(|(node, _)| is_usable(node))
@@ -120,15 +122,16 @@ impl<L: Log> Leader<L> {
             shortfall.copies == 0 && shortfall.sources().next().is_some() && has_target
         };
         // Until the node's departure is committed, its own copies would count as safe.
-        let still_counts = self.cluster.node(node).is_some_and(Node::is_in_service);
-        !still_counts
+        let is_in_service = self.cluster.node(node).is_some_and(Node::is_in_service);
+        !is_in_service
             && !self.cluster.has_workers_on(node)
             && !self.inputs.must_stay(node)
             && !is_source
-            && !self.shortfalls_on(node).any(can_be_saved)
+            && !self.shortfalls_on(node).any(has_last_copy_to_save)
             && self.pending_verification(node).is_none()
     }
 
+    /// Names a node that shares jobs with `node` and whose copies can't be relied on yet.
     fn pending_verification(&self, node: &NodeId) -> Option<String> {
         let inventory = &self.copies.inventory;
         let unverified = inventory.partners(node).into_iter().find(|other| {
@@ -140,6 +143,7 @@ impl<L: Log> Leader<L> {
         Some(format!("waits for node {unverified} to verify its copies"))
     }
 
+    /// The shortfalls of the checkpoints that `node` has a copy of.
     fn shortfalls_on(&self, node: &NodeId) -> impl Iterator<Item = (&Job, Shortfall<'_>)> {
         let numbers = self
             .copies

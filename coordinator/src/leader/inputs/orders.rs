@@ -1,5 +1,6 @@
 //! Computes and sends each agent's input orders: which job inputs to keep, pin, stage or repair,
-//! and which nodes to fetch them from.
+//! and which nodes to fetch them from. To *pin* an input is to list and hash its files; to *stage*
+//! it is to fetch a local copy; to *repair* it is to add a copy on another node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,13 +31,17 @@ impl Inputs {
             return;
         }
         let mut orders = self.orders(cluster, sessions);
+        // A node with nothing left to do gets empty orders, which cancel its previous ones.
         for node in self.sent_orders.keys() {
             orders.entry(node.clone()).or_default();
         }
         for (node, orders) in orders {
             let is_unchanged =
                 self.sent_orders.get(&node).and_then(Option::as_ref) == Some(&orders);
-            let Some(agent) = sessions.agent(&node).filter(|_| !is_unchanged) else {
+            if is_unchanged {
+                continue;
+            }
+            let Some(agent) = sessions.agent(&node) else {
                 continue;
             };
             let sent = agent.outbound.send(AgentDirective::Inputs(orders.clone()));

@@ -87,8 +87,8 @@ impl Repairs {
 }
 
 impl Inputs {
-    /// Unreported nodes are tracked only while some input of an open job has no holder that is
-    /// known to stay.
+    /// Updates the nodes whose reports are awaited. There are none while every input of an open job
+    /// is on a node that is known to stay.
     pub(super) fn update_unreported(
         &mut self,
         cluster: &Cluster,
@@ -112,6 +112,8 @@ impl Inputs {
         self.unreported.is_awaited = since.any(|since| now.ms_since(*since) < REPORT_TIMEOUT_MS);
     }
 
+    /// Whether a copy on this node counts: the node has an input store, is connected and in
+    /// service, and isn't leaving.
     fn is_staying(&self, node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> bool {
         let is_leaving = sessions
             .agent(node)
@@ -119,6 +121,7 @@ impl Inputs {
         self.has_store(node) && !is_leaving && cluster.node(node).is_some_and(Node::is_in_service)
     }
 
+    /// Finds the inputs that lack a copy, drops obsolete repairs, and starts new ones.
     pub(super) fn plan_repairs(
         &mut self,
         cluster: &Cluster,
@@ -190,6 +193,8 @@ impl Inputs {
             .flatten()
     }
 
+    /// Starts a repair of `subject` on an idle node, preferring the one that holds the fewest
+    /// inputs.
     fn assign(
         &self,
         repairs: &mut Repairs,
@@ -215,6 +220,7 @@ impl Inputs {
             planner.start(node, subject.clone(), Repair { subject, sources });
         }
         if !holders().any(&is_staying) {
+            // Only leaving nodes have it. They must stay, unless no copy can be made anyway.
             match planner
                 .obstacle(&subject, candidates())
                 .filter(|_| !planner.is_running(&subject))

@@ -149,11 +149,13 @@ impl ActivityTracker {
         let stall_time = |observed: &Observation| Seconds {
             ms: observed.stalled_ms(),
         };
-        let longest = non_waiters
+        // `max_by_key` returns the last of equal elements, so `rev` makes the first member win
+        // ties.
+        let suspect = non_waiters
             .iter()
             .rev()
             .max_by_key(|observed| observed.stalled_ms());
-        match longest {
+        match suspect {
             Some(stuck) if stuck.stalled_ms() >= timeout_ms => Some(Stall::Stuck {
                 worker: stuck.worker.clone(),
                 reason: format!(
@@ -199,10 +201,10 @@ impl ActivityTracker {
         let better = is_known.then(|| ShardAssignment::balanced_if_worthwhile(data_shards, &times));
         let current = ShardAssignment::new(shards, &times);
         let better = better.filter(|better| better.saved_percent(&current) >= MIN_SAVED_PERCENT);
-        if better.is_none() {
+        let Some(better) = better else {
             self.better_since = None;
-        }
-        let better = better?;
+            return None;
+        };
         let since = *self.better_since.get_or_insert(now);
         (now.ms_since(since) >= REBALANCE_DELAY_MS).then_some(better)
     }

@@ -162,7 +162,7 @@ impl LiveJob {
                     self.send(cx, &member.worker, directive);
                 }
             }
-            Ok(FormationStep::RollBack(rollback)) if skips_checkpoint(cx, &rollback) => {
+            Ok(FormationStep::RollBack(rollback)) if is_rollback_outdated(cx, &rollback) => {
                 tracing::info!(%attempt, "a newer checkpoint was completed during the attempt");
                 self.restart_forming();
                 cx.invalidate_view();
@@ -202,10 +202,10 @@ impl LiveJob {
     }
 }
 
-/// Whether a checkpoint newer than the rollback target has been recorded or proposed meanwhile. An
-/// attempt knows only the checkpoints from before its start, and a rollback abandons all later
-/// ones. Also true if the job's last checkpoint was lost.
-fn skips_checkpoint(cx: &JobContext<'_>, rollback: &Rollback) -> bool {
+/// Whether the rollback was chosen from outdated information: since the attempt started, a newer
+/// checkpoint was recorded or proposed (which the rollback would discard), or the job's last
+/// checkpoint was lost.
+fn is_rollback_outdated(cx: &JobContext<'_>, rollback: &Rollback) -> bool {
     let recorded = cx
         .job
         .restorable_checkpoint(None)
@@ -219,9 +219,9 @@ fn skips_checkpoint(cx: &JobContext<'_>, rollback: &Rollback) -> bool {
     in_flight.chain(recorded).max() > rollback.checkpoint || cx.job.has_lost_state()
 }
 
-/// Proposes the new generation. First records that its parent started, if one of the parent's
-/// members is still present: work in a generation that never started doesn't count, and the start
-/// couldn't be recorded afterwards.
+/// Proposes the new generation. If it includes a member of the parent generation, first records
+/// that the parent started. That can't be recorded later, and without it the parent's steps
+/// wouldn't count.
 fn commit(cx: &mut JobContext<'_>, formation: Formation) {
     let mut members = formation.members.iter();
     let start_command =

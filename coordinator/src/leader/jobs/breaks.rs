@@ -1,6 +1,6 @@
-//! Detects a group whose collective breaks repeatedly although no worker is lost. The group is
-//! re-formed with exponential backoff, and eventually the job fails. A new leader restarts the
-//! count.
+//! Detects a group of workers whose collective (the connections over which they reduce gradients)
+//! breaks repeatedly although no worker is lost. The group is re-formed with exponential backoff,
+//! and eventually the job fails. A new leader restarts the count.
 
 use convoy_common::ids::{Attempt, StepIndex, WorkerRef};
 use convoy_state_machine::job::Job;
@@ -83,8 +83,9 @@ impl BreakTracker {
             reasons: Vec::new(),
             previous_reasons: Vec::new(),
         });
-        let is_new = attempt > streak.attempt;
-        if is_new {
+        // Several workers report the same break, so each attempt counts once.
+        let is_new_break = attempt > streak.attempt;
+        if is_new_break {
             (streak.count, streak.last_at, streak.attempt) = (streak.count + 1, now, attempt);
             streak.previous_reasons = std::mem::take(&mut streak.reasons);
         }
@@ -93,7 +94,7 @@ impl BreakTracker {
             reasons.push(reason.to_owned());
         }
         let ms = now.ms_since(streak.first_at);
-        (is_new && streak.count >= MAX_BREAKS && ms >= MIN_STALL_MS).then(|| {
+        (is_new_break && streak.count >= MAX_BREAKS && ms >= MIN_STALL_MS).then(|| {
             format!(
                 "{}; that went on for {}, and no worker was lost: check the workers' logs and the network between their nodes (`convoy doctor`), then resume the job",
                 streak.describe(),

@@ -33,11 +33,13 @@ impl LiveJob {
             self.count_break(cx, attempt, &reason);
             return self.on_attempt_failed(cx, attempt, unreachable);
         }
+        // No attempt is in progress, so check whether the report is about a committed generation.
         let job = cx.job;
         let planned = job.planned.as_ref();
         let is_planned = planned.is_some_and(|planned| planned.attempt == attempt);
-        // When all members are leaving, one that couldn't complete the last step has nothing to
-        // save, and the others would keep waiting for it.
+        // When all members leave, they first save a checkpoint. A break matters then too: a member
+        // that couldn't complete the last step has nothing to save, and the others would wait for
+        // it forever.
         let is_saving = job.saving_attempt() == Some(attempt);
         if job.current_attempt() == attempt || is_planned || is_saving {
             tracing::warn!(%worker, %attempt, reason, "the collective broke");

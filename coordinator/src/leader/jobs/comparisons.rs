@@ -93,9 +93,10 @@ impl Comparisons {
     }
 }
 
-/// Excludes a worker whose numerics differ from the job's, and its node until the job moves to
-/// other hardware. Checked before a generation is formed or planned. For a job that started before
-/// the cluster was upgraded, its members' numerics are the reference.
+/// Evicts a worker whose numerics (the properties that determine its results bit for bit) differ
+/// from the job's, and excludes its node until the job moves to other hardware. Checked before a
+/// generation is formed or planned. For a job that started before the cluster was upgraded, its
+/// members' numerics are the reference.
 pub(super) fn exclude_incompatible(cx: &JobContext<'_>) -> Option<Command> {
     let job = cx.job;
     let class = |worker: &WorkerRef| cx.sessions.worker(worker)?.numerics.as_ref();
@@ -169,6 +170,8 @@ impl LiveJob {
             original.is_some_and(|original| *original != report.digest)
         });
         let inconsistent: Vec<WorkerId> = inconsistent.map(|(id, _)| *id).collect();
+        // If exactly one worker contradicts its own first result, blame it. Otherwise blame the
+        // minority, if there is one.
         let faulty = match (inconsistent.as_slice(), &mismatch) {
             ([culprit], _) => {
                 let reason =
@@ -208,7 +211,7 @@ impl LiveJob {
         };
         if key.generation < cx.job.current_generation() {
             // The remaining workers agree, or forming the next generation would have revealed it.
-            tracing::warn!(job = %cx.job.id, dispute = %mismatch, "a checkpoint from before is given up");
+            tracing::warn!(job = %cx.job.id, dispute = %mismatch, "abandoned a checkpoint of an earlier generation");
         } else {
             self.resolve_mismatch(cx, &mismatch);
         }
@@ -218,8 +221,8 @@ impl LiveJob {
     /// Handles members whose states differ: rolls back, excluding any minority, or fails the job.
     pub(super) fn resolve_mismatch(&mut self, cx: &mut JobContext<'_>, mismatch: &DigestMismatch) {
         let faulty = mismatch.minority();
-        let lacks_majority = &mut self.comparisons.lacks_majority;
-        let lacked_majority = std::mem::replace(lacks_majority, faulty.is_empty());
+        let lacked_majority = self.comparisons.lacks_majority;
+        self.comparisons.lacks_majority = faulty.is_empty();
         if !cx.survives_worker_loss() {
             return self.record_fault(cx, Cause::CoordinatorDecision(mismatch.to_string()));
         }
@@ -317,7 +320,7 @@ fn collect_reports<T>(
 ) -> Option<BTreeMap<WorkerId, T>> {
     let (generation, _) = key;
     if !cx.is_member_of(worker, generation) {
-        tracing::debug!(%worker, %generation, "what is said of another generation is not compared");
+        tracing::debug!(%worker, %generation, "ignored a digest from another generation");
         return None;
     }
     cx.ensure_started(worker, generation);

@@ -36,8 +36,8 @@ impl Ending {
         self.trained_at = None;
     }
 
-    /// Also restarts the final checkpoint's timeout, so that it doesn't expire as soon as a disk
-    /// recovers.
+    /// Replaces the worker's write errors. Also restarts the final checkpoint's timeout, so that it
+    /// doesn't expire as soon as a disk recovers.
     pub(super) fn set_write_errors(
         &mut self,
         worker: &WorkerRef,
@@ -83,12 +83,13 @@ impl Ending {
             job.is_live(&member.worker) && !self.trained.contains(&member.worker.worker)
         })?;
         let waited = self.overdue(cx)?;
-        self.write_errors(job)
-            .is_empty()
-            .then(|| Command::EvictWorker {
-                worker: late.worker.clone(),
-                reason: format!("it was not done {waited} after the others"),
-            })
+        if !self.write_errors(job).is_empty() {
+            return None;
+        }
+        Some(Command::EvictWorker {
+            worker: late.worker.clone(),
+            reason: format!("it was not done {waited} after the others"),
+        })
     }
 
     fn are_all_trained(&self, job: &Job) -> bool {
@@ -119,6 +120,8 @@ impl LiveJob {
         cx.request_round();
     }
 
+    /// The reason to fail the job, if all members are done and the final checkpoint is overdue
+    /// although no write is failing.
     pub(super) fn late_last_checkpoint(&self, cx: &JobContext<'_>) -> Option<String> {
         let job = cx.job;
         let waited = self.ending.overdue(cx)?;
@@ -130,7 +133,9 @@ impl LiveJob {
             return None;
         }
         // If no member is left, replacements will start over.
-        job.members().find(|member| job.is_live(&member.worker))?;
+        if !job.members().any(|member| job.is_live(&member.worker)) {
+            return None;
+        }
         let detail = match last {
             None => format!(
                 "{} of its slices were reported",

@@ -1,5 +1,6 @@
-//! Decides when a job moves to a different *kind* of node, on which it no longer computes the same
-//! bits. See [`convoy_state_machine::hardware`].
+//! Decides when a job moves to a different *kind* of node. Nodes of one kind compute bit-identical
+//! results, so a move ends the job's bitwise reproducibility. See
+//! [`convoy_state_machine::hardware`].
 
 use convoy_state_machine::hardware::HardwareSearch;
 use convoy_state_machine::job::Job;

@@ -24,8 +24,8 @@ struct Stall {
 }
 
 impl LossTracker {
-    /// Why the job fails, if it does. Only a new loss fails it, since it may be catching up in
-    /// between.
+    /// The reason to fail the job, if there is one. Losses other than out-of-memory fail it only at
+    /// the moment of a new loss, because between losses it may still be catching up.
     pub(super) fn failure(&mut self, cx: &JobContext<'_>) -> Option<String> {
         let Some(losses) = cx.job.losses_without_progress() else {
             self.0 = None;
@@ -38,7 +38,8 @@ impl LossTracker {
             since: cx.now,
             count: losses.count,
         });
-        let is_new = std::mem::replace(&mut stall.count, losses.count) < losses.count;
+        let is_new = losses.count > stall.count;
+        stall.count = losses.count;
         let is_lasting = cx.now.ms_since(stall.since) >= MIN_STALL_MS;
         let other_failure = || losses.failure(&cx.job.id).filter(|_| is_new && is_lasting);
         losses.memory_failure(cx.job).or_else(other_failure)

@@ -18,7 +18,9 @@ pub(super) fn poison_failure(job: &Job) -> Option<String> {
     let crash_count = workers.len();
     workers.sort_unstable();
     workers.dedup();
-    if crash_count < MAX_CRASHES || (workers.len() < 2 && job.size() > 1) {
+    // If only one of several workers crashes, its node is a likelier cause than the data.
+    let is_one_of_several = workers.len() < 2 && job.size() > 1;
+    if crash_count < MAX_CRASHES || is_one_of_several {
         return None;
     }
     let shards: Vec<String> = crashes.shards.iter().map(ToString::to_string).collect();
@@ -26,7 +28,7 @@ pub(super) fn poison_failure(job: &Job) -> Option<String> {
         .workers
         .last()
         .and_then(|last| job.workers.get(last));
-    let last = match last.map(|last| &last.process) {
+    let last_exit = match last.map(|last| &last.process) {
         Some(WorkerProcess::Ended(exit_report)) => {
             let lines = exit_report
                 .last_lines
@@ -44,7 +46,7 @@ pub(super) fn poison_failure(job: &Job) -> Option<String> {
         | None => String::new(),
     };
     Some(format!(
-        "{crash_count} crashes in a row soon after step {} on {}, which owned data shards {}{}: another try makes no sense{last}",
+        "{crash_count} crashes in a row soon after step {} on {}, which owned data shards {}{}: another try makes no sense{last_exit}",
         crashes.start,
         format_workers(&workers),
         shards.join(", "),

@@ -12,7 +12,7 @@
 //! - Before the first generation, a lost worker usually indicates a bad spec, and other nodes are
 //!   tried ([`super::startup`]).
 //!
-//! All of this needs cluster version 2. Before that, losing any worker fails the job.
+//! All of this needs cluster version 2 (`ELASTIC`). Before that, losing any worker fails the job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -196,6 +196,7 @@ impl LiveJob {
         if self.propose_pending_rollback(cx) {
             return;
         }
+        // In order of priority: only the first decision that applies is proposed.
         let decision = self
             .recovery
             .evict_absent(cx)
@@ -297,9 +298,11 @@ impl LiveJob {
         if is_state_unreachable(job) || awaits_verification {
             return false;
         }
+        // The job must restore a checkpoint. Wait for the workers that are still loading, beyond
+        // the timeout only if one of them is on a node with a copy.
         let since = *recovery.gathering_since.get_or_insert(cx.now);
         let has_waited = cx.now.ms_since(since) >= ms(cx.timings.gather_timeout);
-        worker_set.loading.is_empty() || has_waited && !may_bring_checkpoint(job, worker_set)
+        worker_set.loading.is_empty() || (has_waited && !may_bring_checkpoint(job, worker_set))
     }
 
     /// Starts new incarnations of lost workers, except while a generation is being formed.

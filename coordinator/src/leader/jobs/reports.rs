@@ -133,7 +133,8 @@ impl LiveJob {
 
     /// Whether [`Self::tick`] has something to do.
     pub(in crate::leader) fn needs_ticks(&self) -> bool {
-        self.results.has_pending() || self.progress.newest().is_some() && self.ended_at().is_none()
+        let has_progress_to_record = self.progress.newest().is_some() && self.ended_at().is_none();
+        self.results.has_pending() || has_progress_to_record
     }
 
     /// Proposes the job's progress, and any results held back by an evaluation whose first reporter

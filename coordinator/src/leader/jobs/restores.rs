@@ -26,7 +26,11 @@ pub(super) struct FailedRestore {
 }
 
 impl LiveJob {
-    /// No worker of the attempt could read the checkpoint of `step`.
+    /// No worker of the attempt could read the checkpoint of `step`. Does the first that applies:
+    /// 1. If it is in a shared folder that no agent verifies yet, starts tracking it and retries.
+    /// 2. If its copies haven't been verified since the failure, verifies them and retries.
+    /// 3. Rolls back to an older checkpoint.
+    /// 4. If there is none, waits for the folder to return or fails the job.
     pub(super) fn on_restore_failed(
         &mut self,
         cx: &mut JobContext<'_>,
@@ -55,21 +59,15 @@ impl LiveJob {
             return self.attempts.end();
         };
         let is_durable = cx.cluster.version() >= ClusterVersion::DURABLE;
-        if is_durable
-            && !cx.is_ephemeral
-            && checkpoint.holders.is_empty()
-            && track_shared(cx, worker)
-        {
+        let can_verify = is_durable && !cx.is_ephemeral;
+        let has_holders = !checkpoint.holders.is_empty();
+        if can_verify && !has_holders && track_shared(cx, worker) {
             return self.attempts.end();
         }
         let is_verified = self
             .failed_restore
             .is_some_and(|previous| previous.step == step && previous.attempt < attempt);
-        if is_durable
-            && !cx.is_ephemeral
-            && !checkpoint.holders.is_empty()
-            && (!is_verified || is_state_unreachable(job))
-        {
+        if can_verify && has_holders && (!is_verified || is_state_unreachable(job)) {
             self.failed_restore = Some(FailedRestore { attempt, step });
             let nodes = Vec::from_iter(checkpoint.holders.iter().map(|holder| holder.node.clone()));
             cx.copies.inventory.mark_suspect(&job.id, &nodes);
@@ -147,7 +145,8 @@ impl LiveJob {
 }
 
 /// Makes the reader's node a holder of the checkpoints in the shared folder, if its agent can
-/// verify them. Otherwise an outage of that folder would cost one checkpoint after the other.
+/// verify them. Returns whether it can. Without a holder, an outage of that folder would make the
+/// job roll back through one checkpoint after another.
 fn track_shared(cx: &mut JobContext<'_>, reader: &WorkerRef) -> bool {
     let agent = cx.locate(reader).and_then(|reader| {
         let agent = cx.sessions.agent(&reader.node)?;
@@ -174,7 +173,7 @@ fn track_shared(cx: &mut JobContext<'_>, reader: &WorkerRef) -> bool {
     true
 }
 
-/// A job whose state is lost waits without slots.
+/// Releases all slots of a job whose training state is lost, since it can only wait.
 pub(super) fn release_slots(job: &Job) -> Option<Command> {
     (job.has_lost_state() && !job.is_suspended()).then(|| Command::ResizeJob {
         job: job.id.clone(),

@@ -123,10 +123,11 @@ impl PendingResults {
         if self.complete_checkpoints.is_empty() {
             return;
         }
-        let first = self.unrecorded_evaluations(cx).min();
+        let earliest_evaluation = self.unrecorded_evaluations(cx).min();
         // Also wait for an evaluation of the same step: the final checkpoint may be written after
         // it.
-        let is_unblocked = |step: &StepIndex| first.is_none_or(|first| *step < first);
+        let is_unblocked =
+            |step: &StepIndex| earliest_evaluation.is_none_or(|evaluation| *step < evaluation);
         let ready = self
             .complete_checkpoints
             .extract_if(.., |step, _| is_unblocked(step));
@@ -204,8 +205,8 @@ impl LiveJob {
         let assigned = job.workers.get(&worker.worker);
         let assigned = assigned.filter(|assigned| assigned.incarnation == worker.incarnation);
         let rank = rank_of(cx, worker, key.generation);
-        let Some(assigned) = assigned.filter(|_| rank.is_some_and(|rank| holders.contains(&rank)))
-        else {
+        let is_holder = rank.is_some_and(|rank| holders.contains(&rank));
+        let Some(assigned) = assigned.filter(|_| is_holder) else {
             tracing::info!(%worker, generation = %key.generation, "copy of a checkpoint that this worker does not keep is not used");
             return;
         };

@@ -115,9 +115,10 @@ impl LiveJob {
         let placements = cx.plan?.replacements(cx.cluster, job, is_stuck, is_tried);
         let reason = reason.lines().next().unwrap_or_default().to_owned();
         if placements.is_empty() {
-            return requeue(cx, &stuck, reason);
+            return shrink_off_lost_nodes(cx, &stuck, reason);
         }
         Some(
+            // Evict the stuck workers that still run, one per call, before replacing them all.
             match stuck.iter().find(|(_, assigned)| assigned.is_live()) {
                 Some((worker, _)) => Command::EvictWorker {
                     worker: job.worker_ref(*worker)?,
@@ -198,7 +199,7 @@ fn avoid_bad_nodes(
 
 /// Shrinks a resizable job whose stuck workers are all on lost nodes. Such a job takes all idle
 /// slots, so none is left for a replacement.
-fn requeue(
+fn shrink_off_lost_nodes(
     cx: &JobContext<'_>,
     stuck: &BTreeMap<WorkerId, &AssignedWorker>,
     reason: String,

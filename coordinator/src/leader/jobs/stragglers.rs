@@ -46,8 +46,9 @@ impl StragglerDetector {
         if self.is_reported {
             return None;
         }
-        (self.suspect, self.is_reported) = (Some(slow), self.score == WARNING_SCORE);
-        self.suspect.clone().filter(|_| self.is_reported)
+        self.suspect = Some(slow.clone());
+        self.is_reported = self.score == WARNING_SCORE;
+        self.is_reported.then_some(slow)
     }
 }
 

@@ -124,8 +124,9 @@ impl Switch {
         let is_below_minimum =
             job.is_suspended() && job.live_workers().count() < job.min_members() as usize;
         let may_leave = |worker: &WorkerRef| {
-            is_below_minimum
-                || !needed.contains(worker) && (!job.was_member(worker) || self.is_settled(job))
+            // A former member may hold the last copy of the state until the switch has settled.
+            let may_hold_state = || job.was_member(worker) && !self.is_settled(job);
+            is_below_minimum || (!needed.contains(worker) && !may_hold_state())
         };
         job.live_workers().find_map(|worker| {
             let reason = cx.cluster.leave_reason(&worker)?;
@@ -281,6 +282,7 @@ impl LiveJob {
         let is_urgent = job.members().any(|member| is_leaving(cx, &member.worker));
         let members = &job.newest_generation()?.members;
         let assignment = self.activities.better_assignment(members, cx.now);
+        // Even with unchanged members, a switch is worthwhile if it rebalances the data shards.
         let current_members = || members.iter().map(|member| member.worker.clone()).collect();
         let next = next.or_else(|| assignment.is_some().then(current_members));
         let switch = &mut self.switch;

@@ -14,7 +14,7 @@ use crate::leader::sessions::Peer;
 use crate::leader::{DetachReason, LeaderError, WorkerDirective, WorkerHello};
 
 impl LiveJob {
-    /// Checks whether a worker may open a session. Any build is accepted: the canary computation
+    /// Checks whether a worker may open a session. Any build is accepted: a fixed test computation
     /// later shows whether it produces the same bits.
     pub(in crate::leader) fn admit(
         &mut self,

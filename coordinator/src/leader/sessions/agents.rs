@@ -115,7 +115,7 @@ impl Sessions {
     ) {
         if let (Some(session), Some(withheld)) = (self.agents.get_mut(node), withheld) {
             if session.offer.withheld != withheld {
-                tracing::info!(%node, ?withheld, "other slots can be used than before");
+                tracing::info!(%node, ?withheld, "the usable slots have changed");
                 session.offer.withheld = withheld;
             }
             session.sync_offer(node, cluster, proposals);

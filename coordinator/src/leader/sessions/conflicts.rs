@@ -13,8 +13,8 @@ use convoy_state_machine::time::MonotonicTime;
 use super::{AgentSession, Sessions};
 use crate::leader::{AgentAttach, LeaderError};
 
-/// Two heartbeat periods. A message received this long after a claim was also sent after it, so its
-/// sender is alive.
+/// Two heartbeat periods. A message received this long after a registration request was also sent
+/// after it, so its sender is alive.
 const LIVENESS_MARGIN_MS: u64 = 1_000;
 
 /// How long agents take to reconnect to a new leader.
@@ -23,13 +23,13 @@ const RECONNECT_MS: u64 = 2_000;
 /// New agents that are waiting to learn whether their node id is free.
 #[derive(Debug, Default)]
 pub(super) struct AgentConflicts {
-    waiting: BTreeMap<NodeId, Claim>,
+    waiting: BTreeMap<NodeId, PendingRegistration>,
     term_start: MonotonicTime,
 }
 
 /// An agent's pending request to register under a node id.
 #[derive(Debug)]
-struct Claim {
+struct PendingRegistration {
     attach: AgentAttach,
     since: MonotonicTime,
 }
@@ -50,8 +50,8 @@ impl AgentConflicts {
 
     /// Called on losing leadership.
     pub(super) fn reject_all(&mut self, error: &LeaderError) {
-        for claim in std::mem::take(&mut self.waiting).into_values() {
-            claim.attach.reply.send(Err(error.clone()));
+        for registration in std::mem::take(&mut self.waiting).into_values() {
+            registration.attach.reply.send(Err(error.clone()));
         }
     }
 }
@@ -78,7 +78,7 @@ impl Sessions {
                     .send(Err(LeaderError::RetryLater(reason)));
             }
         }
-        self.resolve_claim(Claim { attach, since }, cluster, now)
+        self.resolve_registration(PendingRegistration { attach, since }, cluster, now)
     }
 
     /// Checks the queued requests again and returns those that may now register.
@@ -88,23 +88,23 @@ impl Sessions {
         now: MonotonicTime,
     ) -> Vec<AgentAttach> {
         let waiting = std::mem::take(&mut self.conflicts.waiting).into_values();
-        let waiting = waiting.filter(|claim| claim.attach.reply.is_awaited());
+        let waiting = waiting.filter(|registration| registration.attach.reply.is_awaited());
         waiting
-            .filter_map(|claim| self.resolve_claim(claim, cluster, now))
+            .filter_map(|registration| self.resolve_registration(registration, cluster, now))
             .collect()
     }
 
-    fn resolve_claim(
+    fn resolve_registration(
         &mut self,
-        claim: Claim,
+        registration: PendingRegistration,
         cluster: &Cluster,
         now: MonotonicTime,
     ) -> Option<AgentAttach> {
-        match self.node_owner(&claim, cluster, now) {
-            NodeOwner::None => return Some(claim.attach),
+        match self.node_owner(&registration, cluster, now) {
+            NodeOwner::None => return Some(registration.attach),
             NodeOwner::Unknown => {
-                let node = claim.attach.hello.agent.node.clone();
-                self.conflicts.waiting.insert(node, claim);
+                let node = registration.attach.hello.agent.node.clone();
+                self.conflicts.waiting.insert(node, registration);
             }
             NodeOwner::Alive(owner_address) => {
                 let AgentAttach {
@@ -112,7 +112,7 @@ impl Sessions {
                     remote_address,
                     reply,
                     ..
-                } = claim.attach;
+                } = registration.attach;
                 let remote_address =
                     remote_address.map(|remote_address| remote_address.to_string());
                 let error = LeaderError::DuplicateAgent {
@@ -127,8 +127,13 @@ impl Sessions {
         None
     }
 
-    fn node_owner(&self, claim: &Claim, cluster: &Cluster, now: MonotonicTime) -> NodeOwner {
-        let agent = &claim.attach.hello.agent;
+    fn node_owner(
+        &self,
+        registration: &PendingRegistration,
+        cluster: &Cluster,
+        now: MonotonicTime,
+    ) -> NodeOwner {
+        let agent = &registration.attach.hello.agent;
         let Some(node) = cluster.node(&agent.node) else {
             return NodeOwner::None;
         };
@@ -138,7 +143,8 @@ impl Sessions {
             session.incarnation != agent.incarnation && session.leave_reason.is_none()
         };
         let Some(other) = session.filter(is_other) else {
-            // Agents that shut down with their coordinator never reconnect.
+            // No other agent is connected, but just after an election the registered one may be
+            // about to reconnect. Agents that shut down with their coordinator never do.
             let may_reconnect = !self.stops_agents
                 && node.incarnation != agent.incarnation
                 && node.is_alive()
@@ -150,13 +156,10 @@ impl Sessions {
             };
         };
         let silent_ms = self.silent_ms(&agent.node, now);
-        let waited_ms = now.ms_since(claim.since);
-        // The owner counts as alive only if it was seen at least the margin after the claim.
-        if waited_ms
-            < silent_ms
-                .unwrap_or(waited_ms)
-                .saturating_add(LIVENESS_MARGIN_MS)
-        {
+        let waited_ms = now.ms_since(registration.since);
+        // How long after the request the owner's last message arrived; 0 if it arrived before.
+        let seen_after_ms = silent_ms.map_or(0, |silent_ms| waited_ms.saturating_sub(silent_ms));
+        if seen_after_ms < LIVENESS_MARGIN_MS {
             return NodeOwner::Unknown;
         }
         let from = other.remote_address.map(|from| from.to_string());
