@@ -57,7 +57,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     listen_host: Option<IpAddr>,
     /// First and last port to listen on, FIRST-LAST; otherwise any free one.
-    #[arg(long, value_parser = ports)]
+    #[arg(long, value_parser = parse_ports)]
     data_ports: Option<RangeInclusive<u16>>,
     /// File with the cluster's key, which coordinators and other workers must know too.
     #[arg(long)]
@@ -152,6 +152,7 @@ impl Arguments {
             self.incarnation,
             self.spec_file,
         ) else {
+            // Clap requires all of these unless `--check` is given.
             return Ok(Mode::Check(device_type));
         };
         let me = WorkerRef {
@@ -203,8 +204,8 @@ fn with_token(access: Access) -> anyhow::Result<(Access, Credentials)> {
     ))
 }
 
-fn ports(text: &str) -> Result<RangeInclusive<u16>, String> {
-    let error = || format!("{text:?} is no range of ports: write it as 7800-7863");
+fn parse_ports(text: &str) -> Result<RangeInclusive<u16>, String> {
+    let error = || format!("{text:?} is not a valid port range: write it as 7800-7863");
     let (first, last) = text.split_once('-').ok_or_else(error)?;
     let parsed = (first.parse::<u16>(), last.parse::<u16>());
     match parsed {

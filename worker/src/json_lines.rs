@@ -16,7 +16,7 @@ pub(crate) fn receive<T: for<'a> Deserialize<'a>>() -> anyhow::Result<Option<T>>
         .lock()
         .take(MAX_LINE_BYTES)
         .read_line(&mut line)
-        .context("cannot read the next question")?;
+        .context("cannot read the next request")?;
     if read == 0 {
         return Ok(None);
     }
@@ -35,5 +35,5 @@ pub(crate) fn send(response: &impl Serialize) -> anyhow::Result<()> {
     let mut out = stdout().lock();
     out.write_all(&line)
         .and_then(|()| out.flush())
-        .context("nobody listens to the answer")
+        .context("cannot write the response")
 }

@@ -13,23 +13,27 @@ static REACHED_LIMIT: OnceLock<MemoryLimit> = OnceLock::new();
 pub(crate) fn watch_panics() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        has_occurred(panic.payload_as_str().unwrap_or_default());
+        record(panic.payload_as_str().unwrap_or_default());
         print(panic);
     }));
 }
 
-/// Whether this error, or an earlier one, reports running out of memory. Records the first that
-/// does.
-pub(crate) fn has_occurred(error: &str) -> bool {
+/// Remembers the limit if `error` is the first to report running out of memory.
+fn record(error: &str) {
     if let Some(limit) = MemoryLimit::from_error(error) {
         REACHED_LIMIT.get_or_init(|| limit);
     }
+}
+
+/// Records `error`, and returns whether it or an earlier one reports running out of memory.
+pub(crate) fn has_occurred(error: &str) -> bool {
+    record(error);
     REACHED_LIMIT.get().is_some()
 }
 
 /// The exit code of a worker that ends with this error.
 pub(crate) fn exit_code(error: &str) -> ExitCode {
-    has_occurred(error);
+    record(error);
     let code = REACHED_LIMIT.get().and_then(|limit| limit.exit_code());
     code.map_or(ExitCode::FAILURE, ExitCode::from)
 }

@@ -60,7 +60,7 @@ pub(crate) fn trainer_spec(
 
 /// `convoy-worker estimate`: reads one [`MemoryQuery`] and prints an estimate or an error.
 pub(crate) fn serve_estimate() -> anyhow::Result<()> {
-    let query: MemoryQuery = json_lines::receive()?.context("no question came")?;
+    let query: MemoryQuery = json_lines::receive()?.context("no request was received")?;
     convoy_torch::check_library()?;
     json_lines::send(&estimate(query).map_err(|error| format!("{error:#}")))
 }

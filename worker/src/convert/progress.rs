@@ -14,6 +14,7 @@ pub(crate) fn liveness(sample: LivenessSample) -> WireReport {
         position: Some(common_wire::position(sample.position)),
         waits_for_others: sample.waits_for_others,
         shard_us: sample.shard_us,
+        // The protobuf field has an older name.
         moves: sample.progress_ticks,
         reductions: sample.reductions,
         step_times: sample.step_times.map(step_times),

@@ -38,7 +38,8 @@ pub(super) fn evaluation_plan(loaded: &LoadedJob) -> EvaluationSizes {
             .as_ref()
             .map_or(0, |split| split.len() as u64),
         micro_batch: match loaded.trainer.task().is_classifier {
-            // Some losses depend on the batch.
+            // Other tasks keep the size of a shard, because their loss may depend on the batch
+            // size.
             false => shard,
             true => shard.min(MAX_EVALUATION_BATCH),
         },
@@ -53,7 +54,8 @@ fn makers(loaded: &LoadedJob) -> Result<(BatchMaker, BatchMaker, Option<BatchMak
     let shape = splits.train.shape();
     let mut eval_transform = Transform::evaluation(shape, &data.mean, &data.std)?;
     let mut train_transform = match loaded.trainer.task().is_classifier {
-        // The dataset itself augments these images, since their targets must be transformed too.
+        // For other tasks the dataset does the augmentation, since targets such as masks must be
+        // transformed along with the image.
         false => eval_transform.clone(),
         true => Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?,
     };

@@ -66,6 +66,7 @@ impl Benchmark<'_> {
         bytes: u64,
         exchange: &mut GroupExchange<'_>,
     ) -> Result<(), CollectiveError> {
+        // The first member on each host represents it. Disjoint pairs are measured concurrently.
         let mut hosts = BTreeSet::new();
         let members = self.joined.members.iter();
         let one_per_host = Vec::from_iter(members.filter(|member| {
@@ -162,7 +163,8 @@ fn nanos(time: Duration) -> i64 {
 
 /// Rounds of disjoint pairs in which each of `hosts` meets each other once, by the circle method.
 fn round_robin(hosts: usize) -> impl Iterator<Item = Vec<[usize; 2]>> {
-    // With an odd number of hosts, one has a bye in each round.
+    // Hosts `0..circle` sit on a circle, and pair up with their mirror image about host `round`.
+    // That host meets the one off the circle, or has a bye if the number of hosts is odd.
     let circle = hosts.next_multiple_of(2).saturating_sub(1);
     (0..circle).filter(move |_| hosts > 1).map(move |round| {
         let across = |step| [(round + step) % circle, (round + circle - step) % circle];

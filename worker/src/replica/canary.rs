@@ -16,7 +16,8 @@ use super::load::LoadedJob;
 /// not check, so workers with different versions must never form a group.
 const GPU_STEP_VERSION: u8 = 2;
 
-/// The canary bytes into which these two properties are mixed. All others start at byte 0.
+/// The bytes of the canary into which the use of the feature cache and [`GPU_STEP_VERSION`] are
+/// XORed. All other properties are XORed in from byte 0.
 const FEATURE_CACHE_OFFSET: usize = 14;
 const GPU_STEP_OFFSET: usize = 15;
 
@@ -48,8 +49,8 @@ pub(super) fn numerics_class_on(
     let started_at = Instant::now();
     let gpu_model = gpu.as_ref().map(|gpu| gpu.as_deref().unwrap_or_default());
     let (mut canary, varies) = compute(loaded, gpu_model)?;
-    // Covers changes that the canary can't detect, such as in augmentation. Version 1 has no
-    // effect.
+    // The versions cover changes that the computation can't detect, such as in augmentation.
+    // Subtracting 1 makes version 1 leave the digest unchanged, as in builds without versions.
     mix_in(&mut canary, 0, (NUMERICS_VERSION - 1).to_le_bytes());
     if gpu.is_some() {
         mix_in(&mut canary, GPU_STEP_OFFSET, [GPU_STEP_VERSION - 1]);
@@ -108,8 +109,8 @@ fn compute(
         // finishes before any group waits for this worker.
         (Reproducibility::Fast, Some(model)) => {
             let mut canary = trainer.optimizer_canary(samples)?;
-            // The summation order of norms depends on the GPU model, which two updates rarely
-            // reveal.
+            // The summation order of norms depends on the GPU model. The canary's two updates would
+            // rarely reveal that, so mix in the model's name.
             let hash = model
                 .bytes()
                 .fold(0, |hash, byte| mix(hash ^ u64::from(byte)));

@@ -1,4 +1,5 @@
-//! Writes this worker's slice of each checkpoint on a background thread while training continues.
+//! Writes this worker's slice (its part) of each checkpoint on a background thread while training
+//! continues.
 //!
 //! Training waits only for a copy into a reused buffer; reordering, hashing and disk I/O happen in
 //! the background. Failed writes are reported to the user and retried until superseded.
@@ -149,6 +150,7 @@ impl CheckpointWriter {
         let Some((rank, world)) = self.own_slice else {
             return Ok(());
         };
+        // Stop retrying the previous checkpoint: this one supersedes it.
         if let WriterState::Writing { retry_guard, .. } = &mut self.state {
             *retry_guard = None;
         }

@@ -92,8 +92,10 @@ impl ConsistencyChecks {
         let shard = ShardIndex(u32::try_from(round % shards.max(1)).unwrap_or_default());
         let mut members = self.members.iter();
         let owner = members.find(|member| member.shards.contains(&shard))?.rank;
-        let partner = 1 + round / shards.max(1) % (world - 1);
-        let verifier = (u64::from(owner.0) + partner) % world;
+        // The verifier is 1 to `world - 1` ranks after the owner, so never the owner itself.
+        let cycle = round / shards.max(1);
+        let distance = 1 + cycle % (world - 1);
+        let verifier = (u64::from(owner.0) + distance) % world;
         Some(Recomputation {
             shard,
             owner,

@@ -96,8 +96,9 @@ impl CurveWriter {
 
     pub(super) fn record_step(&mut self, progress: &Progress) {
         let step = progress.position.step.0;
-        let is_due = step.is_multiple_of(self.total_steps.div_ceil(MAX_POINTS).max(1));
-        if self.file.is_none() || !(is_due || step == self.total_steps) {
+        let steps_per_point = self.total_steps.div_ceil(MAX_POINTS).max(1);
+        let is_due = step.is_multiple_of(steps_per_point) || step == self.total_steps;
+        if self.file.is_none() || !is_due {
             return;
         }
         let (samples, time) = progress.step_totals();
@@ -151,6 +152,8 @@ impl CurveWriter {
         names.map(move |name| Cow::Owned(format!("{split}/{name}")))
     }
 
+    /// Training accuracy exists only for networks that measure accuracy; all other curves always
+    /// do.
     fn has_curve(&self, curve: &str) -> bool {
         curve != "train/accuracy" || self.metrics.iter().any(|name| name == ACCURACY)
     }

@@ -43,6 +43,8 @@ impl EpochEnd {
     }
 
     /// Pairs the values with the network's metric [`names`](convoy_common::metrics::names).
+    /// Accuracy and loss have their own fields; the other names take their values from `metrics`,
+    /// in order.
     pub(super) fn metrics(&self, names: &[String]) -> Vec<Metric> {
         // A group with an older worker measures only a prefix of `names`.
         let values = |counts: &EvaluationCounts| -> Vec<f64> {

@@ -66,12 +66,15 @@ impl Training {
         batches: &mut Pipeline,
     ) -> Result<EvaluationCounts, Interruption> {
         let eval_plan = evaluation_plan(&self.loaded);
-        let count = eval_plan.batches(&self.loaded.plan, &group.own_member.shards, split);
+        let batch_count = eval_plan.batches(&self.loaded.plan, &group.own_member.shards, split);
         let tag = self.tag(Phase::Evaluate);
-        let mut counts = self.loaded.trainer.evaluate(tag, count, batches)?;
+        let mut counts = self.loaded.trainer.evaluate(tag, batch_count, batches)?;
         let trainer = &mut self.loaded.trainer;
-        let (names, count) = (trainer.metric_names(), group.version.metric_count(trainer));
-        let standard = &names[trainer.custom_metric_count()..count];
+        // The network's own metrics come first and are already in `counts`. The standard metrics
+        // follow, and need a reduction of their own.
+        let metric_count = group.version.metric_count(trainer);
+        let names = trainer.metric_names();
+        let standard = &names[trainer.custom_metric_count()..metric_count];
         if !standard.is_empty() {
             let mut accumulator = std::mem::take(&mut trainer.prediction_counts().tally);
             accumulator.all_reduce(counts.samples as usize, |local| {
@@ -109,6 +112,8 @@ impl Training {
         }
         let counts = self.loaded.trainer.prediction_counts();
         let (matrix, cells) = (std::mem::take(&mut counts.confusions), counts.cells.take());
+        // With many classes the confusion matrix is too large to reduce, so the members reduce each
+        // sample's cell index instead.
         let confusions = match cells.filter(|_| group.version >= GroupVersion::MANY_CLASSES) {
             Some(mut cells) => {
                 cells.resize(self.loaded.splits.test.len(), 0);

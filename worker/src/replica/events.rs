@@ -42,7 +42,7 @@ impl EventQueue {
             Ok(()) => true,
         };
         if !is_sent {
-            tracing::debug!("nobody listens to the replica any more");
+            tracing::debug!("dropped an event: the session has ended");
         }
     }
 

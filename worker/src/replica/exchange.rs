@@ -41,6 +41,7 @@ pub(super) struct GroupExchange<'g> {
 
 impl<'g> GroupExchange<'g> {
     pub(super) fn new(topic: Topic, group: &'g dyn Collective) -> Self {
+        // The topic is in the high 16 bits, and the low ones count its exchanges.
         let round = (topic as u32) << 16;
         Self { group, round }
     }

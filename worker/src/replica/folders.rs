@@ -22,7 +22,9 @@ use super::exchange::{GroupExchange, Topic};
 const MAX_POLLS: u32 = 10;
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 
-/// Whether the probe file is visible in a member's folder. 0 means unknown.
+/// Whether the probe file is visible in a member's folder. `UNKNOWN` is the lowest, so that any
+/// member's answer overrides it in a `Max` reduction.
+const UNKNOWN: i64 = 0;
 const VISIBLE: i64 = 1;
 const NOT_VISIBLE: i64 = 2;
 
@@ -88,7 +90,7 @@ impl FolderDetector {
         let cached = self.cached_visibility(&ids);
         let mut visibility = exchange.all_reduce_max(cached.clone())?;
         // Probe unless some member has a cached result for all these folders.
-        if visibility.contains(&0) || !visibility.contains(&VISIBLE) {
+        if visibility.contains(&UNKNOWN) || !visibility.contains(&VISIBLE) {
             visibility = self.run_probe(&mut exchange, attempt)?;
         }
         if cached != visibility {
@@ -115,14 +117,14 @@ impl FolderDetector {
         self.id.unwrap_or(i64::from(rank.0) + 1)
     }
 
-    /// The cached visibility of each folder, or all zeros if any is unknown.
+    /// The cached visibility of each folder, or all `UNKNOWN` if any is missing.
     fn cached_visibility(&self, ids: &[i64]) -> Vec<i64> {
         let visibility = |id: &i64| {
             let visible = self.cache.get(id)?;
             Some(if *visible { VISIBLE } else { NOT_VISIBLE })
         };
         let cached: Option<Vec<i64>> = ids.iter().map(visibility).collect();
-        cached.unwrap_or_else(|| vec![0; ids.len()])
+        cached.unwrap_or_else(|| vec![UNKNOWN; ids.len()])
     }
 
     /// Rank 0 writes a probe file, and all members poll for it. Returns its visibility by rank.
@@ -134,6 +136,7 @@ impl FolderDetector {
         let is_writer = exchange.rank() == Rank(0);
         let probe_file = is_writer.then(|| ProbeFile::create(&self.root, &self.job, attempt));
         let probe_file = probe_file.flatten();
+        // The random number in rank 0's file, or 0 if the file couldn't be written.
         let nonce = exchange.all_gather(
             probe_file
                 .as_ref()
@@ -173,6 +176,7 @@ fn folder_id(root: &Path) -> Option<i64> {
         (Ok(folder), Ok(boot_id)) => {
             let mut hasher = DefaultHasher::new();
             (boot_id, folder.dev(), folder.ino()).hash(&mut hasher);
+            // Positive, as `all_gather` requires.
             Some((hasher.finish() >> 1).cast_signed().max(1))
         }
         (metadata, boot_id) => {
@@ -200,12 +204,13 @@ impl<'f> ProbeFile<'f> {
         let probe = Probe {
             job: job.clone(),
             attempt,
+            // Positive as an `i64`, because 0 stands for no file.
             nonce: (random >> 1).max(1),
         };
         match probe.write(root) {
             Ok(()) => Some(Self { probe, root }),
             Err(error) => {
-                tracing::warn!(%error, "nobody can tell whether checkpoints.folder is one folder for all");
+                tracing::warn!(%error, "cannot determine whether checkpoints.folder is shared");
                 None
             }
         }

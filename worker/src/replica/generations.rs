@@ -108,10 +108,10 @@ impl Training {
             self.resend_last_evaluation(sender);
             self.run_benchmark(group, position.generation)?;
             let next = self.train_generation(group, &mut batches, sender)?;
-            if matches!(
-                next.as_ref().map(|next| &next.role),
-                None | Some(SwitchRole::LastGroup)
-            ) {
+            let is_last_group = next
+                .as_ref()
+                .is_none_or(|next| matches!(next.role, SwitchRole::LastGroup));
+            if is_last_group {
                 // No group follows, so the last checkpoint must be durable first.
                 self.checkpoints.finish(&group.abort)?;
                 self.record_time(Activity::Checkpoints);
@@ -227,6 +227,7 @@ impl Training {
             }
             Err(error) => error,
         };
+        // Two members computed different results for the same data shard.
         let is_disputed = matches!(
             error,
             Interruption::Training(TrainingError::ResultMismatch { .. })

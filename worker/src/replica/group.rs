@@ -252,9 +252,9 @@ impl Training {
         Ok(synced.state_digest)
     }
 
-    /// Lets each member that may hold the checkpoint try to restore it, until one succeeds. Returns
-    /// that member's rank, or else the last candidate's, which fails with its error if it can't
-    /// restore either.
+    /// Lets the members that may hold the checkpoint try to restore it, one after another, and
+    /// returns the rank of the first that succeeds. The last candidate's result isn't exchanged:
+    /// the others assume success, and only that member returns an error if it fails.
     fn restore_on_any_reader(
         &mut self,
         joined: &JoinedGroup,

@@ -46,9 +46,11 @@ impl GroupVersion {
 
 /// Returns rank 0's clock and the group's version.
 ///
-/// Workers of the first release put their clock at their rank's index and 0 elsewhere, and read
-/// only index 0. The version is therefore sent negated at the other indexes, where the maximum
-/// selects the oldest member's.
+/// One `Max` all-reduce carries both. Index 0 has rank 0's clock. At index 1 each member sends its
+/// version negated, so that the maximum is the lowest version.
+///
+/// This is compatible with the first release, whose workers read only index 0 and send 0 or their
+/// clock at index 1. Any such non-negative value means version 0.
 pub(super) fn handshake(
     group: &dyn Collective,
     unix_ms: i64,

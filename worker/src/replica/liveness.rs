@@ -132,7 +132,8 @@ impl Liveness {
         self.is_training.load(Ordering::Acquire).then_some(sample)
     }
 
-    /// Runs `rendezvous` as the first counted wait of `generation`.
+    /// Runs `rendezvous`, in which the members of a new `generation` wait for each other, and
+    /// counts it as that generation's first reduction.
     pub(super) fn rendezvous<T>(
         &self,
         generation: Generation,

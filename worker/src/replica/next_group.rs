@@ -145,7 +145,8 @@ impl GroupBuilder {
         let layout = folder_detector.detect(&ring, attempt)?;
         drop(folder_detector);
         let (formed_unix_ms, version) = handshake(&ring, unix_ms())?;
-        let ring = self.with_devices(ring, version < GroupVersion::NCCL_STEPS);
+        let has_older_members = version < GroupVersion::NCCL_STEPS;
+        let ring = self.with_devices(ring, has_older_members);
         Ok(JoinedGroup {
             attempt,
             own_member: members[own_index].clone(),
@@ -166,11 +167,10 @@ impl GroupBuilder {
         own_index: usize,
         abort: &AbortHandle,
     ) -> Result<Arc<dyn Collective>, CollectiveError> {
-        // There is no version handshake, so assume older members.
-        Ok(self.with_devices(
-            connect_ring(&self.listener, attempt, members, own_index, abort)?,
-            true,
-        ))
+        let ring = connect_ring(&self.listener, attempt, members, own_index, abort)?;
+        // Without a version handshake, this must be assumed.
+        let has_older_members = true;
+        Ok(self.with_devices(ring, has_older_members))
     }
 
     fn with_devices(&self, ring: TcpRing, has_older_members: bool) -> Arc<dyn Collective> {

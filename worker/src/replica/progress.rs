@@ -78,6 +78,7 @@ impl Progress {
         let steps_per_epoch = self.total_steps / u64::from(self.epochs.max(1));
         let epoch = step.saturating_sub(1) / steps_per_epoch.max(1);
         self.epoch = EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX));
+        // Forget the skipped steps that a rollback has undone.
         if self.first_skipped.iter().any(|skipped| *skipped >= step) {
             Arc::make_mut(&mut self.first_skipped).retain(|skipped| *skipped < step);
         }

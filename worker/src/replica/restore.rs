@@ -78,6 +78,7 @@ fn restore_file(path: &Path, fork: &ForkSpec, trainer: &mut Trainer) -> anyhow::
         "model.init is not its state after step {}",
         fork.step
     );
+    // Copy all tensors into one buffer, and remember the byte range of each.
     let mut spool = Spool::new(usize::try_from(path.metadata()?.len())?);
     let (mut tensors, mut filled) = (Vec::new(), 0);
     for name in Vec::from_iter(file.tensors().map(|tensor| tensor.name.to_owned())) {

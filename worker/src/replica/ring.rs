@@ -59,7 +59,7 @@ fn neighbours(
 fn peer(member: &Member) -> Result<Peer, CollectiveError> {
     let address: SocketAddr = member.data_address.parse().map_err(|_| {
         invalid(format!(
-            "rank {} listens at {:?}, which is no address and port",
+            "rank {} listens at {:?}, which is not a valid address and port",
             member.rank, member.data_address
         ))
     })?;

@@ -166,6 +166,8 @@ impl Training {
         } = self.agenda.position();
         let plan = &self.loaded.plan;
         let batch = plan.batch(step.0 % plan.steps());
+        // The step's reduction also tells all members who has armed a switch to the next group, and
+        // who is still writing a checkpoint.
         let armed = self.builder.armed_generation();
         self.loaded.trainer.set_next_generation(armed);
         self.loaded

@@ -29,6 +29,8 @@ impl LoadingMonitor {
     /// Whether loading has advanced since the last call.
     pub(super) fn has_progressed(&mut self) -> bool {
         let count = self.progress.ticks();
-        std::mem::replace(&mut self.last_count, count) != count
+        let has_changed = count != self.last_count;
+        self.last_count = count;
+        has_changed
     }
 }

@@ -110,8 +110,8 @@ impl Worker<'_> {
         self.send_after_progress(wire).await;
     }
 
-    /// Reports the job's progress if it has changed. Only rank 0 does so, and any worker that has
-    /// had to wait for a coordinator.
+    /// Reports the job's progress if it has changed. Progress is the same on all members, so only
+    /// rank 0 reports it, unless another worker has its own waits for a coordinator to report.
     pub(super) async fn report_progress(&mut self) {
         let should_report = self.current_group.rank == Some(Rank(0))
             || self.progress.borrow().coordinator_waits > 0;
@@ -152,7 +152,7 @@ impl Worker<'_> {
     pub(super) async fn send(&self, report: v1::worker_report::Report) {
         // The main loop notices a lost session, and resends the important reports in the next one.
         if self.reporter.send(report).await.is_err() {
-            tracing::debug!("a report found the session closed");
+            tracing::debug!("dropped a report: the session is closed");
         }
     }
 

@@ -1,8 +1,24 @@
-//! A handover's metadata as workers before `GroupVersion::HANDOVER_MESSAGE` exchange it: packed
-//! into `u64` words, in one all-reduce. The layout is frozen. Delete this file once rolling
-//! upgrades from those builds are no longer supported.
+//! The old encoding of the metadata of a *handover* (a copy of the training state from one worker
+//! to others): a fixed layout of `u64` words, exchanged in one all-reduce.
+//!
+//! It is used while a group has a member older than `GroupVersion::HANDOVER_MESSAGE`, so it must
+//! not change. Delete this file once rolling upgrades from those builds are no longer supported.
+//!
+//! ```text
+//! 0        size of the state
+//! 1-3      position: step, phase, first step of the generation
+//! 4-7      counts: updates, samples, hash sum, loss scale
+//! 8-9      digest of the state
+//! 10-13    epoch, loss, accuracy, number of listed skipped steps
+//! 14-23    time account
+//! 24-30    last evaluated epoch: step (0 for none), test counts (3), epoch sums (3)
+//! 31-130   the list area (see `LIST_WORDS`)
+//! then     `metric_count` test metrics, and as many validation metrics
+//! then     if `has_skipped_samples`: skips of the running epoch (2) and of the evaluated one (7)
+//! ```
 
 use std::array::from_fn;
+use std::ops::Range;
 
 use convoy_collective::Collective;
 use convoy_common::digest::StateDigest;
@@ -16,14 +32,24 @@ use convoy_training::{Accounting, EvaluationCounts, StateCounts};
 
 use super::{EpochEnd, EpochSkips, Handover, HandoverError, History, Metadata, StateInfo};
 
+/// Tags the all-reduce. The memory copies that follow are numbered from 0.
 const OPERATION: u32 = u32::MAX;
+const SIZE_WORD: usize = 0;
+const POSITION_WORDS: Range<usize> = 1..4;
 /// The leading words, which all holders of the state send: its size, position, counts and digest.
 const STATE_WORDS: usize = 10;
-/// The words for the list of skipped steps. Its last three hold the validation counts and the two
-/// before them the best evaluation, unless the list's length says that it reaches that far.
+/// The size of the list area: `[skipped steps | best evaluation | validation counts]`.
+///
+/// The oldest builds may fill the whole area with skipped steps; the two other fields were later
+/// put into its tail. So the encoder truncates the steps to protect a field that has a value, and
+/// the decoder treats a field as absent if the steps overlap it.
 const LIST_WORDS: usize = 100;
-const VALIDATION_OFFSET: usize = LIST_WORDS - 3;
-const BEST_OFFSET: usize = VALIDATION_OFFSET - 2;
+/// The counts of one split: samples, correct predictions and loss.
+const SPLIT_WORDS: usize = 3;
+/// The best evaluation: its score and the number of evaluations since.
+const BEST_WORDS: usize = 2;
+const VALIDATION_OFFSET: usize = LIST_WORDS - SPLIT_WORDS;
+const BEST_OFFSET: usize = VALIDATION_OFFSET - BEST_WORDS;
 /// Stands for a metric that an older group did not measure: a NaN that no computation produces.
 const UNMEASURED: u64 = 0x7ff8_0000_dead_0000;
 
@@ -45,24 +71,28 @@ impl LegacyLayout {
     ) -> Result<Metadata, HandoverError> {
         let words = self.encode(local);
         let sent_words = match group.rank() {
-            rank if handover.is_receiver(rank) => 1,
+            // A receiver has no state yet, and knows only its size.
+            rank if handover.is_receiver(rank) => SIZE_WORD + 1,
             rank if rank == handover.source => words.len(),
             _ => STATE_WORDS,
         };
         // Reducing both x and !x with `Max` yields the maximum and minimum, which are equal only if
-        // all members agree.
+        // all senders agree. Unsent words are padded with `i64::MIN`, which doesn't affect a
+        // maximum.
         let sent = words[..sent_words].iter().map(|word| word.cast_signed());
         let mut pairs = Vec::from_iter(sent.flat_map(|word| [word, !word]));
         pairs.resize(2 * words.len(), i64::MIN);
         let reduced = handover.all_reduce_max(group, pairs, OPERATION)?;
         let (pairs, _) = reduced.as_chunks();
-        match pairs
+        let first_disputed_word = pairs
             .iter()
-            .position(|[max, inverted_min]| *max != !inverted_min)
-        {
+            .position(|[max, inverted_min]| *max != !inverted_min);
+        match first_disputed_word {
             None => Ok(self.decode(pairs.iter().map(|[max, _]| max.cast_unsigned()))),
-            Some(0) => Err(handover.disagreement("the size of the state")),
-            Some(1..=3) => Err(handover.disagreement("the position")),
+            Some(SIZE_WORD) => Err(handover.disagreement("the size of the state")),
+            Some(word) if POSITION_WORDS.contains(&word) => {
+                Err(handover.disagreement("the position"))
+            }
             Some(_) => Err(handover.disagreement("its digest")),
         }
     }
@@ -74,14 +104,17 @@ impl LegacyLayout {
         let validation = end.and_then(|end| end.validation.as_ref());
         let split_words =
             |split: &EvaluationCounts| [split.samples, split.correct, split.loss.to_bits()];
-        let list_len = history.skipped_steps.len().min(match validation {
-            _ if counts.best != BestEvaluation::default() => BEST_OFFSET,
-            Some(_) => VALIDATION_OFFSET,
-            None => LIST_WORDS,
-        });
+        let max_list_len = if counts.best != BestEvaluation::default() {
+            BEST_OFFSET
+        } else if validation.is_some() {
+            VALIDATION_OFFSET
+        } else {
+            LIST_WORDS
+        };
+        let list_len = history.skipped_steps.len().min(max_list_len);
         let mut list = vec![0; BEST_OFFSET];
         list.extend([counts.best.score, counts.best.evaluations_since]);
-        list.extend(validation.map_or([0; 3], split_words));
+        list.extend(validation.map_or([0; SPLIT_WORDS], split_words));
         list[..list_len].copy_from_slice(&history.skipped_steps[..list_len]);
 
         let digest = u128::from_le_bytes(info.state_digest.0);
@@ -93,7 +126,7 @@ impl LegacyLayout {
         words.extend([history.accuracy.to_bits(), list_len as u64]);
         words.extend(history.time.as_array());
         words.push(end.map_or(0, |end| end.step.0));
-        words.extend(end.map_or([0; 3], |end| split_words(&end.counts)));
+        words.extend(end.map_or([0; SPLIT_WORDS], |end| split_words(&end.counts)));
         let sums = end.map(|end| [end.sums.epoch.0.into(), end.sums.samples, end.sums.hash_sum]);
         words.extend(sums.unwrap_or_default());
         words.extend(list);
@@ -118,7 +151,9 @@ impl LegacyLayout {
         words
     }
 
-    /// Words beyond the end read as 0. The structs below list their fields in word order.
+    /// Words beyond the end read as 0. Each `next()` consumes a word, so the order of the calls
+    /// matters, in struct literals too. Each `from_fn` reads as many words as its array has
+    /// elements.
     pub(crate) fn decode(self, mut words: impl Iterator<Item = u64>) -> Metadata {
         let mut next = || words.next().unwrap_or(0);
         let epoch_index = |word: u64| EpochIndex(u32::try_from(word).unwrap_or(u32::MAX));
@@ -135,7 +170,7 @@ impl LegacyLayout {
             hash_sum: next(),
         };
         let (skipped_steps, best, validation) = decode_list(from_fn(|_| next()), list_len);
-        let has_validation = validation != [0; 3];
+        let has_validation = validation != [0; SPLIT_WORDS];
         let [test, validation] = [test, validation].map(|counts| {
             let metrics = Vec::from_iter((0..self.metric_count).map(|_| next()));
             decode_split(counts, metrics)
@@ -202,11 +237,18 @@ fn decode_skipped(words: [u64; 7]) -> SkippedSamples {
 }
 
 /// Returns the skipped steps, the best evaluation and the validation counts.
-fn decode_list(list: [u64; LIST_WORDS], list_len: u64) -> (Vec<u64>, BestEvaluation, [u64; 3]) {
+fn decode_list(
+    list: [u64; LIST_WORDS],
+    list_len: u64,
+) -> (Vec<u64>, BestEvaluation, [u64; SPLIT_WORDS]) {
     let list_len = list_len.min(LIST_WORDS as u64) as usize;
-    let field = |offset: usize, index: usize| match list_len <= offset {
-        true => list[offset + index],
-        false => 0,
+    let field = |offset: usize, index: usize| {
+        let is_overwritten = list_len > offset;
+        if is_overwritten {
+            0
+        } else {
+            list[offset + index]
+        }
     };
     let best = BestEvaluation {
         score: field(BEST_OFFSET, 0),
@@ -216,7 +258,10 @@ fn decode_list(list: [u64; LIST_WORDS], list_len: u64) -> (Vec<u64>, BestEvaluat
     (list[..list_len].to_vec(), best, validation)
 }
 
-fn decode_split([samples, correct, loss]: [u64; 3], metrics: Vec<u64>) -> EvaluationCounts {
+fn decode_split(
+    [samples, correct, loss]: [u64; SPLIT_WORDS],
+    metrics: Vec<u64>,
+) -> EvaluationCounts {
     let measured = metrics.into_iter().take_while(|bits| *bits != UNMEASURED);
     EvaluationCounts {
         samples,

@@ -1,4 +1,5 @@
-//! Broadcasts a handover's metadata as one protobuf message, and checks that all members agree.
+//! Broadcasts the metadata of a *handover* (a copy of the training state from one worker to others)
+//! as one protobuf message, and checks that all members agree.
 
 use convoy_collective::Collective;
 use convoy_common::digest::StateDigest;
@@ -50,7 +51,8 @@ pub(super) fn exchange(
     }
 }
 
-/// Returns the source's `bytes` on every member. All others pass none, and so contribute zeros.
+/// Returns the source's `bytes` on every member. Implemented as a `Max` all-reduce with one element
+/// per byte: the other members pass an empty vector, and so contribute zeros.
 pub(crate) fn broadcast(
     group: &dyn Collective,
     handover: &Handover,
@@ -58,7 +60,7 @@ pub(crate) fn broadcast(
 ) -> Result<Vec<u8>, HandoverError> {
     let length = handover.all_reduce_max(group, vec![bytes.len() as i64], LENGTH_OP)?[0];
     let Ok(length @ 0..=MAX_METADATA_BYTES) = usize::try_from(length) else {
-        let description = format!("{length} bytes, of at most {MAX_METADATA_BYTES}");
+        let description = format!("{length} bytes exceed the limit of {MAX_METADATA_BYTES}");
         return Err(MalformedMessage::new(description).into());
     };
     let mut values = Vec::from_iter(bytes.into_iter().map(i64::from));

@@ -173,6 +173,7 @@ pub(crate) fn hand_over(
         info: agreed,
         ..
     } = handover.exchange_metadata(group, &local)?;
+    // Only receivers have a backup. The other members just send.
     let Some(backup) = backup else {
         if !handover.receivers.is_empty() {
             copy_regions(group, handover, &regions)?;
