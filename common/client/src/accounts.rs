@@ -18,7 +18,8 @@ use crate::error::ClientError;
 /// Allows for an election and some retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longer than any upload. A revocation invalidates the token earlier.
+/// The lifetime of the token that a user presents to agents; longer than any upload. Revoking the
+/// user invalidates it earlier.
 const NODE_TOKEN_LIFETIME_S: u64 = 86_400;
 
 /// The caller's identity, as reported by the cluster.

@@ -29,9 +29,10 @@ pub(crate) fn retry_delay(failures: u32, electing: bool, random: u64) -> Duratio
     Duration::from_millis(half + random % (half + 1))
 }
 
-/// The extra delay before an agent reopens a broken session; `slowdown` grows with the cluster's
-/// size. A coordinator handles a thousand TLS handshakes in under a second, but ten thousand at
-/// once would all time out and restart.
+/// A random extra delay before a broken session is reopened, which spreads the reconnections of a
+/// large cluster. `slowdown` is 1 for up to a thousand nodes and grows with the cluster. A
+/// coordinator handles a thousand TLS handshakes in under a second, but ten thousand at once would
+/// all time out and restart.
 pub(crate) fn stagger(slowdown: u32, random: u64) -> Duration {
     let window_ms = u64::from(slowdown.saturating_sub(1)) * STAGGER_MS;
     Duration::from_millis(random % (window_ms + 1))

@@ -49,7 +49,8 @@ impl BackupDownload {
     /// If the coordinator fails, or sends nothing for two minutes.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, ClientError> {
         let part = timeout(PART_TIMEOUT, self.parts.message()).await;
-        let timeout_error = || Status::unavailable(format!("nothing came for {PART_TIMEOUT:?}"));
+        let timeout_error =
+            || Status::unavailable(format!("no data received for {PART_TIMEOUT:?}"));
         match part.unwrap_or_else(|_| Err(timeout_error())) {
             Ok(part) => Ok(part.map(|part| part.bytes)),
             Err(status) => Err(ClientError::from_status(&self.address, OPERATION, &status)),

@@ -52,6 +52,8 @@ pub(crate) async fn dial(
     let connected = match endpoints.relay() {
         None => match connect(Opener::tcp()).await {
             Ok(connection) => Ok(connection),
+            // The name may be this host's own and resolve only to loopback. If so, try the host's
+            // other addresses.
             Err(error) => match own_host::fallback_addresses(address).await {
                 local_addresses if local_addresses.is_empty() => Err(error),
                 local_addresses => {

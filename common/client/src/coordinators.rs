@@ -48,12 +48,14 @@ impl CoordinatorsClient {
 
     async fn query_status(
         &self,
-        any: bool,
+        allow_follower: bool,
         timeout: Duration,
     ) -> Result<v1::StatusReply, ClientError> {
         let call = |connection| async move {
             Stub::new(connection)
-                .status(v1::StatusRequest { any })
+                .status(v1::StatusRequest {
+                    any: allow_follower,
+                })
                 .await
         };
         self.caller

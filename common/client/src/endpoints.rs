@@ -13,7 +13,8 @@ use convoy_common::address::{CoordinatorAddress, InvalidAddress};
 use convoy_common::ids::ClusterEpoch;
 use convoy_common::limits::MAX_COORDINATORS;
 
-/// A leader sends a slowdown of at most 20, at the limit of 20,000 nodes.
+/// Caps the *slowdown*, the factor by which a leader stretches heartbeat periods and timeouts in a
+/// large cluster. Leaders send at most 20, at the limit of 20,000 nodes.
 const MAX_SLOWDOWN: u32 = 60;
 
 /// The addresses of a cluster's coordinators and the client's credentials. Clones share the
@@ -57,7 +58,7 @@ pub enum InvalidEndpoints {
         "no coordinator is named: give one address or several, http://HOST:PORT,http://HOST:PORT"
     )]
     None,
-    #[error("{count} coordinators are named, at most {MAX_COORDINATORS} are asked")]
+    #[error("{count} coordinator addresses exceed the limit of {MAX_COORDINATORS}")]
     TooMany { count: usize },
 }
 
@@ -188,8 +189,11 @@ impl Endpoints {
         texts.collect::<Vec<_>>().join(",")
     }
 
-    /// The members, then the other configured addresses. Such an address may be an alias of a
-    /// member, or the site of a future cluster recovery.
+    /// All known addresses, in this order:
+    /// 1. members that are also configured,
+    /// 2. the other members,
+    /// 3. configured addresses that are not members. These are kept because they may be aliases of
+    ///    members, or the cluster may later be recovered there.
     fn current(&self) -> Vec<CoordinatorAddress> {
         let members = self.members();
         let configured = self.list.iter().cloned();
@@ -220,7 +224,9 @@ impl Endpoints {
     /// Called when `address` is or seems unreachable. Turns forwarding on, if it is allowed and the
     /// address was discovered rather than configured.
     pub(crate) fn forward_if_unlisted(&self, address: &CoordinatorAddress) {
-        if let Some(forwarding) = self.forwarding().filter(|_| !self.list.contains(address)) {
+        if let Some(forwarding) = self.forwarding()
+            && !self.list.contains(address)
+        {
             forwarding.store(true, Ordering::Relaxed);
         }
     }
@@ -248,7 +254,7 @@ impl Endpoints {
     pub(crate) fn in_try_order(&self) -> Vec<CoordinatorAddress> {
         let unresponsive = self.state().unresponsive.clone();
         let mut addresses = self.current();
-        // The sort is stable, so the other addresses keep their order.
+        // `false` sorts first, and the sort is stable, so the other addresses keep their order.
         addresses.sort_by_key(|address| Some(address) == unresponsive.as_ref());
         addresses
     }
@@ -352,7 +358,10 @@ mod tests {
         assert!(parse_error("http://a:7700,").contains("\"\" is no coordinator address"));
         assert!(parse_error("http://a:7700,b:7700").contains("\"b:7700\""));
         let many: Vec<String> = (1..=17).map(|port| format!("http://a:{port}")).collect();
-        assert!(parse_error(&many.join(",")).contains("17 coordinators are named, at most 16"));
+        assert!(
+            parse_error(&many.join(","))
+                .contains("17 coordinator addresses exceed the limit of 16")
+        );
     }
 
     #[test]

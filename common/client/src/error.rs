@@ -30,7 +30,7 @@ pub enum ClientError {
     },
     /// The connection broke during a call or session.
     #[error(
-        "the connection to the coordinator at {address} broke while it was to {operation}: {message}"
+        "the connection to the coordinator at {address} broke while trying to {operation}: {message}"
     )]
     ConnectionLost {
         address: CoordinatorAddress,
@@ -46,7 +46,7 @@ pub enum ClientError {
     },
     /// The response can't be parsed, because the coordinator runs another version.
     #[error(
-        "the coordinator at {address} answered what this version does not understand: {description}"
+        "the coordinator at {address} sent a response that this version does not understand: {description}"
     )]
     Malformed {
         address: CoordinatorAddress,
@@ -130,9 +130,12 @@ impl ClientError {
         }
     }
 
-    /// Sets `may_have_run` for a command whose earlier attempt may have arrived. A leader that
-    /// evaluates the command repeats its first response, but an unrelated rejection, such as a full
-    /// disk, leaves the earlier outcome unknown.
+    /// Sets `may_have_run` on the rejection of a retried command whose earlier attempt got no
+    /// response.
+    ///
+    /// The three codes below mean that the leader evaluated the command. It answers a retry as it
+    /// answered the first attempt, so that one was rejected too. Any other rejection, such as for a
+    /// full disk, says nothing about the first attempt.
     pub(crate) fn after_lost_attempt(mut self) -> Self {
         if let Self::Rejected {
             code, may_have_run, ..

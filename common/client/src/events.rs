@@ -105,15 +105,15 @@ impl EventReader {
     fn advance(&mut self, reply: v1::EventsReply) -> EventBatch {
         let old_cursor = self.cursor;
         // Starting at the newest or the oldest retained events misses nothing.
-        let is_first_read = self.newest.take().is_some() || old_cursor == 0;
-        let missed = match is_first_read {
+        let has_no_cursor = self.newest.take().is_some() || old_cursor == 0;
+        let missed = match has_no_cursor {
             true => 0,
             false => reply.oldest.saturating_sub(old_cursor + 1),
         };
         let mut events = reply.events;
         events.retain(|event| event.number > old_cursor);
-        let newest = events.last().map_or(0, |event| event.number);
-        self.cursor = old_cursor.max(reply.next).max(newest);
+        let last_number = events.last().map_or(0, |event| event.number);
+        self.cursor = old_cursor.max(reply.next).max(last_number);
         EventBatch {
             events,
             missed,

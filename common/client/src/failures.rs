@@ -44,6 +44,7 @@ impl FailureLog {
                     failures: Vec::new(),
                 });
             }
+            // The new entry or, if the list is full, the last one.
             self.0.len() - 1
         });
         let failures = &mut self.0[index].failures;

@@ -125,7 +125,7 @@ where
     let mut logger = RetryLogger::new();
     let deadline = logger.started + timeout;
     let mut search = LeaderSearch::new(&endpoints.in_try_order(), endpoints.leader());
-    let mut sent_any = false;
+    let mut may_have_arrived = false;
     loop {
         match search.next(random_u64()) {
             Step::Try {
@@ -145,7 +145,7 @@ where
                             Ok(retry) => retry,
                             Err(error) => {
                                 endpoints.mark_responded();
-                                let may_have_run = operation.mutates && sent_any;
+                                let may_have_run = operation.mutates && may_have_arrived;
                                 return Err(match may_have_run {
                                     true => error.after_lost_attempt(),
                                     false => error,
@@ -155,10 +155,10 @@ where
                         Err(_) => (RetryReason::TimedOut, true),
                     };
                 let retry_reason = detect_forwarded_port(endpoints, &address, retry_reason);
-                tracing::debug!(%address, answer = ?retry_reason, operation = operation.description, "asked in vain");
+                tracing::debug!(%address, answer = ?retry_reason, operation = operation.description, "attempt failed");
                 record_failure(endpoints, &address, &retry_reason);
                 search.on_failure(&address, retry_reason);
-                sent_any |= sent;
+                may_have_arrived |= sent;
                 if Instant::now() >= deadline {
                     break;
                 }
@@ -167,6 +167,7 @@ where
                 if operation.is_background {
                     logger.on_failed_round(&search, endpoints, operation);
                 }
+                // Give up now if the deadline would pass during the wait.
                 let next_round = Instant::now() + wait;
                 if should_fail_fast(&search, endpoints) || next_round >= deadline {
                     break;
@@ -175,7 +176,7 @@ where
             }
         }
     }
-    let details = unreachable_error(search, endpoints, operation, timeout, sent_any);
+    let details = unreachable_error(search, endpoints, operation, timeout, may_have_arrived);
     Err(ClientError::Unreachable(Box::new(details)))
 }
 
@@ -236,7 +237,7 @@ impl RetryLogger {
         if now >= self.next_log_at + grace {
             let elapsed = now - self.started;
             let details = unreachable_error(search.clone(), endpoints, operation, elapsed, false);
-            tracing::warn!("{details}; goes on trying");
+            tracing::warn!("{details}; still trying");
             self.next_log_at = now + LOG_PERIOD;
         }
     }
@@ -247,7 +248,7 @@ fn unreachable_error(
     endpoints: &Endpoints,
     operation: Operation,
     timeout: Duration,
-    sent_any: bool,
+    may_have_arrived: bool,
 ) -> UnreachableError {
     UnreachableError {
         endpoints: endpoints.to_string(),
@@ -255,7 +256,7 @@ fn unreachable_error(
         timeout,
         is_leaderless: search.has_follower(),
         none_listening: should_fail_fast(&search, endpoints),
-        may_have_run: operation.mutates && sent_any,
+        may_have_run: operation.mutates && may_have_arrived,
         failures: search.into_failures(),
     }
 }

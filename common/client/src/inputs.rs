@@ -1,5 +1,9 @@
 //! Client for a node's store of job inputs (networks, starting weights and data). Used by other
 //! agents and by `convoy submit`.
+//!
+//! An input is a list of files with their hashes; its id is the hash of that list. A few gRPC names
+//! differ from the ones here: `Look` is `lookup`, `Survey` is `scan`, and "wanted" files are
+//! missing files.
 
 mod error;
 mod streams;
@@ -61,9 +65,9 @@ impl RemoteStore {
         source: &InputSource,
         endpoints: &Endpoints,
     ) -> Result<Self, TransferError> {
-        let opener = match endpoints.relay().zip(source.address.parse().ok()) {
-            None => Opener::tcp(),
-            Some((relay, node)) => relay::opener(relay, RelayRequest::Worker(node)),
+        let opener = match (endpoints.relay(), source.address.parse()) {
+            (Some(relay), Ok(node)) => relay::opener(relay, RelayRequest::Worker(node)),
+            (None, _) | (_, Err(_)) => Opener::tcp(),
         };
         Self::connect_and_verify(
             source,
@@ -104,6 +108,7 @@ impl RemoteStore {
         match timeout(TUNNEL_DELAY, &mut direct).await {
             Ok(Ok(store)) => Ok(store),
             Ok(Err(_)) => tunnelled().await,
+            // The direct connection is slow: race it against the tunnel. The first success wins.
             Err(_) => match select(direct, Box::pin(tunnelled())).await {
                 Either::Left((Ok(store), _)) | Either::Right((Ok(store), _)) => Ok(store),
                 Either::Left((Err(_), tunnelled)) => tunnelled.await,
@@ -112,8 +117,8 @@ impl RemoteStore {
         }
     }
 
-    /// Checks the node id, because an address such as 127.0.0.1 may reach a different node from
-    /// here than inside the cluster.
+    /// Connects and checks the node's id, because an address such as 127.0.0.1 may reach a
+    /// different node from here than inside the cluster.
     async fn connect_and_verify(
         source: &InputSource,
         endpoint: Endpoint,
@@ -131,7 +136,9 @@ impl RemoteStore {
             source: source.clone(),
             stub: InputsClient::new(connection),
         };
-        let actual_node = store.lookup(Digest([0; 32])).await?.node_id;
+        // Every lookup reply contains the node's id, so any input id will do.
+        let any_input = Digest([0; 32]);
+        let actual_node = store.lookup(any_input).await?.node_id;
         match actual_node == source.node.as_str() {
             true => Ok(store),
             false => Err(TransferError::Unreachable(format!(
@@ -182,8 +189,8 @@ impl RemoteStore {
         .await
     }
 
-    /// Has the node list the files that a spec refers to, and returns the input's id. `sources`
-    /// hold the spec's network.
+    /// Asks the node to list and hash the files that a spec refers to, and returns the id of the
+    /// resulting input. `sources` are the nodes that hold the spec's network.
     ///
     /// # Errors
     /// If the node can't use the files, or stalls.
@@ -203,7 +210,7 @@ impl RemoteStore {
         self.follow_progress(updates, progress).await
     }
 
-    /// Has the node fetch an input from `sources`.
+    /// Asks the node to download an input from `sources`.
     ///
     /// # Errors
     /// If the fetch fails or stalls.
@@ -220,7 +227,7 @@ impl RemoteStore {
         self.follow_progress(updates, progress).await.map(drop)
     }
 
-    /// The file list of an input.
+    /// Downloads the file list of an input, and verifies it against `id`.
     ///
     /// # Errors
     /// If the node lacks it.
@@ -237,7 +244,9 @@ impl RemoteStore {
         let bytes = collect_chunks(parts, progress).await?;
         match run_on_thread(|| FileList::parse(bytes)).await {
             Ok(list) if list.id() == id => Ok(list),
-            Ok(_) | Err(_) => Err(TransferError::Rejected("it sent another list".to_owned())),
+            Ok(_) | Err(_) => Err(TransferError::Rejected(
+                "it sent the wrong file list".to_owned(),
+            )),
         }
     }
 
@@ -255,17 +264,17 @@ impl RemoteStore {
         }
     }
 
-    /// Has the node reserve space for an input. Returns the files that it lacks.
+    /// Asks the node to reserve space for an input. Returns the files that it lacks.
     ///
     /// # Errors
     /// If the node has too little free space.
     pub async fn reserve(&self, files: &Arc<PinnedFiles>) -> Result<MissingFiles, TransferError> {
         let list = stream_chunks(Arc::clone(files), |files| files.list().as_bytes());
-        let wanted = call_with_timeout(RESERVE_TIMEOUT, self.stub.clone().reserve(list)).await?;
-        Ok(MissingFiles::from_bitmap(&wanted.bitmap, &wanted.offsets))
+        let reply = call_with_timeout(RESERVE_TIMEOUT, self.stub.clone().reserve(list)).await?;
+        Ok(MissingFiles::from_bitmap(&reply.bitmap, &reply.offsets))
     }
 
-    /// Sends `missing_files`. Returns what the node still lacks.
+    /// Uploads `missing_files`. Returns what the node still lacks.
     ///
     /// # Errors
     /// If the transfer is interrupted. Data already received is kept.
@@ -275,25 +284,25 @@ impl RemoteStore {
         missing_files: MissingFiles,
         progress: &Arc<Progress>,
     ) -> Result<MissingFiles, TransferError> {
-        let first = v1::FileBatch {
+        let header = v1::FileBatch {
             id: files.list().id().0.to_vec(),
             ..Default::default()
         };
         let send_progress = Arc::clone(progress);
-        let rest = stream_batches(Arc::clone(files), missing_files).map(move |batch| {
+        let batches = stream_batches(Arc::clone(files), missing_files).map(move |batch| {
             let _ = send_progress.advance(batch.data.len() as u64);
             batch
         });
         let mut stub = self.stub.clone();
-        let written = stub.write(tokio_stream::once(first).chain(rest));
-        let wanted = tokio::select! {
-            wanted = written => wanted?.into_inner(),
+        let upload = stub.write(tokio_stream::once(header).chain(batches));
+        let reply = tokio::select! {
+            reply = upload => reply?.into_inner(),
             () = wait_for_stall(progress) => return Err(stall_error()),
         };
-        Ok(MissingFiles::from_bitmap(&wanted.bitmap, &wanted.offsets))
+        Ok(MissingFiles::from_bitmap(&reply.bitmap, &reply.offsets))
     }
 
-    /// Downloads `missing_files` into `claim`, skipping any that the node lacks.
+    /// Downloads `missing_files` into the reservation `claim`, skipping any that the node lacks.
     ///
     /// # Errors
     /// If the transfer is interrupted. Data already received is kept.
@@ -309,22 +318,25 @@ impl RemoteStore {
         receive(batches, claim, files, missing_files, progress).await
     }
 
-    /// Mirrors the node's updates into `progress` until the node reports the finished input's id.
+    /// Copies the node's updates into `progress` until the node reports the finished input's id.
     async fn follow_progress(
         &self,
         mut updates: Streaming<v1::InputWork>,
         progress: &Progress,
     ) -> Result<Digest, TransferError> {
         let completion = async {
-            let mut ticks = 0;
-            while let Some(state) = updates.message().await? {
-                if let Ok(id) = wire::parse_digest(&state.id) {
+            let mut last_ticks = 0;
+            while let Some(update) = updates.message().await? {
+                if let Ok(id) = wire::parse_digest(&update.id) {
                     return Ok(id);
                 }
-                let description =
-                    format!("waiting for node {}, which is {}", self.node(), state.stage);
-                progress.mirror(&description, state.done_bytes, state.total_bytes);
-                if std::mem::replace(&mut ticks, state.moves) != ticks {
+                let (node, stage) = (self.node(), &update.stage);
+                let description = format!("waiting for node {node}, which is {stage}");
+                progress.mirror(&description, update.done_bytes, update.total_bytes);
+                // `moves` is the node's `Progress::ticks`. If it changed, the node is still
+                // working, so tick locally too, which holds off the stall timeout.
+                if update.moves != last_ticks {
+                    last_ticks = update.moves;
                     progress.advance(0)?;
                 }
             }
@@ -340,7 +352,7 @@ impl RemoteStore {
 fn endpoint(address: &str) -> Result<Endpoint, TransferError> {
     let invalid_address = || {
         TransferError::Rejected(format!(
-            "{address:?} is no address of an agent: is its copy_port in use?"
+            "{address:?} is not a valid agent address: is its copy_port in use?"
         ))
     };
     let address: std::net::SocketAddr = address.parse().map_err(|_| invalid_address())?;
@@ -382,5 +394,5 @@ async fn wait_for_stall(progress: &Progress) {
 }
 
 fn stall_error() -> TransferError {
-    TransferError::Unreachable(format!("nothing moved for {} s", STALL_TIMEOUT.as_secs()))
+    TransferError::Unreachable(format!("no progress for {} s", STALL_TIMEOUT.as_secs()))
 }

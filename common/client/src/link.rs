@@ -154,7 +154,9 @@ impl<S: Side> LinkTask<S> {
             }
             drop(session);
             failures += 1;
-            let wait = retry_delay(failures, true, random_u64())
+            // A broken session usually means that a new leader is being elected.
+            let electing = true;
+            let wait = retry_delay(failures, electing, random_u64())
                 + stagger(self.endpoints.slowdown(), random_u64());
             tokio::select! {
                 biased;

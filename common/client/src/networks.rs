@@ -19,7 +19,8 @@ use crate::endpoints::Endpoints;
 use crate::find::AttemptError;
 
 const PART_BYTES: usize = 1 << 20;
-/// An upload that is slower than this times out.
+/// An upload may take this long, plus the time that its size needs at `MIN_BYTES_PER_SECOND`.
+const UPLOAD_BASE_TIMEOUT: Duration = Duration::from_secs(600);
 const MIN_BYTES_PER_SECOND: u64 = 5_000_000;
 /// How long to wait for the next chunk, or for the file to reach the disk.
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,10 +66,9 @@ pub async fn upload_network(
             Ok(address) => send(&address, caller.endpoints(), path, sha256).await,
             Err(error) => Err(error.to_string()),
         };
-        failures.extend(
-            sent.err()
-                .map(|error| format!("{}: {error}", member.address)),
-        );
+        if let Err(error) = sent {
+            failures.push(format!("{}: {error}", member.address));
+        }
     }
     let stored = total - failures.len();
     match stored > total / 2 {
@@ -90,6 +90,7 @@ async fn send(
     let mut stub = connect(address, endpoints).await?;
     let file = File::open(path).map_err(|error| error.to_string())?;
     let bytes = file.metadata().map_err(|error| error.to_string())?.len();
+    // Only the first part carries the hash. That part is sent even if the file is empty.
     let initial_state = (file, Some(sha256.to_owned()));
     let parts = stream::unfold(initial_state, move |(mut file, unsent_hash)| async move {
         let mut content = Vec::with_capacity(PART_BYTES);
@@ -107,7 +108,7 @@ async fn send(
         (!is_done).then_some((part, (file, None)))
     });
     let result = timeout(
-        PART_TIMEOUT * 10 + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND),
+        UPLOAD_BASE_TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND),
         stub.keep(parts),
     )
     .await;
@@ -152,7 +153,8 @@ async fn next_part(
     parts: &mut tonic::Streaming<v1::NetworkPart>,
 ) -> io::Result<Option<v1::NetworkPart>> {
     let part = timeout(PART_TIMEOUT, parts.message()).await;
-    let part = part.map_err(|_| io::Error::other("the next part of the network did not come"))?;
+    let part =
+        part.map_err(|_| io::Error::other("timed out waiting for the next part of the network"))?;
     part.map_err(|status| io::Error::other(status.message().to_owned()))
 }
 

@@ -66,7 +66,7 @@ pub(crate) struct LeaderSearch {
     /// A follower responded in this round, so an election may be in progress.
     electing: bool,
     /// An attempt in this round failed with something other than a refused connection.
-    any_may_listen: bool,
+    any_not_refused: bool,
     /// Consecutive rounds in which every connection was refused.
     refused_rounds: u32,
     has_follower: bool,
@@ -81,14 +81,15 @@ impl LeaderSearch {
             tried: Vec::new(),
             rounds: 0,
             electing: false,
-            any_may_listen: false,
+            any_not_refused: false,
             refused_rounds: 0,
             has_follower: false,
             failures: FailureLog::new(list),
         }
     }
 
-    /// `random` jitters the backoff.
+    /// Picks the leader hint if it is untried in this round, and otherwise the first untried listed
+    /// address. If none is left, ends the round. `random` jitters the backoff.
     pub(crate) fn next(&mut self, random: u64) -> Step {
         let is_unlisted = |address: &&CoordinatorAddress| !self.list.contains(address);
         let may_try_unlisted = self.tried.iter().filter(is_unlisted).count() < MAX_UNLISTED_HINTS;
@@ -109,7 +110,7 @@ impl LeaderSearch {
                 self.rounds = self.rounds.saturating_add(1);
                 self.tried.clear();
                 let electing = std::mem::take(&mut self.electing);
-                self.refused_rounds = match std::mem::take(&mut self.any_may_listen) {
+                self.refused_rounds = match std::mem::take(&mut self.any_not_refused) {
                     true => 0,
                     false => self.refused_rounds.saturating_add(1),
                 };
@@ -127,7 +128,7 @@ impl LeaderSearch {
     }
 
     pub(crate) fn on_failure(&mut self, address: &CoordinatorAddress, reason: RetryReason) {
-        self.any_may_listen |= !matches!(reason, RetryReason::NotListening { .. });
+        self.any_not_refused |= !matches!(reason, RetryReason::NotListening { .. });
         self.leader_hint.take_if(|hint| hint == address);
         let text = match reason {
             RetryReason::Follower { leader } => {

@@ -70,7 +70,8 @@ impl<S: Side> Session<S> {
         let open = |address| {
             Self::open_at(endpoints, address, hello.clone()).map_err(|attempt_error| {
                 match attempt_error {
-                    // Retry: credentials are rotated host by host, and jobs must survive that.
+                    // Retry if this process was accepted before: credentials are rotated host by
+                    // host, and jobs must survive a temporary mismatch.
                     AttemptError::Fatal(error)
                         if error.is_auth_failure() && endpoints.was_admitted() =>
                     {
@@ -260,8 +261,10 @@ impl<S: Side> fmt::Debug for Reporter<S> {
     }
 }
 
-/// Treats a coordinator with a stale cluster epoch as unreachable. A cluster that a recovery has
-/// replaced must neither direct this process nor terminate it by rejecting the session.
+/// Treats a coordinator with a stale cluster epoch as unreachable.
+///
+/// Recovering a cluster raises its epoch, but the old coordinators may still be running. They must
+/// neither direct this process nor terminate it by rejecting the session.
 fn check_epoch<T>(
     endpoints: &Endpoints,
     response: &Result<Response<T>, Status>,
@@ -349,14 +352,14 @@ impl<S: Side> Stream for ReportStream<S> {
             self.queued.close();
             self.queued_large.close();
         }
-        let (report, has_ended) = match self.queued.poll_recv(context) {
+        let (large_report, is_main_queue_closed) = match self.queued.poll_recv(context) {
             Poll::Ready(Some(report)) => return Poll::Ready(Some(S::wrap(report))),
             Poll::Ready(None) => (self.queued_large.poll_recv(context), true),
             Poll::Pending => (self.queued_large.poll_recv(context), false),
         };
-        match report {
+        match large_report {
             Poll::Ready(Some(report)) => Poll::Ready(Some(S::wrap(report))),
-            Poll::Ready(None) if has_ended => Poll::Ready(None),
+            Poll::Ready(None) if is_main_queue_closed => Poll::Ready(None),
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         }
     }

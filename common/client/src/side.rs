@@ -33,7 +33,7 @@ pub trait Side: Sized + Send + Sync + 'static {
     fn wrap(report: Self::Report) -> Self::ReportMessage;
     /// Returns `None` for a kind of directive that this version does not know.
     fn unwrap(message: Self::DirectiveMessage) -> Option<Self::Directive>;
-    /// The welcome, if the directive is one.
+    /// Returns the directive if it is the `Welcome` with which a leader accepts a session.
     fn welcome(directive: &Self::Directive) -> Option<&v1::Welcome>;
     /// Opens the stream.
     fn call(

@@ -124,7 +124,7 @@ impl Watcher {
             if remaining.is_zero() {
                 return send_error(views, broken).await;
             }
-            tracing::debug!(job = self.job, %broken, "the watch is opened again");
+            tracing::debug!(job = self.job, %broken, "reopening the watch");
             self.caller.endpoints().mark_unreachable(&stream.0);
             tokio::select! {
                 () = views.closed() => return,

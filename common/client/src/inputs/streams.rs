@@ -96,7 +96,8 @@ pub async fn receive(
     received
 }
 
-/// Splits `bytes(&owner)` into messages.
+/// Splits `bytes(&owner)` into messages. The stream keeps `owner` alive, so that a large buffer
+/// need not be copied first.
 pub fn stream_chunks<T: Send + 'static>(
     owner: T,
     bytes: fn(&T) -> &[u8],

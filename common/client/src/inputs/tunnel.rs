@@ -29,6 +29,8 @@ pub(super) fn opener(node: &NodeId, caller: &Caller) -> Opener {
     })
 }
 
+/// Returns the client's end of an in-memory pipe whose other end is connected to the gRPC stream.
+/// The first message only names the node.
 async fn open_tunnel(
     connection: Connection,
     node_id: String,
