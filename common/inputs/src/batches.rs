@@ -44,11 +44,11 @@ impl MissingFiles {
         let bits = bitmap
             .iter()
             .flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
-        let set = (0..)
+        let missing = (0..)
             .zip(bits.take(crate::MAX_FILES))
             .filter(|(_, is_set)| *is_set);
-        let offset = |(index, _)| (index, offsets.get(&index).copied().unwrap_or(0));
-        Self(set.map(offset).collect())
+        let with_offset = |(index, _)| (index, offsets.get(&index).copied().unwrap_or(0));
+        Self(missing.map(with_offset).collect())
     }
 
     /// The inverse of [`MissingFiles::from_bitmap`].
@@ -108,13 +108,13 @@ impl PinnedFiles {
         let mut batch = Batch::default();
         for (index, offset) in &missing_files.0 {
             let (index, mut offset) = (*index, *offset);
-            let Ok((mut file, bytes)) = self.open_at(index, offset) else {
+            let Ok((mut file, file_bytes)) = self.open_at(index, offset) else {
                 continue;
             };
             loop {
                 let start = batch.data.len();
                 batch.data.reserve_exact(BATCH_BYTES - start);
-                let length = (bytes - offset).min((BATCH_BYTES - start) as u64);
+                let length = (file_bytes - offset).min((BATCH_BYTES - start) as u64);
                 batch.data.resize(start + length as usize, 0);
                 if file.read_exact(&mut batch.data[start..]).is_err() {
                     batch.data.truncate(start);
@@ -130,7 +130,7 @@ impl PinnedFiles {
                 if is_full && !send(std::mem::take(&mut batch)) {
                     return;
                 }
-                if offset == bytes {
+                if offset == file_bytes {
                     break;
                 }
             }
@@ -175,9 +175,9 @@ impl ObjectWriter<'_> {
             for span in batch.spans {
                 let bytes = data.split_off(..span.bytes as usize);
                 let bytes = bytes.ok_or(InputError::Malformed("a span exceeds its batch"))?;
-                let is_wanted = missing_files.0.contains_key(&span.index);
-                // Skip unwanted files: another transfer may have delivered them meanwhile.
-                if let Some(content) = content(list, span.index).filter(|_| is_wanted)
+                // Skip files that are not missing: another transfer may have delivered them.
+                if missing_files.0.contains_key(&span.index)
+                    && let Some(content) = content(list, span.index)
                     && self.write_span(&mut current, span, content, bytes, progress)?
                 {
                     missing_files.0.remove(&span.index);
@@ -189,7 +189,8 @@ impl ObjectWriter<'_> {
         received.and(finished)
     }
 
-    /// Returns whether this transfer is done with the file.
+    /// Appends a span to its file. `current` keeps an unfinished file open between calls, with its
+    /// index. Returns true if the file is complete, or if this transfer gives up on it.
     fn write_span(
         &self,
         current: &mut Option<(u32, PartialObject)>,
@@ -203,6 +204,7 @@ impl ObjectWriter<'_> {
             Some(_) | None if span.offset == 0 => self.create(&content.digest)?,
             Some(_) | None => self.resume(&content.digest, progress)?,
         };
+        // If the span does not continue the partial file, leave the file to the next transfer.
         if object.written_bytes() != span.offset {
             return Ok(true);
         }

@@ -27,6 +27,7 @@ pub struct Lease {
     path: PathBuf,
     /// `HOST PID_NAMESPACE PID`, as in the file.
     holder: String,
+    /// Dropping this stops the thread that renews the lease.
     _renewal: mpsc::Sender<()>,
 }
 
@@ -37,7 +38,7 @@ impl Lease {
         // Containers can share a host name without seeing each other's processes.
         let namespace = fs::read_link("/proc/self/ns/pid").unwrap_or_default();
         let system = rustix::system::uname();
-        let host = format!(
+        let local_prefix = format!(
             "{} {} ",
             system.nodename().to_string_lossy(),
             namespace.display()
@@ -51,16 +52,19 @@ impl Lease {
             // Opening the file also refreshes the attributes that NFS has cached.
             let holder = fs::read_to_string(&path).unwrap_or_default();
             let renewal = path.metadata().and_then(|file| file.modified()).ok();
+            // A holder on this host is known to be dead as soon as its process is gone.
             let has_exited = |pid| !Path::new("/proc").join(pid).exists();
             if renewal != last_renewal {
                 (last_renewal, polls) = (renewal, 0);
                 progress.advance(0)?;
-            } else if polls > EXPIRY_POLLS || holder.strip_prefix(&host).is_some_and(has_exited) {
+            } else if polls > EXPIRY_POLLS
+                || holder.strip_prefix(&local_prefix).is_some_and(has_exited)
+            {
                 remove_if_present(&path)?;
             }
             thread::sleep(POLL_PERIOD);
         };
-        let holder = format!("{host}{}", std::process::id());
+        let holder = format!("{local_prefix}{}", std::process::id());
         // On a full disk the file stays empty; continue, so that the holder can free space.
         let _ = file.write_all(holder.as_bytes());
         let (sender, dropped) = mpsc::channel();

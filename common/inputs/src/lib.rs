@@ -5,7 +5,7 @@
 //! [`PinnedFiles`] locates and verifies them. They are sent between stores as [`Batch`]es.
 //!
 //! **Invariant:** an object appears under its final name only after it is complete, synced and
-//! recorded in a [`Claim`].
+//! recorded in a [`Claim`], the reservation that ties it to an input.
 //!
 //! **Absent:** sockets, runtimes, data formats.
 

@@ -8,8 +8,8 @@
 //! | each root | `u8` 1 if relative, its name |
 //! | each entry, sorted by name | name, `u8` kind; with content also a `u64` length and the digest |
 //!
-//! **Invariant:** no file is ever created under a name from a list, so names can't cause path
-//! traversal.
+//! **Invariant:** content is stored under its digest, never under a name from a list, so names
+//! can't cause path traversal.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -113,16 +113,20 @@ impl ListOrigin {
     }
 
     /// The path of entry `name` on a node that resolves relative paths against `base`.
+    ///
+    /// A name belongs to the root with which it shares the longest prefix. If the spec gave that
+    /// root as a relative path, the name moves to the new base: `/home/a/data/x`, pinned in
+    /// `/home/a`, becomes `/work/data/x` for the base `/work`. Other names stay as they are.
     #[must_use]
     pub fn location(&self, name: &Path, base: &Path) -> PathBuf {
-        let common_prefix = |root: &&Root| {
+        let shared_components = |root: &&Root| {
             root.path
                 .iter()
                 .zip(name)
                 .take_while(|(a, b)| a == b)
                 .count()
         };
-        let nearest = self.roots.iter().max_by_key(common_prefix);
+        let nearest = self.roots.iter().max_by_key(shared_components);
         if base == self.base || !nearest.is_some_and(|root| root.is_relative) {
             return name.to_path_buf();
         }
@@ -188,9 +192,11 @@ impl FileList {
         let origin = rest.origin().ok_or_else(malformed)?;
         let (mut offsets, mut previous) = (Vec::new(), None);
         while !rest.0.is_empty() {
-            let offset = u32::try_from(bytes.len() - rest.0.len()).ok();
-            let offset = offset.filter(|_| offsets.len() < MAX_FILES);
-            offsets.push(offset.ok_or(InputError::TooManyFiles)?);
+            if offsets.len() >= MAX_FILES {
+                return Err(InputError::TooManyFiles);
+            }
+            let offset = u32::try_from(bytes.len() - rest.0.len());
+            offsets.push(offset.map_err(|_| InputError::TooManyFiles)?);
             let name = Some(rest.entry().ok_or_else(malformed)?.name.as_os_str());
             if name <= previous {
                 return Err(InputError::Malformed("a file list is not sorted"));
@@ -265,6 +271,7 @@ impl FileList {
         match self.lower_bound(&name) {
             Some(entry) if entry.name.as_os_str().as_bytes() == name => Some(entry.kind),
             Some(_) | None => {
+                // Without an entry of its own, `path` is a folder if any entry lies below it.
                 let prefix = folder_prefix(path);
                 let next_name = self.lower_bound(&prefix)?.name.as_os_str().as_bytes();
                 next_name.starts_with(&prefix).then_some(EntryKind::Folder)
@@ -287,12 +294,14 @@ impl FileList {
                 let is_folder = is_deeper || entry.kind == EntryKind::Folder;
                 children.insert(OsStr::from_bytes(child).into(), is_folder);
             }
-            // Skip this name, or its whole subtree: '0' is the byte after '/'.
+            // Continue at the smallest name after this child. `child0` sorts after all of
+            // `child/...`, because '0' is the byte after '/'.
             from = [&*prefix, child, if is_deeper { b"0" } else { b"\0" }].concat();
         }
         children
     }
 
+    /// The first entry whose name is not less than `name`.
     fn lower_bound(&self, name: &[u8]) -> Option<Entry<'_>> {
         let is_before = |offset: &u32| Cursor(&self.bytes[*offset as usize..]).name() < Some(name);
         self.entry_at(*self.offsets.get(self.offsets.partition_point(is_before))?)

@@ -87,15 +87,17 @@ impl PinnedFiles {
             return Ok(None);
         };
         let id = id.to_str().and_then(|id| id.parse().ok());
-        let id = id.ok_or(InputError::Malformed("CONVOY_DATA_LIST is no digest"))?;
+        let id = id.ok_or(InputError::Malformed(
+            "CONVOY_DATA_LIST is not a valid digest",
+        ))?;
         let store = Store::new(store.into(), None);
         let not_found = || FileError::new("read", &store.object_path(&id), io::ErrorKind::NotFound);
         let list = store.list(&id)?.ok_or_else(not_found)?;
         Ok(Some(Self::new(list, store, base.into())))
     }
 
-    /// Environment variables that pass these files to a worker. Older workers would reject unknown
-    /// flags.
+    /// Environment variables that pass these files to a worker. Flags are not used, because older
+    /// workers would reject them.
     #[must_use]
     pub fn environment(&self) -> Vec<(&'static str, OsString)> {
         let values = [
@@ -141,6 +143,7 @@ impl PinnedFiles {
         let path = self.path_of(entry, content);
         let mut bytes = Vec::with_capacity(content.bytes.min(max_bytes) as usize + 1);
         let file = File::open(&path)?;
+        // Read one extra byte, so that a file that has grown fails verification.
         file.take(max_bytes.min(content.bytes + 1))
             .read_to_end(&mut bytes)?;
         if content.bytes > max_bytes || digest_of(&bytes) == content.digest {
@@ -185,7 +188,9 @@ impl PinnedFiles {
         };
         let actual = stamps.hash_files(in_place.len(), path, "checking the data", progress)?;
         for ((index, _, pinned), actual) in in_place.iter().zip(actual) {
-            needed.extend((actual.ok() != Some(*pinned)).then_some(*index));
+            if actual.ok() != Some(*pinned) {
+                needed.push(*index);
+            }
         }
         Ok(needed)
     }
@@ -203,12 +208,14 @@ impl PinnedFiles {
         mismatches
     }
 
+    /// Prefers the object in the store. If that is missing, uses the external path, if any.
     pub(crate) fn path_of(&self, entry: Entry<'_>, content: ContentId) -> PathBuf {
         let object = self.store.object_path(&content.digest);
         let fallback = self.external_path(entry);
         fallback.filter(|_| !object.exists()).unwrap_or(object)
     }
 
+    /// Where the file may be found outside the store.
     fn external_path(&self, entry: Entry<'_>) -> Option<PathBuf> {
         match &self.fallback {
             Fallback::SingleFile(path) => Some(path.clone()),

@@ -1,5 +1,7 @@
 //! Progress and cancellation of long operations on an input, shared between the working and the
 //! reporting threads.
+//!
+//! Besides bytes, it counts *ticks*: signs of activity, which tell slow work from stalled work.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -31,7 +33,8 @@ struct Stage {
 }
 
 impl Progress {
-    /// Does not count as a tick, so that a loop of failed attempts still times out.
+    /// Starts a stage. This does not count as a tick, so that a loop of failed attempts still times
+    /// out.
     pub fn start_stage(&self, description: impl Into<String>, total_bytes: u64) {
         *self.stage() = Some(Stage {
             description: description.into(),
@@ -75,7 +78,8 @@ impl Progress {
         }
     }
 
-    /// Copies the progress of work that runs elsewhere.
+    /// Sets the progress to values reported by work that runs elsewhere. A new `description` starts
+    /// a new stage. Does not count as a tick.
     pub fn mirror(&self, description: &str, done_bytes: u64, total_bytes: u64) {
         let mut stage = self.stage();
         match &mut *stage {

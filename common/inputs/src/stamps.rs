@@ -27,6 +27,8 @@ const BUFFER_BYTES: u64 = 256 << 10;
 const RECORD_BYTES: usize = 16 + 8 + 32 + 4;
 /// Records are appended in groups; an interruption loses at most this many.
 const MAX_BUFFERED_RECORDS: usize = 64;
+/// The record of a file larger than this is written at once, because rehashing it is slow.
+const LARGE_FILE_BYTES: u64 = 64 << 20;
 /// Timestamp granularity: a file changed this recently may change again with the same ctime.
 const CLOCK_TICK: Duration = Duration::from_millis(20);
 /// The granularity on file systems that store whole seconds.
@@ -69,8 +71,16 @@ pub struct Stamps {
     /// `None` if the cache is not persisted.
     path: Option<PathBuf>,
     cached: HashMap<Stamp, ContentId>,
-    /// Encoded records: (all that were used since opening, new ones not yet written).
-    used: Mutex<(Vec<u8>, Vec<u8>)>,
+    records: Mutex<Records>,
+}
+
+/// Encoded cache records, of `RECORD_BYTES` each.
+#[derive(Debug, Default)]
+struct Records {
+    /// All that were looked up or inserted since the cache was opened.
+    used: Vec<u8>,
+    /// The inserted ones that are not on disk yet.
+    unwritten: Vec<u8>,
 }
 
 impl Stamps {
@@ -79,7 +89,8 @@ impl Stamps {
         let bytes = fs::read(&path).unwrap_or_default();
         stamps.extend(&bytes);
         if stamps.cached.len() * RECORD_BYTES < bytes.len() {
-            // Rewrite the file, because records appended after a torn one would be lost.
+            // The file has duplicate, corrupt or partial records. Rewrite it, because records
+            // appended after a partial one would be misaligned and lost.
             let records = stamps
                 .cached
                 .iter()
@@ -105,16 +116,18 @@ impl Stamps {
     #[must_use]
     pub fn get(&self, stamp: Stamp) -> Option<ContentId> {
         let content = *self.cached.get(&stamp)?;
-        self.used().0.extend(encode_record(stamp, content));
+        self.records().used.extend(encode_record(stamp, content));
         Some(content)
     }
 
     pub fn insert(&self, stamp: Stamp, content: ContentId) {
-        let (used, unwritten) = &mut *self.used();
+        let Records { used, unwritten } = &mut *self.records();
         let record = encode_record(stamp, content);
         used.extend(&record);
         unwritten.extend(record);
-        if unwritten.len() >= MAX_BUFFERED_RECORDS * RECORD_BYTES || content.bytes > 64 << 20 {
+        if unwritten.len() >= MAX_BUFFERED_RECORDS * RECORD_BYTES
+            || content.bytes > LARGE_FILE_BYTES
+        {
             self.append(&std::mem::take(unwritten));
         }
     }
@@ -179,10 +192,10 @@ impl Stamps {
 
     /// Persists the stamps that were used and drops all others.
     ///
-    /// If none was used, nothing is dropped: a dataset given by a single URL has no local files,
-    /// and the records under its key belong to the download.
+    /// If none was used, nothing is dropped. That happens for a dataset given by a single URL: it
+    /// has no local files, but its download keeps records in the same cache file.
     pub fn finish(self) {
-        let (used, unwritten) = std::mem::take(&mut *self.used());
+        let Records { used, unwritten } = std::mem::take(&mut *self.records());
         let Some(path) = self.path.as_ref().filter(|_| !used.is_empty()) else {
             return;
         };
@@ -207,7 +220,7 @@ impl Stamps {
             digest: Digest(*hasher.finalize().as_bytes()),
             bytes: hasher.count(),
         };
-        if was_settled(&before, started) {
+        if is_safe_to_cache(&before, started) {
             self.insert(stamp, content);
         }
         Ok(content)
@@ -220,14 +233,14 @@ impl Stamps {
         }
     }
 
-    fn used(&self) -> MutexGuard<'_, (Vec<u8>, Vec<u8>)> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+    fn records(&self) -> MutexGuard<'_, Records> {
+        self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Stamps {
     fn drop(&mut self) {
-        let unwritten = std::mem::take(&mut self.used().1);
+        let unwritten = std::mem::take(&mut self.records().unwritten);
         if !unwritten.is_empty() {
             self.append(&unwritten);
         }
@@ -295,7 +308,7 @@ pub(crate) fn regular_file_metadata(path: &Path) -> io::Result<Metadata> {
 }
 
 /// Whether the ctime is old enough that any change after `now` will alter it.
-fn was_settled(file: &Metadata, now: SystemTime) -> bool {
+fn is_safe_to_cache(file: &Metadata, now: SystemTime) -> bool {
     let nanoseconds = u32::try_from(file.ctime_nsec()).unwrap_or_default();
     let changed = Duration::new(file.ctime().unsigned_abs(), nanoseconds);
     let tick = if nanoseconds == 0 {

@@ -1,6 +1,8 @@
 //! The on-disk store of job inputs: a folder of objects named by their digests, shared safely by
 //! threads and processes.
 //!
+//! An *object* is one file's content. A *claim* is the reservation of the objects of one input.
+//!
 //! | path | content |
 //! |---|---|
 //! | `objects/ab/abcd...` | files and file lists |
@@ -125,7 +127,7 @@ impl Store {
     /// Deletes an object that was found damaged, so that it is fetched again.
     pub fn discard(&self, digest: &Digest) {
         let path = self.object_path(digest);
-        tracing::warn!(path = %path.display(), "a damaged object is deleted");
+        tracing::warn!(path = %path.display(), "deleting a damaged object");
         let _ = fs::remove_file(path);
     }
 
@@ -161,12 +163,15 @@ impl Store {
         self.path(UNPACKED, digest)
     }
 
-    /// If `source` is a symlink in a [`Claim::view`], returns the path that workers also use for
-    /// its decompressed form, and makes `link` a symlink to that path.
+    /// Lets a program that reads through a [`Claim::view`] share decompressed files with workers.
+    ///
+    /// Returns the store's path for the decompressed form of `source`, and makes `link` a symlink
+    /// to it. `None` unless `source` is a symlink to an object and `link` is in a view.
     #[must_use]
     pub fn unpacked_in_view(source: &Path, link: &Path) -> Option<PathBuf> {
         let object = fs::read_link(source).ok()?;
         let digest = object.file_name()?.to_str()?.parse().ok()?;
+        // The object's path is `STORE/objects/ab/DIGEST`.
         let store = Self::new(object.ancestors().nth(3)?.to_path_buf(), None);
         if !link.starts_with(store.folder.join(VIEWS)) {
             return None;

@@ -1,5 +1,5 @@
 //! Writes objects into the input store. Each is verified, fsynced as part of a group, and only then
-//! renamed to its final path.
+//! *published*: renamed to its final path.
 //!
 //! Partial files are never truncated or opened for appending. If two processes share one despite
 //! the lock and the lease, they write the same bytes to the same offsets.
@@ -28,7 +28,8 @@ const GROUP_FILES: usize = 4_096;
 /// other processes' writes.
 const MAX_INDIVIDUAL_SYNCS: usize = 64;
 
-/// The exclusive transfer into a [`Claim`]. May be shared between threads.
+/// Writes the objects of one input, reserved by a [`Claim`]. Only one writer exists per claim at a
+/// time. May be shared between threads.
 #[derive(Debug)]
 pub struct ObjectWriter<'a> {
     claim: &'a Claim,
@@ -88,6 +89,7 @@ impl Write for PartialObject {
             .file
             .write(&bytes[..bytes.len().min(crate::BATCH_BYTES)])?;
         self.hasher.update(&bytes[..written]);
+        // Sync whenever the length crosses a multiple of `GROUP_BYTES`.
         if before / GROUP_BYTES != self.written_bytes() / GROUP_BYTES {
             self.file.sync_data()?;
         }
@@ -154,8 +156,8 @@ impl<'a> ObjectWriter<'a> {
         key: &Digest,
         progress: &Progress,
     ) -> Result<PartialObject, InputError> {
-        // Files are synced at each multiple of `GROUP_BYTES`. A length well past a multiple proves
-        // that its sync completed.
+        // Files are synced at each multiple of `GROUP_BYTES`, so round down to one. Subtract a
+        // margin first: only a length well past a multiple proves that its sync completed.
         let synced = |bytes: u64| bytes.saturating_sub(GROUP_BYTES / 4) / GROUP_BYTES * GROUP_BYTES;
         self.reopen(key, synced, progress)
     }
@@ -231,10 +233,12 @@ impl<'a> ObjectWriter<'a> {
         }
     }
 
+    /// Waits for the previous group, then publishes this one on a background thread.
     fn publish(&self, group: &mut SyncGroup) -> Result<(), InputError> {
         group.wait()?;
         if !group.unclaimed.is_empty() {
-            self.claim.extend(&group.unclaimed, 0)?;
+            let pending_bytes = 0;
+            self.claim.extend(&group.unclaimed, pending_bytes)?;
             group.unclaimed.clear();
         }
         group.bytes = 0;
@@ -298,7 +302,7 @@ fn publish(
     let mut folders = std::collections::BTreeSet::new();
     for (incoming_path, content) in objects {
         // Move the file to a per-process name, so that no other process can replace it after the
-        // check.
+        // length check below.
         let path = &incoming_path.with_extension(std::process::id().to_string());
         fs::rename(incoming_path, path)
             .map_err(|source| FileError::new("rename", incoming_path, source))?;
@@ -319,6 +323,7 @@ fn publish(
         }
         rename_no_replace(path, &name).map_err(|source| FileError::new("rename", path, source))?;
     }
+    // The `objects` folder may have gained subfolders, so sync it too.
     let objects_folder = folders
         .first()
         .and_then(|first| first.parent())
@@ -341,11 +346,13 @@ fn sync(folder: &Path, paths: Vec<PathBuf>) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Keeps an existing object, because readers of an archive would notice its replacement.
+/// Renames `from`, or deletes it if `to` exists. The existing object has the same content, and
+/// replacing it would look like a change to those who are reading it as an archive.
 fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
     match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => Ok(()),
         Err(Errno::EXIST) => fs::remove_file(from),
+        // The file system does not support `NOREPLACE`.
         Err(Errno::INVAL | Errno::NOSYS) if to.exists() => fs::remove_file(from),
         Err(Errno::INVAL | Errno::NOSYS) => fs::rename(from, to),
         Err(errno) => Err(errno.into()),

@@ -1,5 +1,5 @@
-//! A claim records which objects in the store belong to one input. Claimed objects count against
-//! the store's size limit, and can't be evicted while the claim is held.
+//! A claim is a reservation: it records which objects in the store belong to one input. Claimed
+//! objects count against the store's size limit, and can't be evicted while the claim is held.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File};
@@ -70,6 +70,7 @@ impl Store {
         let content = self.hash_file(path, description, progress)?;
         let list = FileList::single(name, content)?;
         let claim = self.claim(list.id())?;
+        // The list's only entry has index 0.
         if !claim.reserve(&list, &[0], progress)?.is_empty() {
             progress.start_stage(description, content.bytes);
             let writer = ObjectWriter::new(&claim)?;
@@ -132,29 +133,32 @@ impl Claim {
             (MissingFiles::default(), Vec::new(), HashSet::new());
         for index in indexes {
             let content = list.get(*index).and_then(|entry| entry.kind.content());
+            // Files with the same content share one object, which is reserved and sent once.
             let Some(content) = content.filter(|content| seen.insert(content.digest)) else {
                 continue;
             };
-            added.extend((!already_claimed.contains(&content.digest)).then_some(content));
+            if !already_claimed.contains(&content.digest) {
+                added.push(content);
+            }
             if !self.store.has(&content.digest) {
                 let offset = partial.get(&content.digest).copied();
                 let offset = offset.filter(|offset| *offset <= content.bytes);
                 missing.insert(*index, offset.unwrap_or(0));
             }
         }
+        // The list itself is an object too.
         let (digest, bytes) = (list.id(), list.as_bytes().len() as u64);
-        added.extend((!already_claimed.contains(&digest)).then_some(ContentId { digest, bytes }));
+        if !already_claimed.contains(&digest) {
+            added.push(ContentId { digest, bytes });
+        }
         if !added.is_empty() || !missing.is_empty() {
             self.store
                 .ensure_space(&self.id, &added, missing.disk_bytes(list), progress)?;
             self.append(&added)?;
         }
         drop(lock);
-        if !list
-            .stored_indexes()
-            .iter()
-            .all(|index| missing.offset(*index).is_none())
-        {
+        let is_missing = |index: &u32| missing.offset(*index).is_some();
+        if list.stored_indexes().iter().any(is_missing) {
             let _ = fs::remove_file(self.store.path(COMPLETE, &self.id));
         }
         if !self.store.has(&digest) {
@@ -172,6 +176,7 @@ impl Claim {
     /// If they don't fit.
     pub fn extend(&self, objects: &[ContentId], pending_bytes: u64) -> Result<(), InputError> {
         let _lock = self.store.lock()?;
+        // A dummy object makes the pending bytes count against the limit. It is not recorded.
         let placeholder = ContentId {
             digest: Digest([0; 32]),
             bytes: pending_bytes,

@@ -101,16 +101,20 @@ impl Store {
     ) -> Result<(), InputError> {
         let spare_bytes = unwritten_bytes.min(MAX_SPARE_BYTES);
         let free = free_bytes(&self.folder).unwrap_or(u64::MAX);
+        // The bytes that must be freed on the disk.
         let shortfall = unwritten_bytes
             .saturating_add(spare_bytes)
             .saturating_sub(free);
         if shortfall == 0 && self.usage_upper_bound(added) <= self.limit_bytes {
             return Ok(());
         }
+        // Choose the victims first, and delete them only if that frees enough.
         let mut usage = self.usage();
         added.iter().for_each(|object| usage.add(*object));
-        let before = usage.bytes;
-        let target_bytes = self.limit_bytes.min(before.saturating_sub(shortfall));
+        let initial_bytes = usage.bytes;
+        let target_bytes = self
+            .limit_bytes
+            .min(initial_bytes.saturating_sub(shortfall));
         let mut victims = Vec::new();
         for id in self.evictable().into_iter().filter(|id| id != claim_id) {
             if usage.bytes > target_bytes {
@@ -128,11 +132,12 @@ impl Store {
                 limit_bytes: self.limit_bytes,
             });
         }
-        if before - usage.bytes < shortfall {
+        let freed_bytes = initial_bytes - usage.bytes;
+        if freed_bytes < shortfall {
             return Err(InputError::DiskFull {
                 folder,
                 needed_bytes: unwritten_bytes,
-                free_bytes: free.saturating_add(before - usage.bytes),
+                free_bytes: free.saturating_add(freed_bytes),
                 spare_bytes,
             });
         }
@@ -160,6 +165,7 @@ impl Store {
                 .into_iter()
                 .for_each(|object| usage.add(object));
         }
+        // A decompressed copy counts as part of its object.
         for file in self.unpacked_files() {
             if let Some((_, bytes)) = usage.objects.get_mut(&file.digest) {
                 *bytes = bytes.saturating_add(file.bytes);
@@ -235,6 +241,7 @@ impl StoreUsage {
         *claims += 1;
     }
 
+    /// Subtracts an input from the totals, without deleting anything.
     fn remove(&mut self, store: &Store, id: Digest) -> Victim {
         let mut objects = Vec::new();
         for object in store.claimed_objects(&id) {
