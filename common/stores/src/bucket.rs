@@ -1,5 +1,9 @@
 //! Lists and reads a folder in an S3 or Google Cloud Storage bucket, using the subset of the S3 API
 //! that both support.
+//!
+//! A file's name is its key without the folder's prefix, normalized. A key is *irregular* if
+//! normalizing changes it, as for `a//b` or `a/./b`. It can't be derived from the name, so it is
+//! remembered from a listing.
 
 mod aws;
 mod aws_credentials;
@@ -116,7 +120,7 @@ impl Bucket {
         self.send(&format!("/{}", url_encode_path(&key)), range)
     }
 
-    /// Whether `name` is in `irregular_keys`. The first call lists the folder to fill that map.
+    /// Whether the file `name` has an irregular key. The first call lists the folder to find out.
     pub(crate) fn find_irregular_key(&self, name: &str) -> bool {
         // If listing fails, the caller reports the file as missing.
         self.searched_irregular_keys
@@ -171,6 +175,8 @@ impl Bucket {
             .map_err(AttemptError::InvalidResponse)
     }
 
+    /// Adds a listed object to `files`. If two keys normalize to the same name, a regular key wins,
+    /// and otherwise the first one.
     fn insert(
         &self,
         files: &mut BTreeMap<String, RemoteFile>,
@@ -189,7 +195,7 @@ impl Bucket {
             tracing::warn!(
                 bucket = self.name,
                 ?key,
-                "a key that leads out of its folder is skipped"
+                "skipping a key that escapes its folder"
             );
             return;
         };
@@ -198,7 +204,7 @@ impl Bucket {
             tracing::warn!(
                 bucket = self.name,
                 ?name,
-                "of two keys that are the same path, one is skipped"
+                "skipping one of two keys with the same path"
             );
             if !is_regular {
                 return;
@@ -225,7 +231,7 @@ impl Bucket {
     /// Sends a signed GET for the bucket's URL plus `target`. Retries once if the bucket is in
     /// another region, and once with reloaded credentials.
     fn send(&self, target: &str, range: Range) -> Result<Response<Body>, AttemptError> {
-        let (mut changed_region, mut has_reloaded) = (false, false);
+        let (mut changed_region, mut reloaded_credentials) = (false, false);
         loop {
             let unsigned = |bucket: String| {
                 client::request(Method::GET, &format!("{bucket}{target}"), range, None)
@@ -258,12 +264,11 @@ impl Bucket {
                 continue;
             }
             let code = error.code.as_deref();
-            if !is_access_denied(status)
-                && !code.is_some_and(|code| CREDENTIAL_ERRORS.contains(&code))
-            {
+            let is_credential_error = code.is_some_and(|code| CREDENTIAL_ERRORS.contains(&code));
+            if !is_access_denied(status) && !is_credential_error {
                 return Err(status_failure(&response, code));
             }
-            if has_reloaded {
+            if reloaded_credentials {
                 let code = code.unwrap_or(status.as_str());
                 let hint = match &self.service {
                     Service::Aws(aws) => aws.access_denied_hint(),
@@ -277,7 +282,7 @@ impl Bucket {
                 Service::Aws(aws) => aws.credentials.invalidate(),
                 Service::Google(google) => google.credentials.invalidate(),
             }
-            has_reloaded = true;
+            reloaded_credentials = true;
         }
     }
 }

@@ -36,6 +36,7 @@ pub(crate) struct Client {
     http: Agent,
     https: Agent,
     direct: Agent,
+    /// Whether any request has had a response. Until then, connection errors get fewer retries.
     got_response: Arc<AtomicBool>,
     /// For a whole request, from the DNS lookup to the last byte.
     pub(crate) request_timeout: Option<Duration>,
@@ -181,6 +182,7 @@ fn root_certificates(
     Ok(RootCerts::Specific(Arc::new(roots)))
 }
 
+/// Recognizes the errors that a retry can't fix: TLS errors and malformed requests.
 fn permanent_failure(error: &ureq::Error) -> Option<AttemptError> {
     let is_certificate = |error: &io::Error| {
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
@@ -247,6 +249,7 @@ pub(crate) fn status_failure(response: &Response<Body>, code: Option<&str>) -> A
     let reason = format!("the answer is {status}{code}");
     match status.as_u16() {
         404 | 410 => AttemptError::Missing,
+        // Timeouts, rate limits and temporary server errors; 520 to 524 are Cloudflare's.
         408 | 429 | 500 | 502..=504 | 520..=524 => AttemptError::Transient {
             reason,
             wait: retry::requested_wait(status, response.headers(), SystemTime::now()),

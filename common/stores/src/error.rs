@@ -7,7 +7,7 @@ use std::time::Duration;
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The address can't be parsed.
-    #[error("{address} is no address of a bucket or web server: {reason}")]
+    #[error("{address} is not a valid bucket or web address: {reason}")]
     Address { address: String, reason: String },
     /// A variable or a configuration file of this machine is wrong.
     #[error("{address} can't be read with the settings of this machine: {reason}")]

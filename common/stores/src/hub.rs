@@ -132,6 +132,7 @@ impl HubClient {
         let mut web_client = WebClient::new(&self.environment)
             .map_err(|attempt_error| attempt_error.into_error(address, 0))?;
         web_client.client.request_timeout = has_fallback.then_some(FALLBACK_TIMEOUT);
+        // Stop at a redirect that names the commit, unless it only leads elsewhere on the Hub.
         let has_metadata = |response: &Response<Body>| {
             let text = |name| header_text(response.headers(), name);
             text("x-repo-commit").is_some() && !text("location").is_some_and(is_on_same_host)

@@ -44,6 +44,10 @@ impl Proxies {
     }
 }
 
+/// Whether a `no_proxy` entry covers `host`. An entry is one of:
+/// - an IP address or range: `10.0.0.0/8`
+/// - a domain, which includes its subdomains: `example.com`
+/// - a suffix or a prefix: `*.example.com`, `192.168.*` or `192.168.`
 fn entry_matches(entry: &str, host: &str) -> bool {
     let name = entry.trim_matches(['[', ']', '.']);
     let is_listed = match (host.parse::<IpAddr>(), name.parse::<IpNet>()) {

@@ -18,10 +18,10 @@ use crate::{Environment, StoreError, redacted};
 
 /// The parallelism of `stat_all`.
 const CONCURRENT_REQUESTS: usize = 8;
-/// A listing page has 1,000 files. If fewer than this many per page are wanted, the folder mostly
-/// holds other files and is not worth listing further.
-const MIN_WANTED_PER_PAGE: usize = 100;
-/// This many pages are listed however few files are wanted.
+/// `describe` lists one more page, of 1,000 files, for every this many names. If that is not
+/// enough, the folder mostly holds other files and is not worth listing further.
+const NAMES_PER_EXTRA_PAGE: usize = 100;
+/// The pages that `describe` may list however few names it is given.
 const MIN_PAGES: usize = 10;
 
 /// A folder in a bucket or on a web server. It can be shared between threads, along with its
@@ -159,6 +159,7 @@ impl Remote {
                 let Some(name) = names.get(index) else {
                     return results;
                 };
+                // After an error, move the counter to the end so that all threads stop.
                 let file = self
                     .stat(name)
                     .inspect_err(|_| next.store(names.len(), Ordering::Relaxed));
@@ -197,9 +198,10 @@ impl Remote {
         if let (Folder::Bucket(bucket), Some(first), Some(last)) =
             (&self.folder, files.keys().next(), files.keys().next_back())
         {
+            // The names are sorted, so the common prefix of the first and last is shared by all.
             let common = first.chars().zip(last.chars()).take_while(|(a, b)| a == b);
             let prefix: String = common.map(|(character, _)| character).collect();
-            let pages = MIN_PAGES + files.len() / MIN_WANTED_PER_PAGE;
+            let pages = MIN_PAGES + files.len() / NAMES_PER_EXTRA_PAGE;
             let listed = match bucket.list(&prefix, Some(pages)) {
                 Err(StoreError::Forbidden { .. }) => Vec::new(),
                 listed => listed?,
@@ -228,8 +230,8 @@ impl Remote {
     ) -> Result<(), StoreError> {
         let name = relative_name(&file.name)?;
         let get = |range| match (self.get(&name, range), &self.folder) {
-            // A known size means that the file was listed, perhaps by another process, so its real
-            // key may differ from the normalized name.
+            // A known size means that the file was listed, perhaps by another process. If it seems
+            // missing, its key may be irregular (such as `a//b`), so look that up and retry.
             (Err(AttemptError::Missing), Folder::Bucket(bucket))
                 if file.bytes.is_some() && bucket.find_irregular_key(&name) =>
             {

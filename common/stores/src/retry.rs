@@ -72,6 +72,7 @@ impl<'a> Retrier<'a> {
     /// Sleeps until the next attempt, or returns the error if it must not be retried.
     pub(crate) fn back_off(&mut self, attempt_error: AttemptError) -> Result<(), StoreError> {
         self.failures += 1;
+        // Permanent errors get a limit of 0 attempts, so they are returned at once.
         let (reason, wait, max_attempts) = match &attempt_error {
             AttemptError::Transient { reason, wait } => (&**reason, *wait, self.max_attempts),
             AttemptError::NeverConnected(reason) => {
@@ -95,6 +96,7 @@ impl<'a> Retrier<'a> {
         }
         #[cfg(test)]
         crate::tests::DELAYS.with_borrow_mut(|delays| delays.push(delay));
+        // Sleep in slices, so that `activity` keeps growing during a server-requested wait.
         #[cfg(not(test))]
         for _ in 0..100 {
             std::thread::sleep(delay / 100);

@@ -68,7 +68,7 @@ impl ResponseHead {
             StatusCode::RANGE_NOT_SATISFIABLE => (None, total.and_then(number)),
             StatusCode::PARTIAL_CONTENT => {
                 let start = span.and_then(|span| number(span.split_once('-')?.0));
-                let missing_offset = || "a part came without its offset".to_owned();
+                let missing_offset = || "a partial answer lacks its offset".to_owned();
                 (
                     Some(start.ok_or_else(missing_offset)?),
                     total.and_then(number),
@@ -83,8 +83,8 @@ impl ResponseHead {
         let versions = versions.into_iter().flatten();
         let is_transcoded = text("x-goog-stored-content-encoding") == Some("gzip")
             && text("content-encoding") != Some("gzip");
-        // The headers of a 416 may describe its error page. A transcoded response may lack the
-        // listed ETag.
+        // Ignore the versions of a 416, which may describe its error page. Also ignore those of a
+        // transcoded response without an ETag, which could not match the ETag in a listing.
         let has_versions = start.is_some() && (!is_transcoded || text("etag").is_some());
         Ok(Self {
             start,
@@ -107,6 +107,7 @@ pub(crate) fn normalize_etag(text: &str) -> String {
 pub(crate) fn stat(address: &str, name: String, get: GetFn<'_>) -> Result<RemoteFile, StoreError> {
     let head = Retrier::new(address, MAX_ATTEMPTS).run(|| {
         let mut response = get(Range::FirstByte)?;
+        // An empty file has no first byte.
         if response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
             response = get(Range::ALL)?;
         }
@@ -180,14 +181,16 @@ impl Transfer {
         let head = ResponseHead::parse(response.status(), response.headers())
             .map_err(AttemptError::InvalidResponse)?;
         self.check(&head)?;
+        // A range past the end is fine only if the whole file has been delivered.
         let Some(start) = head.start else {
             return match self.bytes == Some(self.next_offset) {
                 true => Ok(()),
                 false => Err(AttemptError::Changed(format!("it ends before byte {from}"))),
             };
         };
+        // A server that ignores the range starts earlier than requested; discard the surplus.
         let Some(skip_bytes) = from.checked_sub(start) else {
-            let reason = format!("bytes from {start} on came instead of those from {from} on");
+            let reason = format!("the answer starts at byte {start} instead of {from}");
             return Err(AttemptError::InvalidResponse(reason));
         };
         let mut body = response.body_mut().as_reader();
@@ -229,6 +232,7 @@ impl Transfer {
             return Err(AttemptError::Changed(difference));
         }
         self.version = self.version.take().or(head.versions.first().cloned());
+        // Without a version, start hashing before the first byte is delivered.
         if head.versions.is_empty() && self.next_offset == self.start_offset {
             self.delivered_hash = Some(Digest::new(&SHA256));
         }

@@ -54,6 +54,7 @@ impl WebClient {
     ) -> Result<(Url, Response<Body>), AttemptError> {
         let mut url = original_url.clone();
         for _ in 0..=MAX_REDIRECTS {
+            // Send the URL's password only to its own origin, and never as part of the target.
             let basic_auth =
                 basic_authorization(original_url).filter(|_| url.origin() == original_url.origin());
             let authorization = basic_auth.or_else(|| self.hub.authorization(&url));
@@ -115,7 +116,8 @@ pub(crate) struct WebFolder {
     client: WebClient,
     /// Includes the query string if that is valid for every file in the folder.
     folder: Url,
-    /// Name and original URL of the file, if the URL named one. A signature covers the exact URL.
+    /// The name and original URL of the file, if the URL named one. That file is requested by this
+    /// exact URL, because rebuilding it could invalidate its signature.
     file: Option<(String, Url)>,
     /// The folder's bucket URL, tried with credentials if anonymous access is denied.
     bucket_fallback: Option<(BucketUrl, Environment)>,
@@ -166,6 +168,7 @@ impl WebFolder {
             .client
             .follow(&Method::GET, &self.url(name), range, |_| false)
             .map(|(_, response)| response);
+        // If access is denied and the URL belongs to a bucket, retry with a signed request.
         let (Err(AttemptError::Forbidden(_)), Some((url, environment))) =
             (&public, &self.bucket_fallback)
         else {

@@ -27,8 +27,8 @@ pub(super) struct Aws {
     pub(super) client: Client,
     /// None for AWS itself.
     endpoint: Option<String>,
-    /// The bucket is part of the host name rather than the path. A custom endpoint already includes
-    /// it.
+    /// From `AWS_VIRTUAL_HOSTED_STYLE_REQUEST`: the bucket is part of the host name rather than the
+    /// path. A custom endpoint is then expected to include the bucket already.
     is_virtual_hosted: bool,
     /// The profile's `addressing_style` asks to prepend the bucket to the endpoint's host.
     prepends_bucket: bool,
@@ -46,13 +46,15 @@ impl Aws {
             .or(profiles.get(&profiles.selected, "region"))
             .unwrap_or(DEFAULT_REGION);
         if !is_safe_name(region) {
-            let reason = format!("{region:?} is no region; write one as {DEFAULT_REGION}");
+            let reason =
+                format!("{region:?} is not a valid region; use a name like {DEFAULT_REGION}");
             return Err(AttemptError::Settings(reason));
         }
         let endpoint = environment
             .first_set(&ENDPOINT_VARIABLES)
             .or(profiles.s3_setting("endpoint_url"));
         let style = profiles.s3_setting("addressing_style").unwrap_or_default();
+        // `AWS_CA_BUNDLE`, which `Client` reads itself, overrides the profile's bundle.
         let bundle = profiles.get(&profiles.selected, "ca_bundle");
         let bundle = bundle.filter(|_| environment.get("AWS_CA_BUNDLE").is_none());
         let bundle = bundle.map(|path| environment.expand_home(path));
@@ -163,7 +165,8 @@ impl Aws {
     }
 }
 
-/// None if the endpoint is an IP address, or no wildcard certificate can cover the bucket's name.
+/// Prepends the bucket to the endpoint's host. `None` if the endpoint is an IP address, or no
+/// wildcard certificate can cover the bucket's name.
 fn virtual_host(endpoint: &str, bucket: &str) -> Option<String> {
     let is_label = bucket
         .bytes()
@@ -199,7 +202,11 @@ pub(crate) struct BucketUrl {
 
 impl BucketUrl {
     /// Recognizes S3, Cloudflare R2 and the endpoint configured in the environment. Requests to
-    /// other hosts are never signed.
+    /// other hosts are never signed. The forms are, in order:
+    /// - `CONFIGURED_ENDPOINT/BUCKET/FOLDER`
+    /// - `https://ACCOUNT.r2.cloudflarestorage.com/BUCKET/FOLDER`
+    /// - `https://s3[.REGION].amazonaws.com/BUCKET/FOLDER`
+    /// - `https://BUCKET.s3[.REGION].amazonaws.com/FOLDER`
     pub(crate) fn parse(url: &Url, environment: &Environment) -> Option<Self> {
         let (host, path) = (url.host_str()?, url_decode(url.path().trim_matches('/')));
         let path_style = path.split_once('/').unwrap_or((&path, ""));

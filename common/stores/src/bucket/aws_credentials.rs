@@ -39,6 +39,7 @@ impl CredentialChain<'_> {
             &|| self.container(),
             &|| Ok(self.instance()),
         ];
+        // Stop at the first source that has credentials or fails.
         sources
             .iter()
             .find_map(|source| source().transpose())
@@ -92,10 +93,11 @@ impl CredentialChain<'_> {
     fn profile(&self, name: &str, depth: usize) -> LookupResult<Credential> {
         let get = |key| self.profiles.get(name, key);
         let source = format!("the AWS profile {name:?}");
-        let id = get("aws_access_key_id");
+        let key_id = get("aws_access_key_id");
         // In a source profile, static keys take precedence over the role, so a profile can be its
         // own source.
-        if let Some(role) = get("role_arn").filter(|_| depth == 0 || id.is_none()) {
+        let prefers_static_keys = depth > 0 && key_id.is_some();
+        if !prefers_static_keys && let Some(role) = get("role_arn") {
             return self.assume_role(name, role, depth, &source);
         }
         if get("sso_account_id").or(get("sso_role_name")).is_some() {
@@ -103,15 +105,17 @@ impl CredentialChain<'_> {
             return query_provider(&provider, self.context, &source)
                 .map_err(|reason| format!("{reason}; run `aws sso login --profile {name}`"));
         }
-        if let Some(command) = get("credential_process").filter(|_| id.is_none()) {
+        if key_id.is_none()
+            && let Some(command) = get("credential_process")
+        {
             let provider = ProcessCredentialProvider::new().with_command(command);
             return query_provider(&provider, self.context, &source);
         }
-        if get("login_session").is_some() && id.is_none() {
+        if get("login_session").is_some() && key_id.is_none() {
             return Err(format!("{source} uses `aws login`; {}", export_hint(name)));
         }
         static_keys(
-            id,
+            key_id,
             get("aws_secret_access_key"),
             get("aws_session_token"),
             &source,
@@ -127,7 +131,7 @@ impl CredentialChain<'_> {
     ) -> LookupResult<Credential> {
         let get = |key| self.profiles.get(name, key);
         if depth >= MAX_ROLE_DEPTH {
-            return Err(format!("{source}: its source_profile leads in a circle"));
+            return Err(format!("{source}: its source_profile forms a cycle"));
         }
         if get("mfa_serial").is_some() {
             return Err(format!(
@@ -169,7 +173,7 @@ impl CredentialChain<'_> {
             provider = provider.with_external_id(id.to_owned());
         }
         if let Some(seconds) = get("duration_seconds") {
-            let invalid = |_| format!("{source}: duration_seconds is no whole number");
+            let invalid = |_| format!("{source}: duration_seconds is not an integer");
             provider = provider.with_duration_seconds(seconds.parse().map_err(invalid)?);
         }
         query_provider(&provider, self.context, source)

@@ -55,7 +55,7 @@ impl Profiles {
     pub(super) fn s3_setting(&self, name: &str) -> Option<&str> {
         let get = |key| self.get(&self.selected, key);
         let services =
-            get("services").and_then(|name| self.config.section(Some(format!("services {name}"))));
+            get("services").and_then(|id| self.config.section(Some(format!("services {id}"))));
         let blocks = [services.and_then(|section| section.get("s3")), get("s3")];
         let mut settings = blocks.into_iter().flatten().flat_map(str::lines);
         let nested = settings.find_map(|line| {

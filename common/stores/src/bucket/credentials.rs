@@ -27,6 +27,7 @@ pub(super) struct CredentialCache<K>(Mutex<State<K>>);
 struct State<K> {
     /// None for anonymous requests.
     identity: Option<Identity<K>>,
+    /// False before the first lookup and after `invalidate`.
     is_current: bool,
 }
 
@@ -53,6 +54,7 @@ impl<K: SigningCredential> CredentialCache<K> {
         }
         match (lookup(), previous) {
             (Ok(Some(identity)), _) => state.identity = Some(identity),
+            // There are no credentials, so requests stay anonymous.
             (Ok(None), None) => {}
             (Err(reason), None) => return Err(AttemptError::Settings(reason)),
             // Keep the unexpired credential: its source may be briefly unavailable.

@@ -70,6 +70,8 @@ impl Google {
         }
     }
 
+    /// Tries, in order: a token or key in a variable, a file named by a variable, gcloud's login,
+    /// and the instance's service account.
     fn find_credentials(&self) -> LookupResult<Credential> {
         let (environment, context) = (&self.environment, &self.context);
         if let Some(token) = environment.get("GOOGLE_BEARER_TOKEN") {

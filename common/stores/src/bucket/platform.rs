@@ -189,7 +189,8 @@ impl CryptoProvider for Host {
 
     /// Used to authenticate Google service accounts.
     fn rsa_pkcs1v15_sha256_sign(&self, pem: &[u8], message: &[u8]) -> Result<Vec<u8>> {
-        let invalid = || Error::credential_invalid("the private key is no RSA key in PEM");
+        let invalid =
+            || Error::credential_invalid("the private key is not an RSA key in PEM format");
         let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| invalid())?;
         let der = key.secret_der();
         let key = RsaKeyPair::from_pkcs8(der).or_else(|_| RsaKeyPair::from_der(der));

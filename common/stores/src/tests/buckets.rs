@@ -140,10 +140,10 @@ fn describe_takes_sizes_from_a_listing_if_permitted() {
 #[test]
 fn invalid_or_incomplete_listing_is_an_error() {
     for (xml, expected) in [
-        ("<html><body>Log in</body></html>", "no listing"),
+        ("<html><body>Log in</body></html>", "not a listing"),
         (
             "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>",
-            "breaks off",
+            "is truncated",
         ),
         (
             "<ListBucketResult><NextContinuationToken>1</NextContinuationToken></ListBucketResult>",
@@ -256,7 +256,11 @@ fn errors_identify_invalid_addresses_and_settings() {
     for (address, variable, expected) in [
         ("s3:///", CREDENTIALS[0], "the name of a bucket consists of"),
         ("s3://bucket/a?b", CREDENTIALS[0], "a bucket takes no query"),
-        ("s3://bucket", ("AWS_REGION", "a/b"), "\"a/b\" is no region"),
+        (
+            "s3://bucket",
+            ("AWS_REGION", "a/b"),
+            "\"a/b\" is not a valid region",
+        ),
         (
             "s3://bucket",
             ("AWS_ENDPOINT_URL", "minio:9000"),

@@ -252,7 +252,7 @@ fn failing_profile_does_not_fall_back_to_the_instance_role() {
             "aws sso login --profile p",
         ),
         ("login_session = me", "export-credentials --profile p"),
-        (&format!("{ROLE}\nsource_profile = p"), "leads in a circle"),
+        (&format!("{ROLE}\nsource_profile = p"), "forms a cycle"),
         (
             &format!("{ROLE}\nsource_profile = gone"),
             "needs either a source_profile",

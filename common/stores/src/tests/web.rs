@@ -285,7 +285,7 @@ fn no_error_shows_a_signature_or_a_password() {
         "ftp://me:secret@x/",
     ] {
         let error = Remote::new(address, false, &environment(&[])).unwrap_err();
-        assert_contains(&error, "is no address of a bucket");
+        assert_contains(&error, "is not a valid bucket or web address");
         assert!(!error.to_string().contains("secret"), "{error}");
     }
 }
