@@ -26,7 +26,7 @@ pub enum KeyFileError {
     #[error("cannot read the cluster key {}: {source}", .path.display())]
     Read { path: PathBuf, source: io::Error },
     /// The path is a folder, pipe or device.
-    #[error("the cluster key {} is no regular file", .path.display())]
+    #[error("the cluster key {} is not a regular file", .path.display())]
     NotRegularFile { path: PathBuf },
     /// The permissions are too wide.
     #[error(
@@ -41,7 +41,7 @@ pub enum KeyFileError {
     TooLong { path: PathBuf, bytes: u64 },
     /// The key could be guessed.
     #[error(
-        "the cluster key {} is no good: {weakness}; make one with (umask 077; head -c {MIN_SECRET_BYTES} /dev/urandom > FILE) \
+        "the cluster key {} is too weak: {weakness}; make one with (umask 077; head -c {MIN_SECRET_BYTES} /dev/urandom > FILE) \
          and give it to every node",
         .path.display()
     )]
@@ -69,7 +69,9 @@ impl ClusterKey {
             return Err(KeyFileError::NotRegularFile { path });
         }
         let mode = metadata.mode() & 0o7777;
-        if mode & !OWNER_ONLY != 0 && (mode, metadata.uid()) != (MOUNTED_SECRET, 0) {
+        let is_owner_only = mode & !OWNER_ONLY == 0;
+        let is_mounted_secret = mode == MOUNTED_SECRET && metadata.uid() == 0;
+        if !is_owner_only && !is_mounted_secret {
             return Err(KeyFileError::Exposed { path, mode });
         }
         let bytes = metadata.len();
@@ -100,7 +102,7 @@ fn decode_hex(content: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let mut decoded = Zeroizing::new(Vec::with_capacity(line.len() / 2));
     let nibble = |digit: u8| match digit {
         b'0'..=b'9' => digit - b'0',
-        digit => (digit | 0x20) - b'a' + 10,
+        digit => digit.to_ascii_lowercase() - b'a' + 10,
     };
     decoded.extend(
         line.chunks_exact(2)
@@ -242,7 +244,7 @@ mod tests {
     fn missing_or_non_regular_file_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let error = ClusterKey::read(folder.path()).unwrap_err().to_string();
-        assert!(error.ends_with("is no regular file"), "{error}");
+        assert!(error.ends_with("is not a regular file"), "{error}");
         let missing = folder.path().join("nowhere");
         let error = ClusterKey::read(&missing).unwrap_err().to_string();
         assert!(error.contains("No such file or directory"), "{error}");

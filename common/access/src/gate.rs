@@ -63,6 +63,9 @@ impl Gate {
 
     /// Authenticates an HTTP request by its `Authorization` header.
     ///
+    /// A server with a certificate accepts a [`Token`], and one with the cluster key accepts tokens
+    /// derived from that key. It may have both. With neither, every request is allowed.
+    ///
     /// # Errors
     /// If the credentials are missing or invalid.
     pub async fn authenticate_http(
@@ -112,9 +115,10 @@ impl Gate {
         &self,
         principal: &Principal,
     ) -> Option<impl Future<Output = AccessDenied> + Send + use<>> {
-        let (principal, mut accounts) = principal
-            .is_revocable()
-            .then(|| (principal.clone(), self.accounts.clone()))?;
+        if !principal.is_revocable() {
+            return None;
+        }
+        let (principal, mut accounts) = (principal.clone(), self.accounts.clone());
         Some(async move {
             loop {
                 let validity =
@@ -161,6 +165,8 @@ impl Gate {
         Ok(claims.principal)
     }
 
+    /// Looks up a user or join token, waiting for replication as long as the accounts keep
+    /// changing.
     async fn await_stored_claims(&self, token: &Token) -> Result<Claims, AccessDenied> {
         let mut accounts = self.accounts.clone();
         loop {

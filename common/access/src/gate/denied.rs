@@ -70,7 +70,8 @@ impl From<AccessDenied> for Status {
     fn from(denied: AccessDenied) -> Self {
         let code = match denied {
             AccessDenied::NotCaughtUp => Code::Unavailable,
-            // An agent that has had a session retries after any code but this one.
+            // An agent that has had a session keeps retrying after `Unauthenticated`, so a final
+            // denial needs a different code.
             AccessDenied::Forbidden { .. } | AccessDenied::RevokedNode(_) => Code::PermissionDenied,
             AccessDenied::CertificateNotYetValid => return clock_skew_status(denied.to_string()),
 

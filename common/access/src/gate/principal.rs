@@ -9,8 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::AccessDenied;
 use crate::bearer::TokenKind;
 
-/// An authenticated caller, stored in the extensions of each accepted request. See [`Revocations`]
-/// for `epoch`.
+/// An authenticated caller, stored in the extensions of each accepted request.
+///
+/// `epoch` is the user's or node's revocation counter when the credential was issued. The
+/// credential is invalid once [`Revocations`] has a higher one.
 ///
 /// **Boundary:** field and variant names are serialized in signed tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -94,6 +94,7 @@ impl Rule {
     pub fn check(self, principal: &Principal) -> Result<(), AccessDenied> {
         let has_key = *principal == Principal::Unrestricted;
         let is_node = matches!(principal, Principal::Node { .. });
+        // Roles are ordered by privilege, and `None` (no role) is below all of them.
         let is_allowed = match self {
             Self::User(role) => principal.role() >= Some(role),
             Self::UserOrNode(role) => principal.role() >= Some(role) || is_node,

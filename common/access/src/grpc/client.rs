@@ -161,7 +161,7 @@ fn verify_response<R: Default>(
     }
     Status::unauthenticated(
         "the other end answered without a proof of the cluster key: it runs without --cluster-key, \
-         or is no part of this cluster",
+         or is not part of this cluster",
     )
     .into_http()
 }

@@ -10,8 +10,8 @@ use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 
-/// A message and its trailers. Most bodies have only these and never block, so they skip the cost
-/// of polling the interruption.
+/// The frames of a unary call: a message and its trailers. To keep such calls cheap, the
+/// interruption is not polled for this many frames, as long as they are ready at once.
 const UNARY_FRAMES: u8 = 2;
 
 /// How a body ends when it is interrupted.

@@ -88,6 +88,8 @@ where
                 Ok(admitted) => admitted,
                 Err(status) => return Ok(status.into_http()),
             };
+            // Mark the requests of non-admin users, so that handlers can restrict their file
+            // access.
             if principal.role().is_some_and(|role| role < Role::Admin) {
                 parts.extensions.insert(Confined);
             }
@@ -132,7 +134,7 @@ async fn admit(
     request: &mut Parts,
 ) -> Result<(Principal, Option<HeaderValue>), Status> {
     if !is_grpc(request) {
-        return Err(Status::invalid_argument("this is no gRPC call"));
+        return Err(Status::invalid_argument("this is not a gRPC call"));
     }
     // Strip the credentials, which inner services don't need.
     let (proof, authorization) = (
@@ -142,6 +144,8 @@ async fn admit(
     let [proof, authorization] =
         [&proof, &authorization].map(|value| Some(value.as_ref()?.to_str().unwrap_or("")));
     let path = request.uri.path();
+    // A server with a certificate checks the caller's token or certificate, unless the call carries
+    // a proof of the cluster key. A server with only the key requires that proof.
     let (principal, response_proof) = match (gate.access().identity(), gate.access().key()) {
         (None, None) => (Principal::Unrestricted, None),
         (Some(identity), _) if proof.is_none() => {
@@ -178,8 +182,9 @@ async fn admit(
     Ok((principal, response_proof))
 }
 
-/// Excludes browsers: they use HTTP/1 without TLS, and this content type needs a CORS preflight
-/// (Fetch standard, "CORS-safelisted request-header").
+/// Requires HTTP/2 and the gRPC content type, which keeps web pages out: without TLS browsers use
+/// HTTP/1, and they send this content type only after a CORS preflight (Fetch standard,
+/// "CORS-safelisted request-header").
 fn is_grpc(request: &Parts) -> bool {
     let content_type = request.headers.get(CONTENT_TYPE);
     let is_grpc_type = content_type

@@ -172,8 +172,9 @@ impl TlsServer {
         })
     }
 
-    /// The socket stays registered with the caller's reactor, even while the handshake runs on the
-    /// other thread.
+    /// Detects TLS by the first byte. Raft's handshakes run right here; all others queue for the
+    /// handshake thread. The socket stays registered with the caller's reactor, even while the
+    /// handshake runs on the other thread.
     async fn accept(self: Arc<Self>, socket: TcpStream) -> io::Result<AcceptedConnection> {
         let mut first_byte = [0];
         socket.peek(&mut first_byte).await?;

@@ -65,7 +65,7 @@ enum HandshakeError {
     #[error("{0}")]
     Untrusted(String),
     #[error(
-        "it does not speak TLS: it has not joined with a token yet, or is no part of this cluster"
+        "it does not speak TLS: it has not joined with a token yet, or is not part of this cluster"
     )]
     Plaintext,
     #[error("the TLS handshake failed: {0}")]
@@ -136,6 +136,7 @@ impl Credentials {
         target: Target<'_>,
         opener: Opener,
     ) -> Result<AuthenticatedChannel<Channel>, ConnectError> {
+        // An `https://` address means that a reverse proxy is in front of the coordinator.
         let proxy = match target {
             Target::Coordinator(address) => Some(address).filter(|address| address.is_https()),
             Target::Raft | Target::Node => None,
@@ -144,6 +145,8 @@ impl Credentials {
             let secured = self.tls_opener(opener.clone(), target, proxy)?;
             match secured.channel(endpoint).await {
                 Ok(channel) => {
+                    // A token or certificate replaces the cluster key. Without one, TLS only
+                    // secures the way to the proxy, so the key is still needed.
                     let key = self.key.clone().filter(|_| self.fingerprint.is_none());
                     let prefix = proxy.map_or("", CoordinatorAddress::path);
                     return Ok(AuthenticatedChannel::new(channel, key)
@@ -153,6 +156,7 @@ impl Credentials {
                     Some(HandshakeError::Untrusted(reason)) => {
                         return Err(ConnectError::Untrusted(reason.clone()));
                     }
+                    // The server has no certificate yet: fall back to plaintext below.
                     Some(HandshakeError::Plaintext) if self.key.is_some() => {}
                     Some(HandshakeError::Plaintext | HandshakeError::Io(_)) | None => {
                         return Err(error.into());
@@ -178,7 +182,7 @@ impl Credentials {
             Target::Raft => (COORDINATOR_NAME, [CONVOY_ALPN, RAFT_ALPN].as_slice()),
             Target::Node => (NODE_NAME, [CONVOY_ALPN].as_slice()),
         };
-        let trust = ServerVerifier {
+        let verifier = ServerVerifier {
             fingerprint: self.fingerprint,
             role_name,
             trusts_system: proxy.is_some(),
@@ -187,7 +191,7 @@ impl Credentials {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|error| untrusted(&error))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(trust));
+            .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.identity {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(identity.clone())),
             None => builder.with_no_client_auth(),
@@ -257,6 +261,7 @@ impl Opener {
 impl From<io::Error> for HandshakeError {
     fn from(error: io::Error) -> Self {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        // `ServerVerifier` reports its rejections as `General`.
         if let Some(rustls::Error::General(reason)) = cause {
             return Self::Untrusted(reason.clone());
         }

@@ -102,6 +102,7 @@ impl Identity {
     }
 
     fn parse(pem: &str, path: &Path) -> Result<Self, CredentialsError> {
+        // One text holds both the chain and the key.
         let cluster = certified_key(pem, pem).map_err(|reason| invalid(path, reason))?;
         let [_, root] = &cluster.cert[..] else {
             return Err(invalid(

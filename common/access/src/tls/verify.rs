@@ -98,10 +98,11 @@ impl ServerCertVerifier for ServerVerifier {
                 Err(error) => Err(Error::General(self.explain_pinned(&error))),
             };
         }
-        let system = self
-            .trusts_system
-            .then(|| SYSTEM_VERIFIER.as_ref())
-            .flatten();
+        // The chain lacks the pinned authority, so only a reverse proxy can still be accepted.
+        let system = match self.trusts_system {
+            true => SYSTEM_VERIFIER.as_ref(),
+            false => None,
+        };
         match system.map(|system| system.verify_server_cert(leaf, intermediates, name, ocsp, now)) {
             Some(Ok(verified)) => Ok(verified),
             failure => Err(Error::General(
