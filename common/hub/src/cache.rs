@@ -58,7 +58,7 @@ impl RepositoryCache {
         path.is_file().then_some(path)
     }
 
-    /// The newest known commit of a revision.
+    /// The recorded commit of a branch or tag, or `revision` itself if it is a commit.
     pub(crate) fn commit(&self, revision: &str) -> Option<String> {
         let recorded = fs::read_to_string(self.folder.join("refs").join(revision));
         let commit = recorded.as_deref().map_or(revision, str::trim);
@@ -97,6 +97,7 @@ impl RepositoryCache {
     ) -> Result<PathBuf, FileError> {
         let link = self.path(&metadata.commit, file);
         ensure_folder(link.parent().unwrap_or(&self.folder))?;
+        // The link is relative, and lies in `snapshots/COMMIT/` plus the file's own folders.
         let to_repository = "../".repeat(2 + file.path.matches('/').count());
         let blob = format!("{to_repository}blobs/{}", metadata.sha256);
         match symlink(blob, &link) {

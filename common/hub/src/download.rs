@@ -29,7 +29,9 @@ pub(crate) fn to_file(
             }
         }
     });
-    failure.map_or(Ok(()), Err)?;
+    if let Some(error) = failure {
+        return Err(error);
+    }
     Ok(written.map(drop)?)
 }
 
@@ -74,7 +76,7 @@ fn copy_verified(
     }
     let reason = match (bytes == metadata.bytes, sha256 == metadata.sha256) {
         (true, true) => return Ok(()),
-        (false, _) => format!("{bytes} bytes came instead of {}", metadata.bytes),
+        (false, _) => format!("received {bytes} bytes instead of {}", metadata.bytes),
         (true, false) => format!("its SHA-256 is {sha256} instead of {}", metadata.sha256),
     };
     let url = redacted(&metadata.url);

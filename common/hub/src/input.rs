@@ -27,15 +27,13 @@ pub fn pin_and_download(
     let description = format!("downloading {address}");
     progress.start_stage(description.clone(), 0);
     let pinned = hub.pin(address)?;
-    let path =
-        hub.download(&pinned, &mut |crate::DownloadProgress {
-                                        bytes,
-                                        total_bytes,
-                                    }| {
-            progress.mirror(&description, bytes, total_bytes);
-            progress
-                .advance(0)
-                .map_or(ControlFlow::Break(()), ControlFlow::Continue)
-        })?;
+    let mut on_progress = |download: crate::DownloadProgress| {
+        progress.mirror(&description, download.bytes, download.total_bytes);
+        match progress.advance(0) {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(_cancelled) => ControlFlow::Break(()),
+        }
+    };
+    let path = hub.download(&pinned, &mut on_progress)?;
     Ok((pinned, path))
 }

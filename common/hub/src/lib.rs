@@ -82,7 +82,8 @@ impl Hub {
         };
         let commit = commit_header(&headers)
             .ok_or_else(|| self.invalid_response(&file, "the answer lacks the commit"))?;
-        // Don't move the cached ref away from a commit whose file is available offline.
+        // Record the new commit, unless only the old one has the file in the cache: moving the ref
+        // would then break offline use.
         let may_record =
             repository.find(&file).is_none() || repository.path(commit, &file).is_file();
         if may_record && let Err(error) = repository.record(&file.revision, commit) {
@@ -169,7 +170,7 @@ impl Hub {
         match (bytes, commit_header(headers)) {
             (Some(bytes), _) if bytes > MAX_MODEL_BYTES => Err(self.invalid_response(
                 file,
-                &format!("it has {bytes} bytes, at most {MAX_MODEL_BYTES} are taken"),
+                &format!("its {bytes} bytes exceed the limit of {MAX_MODEL_BYTES}"),
             )),
             (Some(bytes), Some(commit)) if is_hexadecimal(&sha256, SHA256_DIGITS) => {
                 Ok(FileMetadata {
@@ -206,7 +207,7 @@ fn fall_back_to_cache<T>(cached: Option<T>, error: HubError) -> Result<T, HubErr
     let Some(cached) = cached else {
         return Err(error);
     };
-    tracing::warn!(%error, "the commit in the cache is used");
+    tracing::warn!(%error, "using the cached commit");
     Ok(cached)
 }
 
