@@ -31,6 +31,7 @@ impl Target {
         }
         let is_open_descriptor = is_descriptor(&resolved);
         match metadata(path) {
+            // Treated as a file, so that replacing it fails with the usual error.
             Ok(info) if info.is_dir() => Ok(Self::File(resolved)),
             Ok(info) if info.file_type().is_socket() => {
                 let source = io::Error::new(
