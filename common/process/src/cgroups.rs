@@ -17,6 +17,7 @@ pub fn cgroup_files(names: [&str; 2]) -> Vec<PathBuf> {
 fn candidate_files(cgroups: &str, mount: &Path, [v1, v2]: [&str; 2]) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in cgroups.lines() {
+        // A line is `ID:CONTROLLERS:PATH`. In cgroup v2 the list of controllers is empty.
         let Some((controllers, path)) = line
             .split_once(':')
             .and_then(|(_, rest)| rest.split_once(':'))

@@ -174,14 +174,8 @@ impl Child {
     /// Waits for the process, reaps it and wakes the waiters.
     pub(crate) fn reap(&self, mut process: std::process::Child) -> ExitDescription {
         // Wait without reaping, so that the pid can't be reused before the lock is taken.
-        let wait_for_exit = || {
-            let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-            !matches!(
-                waitid(WaitId::Pid(self.shared.pid), options),
-                Err(Errno::INTR)
-            )
-        };
-        while !wait_for_exit() {}
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        while let Err(Errno::INTR) = waitid(WaitId::Pid(self.shared.pid), options) {}
         let mut exit = self.lock();
         let description = match process.wait() {
             Ok(status) => ExitDescription::from(status),

@@ -128,10 +128,8 @@ pub fn listen_for_shutdown(
     let mut signals = SignalsInfo::<WithOrigin>::new(handled)?;
     let listen = move || {
         for origin in signals.forever() {
-            let matching = ShutdownSignal::ALL.into_iter();
-            let mut matching =
-                matching.filter(|matching| matching.signal().as_raw() == origin.signal);
-            if let Some(signal) = matching.next() {
+            let is_received = |signal: &ShutdownSignal| signal.signal().as_raw() == origin.signal;
+            if let Some(signal) = ShutdownSignal::ALL.into_iter().find(is_received) {
                 let sender = origin.process.map(|process| process.pid.unsigned_abs());
                 on_request(ShutdownRequest {
                     signal,
