@@ -27,7 +27,7 @@ pub fn find_mismatch(folder: &Path, identity: &str) -> Option<String> {
         return Some("not there yet".to_owned());
     };
     let Ok(manifest) = serde_json::from_str::<Value>(&text) else {
-        return Some(format!("{MANIFEST_FILE} is no JSON"));
+        return Some(format!("{MANIFEST_FILE} is not valid JSON"));
     };
     if manifest["identity"] != identity {
         return Some("another version is there".to_owned());
@@ -100,7 +100,7 @@ mod tests {
         assert!(
             find_mismatch(folder.path(), "one")
                 .unwrap()
-                .contains("no JSON")
+                .contains("not valid JSON")
         );
         fs::remove_file(folder.path().join(MANIFEST_FILE)).unwrap();
         assert_eq!(

@@ -73,7 +73,10 @@ pub fn environment() -> Result<Option<(String, String)>> {
     }))
 }
 
-/// Searches the Python environment or source tree that contains `program`, then the data folders.
+/// Searches the Python environment or source tree that contains `program`, then the data folders:
+/// 1. for `PREFIX/bin/convoy`, the packages in `PREFIX/lib/python3*` and `PREFIX/lib64/python3*`,
+/// 2. for `TREE/target/PROFILE/convoy`, `TREE/.libtorch`,
+/// 3. the download in each of `data_folders`.
 fn search(program: &Path, data_folders: impl Iterator<Item = PathBuf>) -> Option<LibtorchInstall> {
     let prefix = program.ancestors().nth(2).unwrap_or(Path::new("/"));
     let libraries = ["lib", "lib64"]
@@ -87,7 +90,9 @@ fn search(program: &Path, data_folders: impl Iterator<Item = PathBuf>) -> Option
         .collect();
     // Only a program in `bin` is part of a Python environment. Elsewhere, `../lib` may belong to
     // someone else.
-    pythons.retain(|_| program.with_file_name("").ends_with("bin"));
+    if !program.with_file_name("").ends_with("bin") {
+        pythons.clear();
+    }
     pythons.sort_unstable();
     let packages = pythons
         .iter()
