@@ -1,5 +1,8 @@
 //! Protobuf conversions for the leader's orders and the agents' reports about job inputs (network,
-//! starting weights and data).
+//! starting weights and data). `x` converts to protobuf, and `parse_x` converts back.
+//!
+//! A *pin* fixes one input of a job to a content hash. To *stage* an input is to make it available
+//! on a node, and to *repair* it is to copy it to another node.
 
 use std::time::Duration;
 
@@ -204,6 +207,7 @@ fn subject(subject: &RepairSubject) -> v1::RepairSubject {
     }
 }
 
+/// The subject is a network if the message has its hash, and otherwise an input.
 fn parse_subject(subject: v1::RepairSubject) -> Result<RepairSubject, MalformedMessage> {
     if !is_sha256(&subject.network_sha256) {
         return parse_digest(&subject.id).map(RepairSubject::Input);

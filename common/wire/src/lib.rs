@@ -136,7 +136,8 @@ pub fn parse_epoch(wire: &v1::LedgerEpoch) -> EpochSums {
     }
 }
 
-/// Converts the breakdown of how a job's time was spent.
+/// Converts the breakdown of how a job's time was spent. `pace` is the stored name of the reference
+/// rate.
 #[must_use]
 pub fn time_account(account: &TimeAccount) -> v1::TimeAccount {
     let (spent, reference_rate) = (account.spent, account.pace);
