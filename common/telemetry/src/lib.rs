@@ -42,7 +42,7 @@ pub enum LogTarget {
 pub enum TelemetryError {
     /// `CONVOY_LOG` is not a valid filter.
     #[error(
-        "{LOG_VARIABLE}={text:?} is no log filter ({source}); say for example \"debug\" or \"info,convoy_agent=trace\""
+        "{LOG_VARIABLE}={text:?} is not a valid log filter ({source}); use for example \"debug\" or \"info,convoy_agent=trace\""
     )]
     Filter { text: String, source: ParseError },
     /// The log file could not be opened.

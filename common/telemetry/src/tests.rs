@@ -67,7 +67,7 @@ fn invalid_filter_is_rejected() {
     assert!(
         error
             .to_string()
-            .starts_with("CONVOY_LOG=\"info,convoy=loud\" is no log filter"),
+            .starts_with("CONVOY_LOG=\"info,convoy=loud\" is not a valid log filter"),
         "{error}"
     );
 }
