@@ -115,6 +115,7 @@ fn coordinator(member: &v1::CoordinatorMember, status: &v1::StatusReply) -> Coor
         v1::CoordinatorStanding::Learner => Standing::Learner,
         v1::CoordinatorStanding::Leaving => Standing::Leaving,
     };
+    // The leader reports progress only for the others; its own entry is filled in below.
     let progress = member.progress.as_ref();
     let is_leader = status.leader == Some(member.id);
     let state = progress.map(|progress| match progress {

@@ -41,6 +41,7 @@ impl From<v1::CurveReply> for Curve {
             step: point.step,
             unix_ms: point.unix_ms,
             loss: Some(point.loss).filter(|loss| loss.is_finite()),
+            // A negative value means that the network has no accuracy.
             accuracy: Some(point.accuracy).filter(|share| *share >= 0.0),
             images_per_second: point.images_per_second,
             learning_rate: None,

@@ -254,6 +254,7 @@ impl From<v1::JobView> for Job {
             classes: view.classes.into_iter().map(ClassResult::from).collect(),
             skipped_samples,
             checkpoints,
+            // Older leaders don't send this flag, so assume that any warning is about saving.
             cannot_save: view.cannot_save.unwrap_or(!view.warnings.is_empty()),
             warnings: view.warnings,
             inputs: view.inputs.into_iter().map(Input::from).collect(),
@@ -313,6 +314,7 @@ impl From<v1::Progress> for Progress {
             epoch: progress.epoch,
             epochs: progress.epochs,
             loss: Some(progress.loss).filter(|loss| loss.is_finite()),
+            // A negative value means that the network has no accuracy.
             accuracy: Some(progress.accuracy).filter(|share| *share >= 0.0),
             images_per_second: progress.images_per_second,
             samples: progress.samples,

@@ -234,7 +234,9 @@ fn reason(node: &v1::NodeView) -> String {
         let noun = if workers == 1 { "worker" } else { "workers" };
         parts.push(format!("runs {workers} {noun} of {job}"));
     }
-    if node.drains.is_none() && (free > 0 || (parts.is_empty() && usable > 0)) {
+    // "0 of N slots free" is shown only if there would be nothing else to say.
+    let is_otherwise_empty = parts.is_empty() && usable > 0;
+    if node.drains.is_none() && (free > 0 || is_otherwise_empty) {
         parts.push(format!("{free} of {} slots free", node.slots));
     }
     if let Some(v1::Withheld { slots, reason }) = withheld {

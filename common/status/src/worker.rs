@@ -67,7 +67,8 @@ pub struct Straggler {
     pub times_slower: f64,
 }
 
-/// Converts a job's workers, splitting each reduction time into communication and waiting.
+/// Converts a job's workers, splitting each reduction time into communication and waiting. The
+/// slowest worker waits for nobody, so the shortest reduction time is pure communication.
 pub(crate) fn workers(generation: u64, workers: Vec<v1::WorkerView>) -> Vec<Worker> {
     let reductions = workers.iter().filter_map(|worker| worker.step_times);
     let communication_us = reductions.map(|times| times.reduction_us).min();
