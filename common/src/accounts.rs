@@ -174,6 +174,7 @@ impl Accounts {
             AccountChange::RevokeUser { name } => tables.revoke_user(name)?,
             AccountChange::AddJoinToken(token) => {
                 let tokens = &mut tables.join_tokens;
+                // Make room by dropping the token that expires first.
                 tokens.sort_by_key(|token| std::cmp::Reverse(token.expires_unix_s));
                 tokens.truncate(MAX_JOIN_TOKENS - 1);
                 tokens.push(token);
@@ -188,7 +189,7 @@ impl Accounts {
         Ok(())
     }
 
-    /// Whether nothing was ever changed.
+    /// Whether no account change has ever been applied.
     #[must_use]
     pub fn is_untouched(&self) -> bool {
         *self.0 == Tables::default()

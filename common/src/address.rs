@@ -105,6 +105,7 @@ fn parse(text: &str) -> Result<CoordinatorAddress, &'static str> {
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     let (rest, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     check_path(path, is_https)?;
+    // An IPv6 address contains colons, so its port can only follow the closing bracket.
     let (host, port) = match rest.rfind(']') {
         Some(end) if end + 1 == rest.len() => (rest, None),
         Some(end) => (
@@ -130,6 +131,7 @@ fn parse(text: &str) -> Result<CoordinatorAddress, &'static str> {
 }
 
 fn parse_port(port: &str) -> Result<u16, &'static str> {
+    // `parse` alone would also accept a leading `+`.
     let is_number = port.bytes().all(|digit| digit.is_ascii_digit());
     match port.parse::<u16>() {
         Ok(port) if is_number && port > 0 => Ok(port),
@@ -159,14 +161,14 @@ fn check_host(host: &str) -> Result<(), &'static str> {
         let address = inner.strip_suffix(']').map(Ipv6Addr::from_str);
         return match address {
             Some(Ok(_)) => Ok(()),
-            Some(Err(_)) | None => Err("the brackets hold no IPv6 address"),
+            Some(Err(_)) | None => Err("there is no IPv6 address between the brackets"),
         };
     }
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
     if host.bytes().all(is_allowed) {
         Ok(())
     } else {
-        Err("its host is no name or IP address; an IPv6 address stands in brackets")
+        Err("its host is not a name or an IP address; put an IPv6 address in brackets")
     }
 }
 
@@ -263,11 +265,11 @@ mod tests {
         check("http://:7700", Err("names no host"));
         check("http://host:7700/jobs", Err("follows the port"));
         check("http://host:7700?x", Err("follows the port"));
-        check("http://fd00::1:7700", Err("stands in brackets"));
+        check("http://fd00::1:7700", Err("IPv6 address in brackets"));
         check("http://[fd00::x]:7700", Err("no IPv6 address"));
         check("http://[::1]7700", Err("names no port"));
-        check("http://a b:7700", Err("no name or IP address"));
-        check("http://user@host:7700", Err("no name or IP address"));
+        check("http://a b:7700", Err("not a name or an IP address"));
+        check("http://user@host:7700", Err("not a name or an IP address"));
         check("", Err("\"\""));
     }
 

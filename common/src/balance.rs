@@ -75,6 +75,7 @@ impl ShardAssignment {
         }
         // Greedily give each shard to the member that would finish it first. This is optimal: no
         // other member could finish one of the slowest member's shards earlier.
+        // Every member starts with one shard, so its first candidate is its second shard.
         let candidate = |shards: u32, rank: usize| {
             let done_us = shard_us[rank].saturating_mul(u64::from(shards));
             Reverse((done_us, shards, rank))

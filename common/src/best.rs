@@ -46,8 +46,9 @@ impl RankingMetric {
                 known,
             });
         }
-        // If the network measures accuracy, `cer` and `mae` are custom metrics, so the spec sets
-        // their direction.
+        // The standard metrics `cer` and `mae` measure errors, so lower is better. A network that
+        // measures accuracy has no such standard metrics: there these names are custom, and the
+        // spec sets their direction.
         let is_error_metric = matches!(metric.rsplit('.').next(), Some("cer" | "mae"))
             && !names.iter().any(|name| name == ACCURACY);
         let direction = match is_error_metric || metric == LOSS {
@@ -73,12 +74,14 @@ impl RankingMetric {
 
 /// Maps a float to an integer, preserving order. NaN maps to 0.
 fn to_ordered_bits(value: f64) -> u64 {
+    const SIGN_BIT: u64 = 1 << 63;
     // Adding 0.0 normalizes negative zero.
     let bits = (value + 0.0).to_bits();
     match value {
         _ if value.is_nan() => 0,
-        _ if bits >> 63 == 1 => !bits,
-        _ => bits | 1 << 63,
+        // The bits of negative numbers ascend as the numbers descend, so invert them.
+        _ if bits & SIGN_BIT != 0 => !bits,
+        _ => bits | SIGN_BIT,
     }
 }
 

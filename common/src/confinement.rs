@@ -96,8 +96,9 @@ pub fn check_member_spec(spec: &JobSpec) -> Result<(), MemberSpecError> {
     Ok(())
 }
 
-/// Accepts `us-gov-west-1`, or `auto` as used by other object stores. Rejects `s3` and
-/// `s3-us-west-1`, under which anyone can own a host name.
+/// Whether `text` looks like a region: at least three lowercase letters or hyphens, then optional
+/// digits. Accepts `us-gov-west-1`, and `auto` as used by other object stores. Rejects `s3` and
+/// `s3-us-west-1`, which would give a host name that anyone can register as a bucket.
 fn is_region(text: &str) -> bool {
     let prefix = text.trim_end_matches(|last: char| last.is_ascii_digit());
     prefix.len() > 2 && (prefix.bytes()).all(|byte| byte.is_ascii_lowercase() || byte == b'-')

@@ -1,10 +1,12 @@
 //! Accounts for a job's wall time and computes its *goodput*: the fraction spent on useful training
 //! steps.
 //!
-//! Workers keep the account by their own clocks, without gaps: each interval is charged to the
-//! activity that ends it. Joining workers receive it with the training state, and the coordinators
-//! record it with the progress. A rollback to a checkpoint may leave no worker to hand it over, so
-//! a new account starts and is appended to the recorded one ([`TimeAccount::followed_by`]).
+//! Workers keep this *time account* by their own clocks. It has no gaps: whenever an activity ends,
+//! it is charged with all the time since the previous one ended. Joining workers receive the
+//! account with the training state, and the coordinators record it with the job's progress.
+//!
+//! After a rollback to a checkpoint, no worker may be left to hand the account over. A new account
+//! then starts, and is appended to the recorded one ([`TimeAccount::followed_by`]).
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -56,6 +58,7 @@ pub struct TimeAccount {
     /// Start time by a worker's clock; 0 until training starts.
     pub began_unix_ms: u64,
     pub spent: TimeSpent,
+    /// The reference rate. The field keeps this name because it is stored.
     pub pace: ReferenceRate,
 }
 
@@ -155,6 +158,7 @@ impl TimeAccount {
     /// Records a training step by a group of `members` workers.
     pub fn record_step(&mut self, members: u32, samples: u64, elapsed: Duration) {
         add_micros(&mut self.spent.steps_us, elapsed);
+        // Only the largest group so far sets the reference rate, so a larger one restarts it.
         if members > self.pace.members {
             self.pace = ReferenceRate {
                 members,
@@ -224,6 +228,7 @@ impl TimeAccount {
             members: _,
         } = self.pace;
         let wall_us = self.spent.total_us();
+        // The time that these samples would take at the reference rate; see `Goodput::share`.
         let ideal_us = samples as f64 * steps_us as f64 / reference_samples as f64;
         let ideal_us = ideal_us.min(self.spent.steps_us as f64);
         let seconds = |us: u64| us as f64 / 1e6;

@@ -139,7 +139,8 @@ impl Audit {
         self.findings.is_empty()
     }
 
-    /// Whether there is a finding that no recovery of the cluster explains.
+    /// Whether there is a finding other than the one about epochs lost in a recovery of the
+    /// cluster.
     #[must_use]
     pub fn has_violations(&self) -> bool {
         self.findings.len() > usize::from(self.lost_epochs > 0)
@@ -188,7 +189,8 @@ impl Ledger {
         StepIndex(self.fork.as_ref().map_or(0, |fork| fork.step))
     }
 
-    /// A rollback to the start of the job is recorded as step 0, even for a fork.
+    /// The step at which `generation` started. A rollback to the start of the job is recorded as
+    /// step 0, which for a fork means its first step.
     fn start_of(&self, generation: &LedgerGeneration) -> StepIndex {
         match generation.restored {
             Some(_) => generation.start.max(self.first_step()),
@@ -199,9 +201,10 @@ impl Ledger {
     /// The latest generation and its ancestors, newest first.
     fn chain(&self) -> Vec<&LedgerGeneration> {
         let parent_of = |child: &&LedgerGeneration| {
+            // Requiring a lower number keeps a corrupt ledger from forming a cycle.
             let older = |generation: &&LedgerGeneration| generation.number < child.number;
-            let mut generation = self.generations.iter().filter(older);
-            generation.find(|generation| generation.number == child.parent)
+            let mut candidates = self.generations.iter().filter(older);
+            candidates.find(|generation| generation.number == child.parent)
         };
         std::iter::successors(self.generations.last(), parent_of).collect()
     }
@@ -265,6 +268,7 @@ impl Ledger {
     /// sums.
     fn check_epochs(&self, steps_per_epoch: u64, audit: &mut Audit) {
         let complete_epochs = (self.reached.0 / steps_per_epoch).min(u64::from(self.epochs));
+        // Early stopping may finish a job at the end of any epoch.
         let ends_early = self.may_end_early
             && complete_epochs > 0
             && self.reached.0.is_multiple_of(steps_per_epoch);
@@ -289,7 +293,8 @@ impl Ledger {
                 continue;
             }
             let [end] = ends[..] else {
-                // The latest epoch's record may still be in flight.
+                // The record is missing or duplicated. That is a problem unless it is only the
+                // latest epoch's record, which may still be in flight.
                 if self.is_finished || epoch + 1 < complete_epochs || ends.len() > 1 {
                     let times = ends.len();
                     audit.findings.push(format!(

@@ -71,11 +71,13 @@ impl From<EncodedEvaluation> for Metrics {
         let mut all = Vec::from_iter((!encoded.without_accuracy).then_some(accuracy));
         all.push(from_counts(LOSS, |counts| counts.loss));
         all.extend(encoded.metrics);
+        // An evaluation without a score is ranked by accuracy.
         let by_accuracy = encoded.score.is_none().then(|| RankingMetric {
             metric: ACCURACY.to_owned(),
             direction: BestIs::Highest,
         });
         let ranking = encoded.ranking.or(by_accuracy);
+        // Move the ranking metric to the front. The sort is stable, so the others keep their order.
         all.sort_by_key(|metric| {
             ranking
                 .as_ref()

@@ -25,6 +25,9 @@ fn normalize(text: &str) -> String {
     text.to_lowercase().replace('-', "_")
 }
 
+/// The edit distance, or `None` if `name` is not a plausible suggestion. It is plausible if at most
+/// a third of the characters differ (one edit is always allowed), or if one text contains the other
+/// and both have at least four bytes.
 fn distance(text: &str, name: &str) -> Option<usize> {
     let edits = strsim::damerau_levenshtein(text, name);
     let is_close = edits <= (text.len().max(name.len()) / 3).max(1);

@@ -46,8 +46,8 @@ impl SampleOrder {
             "position {position} of an epoch of {} samples",
             self.samples
         );
-        // The domain is less than 4 times `samples`, so that fewer than 4 rounds of walking are
-        // expected.
+        // Cycle walking: permute again until the value is in range. The domain is less than 4 times
+        // `samples`, so this takes fewer than 4 tries on average.
         let mut value = self.permute(position);
         while value >= self.samples {
             value = self.permute(value);

@@ -20,7 +20,9 @@ pub fn redacted(address: &str) -> String {
     let authority = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
     let has_bad_port = !authority.ends_with(']')
         && (authority.rsplit_once(':')).is_some_and(|(_, port)| port.parse::<u16>().is_err());
-    // What looks like a bad port may be the start of a password with a slash in it.
+    // The user info normally ends at the authority's last `@`. But a password may contain a slash,
+    // as in `https://user:pa/ss@host`, which makes `user:pa` look like a host with a bad port. In
+    // that case, look for the `@` beyond the authority.
     let user_info_end = (authority.rfind('@')).or_else(|| rest.find('@').filter(|_| has_bad_port));
     let rest = &rest[user_info_end.map_or(0, |at| at + 1)..];
     let rest = rest.split_once('?').map_or(rest, |(path, _)| path);

@@ -24,7 +24,7 @@ pub enum RelayRequest {
 
 /// A line that is not a valid [`RelayRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} does not say whom a connection is for")]
+#[error("{0:?} is not a valid relay request")]
 pub struct InvalidRelayRequest(String);
 
 impl fmt::Display for RelayRequest {
@@ -32,6 +32,7 @@ impl fmt::Display for RelayRequest {
         match self {
             Self::Worker(address) => writeln!(f, "worker {address}"),
             Self::Coordinator(address) => writeln!(f, "coordinator {address}"),
+            // `door` is the keyword for `Listen` on the wire.
             Self::Listen(address) => writeln!(f, "door {address}"),
         }
     }

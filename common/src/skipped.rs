@@ -14,8 +14,8 @@ pub struct SkippedSamples {
     pub test_samples: u64,
     pub validation: u64,
     pub validation_samples: u64,
-    /// `train` misses part of the epoch: the steps before a checkpoint that the job resumed from,
-    /// or those run with an older worker.
+    /// Whether `train` may be too low, because it omits the steps before a checkpoint that the job
+    /// resumed from, or those run with an older worker.
     pub is_lower_bound: bool,
 }
 
@@ -23,6 +23,7 @@ impl SkippedSamples {
     /// The counts to report for a whole job, given its epochs oldest first: the latest exact count,
     /// or else the latest.
     pub fn from_epochs(epochs: impl IntoIterator<Item = Self>) -> Option<Self> {
+        // Exact counts win, and `max_by_key` returns the last of equal elements.
         epochs.into_iter().max_by_key(|epoch| !epoch.is_lower_bound)
     }
 

@@ -259,10 +259,10 @@ impl Task {
     /// The kind of a prediction's target; `None` for an embedding.
     #[must_use]
     pub fn kind_of(&self, prediction: &Prediction) -> Option<&FieldKind> {
-        let target = self
-            .target_of(prediction)
-            .filter(|_| prediction.name != EMBEDDING);
-        target.map(|target| &self.targets[target].kind)
+        if prediction.name == EMBEDDING {
+            return None;
+        }
+        Some(&self.targets[self.target_of(prediction)?].kind)
     }
 
     /// Whether a prediction is boxes, a mask or instances.
@@ -287,8 +287,9 @@ impl Task {
         }
         let (distinct_names, classes) =
             (BTreeSet::from_iter(&self.class_names).len(), self.classes);
-        if distinct_names != 0 && [distinct_names, self.class_names.len()] != [classes as usize; 2]
-        {
+        let has_one_name_per_class =
+            distinct_names == classes as usize && self.class_names.len() == distinct_names;
+        if distinct_names != 0 && !has_one_name_per_class {
             return Err(format!(
                 "it has {distinct_names} different names for {classes} classes"
             ));

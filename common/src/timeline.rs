@@ -69,9 +69,9 @@ impl JobTimeline {
     /// The next phase after an evaluation, which `best` must already include.
     #[must_use]
     pub fn phase_after_evaluation(&self, step: StepIndex, best: BestEvaluation) -> Phase {
-        let is_exhausted =
+        let has_run_out =
             |patience: NonZeroU32| best.evaluations_since >= u64::from(patience.get());
-        if step.0 < self.total_steps() && !self.patience.is_some_and(is_exhausted) {
+        if step.0 < self.total_steps() && !self.patience.is_some_and(has_run_out) {
             Phase::Train
         } else {
             Phase::Finish

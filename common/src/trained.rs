@@ -63,13 +63,15 @@ impl TrainedModel {
             task: task.map(|task| task.name).unwrap_or_default(),
             input_shape: task.and_then(|task| task.input_shape),
             ignore_index: task.and_then(|task| task.ignore_index),
-            // Only the loss needs a tight limit.
+            // The job's limit is not stored. It matters only to the training loss, so allow the
+            // maximum.
             max_boxes: Some(MAX_BOXES),
             ..ModelSpec::new(name, classes)
         }
     }
 
-    /// Whether the model uses fields that released builds would silently ignore, and so misuse it.
+    /// Whether the model uses fields that older builds don't know. Those builds would silently
+    /// ignore the fields and run the model incorrectly.
     #[must_use]
     pub fn has_newer_keys(&self) -> bool {
         let ImageInput {

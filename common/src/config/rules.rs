@@ -26,7 +26,8 @@ const MIN_HEARTBEATS_PER_ELECTION: u32 = 3;
 /// gone.
 const FIND_LEADER_MS: u64 = 1_000;
 
-/// garde's range check already reports lower values.
+/// The minimum of `timings.silence_ms`. Lower values are already reported by the field's range
+/// check.
 const MIN_SILENCE_MS: u64 = 1_000;
 
 fn path(text: &str) -> KeyPath {
@@ -96,7 +97,7 @@ pub(super) fn check_distinct(coordinators: &[CoordinatorAddress]) -> Vec<Finding
         .map(|(index, address)| {
             Finding::value(
                 path("coordinators").index(index),
-                format!("{address} is there already"),
+                format!("{address} is listed more than once"),
             )
         })
         .collect()
@@ -107,7 +108,7 @@ pub(super) fn check_interface(interface: Option<&str>, listen: Option<IpAddr>) -
     let is_allowed =
         |character: char| !character.is_whitespace() && !character.is_control() && character != '/';
     if name.is_empty() || name.len() > MAX_INTERFACE_BYTES || !name.chars().all(is_allowed) {
-        let reason = format!("{} is no name of a network interface", quoted(name));
+        let reason = format!("{} is not a valid network interface name", quoted(name));
         return Some(Finding::value(path("interface"), reason).note("`ip address` lists them"));
     }
     let listen = listen?;
@@ -134,7 +135,7 @@ pub(super) fn check_advertised(
         None if !has_interface && listen.is_some_and(|address| address.is_unspecified()) => Some(
             Finding::value(
                 path("listen"),
-                "with every address of this machine listened on, advertised_address must say which one others use",
+                "listening on all addresses requires advertised_address, so that others know which one to use",
             )
             .note("set advertised_address = \"ADDRESS\""),
         ),
@@ -284,7 +285,7 @@ pub(super) fn check_reachable(config: &CoordinatorConfig) -> Option<Finding> {
     (config.listen.ip().is_unspecified() && !has_advertised_address).then(|| {
         Finding::value(
             path("listen"),
-            "with every address of this machine listened on, advertised_address must say which one others use",
+            "listening on all addresses requires advertised_address, so that others know which one to use",
         )
         .note("set advertised_address = \"http://HOST:PORT\"")
     })
@@ -314,7 +315,7 @@ pub(super) fn check_silence_timeout(timings: &TimingsConfig) -> Option<Finding> 
     (is_in_range && waited_ms < needed_ms).then(|| {
         let reason = format!(
             "a new leader waits twice as long, {waited_ms} ms, for agents and workers, which need up to {needed_ms} ms to notice \
-             that the old one's host vanished and to find it: they would be given up although they live"
+             that the old one's host vanished and to find it: healthy ones would be considered lost"
         );
         Finding::value(path("timings.silence_ms"), reason)
             .note(format!("set timings.silence_ms to {} or more", needed_ms / 2))

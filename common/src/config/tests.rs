@@ -304,7 +304,7 @@ fn conflicting_settings_are_reported() {
         "interface = \"eth1\"",
         "listen = \"0.0.0.0\"",
         &[
-            "4:10 listen: with every address of this machine listened on, advertised_address must say which one others use",
+            "4:10 listen: listening on all addresses requires advertised_address, so that others know which one to use",
         ],
     );
     check_agent(
@@ -320,12 +320,12 @@ fn conflicting_settings_are_reported() {
     check_agent(
         "\"http://b.example:7700\"",
         "\"http://10.0.0.1:7700\"",
-        &["2:41 coordinators[1]: http://10.0.0.1:7700 is there already"],
+        &["2:41 coordinators[1]: http://10.0.0.1:7700 is listed more than once"],
     );
     check_agent(
         "interface = \"eth1\"",
         "interface = \"eth 1\"",
-        &["4:13 interface: \"eth 1\" is no name of a network interface"],
+        &["4:13 interface: \"eth 1\" is not a valid network interface name"],
     );
     check_agent(
         "rack = \"r1\"",
@@ -384,14 +384,14 @@ fn unreachable_coordinator_and_short_timeouts_are_reported() {
         "data_dir = \"data\"\ntimings = { silence_ms = 2499 }",
         &[
             "4:26 timings.silence_ms: a new leader waits twice as long, 4998 ms, for agents and workers, which need up to 5000 ms \
-             to notice that the old one's host vanished and to find it: they would be given up although they live",
+             to notice that the old one's host vanished and to find it: healthy ones would be considered lost",
         ],
     );
     let standalone = "id = 1\nlisten = \"0.0.0.0:7700\"\ndata_dir = \"data\"\ninsecure = true\n";
     assert_eq!(
         problems(CoordinatorConfig::parse(standalone, "coordinator.toml")),
         [
-            "2:10 listen: with every address of this machine listened on, advertised_address must say which one others use"
+            "2:10 listen: listening on all addresses requires advertised_address, so that others know which one to use"
         ]
     );
     let with_advertised = format!("advertised_address = \"http://a:7700\"\n{standalone}");

@@ -15,7 +15,8 @@ pub fn decode_text<'a>(bytes: &'a [u8], file_name: &str) -> Result<Cow<'a, str>,
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(EncodingError::at_start("UTF-32")),
         [0xff, 0xfe, units @ ..] => decode_utf16(units, u16::from_le_bytes).map(Cow::Owned),
         [0xfe, 0xff, units @ ..] => decode_utf16(units, u16::from_be_bytes).map(Cow::Owned),
-        // TOML contains no NUL and starts with an ASCII character, so this is UTF-16.
+        // TOML contains no NUL and starts with an ASCII character, so a NUL in the first two bytes
+        // means UTF-16.
         [0, ..] | [_, 0, ..] => Err(EncodingError::at_start("UTF-16 without a byte-order mark")),
         [0xef, 0xbb, 0xbf, text @ ..] | text => decode_utf8(text).map(Cow::Borrowed),
     };

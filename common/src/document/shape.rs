@@ -206,7 +206,7 @@ fn parse_case(schema: &Value) -> Option<Case<'_>> {
         required: strings(then.get("required")),
         forbidden: forbidden
             .filter(|(_, schema)| **schema == Value::Bool(false))
-            .map(|(selector, _)| selector.as_str())
+            .map(|(key, _)| key.as_str())
             .collect(),
     })
 }

@@ -196,6 +196,7 @@ fn applicability<'a>(
     }
 }
 
+/// Whether the selector's value in `table` makes this otherwise required key optional.
 fn is_optional_here(field: &Field, table: &DeTable<'_>) -> bool {
     field.condition.as_ref().is_some_and(|condition| {
         let selector = table.get(condition.selector.as_str());
@@ -228,7 +229,7 @@ fn check_scalar(shape: &Shape, value: &DeValue<'_>) -> Result<(), (String, Optio
         (Shape::Unsupported, _)
         | (Shape::Bool, DeValue::Boolean(_))
         | (Shape::Text, DeValue::String(_)) => Ok(()),
-        (Shape::Enum(names), DeValue::String(text)) => check_name(names, text),
+        (Shape::Enum(names), DeValue::String(text)) => check_enum_value(names, text),
         (Shape::Formatted(format), DeValue::String(text)) => format.check(text).map_err(|reason| {
             let (expected, actual) = (format.description(), quoted(text));
             (format!("must be {expected}, is {actual}: {reason}"), None)
@@ -265,7 +266,7 @@ fn check_scalar(shape: &Shape, value: &DeValue<'_>) -> Result<(), (String, Optio
     }
 }
 
-fn check_name(names: &[String], text: &str) -> Result<(), (String, Option<String>)> {
+fn check_enum_value(names: &[String], text: &str) -> Result<(), (String, Option<String>)> {
     if names.iter().any(|name| name == text) {
         return Ok(());
     }

@@ -7,8 +7,9 @@ use std::ops::Range;
 use super::problem::{DocumentErrors, Problem, SourceLocation};
 use crate::limits::MAX_SPEC_PROBLEMS;
 
-/// Converts the parser's errors. A recognised mistake replaces the errors on its line, or in the
-/// whole file.
+/// Converts the parser's errors. A recognised mistake replaces the errors that it causes: all of
+/// them for bare carriage returns or a Markdown fence, and those on its line for a decimal comma or
+/// a Windows path.
 pub(super) fn syntax_errors(
     source: &str,
     file_name: &str,
@@ -25,7 +26,10 @@ pub(super) fn syntax_errors(
         match detect_decimal_comma(source, line.clone())
             .or_else(|| detect_windows_path(source, line))
         {
-            Some(cause) => problems.extend(explained_lines.insert(location.line).then_some(cause)),
+            Some(cause) => {
+                let is_first_on_line = explained_lines.insert(location.line);
+                problems.extend(is_first_on_line.then_some(cause));
+            }
             None => problems.push(Problem {
                 path: String::new(),
                 reason: error.message().to_owned(),
@@ -89,30 +93,38 @@ fn detect_code_fence(source: &str) -> Option<Problem> {
 /// from there.
 fn values(source: &str, line: Range<usize>) -> impl Iterator<Item = (usize, &str)> {
     let text = &source[line.clone()];
-    let keys = text.split('#').next().unwrap_or_default();
-    keys.match_indices('=').map(move |(equals, _)| {
+    let before_comment = text.split('#').next().unwrap_or_default();
+    before_comment.match_indices('=').map(move |(equals, _)| {
         let value = text[equals + 1..].trim_start();
         (line.end - value.len(), value)
     })
 }
 
+/// Detects a value such as `0,001` or `-1,5`.
 fn detect_decimal_comma(source: &str, line: Range<usize>) -> Option<Problem> {
+    /// Longer runs of digits are not quoted back in a hint.
+    const MAX_DIGITS: usize = 20;
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
     values(source, line).find_map(|(start, value)| {
-        let sign = usize::from(value.starts_with('-'));
-        let (integer, rest) = value.split_at(sign + digits(&value[sign..]));
-        let rest = rest.strip_prefix(',').filter(|_| integer.len() > sign)?;
-        let fraction =
-            Some(&rest[..digits(rest)]).filter(|digits| (1..=20).contains(&digits.len()))?;
-        let note = match fraction.len() == 3 && !integer[sign..].starts_with('0') {
+        let sign_len = usize::from(value.starts_with('-'));
+        let (integer, rest) = value.split_at(sign_len + digits(&value[sign_len..]));
+        let rest = rest.strip_prefix(',')?;
+        let fraction = &rest[..digits(rest)];
+        if integer.len() == sign_len || !(1..=MAX_DIGITS).contains(&fraction.len()) {
+            return None;
+        }
+        let may_group_thousands = fraction.len() == 3 && !integer[sign_len..].starts_with('0');
+        let note = match may_group_thousands {
             true => format!("write {integer}{fraction}, or {integer}.{fraction} for a fraction"),
             false => format!("write {integer}.{fraction}"),
         };
         let span = start..start + integer.len() + 1 + fraction.len();
-        (integer.len() <= 20).then(|| problem(source, span, "a number can't contain a comma", note))
+        (integer.len() <= MAX_DIGITS)
+            .then(|| problem(source, span, "a number can't contain a comma", note))
     })
 }
 
+/// Detects a double-quoted value with an unescaped backslash, such as `"C:\data"`.
 fn detect_windows_path(source: &str, line: Range<usize>) -> Option<Problem> {
     values(source, line).find_map(|(start, value)| {
         let text = value.strip_prefix('"')?.split('"').next()?;

@@ -24,7 +24,8 @@ pub struct InputOrders {
 pub struct JobInputOrder {
     /// The committed digests.
     pub pins: Pins,
-    /// Inputs that still need pinning, if the job has them. One node pins them for all.
+    /// The kinds of input that still need pinning, if the job uses them. One node pins them on
+    /// behalf of all.
     pub unpinned: Vec<InputKind>,
     /// Whether this node pins the `unpinned` inputs.
     pub is_pinner: bool,

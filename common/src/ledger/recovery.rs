@@ -18,24 +18,29 @@ impl Ledger {
     pub(super) fn recovery_gaps(&self, steps_per_epoch: u64) -> Vec<Range<u64>> {
         let pruned_epochs = u64::from(self.forgotten_epochs);
         let mut gaps = Vec::new();
-        // Steps that a later generation repeated were recorded again.
+        // Walk the generations from newest to oldest. `retained_steps` is the earliest start seen
+        // so far: all steps after it were trained and recorded again, so they leave no gap.
+        // `furthest_step` is the most that the job is known to have reached.
         let mut retained_steps = self.reached;
-        let mut furthest = self.reached;
+        let mut furthest_step = self.reached;
         for generation in self.generations.iter().rev() {
             retained_steps = retained_steps.min(generation.start);
-            furthest = furthest.max(generation.reached.unwrap_or_default());
+            furthest_step = furthest_step.max(generation.reached.unwrap_or_default());
             let reason = generation.restored.as_deref().unwrap_or_default();
             if !reason.starts_with(RECOVERY_REASON) {
                 continue;
             }
-            // An epoch that ends exactly at the checkpoint is evaluated and recorded again.
+            // The gap runs from the last recorded epoch to the adopted checkpoint. It excludes an
+            // epoch that ends exactly at the checkpoint, which is evaluated and recorded again.
             let recorded = self.ends.iter().filter(|end| end.step < retained_steps);
             let first_missing = recorded.map(|end| u64::from(end.sums.epoch.0) + 1).max();
             let gap = first_missing.unwrap_or(pruned_epochs)
                 ..retained_steps.0.saturating_sub(1) / steps_per_epoch;
-            // `forgotten_epochs` stops before a gap, so later records expire without being counted.
+            // Only the latest `MAX_EVALUATIONS` records are retained. `forgotten_epochs` counts the
+            // dropped ones only up to the first gap, so those dropped after it are missing too.
             if !gap.is_empty() && gap.start <= pruned_epochs + 1 {
-                let expired = (furthest.0 / steps_per_epoch).saturating_sub(MAX_EVALUATIONS as u64);
+                let expired =
+                    (furthest_step.0 / steps_per_epoch).saturating_sub(MAX_EVALUATIONS as u64);
                 gaps.push(pruned_epochs..expired);
             }
             gaps.push(gap);
@@ -49,8 +54,8 @@ pub(super) fn describe_lost_epochs(lost: &[u64]) -> Option<String> {
     let epochs = match lost {
         [] => return None,
         [only] => format!("epoch {only}"),
-        [first_missing, .., last] => {
-            format!("{} epochs (from {first_missing} to {last})", lost.len())
+        [first, .., last] => {
+            format!("{} epochs (from {first} to {last})", lost.len())
         }
     };
     Some(format!(

@@ -82,7 +82,7 @@ fn check_one_trigger(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding>
     match is_set.iter().filter(|is_set| **is_set).count() {
         1 => None,
         0 => Some(
-            Finding::value(fault_path.clone(), "it is not said when this happens")
+            Finding::value(fault_path.clone(), "the fault has no start time")
                 .note("set one of at_s, at_step, at_epoch, at_start"),
         ),
         _ => Some(Finding::value(
@@ -100,7 +100,7 @@ fn check_no_trigger(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding> 
         ("at_start", fault.at_start),
     ];
     let (key, _) = is_set.into_iter().find(|(_, is_set)| *is_set)?;
-    let reason = "chance decides when this happens";
+    let reason = "a random fault can't have a start time";
     Some(Finding::key(fault_path.key(key), reason).note("a [[fault]] has a time of its own"))
 }
 
@@ -115,7 +115,7 @@ fn check_fault(fault: &FaultSpec, scenario: &Scenario, fault_path: &KeyPath) -> 
         let reason = "pause happens to workers and coordinators";
         findings.push(
             Finding::value(fault_path.key("target"), reason)
-                .note("set action = \"partition\" for a node of which nothing arrives"),
+                .note("set action = \"partition\" to make a node unreachable"),
         );
     }
     if fault.action == Action::ReplaceDisk {
@@ -124,8 +124,11 @@ fn check_fault(fault: &FaultSpec, scenario: &Scenario, fault_path: &KeyPath) -> 
     let is_slow = fault.action == Action::Slow;
     if is_slow && fault.delay_ms.is_none() && fault.bytes_per_s.is_none() {
         findings.push(
-            Finding::value(fault_path.clone(), "it is not said how slow the links are")
-                .note("set delay_ms, bytes_per_s or both"),
+            Finding::value(
+                fault_path.clone(),
+                "slow needs a delay or a bandwidth limit",
+            )
+            .note("set delay_ms, bytes_per_s or both"),
         );
     }
     findings

@@ -102,7 +102,7 @@ fn scheduled_faults_need_one_trigger_and_random_faults_none() {
     check(
         "at_s = 5\n",
         "",
-        &["10:1 fault[0]: it is not said when this happens"],
+        &["10:1 fault[0]: the fault has no start time"],
     );
     check(
         "at_s = 5\n",
@@ -114,7 +114,7 @@ fn scheduled_faults_need_one_trigger_and_random_faults_none() {
     check(
         "{ action = \"kill\" }",
         "{ action = \"kill\", at_s = 1 }",
-        &["25:30 random.faults[0].at_s: chance decides when this happens"],
+        &["25:30 random.faults[0].at_s: a random fault can't have a start time"],
     );
 }
 
@@ -124,7 +124,7 @@ fn keys_of_a_fault_must_fit_its_action_and_target() {
     check(
         "delay_ms = 50\n",
         "",
-        &["15:1 fault[1]: it is not said how slow the links are"],
+        &["15:1 fault[1]: slow needs a delay or a bandwidth limit"],
     );
     check(
         "rank = 1\n",

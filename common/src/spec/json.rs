@@ -46,7 +46,10 @@ impl JobSpec {
         if json.len() > MAX_MESSAGE_BYTES {
             return Err(SpecErrors::whole_file(
                 ORIGIN,
-                format!("{} bytes, of at most {MAX_MESSAGE_BYTES}", json.len()),
+                format!(
+                    "{} bytes exceed the limit of {MAX_MESSAGE_BYTES}",
+                    json.len()
+                ),
             ));
         }
         let parse_error =

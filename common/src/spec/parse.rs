@@ -25,7 +25,8 @@ impl Document for JobSpec {
         paths
     }
 
-    /// Lowers the default `elastic.max_workers` if it would make the spec invalid.
+    /// Lowers the default `elastic.max_workers` to the number of data shards, since each worker
+    /// needs one, but not below `elastic.min_workers`.
     fn derive_defaults(&mut self, has_key: impl Fn(&str, &str) -> bool) {
         if has_key("elastic", "max_workers") {
             return;

@@ -87,10 +87,12 @@ fn check_network_source(spec: &JobSpec) -> Option<Finding> {
         ),
         (Some(_), None) => None,
         (None, Some(_)) => {
-            let built_in_key = match () {
-                () if model.stem != Stem::default() => "model.stem",
-                () if model.dropout > 0.0 => "model.dropout",
-                () => return None,
+            let built_in_key = if model.stem != Stem::default() {
+                "model.stem"
+            } else if model.dropout > 0.0 {
+                "model.dropout"
+            } else {
+                return None;
             };
             Some(
                 Finding::value(path(built_in_key), "is for built-in networks")
@@ -123,7 +125,7 @@ fn check_freeze_epochs(spec: &JobSpec) -> Option<Finding> {
 }
 
 fn check_freeze_has_weights(spec: &JobSpec) -> Option<Finding> {
-    let is_random = spec.model.init.is_none() && spec.model.file.is_none();
+    let has_random_weights = spec.model.init.is_none() && spec.model.file.is_none();
     let (key, reason) = match (spec.model.freeze, spec.model.freeze_batch_norm) {
         (Freeze::None, false) => return None,
         (Freeze::None, true) => (
@@ -135,7 +137,7 @@ fn check_freeze_has_weights(spec: &JobSpec) -> Option<Finding> {
             "needs model.init: random weights would never be trained",
         ),
     };
-    is_random.then(|| {
+    has_random_weights.then(|| {
         let note =
             "set model.init = \"hf://timm/resnet18.a1_in1k\", for example, or remove the key";
         Finding::value(path(key), reason).note(note)
@@ -227,6 +229,7 @@ fn check_batch_size(spec: &JobSpec) -> Option<Finding> {
 
 fn check_keep_every(spec: &JobSpec) -> Option<Finding> {
     let (every, keep) = (spec.checkpoints.every_epochs, spec.checkpoints.keep_every?);
+    // The range check already reports an interval of 0.
     let is_aligned = every == 0 || keep.is_multiple_of(every);
     (!is_aligned).then(|| {
         let reason = format!(
@@ -269,6 +272,7 @@ fn check_env_variable(name: &str, value: &str) -> Option<Finding> {
             "the value of a variable must not hold NUL",
         ));
     }
+    // The limit includes the `=` and the closing NUL.
     let bytes = name.len() + value.len() + 2;
     (bytes > MAX_ENV_VARIABLE_BYTES).then(|| {
         let reason = format!("{bytes} bytes with its name; Linux takes at most {MAX_ENV_VARIABLE_BYTES} in one variable");

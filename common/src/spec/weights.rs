@@ -117,16 +117,16 @@ impl HubFile {
     }
 }
 
-/// Splits `name[@revision][/file]` before the file. Only the Hub's own revisions have slashes:
-/// `refs/pr/3`, `refs/convert/parquet`.
+/// Splits `name[@revision][/file]` into `name[@revision]` and the file. The file normally starts
+/// after the first slash. The exceptions are the Hub's own revisions, such as `refs/pr/3` and
+/// `refs/convert/parquet`, which contain two slashes themselves.
 fn split_path(text: &str) -> (&str, &str) {
     let revision = text.split_once('@').filter(|(name, _)| !name.contains('/'));
     let is_reference = revision.is_some_and(|(_, revision)| {
         revision.starts_with("refs/pr/") || revision.starts_with("refs/convert/")
     });
-    let end = text
-        .match_indices('/')
-        .nth(if is_reference { 2 } else { 0 });
+    let slashes_in_revision = if is_reference { 2 } else { 0 };
+    let end = text.match_indices('/').nth(slashes_in_revision);
     end.map_or((text, DEFAULT_FILE), |(slash, _)| {
         (&text[..slash], &text[slash + 1..])
     })

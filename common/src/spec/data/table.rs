@@ -223,6 +223,7 @@ impl TryFrom<DataTable> for DataSpec {
 
     fn try_from(table: DataTable) -> Result<Self, DataKeyError> {
         table.check_keys()?;
+        // `check_keys` has ensured that the required keys are set, so the default is never used.
         let required = Option::unwrap_or_default;
         let folders = |images, labels| SplitFolders { images, labels };
         let files = match table.format {

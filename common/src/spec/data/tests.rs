@@ -109,7 +109,9 @@ fn conflicting_image_keys_are_reported() {
     );
     check(
         &format!("{IMAGES}\nresize = 200"),
-        &["8:10 data.resize: images of 200 pixels have no middle of 224 (data.image_size)"],
+        &[
+            "8:10 data.resize: images of 200 pixels are too small for a centre crop of 224 (data.image_size)",
+        ],
     );
     let cifar = read(&format!("{CIFAR10}\naugment = {{ grayscale = 0.1 }}"));
     assert!(cifar.data.augment.needs_pipeline());

@@ -95,11 +95,12 @@ impl ModelSpec {
         self.max_boxes.unwrap_or(DEFAULT_MAX_BOXES) as usize
     }
 
-    /// The value of unlabelled pixels in mask files.
+    /// The value of unlabelled pixels in mask files. Defaults to white, unless white may be a
+    /// class: the foreground with two classes, or an ordinary index with more than 255.
     #[must_use]
     pub fn ignore_index(&self) -> Option<u16> {
-        let white_is_class = self.outputs() == 2 || self.outputs() > u32::from(WHITE);
-        self.ignore_index.or((!white_is_class).then_some(WHITE))
+        let may_white_be_class = self.outputs() == 2 || self.outputs() > u32::from(WHITE);
+        self.ignore_index.or((!may_white_be_class).then_some(WHITE))
     }
 }
 

@@ -23,15 +23,14 @@ pub(super) fn check(data: &DataSpec) -> Vec<Finding> {
 }
 
 fn check_test_split(images: &ImagesSpec) -> Option<Finding> {
-    images.test.as_ref().and(images.test_share).map(|_| {
+    (images.test.is_some() && images.test_share.is_some()).then(|| {
         let reason = "data.test names the test split already";
         Finding::value(path("data.test_share"), reason).note("leave one of them out")
     })
 }
 
 fn check_validation_split(images: &ImagesSpec) -> Option<Finding> {
-    let conflict = images.validation.as_ref().and(images.validation_share);
-    conflict.map(|_| {
+    (images.validation.is_some() && images.validation_share.is_some()).then(|| {
         let reason = "data.validation names the validation split already";
         Finding::value(path("data.validation_share"), reason).note("leave one of them out")
     })
@@ -58,8 +57,9 @@ fn check_held_out_share(images: &ImagesSpec) -> Option<Finding> {
 fn check_crop_size(images: &ImagesSpec) -> Option<Finding> {
     let (resize, size) = (images.resize(), images.image_size());
     (resize < size).then(|| {
-        let reason =
-            format!("images of {resize} pixels have no middle of {size} (data.image_size)");
+        let reason = format!(
+            "images of {resize} pixels are too small for a centre crop of {size} (data.image_size)"
+        );
         Finding::value(path("data.resize"), reason)
             .or_at(path("data.image_size"))
             .note(format!("set data.resize to {size} or more"))
