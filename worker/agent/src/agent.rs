@@ -55,7 +55,7 @@ enum Event {
     LoadMeasured(NodeLoad),
     /// Copying a checkpoint, or deleting a copy, finished or failed.
     CopyFinished(Report),
-    /// A slow query finished with this response.
+    /// The search for a job's newest checkpoint finished with this response.
     QueryFinished(Report),
     /// The content or activity of the input store changed.
     InputsChanged(InputReport),
@@ -89,7 +89,8 @@ struct Agent {
     node_health: NodeHealth,
     /// The slots last reported to the coordinator as unusable.
     withheld: Option<WithheldSlots>,
-    /// The first message of the next session.
+    /// The first message of every session. Kept up to date, so that a reconnect sends the current
+    /// state.
     hello: watch::Sender<v1::AgentHello>,
     /// Shared with the metrics endpoint.
     shared_status: SharedStatus,
@@ -206,8 +207,8 @@ impl Agent {
                 self.processes.remove(&exit_report.worker);
                 self.shared_status
                     .update(|status| status.record_exit(&exit_report));
-                // Stopping a worker removes its sender, so one that remains means that nobody
-                // asked.
+                // Stopping a worker removes its sender. If the sender is still there, the agent did
+                // not request this exit.
                 let was_unrequested = self.stop_senders.remove(&exit_report.worker).is_some();
                 if was_unrequested {
                     self.on_unrequested_exit(&exit_report);

@@ -31,7 +31,7 @@ use disks::DiskError;
 use fault::{Fault, InvalidFault, LinkFault};
 use processes::ProcessError;
 use relay::Relay;
-use responses::{FaultResponse, ResponseCache};
+use responses::{FaultResponse, NO_KEY, ResponseCache};
 
 /// Time for a response to be sent before a fault that silences the agent. Sending takes a few
 /// milliseconds.
@@ -102,7 +102,7 @@ impl Chaos {
         respond: impl FnOnce(FaultResponse),
     ) {
         let mut responses = self.responses.lock().await;
-        let key = fault.as_ref().map_or(0, |fault| fault.key);
+        let key = fault.as_ref().map_or(NO_KEY, |fault| fault.key);
         if let Some(cached) = responses.get(key) {
             return respond(cached.clone());
         }
@@ -114,7 +114,7 @@ impl Chaos {
         self.inject(fault, processes, cache_and_respond).await;
     }
 
-    /// Responds before injecting if the fault would prevent a response.
+    /// Injects the fault and then responds. If the fault would prevent a response, responds first.
     async fn inject(
         &self,
         fault: Option<v1::NodeFault>,
@@ -240,6 +240,7 @@ impl Chaos {
     /// Drops the guard `fault` after `duration`, or when all faults are cleared.
     fn hold_for(&self, fault: impl Send + 'static, duration: Duration) -> Result<(), ChaosError> {
         let mut active_faults = locked(&self.active_faults);
+        // Remove the faults that have expired, so that they don't count toward the limit.
         while active_faults.try_join_next().is_some() {}
         if active_faults.len() >= MAX_ACTIVE_FAULTS {
             return Err(ChaosError::TooMany);

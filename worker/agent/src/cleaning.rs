@@ -56,16 +56,16 @@ fn execute(context: &WorkerContext, directive: &v1::Clean) -> anyhow::Result<v1:
             )?);
             return Ok(reply);
         }
-        let is_next = |job: &JobId| job.as_str() > options.list_after.as_str();
-        let folders = idle_folders(context, &options, is_next)?.into_iter();
+        let is_after_cursor = |job: &JobId| job.as_str() > options.list_after.as_str();
+        let folders = idle_folders(context, &options, is_after_cursor)?.into_iter();
         let ids: BTreeSet<String> = folders.map(|folder| folder.job.to_string()).collect();
         reply.idle_job_ids = ids.into_iter().take(MAX_LISTED_JOBS).collect();
         return Ok(reply);
     }
     let mut forgotten = Vec::new();
     if directive.jobs.iter().any(|job| job.known.is_none()) {
-        let is_named = |id: &JobId| directive.jobs.iter().any(|job| job.job_id == id.as_str());
-        forgotten = idle_folders(context, &options, is_named)?;
+        let is_requested = |id: &JobId| directive.jobs.iter().any(|job| job.job_id == id.as_str());
+        forgotten = idle_folders(context, &options, is_requested)?;
     }
     let start = Instant::now();
     for job in &directive.jobs {
@@ -95,8 +95,8 @@ fn execute(context: &WorkerContext, directive: &v1::Clean) -> anyhow::Result<v1:
     Ok(reply)
 }
 
-/// Frees the inputs that no known job uses. A complete input may belong to a forgotten job, or to
-/// one that is being submitted.
+/// Frees the inputs that no known job uses and that have been idle for `min_idle`. Complete inputs
+/// are freed only with `--forgotten`, since they may belong to a forgotten job.
 fn free_uploads(
     context: &WorkerContext,
     known: &[Vec<u8>],
@@ -109,7 +109,8 @@ fn free_uploads(
     ids.retain(|id| !known.contains(&id.0.to_vec()));
     for id in ids {
         let is_complete = store.is_complete(&id);
-        // `None` if the input may be in use. A complete upload is reserved for `LEASE`.
+        // `None` if the input may be in use. That includes a complete upload used within the last
+        // `LEASE`, whose job may be about to be submitted.
         let idle = store
             .idle_time(&id)
             .filter(|idle| !is_complete || *idle >= LEASE);
@@ -197,8 +198,10 @@ fn cleanup_plans(
         .map(|bytes| Digest::try_from(bytes.as_slice()));
     let (work_dir, log_dir) = context.folders.roots();
     let token = OwnerToken(known.owner_token);
-    // A non-admin's spec may name any folder. If writing there was denied, the job has no files in
-    // it.
+    // A non-admin's spec may name folders that the job was not allowed to write to, and those must
+    // not be cleaned. A root is cleaned if any of these holds, in order: the job may have unmarked
+    // files from an older build, the coordinators recorded checkpoints there, non-admins may write
+    // there, or the job's claim to a folder there can't be ruled out.
     let path_checker = context.confinement.paths();
     let may_hold_files = |root: &PathBuf| {
         let claim = FolderClaim {
@@ -207,9 +210,9 @@ fn cleanup_plans(
             token,
             adoption: Adoption::Never,
         };
-        let is_below = |folder: &String| Path::new(folder).starts_with(root);
+        let is_below_root = |folder: &String| Path::new(folder).starts_with(root);
         known.adopts_logs
-            || known.checkpoint_folders.iter().any(is_below)
+            || known.checkpoint_folders.iter().any(is_below_root)
             || path_checker.may_write(root, &[])
             || !matches!(claim.find(), Ok(None))
     };

@@ -59,6 +59,7 @@ impl ClusterFile {
         })?;
         if let Some(record) = record {
             endpoints.raise_epoch(record.epoch);
+            // Ignore the saved members if the agent has since been pointed at other coordinators.
             if record.configured == endpoints.addresses() {
                 endpoints.set_members(record.members);
             }

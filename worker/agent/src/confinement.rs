@@ -79,7 +79,8 @@ impl Confinement {
         Ok(confinement)
     }
 
-    /// Returns a checker with the folders' symlinks resolved as of now. Blocks, as do all checks.
+    /// Returns a checker with the folders' symlinks resolved as of now. Like all checks here, this
+    /// blocks on the file system.
     pub(crate) fn paths(&self) -> PathChecker {
         PathChecker::new(self)
     }
@@ -103,6 +104,8 @@ impl Confinement {
             ("checkpoints.folder", Some(&spec.checkpoints.folder)),
             ("logging.tensorboard", spec.logging.tensorboard.as_ref()),
         ];
+        // Below each root, the job writes to the folder named after it or, if another job with the
+        // same id has taken that, to a fallback folder.
         let default_folder = Path::new(job.as_str());
         let job_folders = [
             default_folder.to_owned(),
@@ -145,8 +148,9 @@ impl Confinement {
         }
     }
 
-    /// Checks the files of `list` that are read in place; relative paths start at `base`. This is
-    /// needed because a spec can name any list by digest, including one created by another node.
+    /// Checks the files of `list` that are read in place, from this node's own folders rather than
+    /// its input store. Relative paths start at `base`. Checking the spec is not enough, because it
+    /// can name any list by digest, including one created by another node.
     pub(crate) fn check_list(
         &self,
         list: &FileList,
@@ -156,6 +160,7 @@ impl Confinement {
         let path_checker = self.paths();
         for (_, entry) in list.entries() {
             if let EntryKind::InPlace(_) = entry.kind {
+                // Signal activity, so that a long check is not mistaken for a stall.
                 progress.advance(0)?;
                 path_checker.check_read(&list.origin().location(entry.name, base))?;
             }

@@ -29,9 +29,11 @@ use crate::worker_process::WorkerContext;
 pub(crate) use serving::CheckpointServer;
 pub(crate) use verification::verify;
 
-/// Serializes operations on copies, since concurrent copies of one checkpoint would conflict. Holds
-/// the folder of the last copy made here, so that a new leader's repeated request does not mistake
-/// that copy for one on a shared file system.
+/// Serializes operations on copies, since concurrent copies of one checkpoint would conflict.
+///
+/// The value is the folder of the last copy made here. A checkpoint that is already present is
+/// normally reported as being on a shared file system. That would be wrong if this agent has just
+/// copied it and a new leader repeats the request.
 static COPY_LOCK: Mutex<Option<PathBuf>> = Mutex::const_new(None);
 
 /// Identifies a committed checkpoint and its folder on this node, which may not exist.
@@ -45,7 +47,8 @@ struct CheckpointLocation {
 }
 
 impl CheckpointLocation {
-    /// None if `locate` finds no root for the job.
+    /// `locate` finds or claims the job's checkpoint root on this node. Returns `None` if it finds
+    /// none.
     fn parse(
         context: &WorkerContext,
         checkpoint: &v1::KeptCheckpoint,
@@ -139,7 +142,7 @@ pub(crate) async fn ensure_copy(context: &WorkerContext, order: v1::KeepCopy) ->
 /// Deletes a copy that is no longer retained. Returns the report for the coordinator.
 pub(crate) fn drop_copy(context: &WorkerContext, checkpoint: v1::KeptCheckpoint) -> Report {
     let (job_id, step) = (&checkpoint.job_id, checkpoint.step);
-    let deleted = || {
+    let try_delete = || {
         let _guard = COPY_LOCK.blocking_lock();
         let Some(location) = CheckpointLocation::parse(context, &checkpoint, |claim| claim.find())?
         else {
@@ -147,7 +150,7 @@ pub(crate) fn drop_copy(context: &WorkerContext, checkpoint: v1::KeptCheckpoint)
         };
         let deleted = match location.local_manifest() {
             Some(manifest) => delete(&location.root, &manifest),
-            // The worker that should have written the manifest was gone.
+            // There is no manifest if the worker that should have written it was lost.
             None => delete_slices(
                 &location.root,
                 (&location.job, location.step),
@@ -158,7 +161,7 @@ pub(crate) fn drop_copy(context: &WorkerContext, checkpoint: v1::KeptCheckpoint)
             .map(drop)
             .with_context(|| format!("cannot delete {}", location.folder().display()))
     };
-    if let Err(error) = deleted() {
+    if let Err(error) = try_delete() {
         tracing::warn!(job_id, step, %error, "cannot delete a checkpoint copy");
     }
     copy_report(checkpoint, Outcome::Deleted(true), false)

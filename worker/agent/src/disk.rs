@@ -13,7 +13,7 @@ use crate::worker_process::WorkerContext;
 
 /// A disk with less free space counts as full: specs and logs must still fit.
 const RESERVE_BYTES: u64 = 64_000_000;
-/// On a small disk the reserve is this fraction of it.
+/// On a small disk, the reserve is capped at the disk's size divided by this.
 const RESERVE_DIVISOR: u64 = 50;
 /// If a check takes longer, the previous status is kept.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);

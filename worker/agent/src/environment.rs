@@ -14,8 +14,8 @@ pub(crate) fn shared(plane: &DataPlane, on_gpu: bool) -> Environment {
         // Required for deterministic results; see "Results reproducibility" in the cuBLAS
         // documentation.
         environment.insert("CUBLAS_WORKSPACE_CONFIG".to_owned(), ":4096:8".to_owned());
-        // NCCL has no authentication, so restrict it to the ring's interface unless the operator
-        // has configured one.
+        // NCCL has no authentication, so restrict it to the interface on which workers listen,
+        // unless the operator has configured one. The leading `=` makes NCCL match the exact name.
         let interface = name_of(plane.listen).or_else(|| name_of(plane.advertised));
         if let Some(interface) = interface.filter(|_| nccl::setting(nccl::INTERFACE).is_none()) {
             environment.insert(nccl::INTERFACE.to_owned(), format!("={interface}"));

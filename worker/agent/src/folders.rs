@@ -1,6 +1,8 @@
 //! The folders of jobs on this node. No other module builds a path from a job id.
 //!
-//! If several jobs have the same id, [`FolderClaim`] decides which folder belongs to which.
+//! A *root* is a folder with one subfolder per job id. Since ids can repeat, a job *claims* its
+//! subfolder with an owner file ([`FolderClaim`]), and gets a fallback root if the subfolder is
+//! taken. *Adoption* decides whether it may take over a subfolder that has no owner file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -88,6 +90,7 @@ impl Folders {
         let checkpoints = &mut spec.checkpoints.folder;
         let default_root = std::mem::take(checkpoints);
         let mut claim = checkpoints_claim(&default_root, job, owner);
+        // `convoy run` created this folder for the job, so the files already in it are the job's.
         if self.is_prepared && default_root == self.work_dir {
             claim.adoption = Adoption::Always;
         }

@@ -54,8 +54,8 @@ struct State {
 pub(crate) struct SpareGpu {
     index: usize,
     uuid: String,
-    /// A worker with several GPUs exited on this one, so it is tested even if another of them
-    /// works.
+    /// A worker that used this GPU among several exited unexpectedly. Any of them may be the cause,
+    /// so each gets a trial even after another has passed.
     pub(crate) is_multi_gpu_suspect: bool,
 }
 
@@ -87,7 +87,7 @@ impl Gpus {
                 slots <= count,
                 "{slots} slots need as many GPUs, and there are {count}: leave slots out to use all, or give `convoy run` fewer --workers or training.gpus_per_worker"
             );
-            // Drop unusable GPUs first.
+            // Sort unusable GPUs last, so that they are the first to be dropped.
             gpus.sort_by_key(|gpu| gpu.uuid.is_err());
             gpus.truncate(slots);
         }
@@ -133,8 +133,11 @@ impl Gpus {
         !locked(&self.state).used.is_empty()
     }
 
-    /// The spare GPUs in the order in which to run trials until one succeeds. Suspects come first;
-    /// if there are none, GPUs that failed before come first.
+    /// The spare GPUs in the order in which to run trials until one succeeds.
+    ///
+    /// If there are suspects, they come first, oldest first, and GPUs that failed an earlier trial
+    /// come last. Otherwise the GPUs that failed come first, to find out whether they have
+    /// recovered.
     pub(crate) fn trial_order(&self) -> Vec<SpareGpu> {
         let state = locked(&self.state);
         let spare = self.all.iter().enumerate().filter_map(|(index, gpu)| {
@@ -198,6 +201,7 @@ impl Gpus {
         if count > 1 && free.iter().any(|(_, uuid)| uuid.starts_with(MIG_PREFIX)) {
             return Err(GpuLeaseError::MigSlices);
         }
+        // The slot's own GPU first, then the others in order.
         free.sort_by_key(|(index, _)| (*index != preferred, *index));
         let Some(leased) = free.get(..count as usize) else {
             return Err(GpuLeaseError::TooFew {

@@ -55,7 +55,8 @@ pub(crate) struct Inputs {
     orders: watch::Sender<Orders>,
     /// The jobs whose inputs are being staged.
     jobs: Mutex<BTreeMap<JobId, Weak<StagingTask>>>,
-    /// Uploads that no job has pinned yet, each with when it was last touched.
+    /// Claims that keep uploads from being evicted until a job pins them, each with when it was
+    /// last renewed. They expire after [`LEASE`].
     leases: Mutex<BTreeMap<Digest, (Arc<Claim>, Instant)>>,
     /// Networks that came from the coordinators, by SHA-256.
     networks: Mutex<BTreeMap<String, Digest>>,
@@ -92,12 +93,12 @@ impl Drop for StagingTask {
 
 /// A guard for an RPC that receives an upload. If the upload is incomplete on drop, its lease is
 /// released: the sender is either gone or will reserve again.
-struct Transfer<'a> {
+struct UploadGuard<'a> {
     inputs: &'a Inputs,
     id: Digest,
 }
 
-impl Drop for Transfer<'_> {
+impl Drop for UploadGuard<'_> {
     fn drop(&mut self) {
         self.inputs.store().touch(&self.id);
         if !self.inputs.store().is_complete(&self.id) {
@@ -166,7 +167,8 @@ impl Inputs {
         }
     }
 
-    /// Lists the stored inputs last, so that an input that has just finished staging is not missed.
+    /// Builds the report for the leader. Reads the staging tasks before the store, so that an input
+    /// that finishes in between appears in at least one of them.
     async fn report(&self) -> InputReport {
         let staging = self.staging();
         let failed = locked(&self.active_repair)

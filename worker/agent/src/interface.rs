@@ -28,8 +28,8 @@ pub(crate) fn address_of(interface: &str) -> Result<IpAddr, InterfaceError> {
     })
 }
 
-/// The name of the interface with this address. `None` for the wildcard address, or one that
-/// belongs to a gateway.
+/// The name of the interface with this address. `None` for the wildcard address, and for an address
+/// of another host, such as a NAT gateway.
 pub(crate) fn name_of(address: IpAddr) -> Option<String> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let local = interfaces.into_iter().find(|entry| entry.ip() == address);
@@ -68,6 +68,7 @@ pub(crate) fn check_listen(address: IpAddr) -> Result<(), ListenError> {
     }
 }
 
+/// See [`address_of`].
 fn choose(interface: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
     let addresses = interfaces
         .iter()

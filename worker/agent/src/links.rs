@@ -13,7 +13,8 @@ use tokio::time::timeout;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-/// A measurement ends after 64 MiB or half a second, so that jobs hardly notice it.
+/// A measurement transfers `PARTS` parts of this size (64 MiB in total) or stops after
+/// `MAX_DURATION`, so that jobs hardly notice it.
 const PART_BYTES: usize = 256 << 10;
 const PARTS: usize = 256;
 const MAX_DURATION: Duration = Duration::from_millis(500);
@@ -80,6 +81,7 @@ impl Probes for LinkMeter {
             }
             Ok::<(), Status>(())
         };
+        // A timeout is not an error: the rate is computed from the bytes received so far.
         timeout(MAX_DURATION, receive).await.unwrap_or(Ok(()))?;
         Ok(Response::new(v1::MeasureReply {
             bytes_per_second: bytes as f64 / start.elapsed().as_secs_f64(),

@@ -22,7 +22,7 @@ const TAIL_BYTES: u64 = (MAX_LAST_LINES * MAX_LAST_LINE_BYTES) as u64;
 const MAX_BYTES: u64 = 256 << 20;
 const RETAINED_BYTES: u64 = 128 << 20;
 
-/// Too short for a worker to fill the disk between two checks.
+/// How often the size is checked: often enough that a worker can't fill the disk in between.
 const TRIM_PERIOD: Duration = Duration::from_secs(10);
 
 /// Holes are punched in multiples of this size, which suits every file system's block size.
@@ -100,9 +100,9 @@ fn free_oldest(file: &File, max_bytes: u64, retained_bytes: u64) -> io::Result<(
     if metadata.blocks() * 512 <= max_bytes {
         return Ok(());
     }
-    let end = metadata.len().saturating_sub(retained_bytes) / BLOCK_BYTES * BLOCK_BYTES;
+    let hole_bytes = metadata.len().saturating_sub(retained_bytes) / BLOCK_BYTES * BLOCK_BYTES;
     let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-    Ok(fallocate(file, flags, 0, end)?)
+    Ok(fallocate(file, flags, 0, hole_bytes)?)
 }
 
 /// The possible paths of the log of `worker`. The first that exists is the right one.

@@ -111,12 +111,12 @@ fn shutdown_signals(
     parent: Option<u32>,
 ) -> anyhow::Result<mpsc::UnboundedReceiver<ShutdownSignal>> {
     let (sender, signals) = mpsc::unbounded_channel();
-    let mut repeats = SignalDebouncer::default();
+    let mut debouncer = SignalDebouncer::default();
     let on_signal = move |request: ShutdownRequest| {
         let signal = request.signal;
         if !request.applies_to_child_of(parent) {
             tracing::info!(%signal, "leaving the signal to the parent process");
-        } else if parent.is_some() || repeats.is_new(&request) {
+        } else if parent.is_some() || debouncer.is_new(&request) {
             // The receiver is gone if the agent has already shut down.
             let _ = sender.send(signal);
         }

@@ -104,7 +104,8 @@ impl NodeHealth {
         }
     }
 
-    /// The slots that are not offered; none if all are.
+    /// The slots that are not offered, or `None` if all are. A problem with the address, the disk
+    /// or the last trial withholds every slot. Otherwise each unusable GPU withholds one.
     pub(crate) fn withheld(&self) -> Option<WithheldSlots> {
         if self.trials == TrialState::Disabled {
             return None;

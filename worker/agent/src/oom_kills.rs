@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use convoy_process::cgroup_files;
 
+/// The files with the counter in cgroup v1 and v2.
 const COUNTER_FILES: [&str; 2] = ["memory.oom_control", "memory.events"];
 /// The counter is polled so that an earlier kill of another process is not mistaken for a recent
 /// one.
@@ -23,7 +24,7 @@ const MAX_EXIT_DELAY: Duration = Duration::from_secs(10);
 
 /// Watches the count of OOM kills while one worker runs.
 pub(crate) struct OomKills {
-    /// Has a line `oom_kill N`.
+    /// The counter file, which has a line `oom_kill N`.
     file: PathBuf,
     count: Option<u64>,
     increased_at: Option<Instant>,
@@ -64,7 +65,8 @@ impl OomKills {
         let Some(count) = read_count(&self.file) else {
             return;
         };
-        if self.count.replace(count).is_some_and(|old| count > old) {
+        let previous = self.count.replace(count);
+        if previous.is_some_and(|previous| count > previous) {
             self.increased_at = Some(now);
         }
     }

@@ -171,30 +171,33 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// Describes the failure in one sentence, with a hint if possible.
+/// Describes the failure in one sentence. Uses the first of these that the output contains: a
+/// missing library, a missing symbol, the worker's own error message, or the last non-empty line.
 fn explain(program: &Path, exit: &ExitDescription, last_lines: &[String]) -> String {
-    let after = |text: &str| {
+    let text_after = |text: &str| {
         let mut lines = last_lines.iter();
         lines.find_map(|line| Some(line.split_once(text)?.1))
     };
-    if let Some(detail) = after(MISSING_LIBRARY_PREFIX) {
+    if let Some(detail) = text_after(MISSING_LIBRARY_PREFIX) {
         let library = detail.split(':').next().unwrap_or(detail);
         return missing_library(library, program);
     }
-    if let Some(detail) = after(UNDEFINED_SYMBOL_PREFIX).or_else(|| after(SYMBOL_LOOKUP_PREFIX)) {
+    if let Some(detail) =
+        text_after(UNDEFINED_SYMBOL_PREFIX).or_else(|| text_after(SYMBOL_LOOKUP_PREFIX))
+    {
         return version_mismatch(detail, program);
     }
     let worker_error = last_lines
         .iter()
         .find_map(|line| line.strip_prefix(ERROR_PREFIX));
-    let last = || {
+    let last_non_empty_line = || {
         last_lines
             .iter()
             .rev()
             .find(|line| !line.trim().is_empty())
             .map(String::as_str)
     };
-    match worker_error.or_else(last) {
+    match worker_error.or_else(last_non_empty_line) {
         Some(text) => text.to_owned(),
         None => format!(
             "{} {CHECK_FLAG} ended with {exit} and printed nothing",

@@ -8,7 +8,8 @@ use convoy_client::{AccountsClient, Caller, Endpoints};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-/// Shorter than the shortest lifetime of a certificate.
+/// How often to check whether renewal is due. Must be well below the shortest allowed certificate
+/// lifetime.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
 
 /// The wait after a failure doubles up to this.

@@ -91,6 +91,8 @@ fn hello(
     advertised: IpAddr,
 ) -> v1::AgentHello {
     let mut labels = config.labels.clone();
+    // Add the GPU model as a label, unless the configuration sets it or the labels are at their
+    // limit.
     if let Some(model) = gpu.filter(|_| labels.len() < MAX_LABELS) {
         labels
             .entry(GPU_LABEL.to_owned())
@@ -177,8 +179,8 @@ fn worker_context(
     })
 }
 
-/// The addresses that this host must keep: `listen`, and `advertised` unless it belongs to a
-/// gateway.
+/// The addresses without which workers on this host are unreachable: `listen`, and `advertised`
+/// unless it belongs to another host, such as a NAT gateway.
 fn local_addresses(listen: IpAddr, advertised: IpAddr) -> Vec<IpAddr> {
     let is_second_local = advertised != listen && name_of(advertised).is_some();
     let advertised = is_second_local.then_some(advertised);

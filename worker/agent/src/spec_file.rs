@@ -25,12 +25,13 @@ pub(crate) fn write(file: &Path, json: &str) -> Result<(), FileError> {
 pub(crate) fn protect_all(work_dir: &Path) {
     for folder in folders_in(work_dir) {
         let name = folder.file_name().and_then(|name| name.to_str());
+        // A fallback root holds the folders of jobs whose default folder was taken.
         let jobs = match name.and_then(parse_fallback_root_name) {
             Some(_) => folders_in(&folder),
             None => vec![folder],
         };
         for job in jobs {
-            // The work folder may also hold data.
+            // Skip other folders, since the work folder may also hold users' data.
             if has_job_name(&job) {
                 protect(&job.join(SPEC_FILE));
             }

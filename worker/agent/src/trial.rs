@@ -26,6 +26,7 @@ pub(crate) async fn run_trial(context: &WorkerContext) -> Result<(), String> {
     }
     let (mut failed, mut usable) = (Vec::new(), None);
     for gpu in gpus.trial_order() {
+        // One working GPU is enough, except that every GPU of a failed multi-GPU worker is tested.
         if usable.is_some() && !gpu.is_multi_gpu_suspect {
             continue;
         }
@@ -36,7 +37,8 @@ pub(crate) async fn run_trial(context: &WorkerContext) -> Result<(), String> {
         }
     }
     match failed.first() {
-        // No GPU works, so the cause is probably node-wide.
+        // No GPU passed and none is running a worker, so the cause is probably node-wide. Fail the
+        // trial instead of excluding the GPUs one by one.
         Some((_, reason)) if usable.is_none() && !gpus.any_in_use() => Err(reason.clone()),
         Some(_) | None => {
             gpus.record_trials(usable.as_ref(), failed);

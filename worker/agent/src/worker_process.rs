@@ -135,7 +135,7 @@ struct RunningWorker {
     exited: oneshot::Receiver<ExitDescription>,
     /// Released when the process has exited.
     gpu: Option<GpuLease>,
-    /// Not evicted while the process runs.
+    /// Keeps the job's inputs from being evicted while the process runs.
     _inputs: Arc<StagedInputs>,
 }
 
@@ -182,6 +182,7 @@ pub(crate) async fn run_worker(
     };
     // The channel closes without a value only if the thread that waits for the child died.
     let exit = exit.unwrap_or_else(|_| running.child.wait());
+    // Release the GPUs, and have them tested if the worker failed.
     if let Some(gpu) = running.gpu.filter(|_| !exit.success) {
         gpu.mark_suspect();
     }
@@ -323,11 +324,8 @@ fn arguments(context: &WorkerContext, assignment: &Assignment, spec_file: &Path)
     }
     arguments.extend(context.data_plane.arguments());
     // The cluster key would give a non-admin's job admin rights.
-    if let Some(key) = context
-        .data_plane
-        .cluster_key
-        .as_ref()
-        .filter(|_| !assignment.is_confined)
+    if !assignment.is_confined
+        && let Some(key) = &context.data_plane.cluster_key
     {
         arguments.extend(["--cluster-key".into(), key.into()]);
     }

@@ -11,13 +11,13 @@ impl Agent {
         match directive {
             Directive::Welcome(v1::Welcome {
                 term,
-                lets_go,
+                lets_go: supports_release,
                 orders_inputs,
                 ..
             }) => {
                 self.persist_cluster().await;
                 tracing::debug!(term, "welcome");
-                self.drain.on_welcome(lets_go);
+                self.drain.on_welcome(supports_release);
                 self.on_inputs_welcome(orders_inputs).await
             }
             Directive::Inputs(orders) => self.handle_input_orders(orders),

@@ -87,10 +87,10 @@ impl Agent {
     /// slots have changed.
     pub(super) async fn update_withheld_slots(&mut self) {
         let mut addresses = self.context.data_plane.local_addresses.iter();
-        let address = addresses.try_for_each(|address| check_listen(*address));
-        let gpus = self.context.gpus.unusable();
+        let listen_result = addresses.try_for_each(|address| check_listen(*address));
+        let gpu_errors = self.context.gpus.unusable();
         self.node_health
-            .record_checks(address.map_err(|error| error.to_string()), gpus);
+            .record_checks(listen_result.map_err(|error| error.to_string()), gpu_errors);
         if self.node_health.is_trial_due(Instant::now()) {
             self.start_trial();
         }

@@ -34,9 +34,9 @@ impl InputState {
 }
 
 impl Agent {
-    pub(super) async fn on_inputs_welcome(&mut self, orders_inputs: bool) {
-        self.input_state.leader_accepts_reports = orders_inputs;
-        self.input_state.inputs.on_welcome(orders_inputs);
+    pub(super) async fn on_inputs_welcome(&mut self, leader_supports_inputs: bool) {
+        self.input_state.leader_accepts_reports = leader_supports_inputs;
+        self.input_state.inputs.on_welcome(leader_supports_inputs);
         self.report_inputs().await
     }
 

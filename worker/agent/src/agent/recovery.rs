@@ -15,6 +15,8 @@ pub(super) fn load_cluster_file(
     hello: &mut v1::AgentHello,
 ) -> anyhow::Result<Option<ClusterFile>> {
     let load = || ClusterFile::load(&context.work_dir, &hello.node_id, &context.endpoints);
+    // `is_prepared` is set under `convoy run`, which creates a new cluster each time and so has no
+    // file to load.
     let file = (!context.folders.is_prepared).then(load).transpose()?;
     hello.epoch = Some(context.endpoints.epoch().0);
     Ok(file)

@@ -18,8 +18,8 @@ use crate::wire;
 use crate::worker_process::WorkerContext;
 use crate::{cleaning, copies};
 
-/// A coordinator that stops reading must not block signal handling. A new session resends
-/// everything.
+/// Timeout for queueing a report, so that a coordinator that stops reading can't block signal
+/// handling. Dropping a report is safe, because a new session resends everything.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Agent {

@@ -55,11 +55,12 @@ impl Agent {
         self.report_leaving().await;
     }
 
-    /// Resolves when the drain deadline passes; never if no drain is in progress.
+    /// Resolves when the drain deadline passes. Never resolves if no drain is in progress, or if
+    /// the shutdown has already started.
     pub(super) async fn drain_timeout(&self) -> ShutdownCause {
-        match self.drain.deadline().filter(|_| self.shutdown.is_none()) {
-            None => std::future::pending().await,
-            Some(deadline) => sleep_until(deadline).await,
+        match self.drain.deadline() {
+            Some(deadline) if self.shutdown.is_none() => sleep_until(deadline).await,
+            Some(_) | None => std::future::pending().await,
         }
         let reason = self.drain.reason().unwrap_or_default();
         ShutdownCause::orderly(format!(

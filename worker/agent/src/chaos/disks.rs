@@ -152,7 +152,7 @@ fn allocate_space(file: &File, leave_bytes: u64) -> rustix::io::Result<(u64, u64
     }
 }
 
-/// The free space available to this process, which includes the reserved blocks for root.
+/// The free space available to this process. For root, that includes the reserved blocks.
 fn free_bytes(file: impl AsFd) -> rustix::io::Result<u64> {
     let disk = fstatvfs(file)?;
     let blocks = if rustix::process::geteuid().is_root() {

@@ -102,6 +102,7 @@ impl Fault {
             WireFault::DamageCheckpoint(v1::DamageCheckpoint { job_id, step }) => {
                 Self::DamageCheckpoint {
                     job: parse_job_id(&job_id)?,
+                    // On the wire, 0 selects the newest checkpoint.
                     step: (step > 0).then_some(StepIndex(step)),
                 }
             }

@@ -59,10 +59,14 @@ impl Condition {
 
     /// When data received at `arrived_at` may be forwarded, or `None` if it may be forwarded now.
     fn blocked_until(self, arrived_at: Instant, now: Instant) -> Option<Instant> {
-        let slow = self
+        // The delay ends early if the slowdown expires.
+        let delayed_until = self
             .slow
             .map(|(slow, until)| until.min(arrived_at + slow.delay));
-        self.cut_until.max(slow).filter(|until| now < *until)
+        // Wait for both the cut and the delay. `None` is less than any time.
+        self.cut_until
+            .max(delayed_until)
+            .filter(|until| now < *until)
     }
 
     /// Under a rate limit, the maximum size of a write in bytes and the pause after it.

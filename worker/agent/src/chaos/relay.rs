@@ -33,7 +33,8 @@ const MAX_QUEUED_CHUNKS: usize = 64;
 /// Timeout for the request line, which clients send as soon as they connect.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Per worker: enough for two rings plus further connection attempts.
+/// Limit per worker: enough for its current and next all-reduce ring, plus further connection
+/// attempts.
 const MAX_INBOUND_CONNECTIONS: usize = 64;
 
 /// Delay after a failed `accept`, for example when file descriptors run out.
@@ -162,11 +163,10 @@ impl Relay {
 
     /// If `address` is a forwarded port of this node, returns the address of the worker behind it.
     fn local_worker(&self, address: SocketAddr) -> Option<SocketAddr> {
-        let is_local = address.ip() == self.advertised;
-        locked(&self.forwarded_ports)
-            .get(&address.port())
-            .filter(|_| is_local)
-            .copied()
+        if address.ip() != self.advertised {
+            return None;
+        }
+        locked(&self.forwarded_ports).get(&address.port()).copied()
     }
 
     /// Proxies between `client` and `target` until one closes and all its data has been delivered.

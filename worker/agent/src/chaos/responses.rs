@@ -3,8 +3,10 @@
 
 use std::collections::VecDeque;
 
-/// Older requests are not retried.
+/// The leader retries only recent requests, so a short history is enough.
 const MAX_CACHED: usize = 64;
+/// Marks a request without an idempotency key. Its response is never cached.
+pub(super) const NO_KEY: u64 = 0;
 
 /// A description of the injected fault, or an error message.
 pub(super) type FaultResponse = Result<String, String>;
@@ -14,7 +16,6 @@ pub(super) type FaultResponse = Result<String, String>;
 pub(super) struct ResponseCache(VecDeque<(u64, FaultResponse)>);
 
 impl ResponseCache {
-    /// Key 0 means "no key" and is never cached.
     pub(super) fn get(&self, key: u64) -> Option<&FaultResponse> {
         let mut responses = self.0.iter();
         let (_, response) = responses.find(|(candidate, _)| *candidate == key)?;
@@ -22,7 +23,7 @@ impl ResponseCache {
     }
 
     pub(super) fn insert(&mut self, key: u64, response: &FaultResponse) {
-        if key == 0 {
+        if key == NO_KEY {
             return;
         }
         self.0.push_back((key, response.clone()));

@@ -32,11 +32,11 @@ pub(super) fn is_within(address: &str, prefix: &str) -> bool {
 fn may_contain_traversal(path: &str) -> bool {
     const ENCODED: [&str; 4] = ["%2e", "%2f", "%5c", "%25"];
     let lower = path.to_ascii_lowercase();
-    let is_dots = |part: &str| {
+    let may_be_dot_dot = |part: &str| {
         let mut pieces = part.split(['{', '}', ',', ';', '#', ' ']);
         pieces.any(|piece| piece == "..") || part.starts_with(".{")
     };
     path.contains(|letter: char| letter == '\\' || letter.is_control())
         || ENCODED.iter().any(|encoded| lower.contains(encoded))
-        || path.split('/').any(is_dots)
+        || path.split('/').any(may_be_dot_dot)
 }

@@ -48,28 +48,33 @@ impl PathChecker {
         }
     }
 
-    /// Whether a job may create the folders `own`, which are relative to `root`.
-    pub(crate) fn may_write(&self, root: &Path, own: &[PathBuf]) -> bool {
+    /// Whether a job may create `subfolders` below `root`. The root must be open to members and
+    /// outside every job's folder, and no subfolder may lead through a symlink.
+    pub(crate) fn may_write(&self, root: &Path, subfolders: &[PathBuf]) -> bool {
         let Some(root) = real_path(root) else {
             return false;
         };
-        let has_no_symlink = |own: &PathBuf| real_path(&root.join(own)) == Some(root.join(own));
+        let has_no_symlink =
+            |folder: &PathBuf| real_path(&root.join(folder)) == Some(root.join(folder));
         let is_job_folder = |folder: &Path| folder.join(OWNER_FILE).exists();
         (self.is_listed(&root) || self.is_unreserved_in_work_dir(&root))
-            && own.iter().all(has_no_symlink)
+            && subfolders.iter().all(has_no_symlink)
             && !root.ancestors().any(is_job_folder)
     }
 
     /// Whether the resolved path is under one of `member_folders` and is not private to the agent.
-    /// Inside the work folder, only entries strictly below the work folder grant access.
+    /// A path inside the work folder needs an entry strictly below the work folder: listing the
+    /// work folder itself, or a parent of it, is not enough.
     fn is_listed(&self, real: &Path) -> bool {
         let grants_access = |folder: &PathBuf| {
-            let is_within = folder != &self.work_dir && folder.starts_with(&self.work_dir);
-            real.starts_with(folder)
-                && match real.starts_with(&self.work_dir) {
-                    true => is_within && self.is_unreserved_in_work_dir(real),
-                    false => !self.private.iter().any(|private| real.starts_with(private)),
-                }
+            if !real.starts_with(folder) {
+                return false;
+            }
+            if !real.starts_with(&self.work_dir) {
+                return !self.private.iter().any(|private| real.starts_with(private));
+            }
+            let is_below_work_dir = folder != &self.work_dir && folder.starts_with(&self.work_dir);
+            is_below_work_dir && self.is_unreserved_in_work_dir(real)
         };
         self.folders.iter().any(grants_access)
     }
@@ -81,7 +86,8 @@ impl PathChecker {
             return false;
         };
         let is_hidden = |name: &OsStr| name.as_encoded_bytes().starts_with(b".");
-        // `log_dir` may be the work folder itself or one of its ancestors.
+        // Ignore private folders that contain the whole work folder, as `log_dir` may. They would
+        // rule out every path.
         let is_private =
             |private: &PathBuf| real.starts_with(private) && !self.work_dir.starts_with(private);
         !relative.iter().any(is_hidden)

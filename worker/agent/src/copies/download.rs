@@ -67,6 +67,7 @@ async fn download_from(
         file: file.to_owned(),
         offset: 0,
     };
+    // An empty file name requests the manifest.
     let response = client.read(request("")).await.context("no manifest")?;
     let json = response.into_inner().message().await?.unwrap_or_default();
     let manifest: Manifest = serde_json::from_slice(&json.bytes).context("no manifest")?;

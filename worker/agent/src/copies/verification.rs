@@ -102,7 +102,8 @@ pub(super) fn verify_slices(
         }
         locked(&CACHE).remove(&path);
         let verified = verify_slice(folder, slice);
-        // Other errors are not cached: they may be transient and are cheap to detect again.
+        // Cache only successes and hash mismatches. Other errors may be transient, and are cheap to
+        // detect again.
         if let Ok(()) | Err(CheckpointError::SliceDigest { .. }) = &verified {
             let entry = HashResult {
                 key,

@@ -84,7 +84,8 @@ impl<'a> Fetch<'a> {
         self.response_counts.clear();
     }
 
-    /// Tries each source that is not exhausted, until the input is complete.
+    /// Tries each source that is not exhausted, until the input is complete. The inner error
+    /// describes what is still missing afterwards.
     ///
     /// # Errors
     /// If this node's store fails or has too little free space.
@@ -115,6 +116,7 @@ impl<'a> Fetch<'a> {
                 let result = self.fetch_from(source, missing.take()).await;
                 missing = self.reserve_missing(&sources).await?;
                 match result {
+                    // The source responded, so this counts toward `MAX_RESPONSES`.
                     Ok(()) | Err(TransferError::Rejected(_) | TransferError::NoSpace(_)) => {
                         *self.response_counts.entry(source.node.clone()).or_default() += 1;
                     }
@@ -205,7 +207,7 @@ impl<'a> Fetch<'a> {
         sources: &[&InputSource],
     ) -> Result<Option<MissingFiles>, InputError> {
         if self.listing.is_none() {
-            self.listing = self.open(sources).await?;
+            self.listing = self.load_listing(sources).await?;
         }
         let Some(Listing { files, needed }) = self.listing.clone() else {
             return Ok(None);
@@ -215,7 +217,7 @@ impl<'a> Fetch<'a> {
     }
 
     /// Works out which files are needed. Returns `None` if the store lacks the file list.
-    async fn open(&self, sources: &[&InputSource]) -> Result<Option<Listing>, InputError> {
+    async fn load_listing(&self, sources: &[&InputSource]) -> Result<Option<Listing>, InputError> {
         let Some(files) = self.inputs.pinned_files(self.claim.id()).await? else {
             return Ok(None);
         };
@@ -229,13 +231,14 @@ impl<'a> Fetch<'a> {
             let needed = files.needed_from_store(&stamps, &progress)?;
             if files.list().has_files_in_place() {
                 stamps.finish();
-                let is_in_place = |index: &u32| {
+                // Warn about local files that differ, unless the store already has a replacement.
+                let needs_replacement = |index: &u32| {
                     let entry = files.list().get(*index);
                     entry.is_some_and(|entry| {
                         matches!(entry.kind, EntryKind::InPlace(content) if !store.has(&content.digest))
                     })
                 };
-                let difference = files.mismatches(needed.iter().copied().filter(is_in_place));
+                let difference = files.mismatches(needed.iter().copied().filter(needs_replacement));
                 if !difference.is_empty() {
                     tracing::warn!(differ = %difference, "files here are not as the job pinned them, and are fetched");
                 }

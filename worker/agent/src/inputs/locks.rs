@@ -45,6 +45,8 @@ impl InputLocks {
                 progress.mirror(&status.stage, status.done_bytes, status.total_bytes);
                 progress.set_source(status.source);
             }
+            // Count the holder's activity as our own. If both share one `Progress`, skip that: our
+            // own ticks would make a stuck holder look active.
             if holder.ticks() != ticks_before && !Arc::ptr_eq(&holder, progress) {
                 progress.advance(0)?;
             }

@@ -24,9 +24,9 @@ const MAX_SURVEYED: usize = 256;
 pub(crate) enum Trust {
     /// Submitted by an admin.
     Full,
-    /// Submitted by an admin, according to another host.
+    /// Submitted by an admin, according to another host. May read any file except credentials.
     Remote,
-    /// Submitted by a member.
+    /// Submitted by a member. May read only what `member_folders` allows.
     Confined,
 }
 
@@ -58,15 +58,17 @@ impl Trust {
 /// rejects an unknown key there, whereas it would ignore a new request field and run unconfined.
 #[derive(Serialize, Deserialize)]
 struct MarkedSpec<S> {
-    /// Must come first: released agents recognise it only there.
+    /// Must be the first key: for backward compatibility, since older agents recognise it only
+    /// there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_confined: bool,
     #[serde(flatten)]
     spec: S,
 }
 
-/// The file lists and stamps that members may read: those created by members' `Survey` requests.
-/// Other lists would reveal other users' files and the digests that give access to them.
+/// The ids of the file lists and hash caches (stamps) that members may read: those created by
+/// members' `Survey` requests. Other lists would reveal other users' files and the digests that
+/// give access to them.
 #[derive(Debug, Default)]
 pub(super) struct SurveyedIds(Mutex<VecDeque<Digest>>);
 

@@ -20,8 +20,9 @@ use super::members::Trust;
 use super::{Inputs, locked};
 
 impl Inputs {
-    /// Lists the input `kind` and stores the files that are not read in place. The paths in `spec`
-    /// must be unresolved. `network` is the path of the staged network file, if any.
+    /// Lists and hashes the files of the input `kind`, and copies them into the store unless
+    /// workers read them in place. The paths in `spec` must be unresolved. `network` is the path of
+    /// the staged network file, if any.
     pub(super) async fn pin_locally(
         self: &Arc<Self>,
         spec: &JobSpec,
@@ -32,14 +33,15 @@ impl Inputs {
     ) -> anyhow::Result<Claim> {
         let (inputs, raw_spec) = (Arc::clone(self), spec.clone());
         let spec = &run_on_thread(move || inputs.authorize_input(&raw_spec, kind, trust)).await?;
-        let origin = match (kind, &spec.model.init) {
+        // The input's digest is not known yet, so lock on a key derived from its origin.
+        let origin_key = match (kind, &spec.model.init) {
             (InputKind::Data, _) => self.data_source(spec).origin().key(),
             (InputKind::Weights, Some(init)) => digest_of(init.to_string().as_bytes()),
             (InputKind::Weights | InputKind::Network, _) => {
                 digest_of(spec.model.network_sha256().unwrap_or_default().as_bytes())
             }
         };
-        let _guard = self.locks.acquire(origin, progress).await?;
+        let _guard = self.locks.acquire(origin_key, progress).await?;
         let (inputs, spec, progress) = (Arc::clone(self), spec.clone(), Arc::clone(progress));
         let network = network.map(Path::to_path_buf);
         let pin = move || match kind {
@@ -92,11 +94,11 @@ impl Inputs {
                 let data = self.data_source(spec);
                 let first = data.local_paths().next().unwrap_or(Path::new(""));
                 let present = || found(first.display().to_string(), data.identity());
-                let absent = |path: &Path| match path.exists() {
+                let explain_missing = |path: &Path| match path.exists() {
                     true => missing(format!("{} holds no data set", path.display())),
                     false => absent(path),
                 };
-                data.missing_on_node().map_or_else(present, absent)
+                data.missing_on_node().map_or_else(present, explain_missing)
             }
         }
     }

@@ -60,6 +60,7 @@ impl Inputs {
     ) -> anyhow::Result<()> {
         match subject {
             RepairSubject::Input(id) => {
+                // Dropping this cancels the copy when the repair is aborted.
                 let staging = StagingTask::default();
                 self.copy(id, &sources, &staging.progress).await?;
                 tracing::info!(input = id.short(), "stored a copy of an input");

@@ -1,5 +1,6 @@
 //! The gRPC service through which other agents and `convoy submit` use this node's input store. A
-//! *survey* lists and hashes the files that a spec names on this node.
+//! *survey* lists and hashes the files that a spec names on this node. A *lease* protects an input
+//! from eviction until its job is submitted.
 //!
 //! **Invariant:** only files named by a list in the store are served, and an uploaded list names no
 //! file outside the store. Members (non-admins) can read only the lists from their own surveys, and
@@ -31,7 +32,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::members::{SurveyedIds, Trust};
 use super::staging::single_file;
-use super::{Inputs, StagingTask, Transfer};
+use super::{Inputs, StagingTask, UploadGuard};
 
 /// Limits concurrent transfers and surveys, each of which holds a file list in memory. Further
 /// callers get a busy error and retry, possibly at another source.
@@ -122,6 +123,7 @@ impl StoreService {
         let work = work(Arc::clone(&inputs), Arc::clone(&task.progress));
         let (sender, updates) = mpsc::channel(1);
         tokio::spawn(async move {
+            // Hold both until the work ends. Dropping `task` cancels it.
             let (_permit, task) = (permit, task);
             let (mut work, mut ticks) = (pin!(work), interval(PROGRESS_PERIOD));
             let claim = loop {
@@ -199,6 +201,7 @@ impl inputs_server::Inputs for StoreService {
             // A custom network determines which columns of the data are read, so fetch it first.
             let mut network = None;
             if kind == InputKind::Data && spec.model.file.is_some() {
+                // Declared here, so that the claim protects the network until it has been copied.
                 let listed;
                 let id = match spec.inputs.get(&InputKind::Network) {
                     Some(id) => *id,
@@ -219,6 +222,7 @@ impl inputs_server::Inputs for StoreService {
             let claim = inputs
                 .pin_locally(&spec, kind, trust, network, &progress)
                 .await?;
+            // Let the member read back the list and, for data, the cached file hashes (stamps).
             if caller == Trust::Confined {
                 surveyed.insert(claim.id());
                 if kind == InputKind::Data {
@@ -259,7 +263,7 @@ impl inputs_server::Inputs for StoreService {
         let files = self.files(&first.unwrap_or_default().id).await?;
         let (claim, missing) = self.reserve_upload(&files).await?;
         let (inputs, id) = (&*self.inputs, claim.id());
-        let _transfer = Transfer { inputs, id };
+        let _transfer = UploadGuard { inputs, id };
         receive(batches, &claim, &files, missing, &Arc::default())
             .await
             .map_err(transfer_status)?;
@@ -276,7 +280,7 @@ impl inputs_server::Inputs for StoreService {
         let sources = wire::parse_sources(request.sources).map_err(invalid)?;
         self.run_with_progress(|inputs, progress| async move {
             let inputs = &inputs;
-            let _transfer = Transfer { inputs, id };
+            let _transfer = UploadGuard { inputs, id };
             Ok(inputs.copy(id, &sources, &progress).await?.claim)
         })
     }
@@ -289,8 +293,8 @@ impl inputs_server::Inputs for StoreService {
         if !self.surveyed.allows(caller_trust(&request), &digest(id)?) {
             return Err(member_denied());
         }
-        let owner = (self.admit()?, self.files(id).await?);
-        let parts = stream_chunks(owner, |(_, files)| files.list().as_bytes());
+        let permit_and_files = (self.admit()?, self.files(id).await?);
+        let parts = stream_chunks(permit_and_files, |(_, files)| files.list().as_bytes());
         Ok(Response::new(Box::pin(parts.map(Ok))))
     }
 
@@ -303,12 +307,12 @@ impl inputs_server::Inputs for StoreService {
             return Err(member_denied());
         }
         let path = self.inputs.store().stamps_file(&key);
-        let owner = (
+        let permit_and_bytes = (
             self.admit()?,
             run_on_thread(|| std::fs::read(path).unwrap_or_default()).await,
         );
         Ok(Response::new(Box::pin(
-            stream_chunks(owner, |(_, bytes)| bytes).map(Ok),
+            stream_chunks(permit_and_bytes, |(_, bytes)| bytes).map(Ok),
         )))
     }
 
@@ -325,6 +329,7 @@ impl inputs_server::Inputs for StoreService {
             run_on_thread(move || MissingFiles::from_bitmap(&request.bitmap, &request.offsets))
                 .await;
         let batches = stream_batches(files, requested).map(move |batch| {
+            // The stream owns the permit, so it is released when the transfer ends.
             let _permit = &permit;
             Ok(batch)
         });

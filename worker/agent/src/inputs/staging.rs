@@ -109,11 +109,11 @@ impl Stager<'_> {
     /// Follows the leader's orders until the input's id is known. Returns `None` for local files
     /// that the worker reads without pinning.
     async fn resolve_input(&mut self, kind: InputKind) -> anyhow::Result<Option<Digest>> {
-        let mut last = None;
+        let mut last_step = None;
         loop {
-            let is_new = |order: &JobInputOrder| Some(order.step(kind)) != last;
+            let is_new = |order: &JobInputOrder| Some(order.step(kind)) != last_step;
             let order = self.inputs.wait_for_order(self.job, is_new).await;
-            last = Some(order.step(kind));
+            last_step = Some(order.step(kind));
             match order.step(kind) {
                 StagingStep::Fetch(id) => return Ok(Some(id)),
                 StagingStep::AwaitPin => self.task.progress.end_stage(),
@@ -126,8 +126,8 @@ impl Stager<'_> {
                 StagingStep::UseUnpinned => {
                     return match self.spec.inputs.get(&kind) {
                         Some(uploaded) => Ok(Some(*uploaded)),
-                        // A member's input is always listed, since only that reveals which files
-                        // its tables reference.
+                        // Only an admin's local files may be read without a list. For a member, the
+                        // list is the only way to check the files that the data's tables refer to.
                         None if self.trust == Trust::Full && self.is_on_disk(kind) => Ok(None),
                         None => self.pin_locally(kind).await.map(Some),
                     };
@@ -157,6 +157,7 @@ impl Stager<'_> {
         run_on_thread(move || data.missing_on_node().is_some()).await
     }
 
+    /// Asks `source` to list the data. Returns `None` if it is unreachable or lacks the data too.
     async fn pin_remotely(&self, source: &InputSource) -> anyhow::Result<Option<Digest>> {
         let mut spec = self.spec.clone();
         let order = self.inputs.wait_for_order(self.job, |_| true).await;
@@ -214,8 +215,9 @@ impl Stager<'_> {
                 }
                 continue;
             }
-            // Give up only if waiting can't help: no source was unreachable, and either the local
-            // files have changed or no disconnected node could still have the input.
+            // Give up only if waiting can't help. That requires that every source responded, and
+            // that either the local files exist but differ from the pinned ones, or all nodes have
+            // reported their inputs, so that no further source can appear.
             let files_changed = missing.is_in_place && !self.lacks_data().await;
             if missing.source_error.is_none() && (files_changed || order.all_nodes_reported) {
                 return Err(missing_input_error(kind, &missing));
@@ -228,6 +230,7 @@ impl Stager<'_> {
                 format!("waiting for a node that has the {kind} ({description}; {reason})"),
                 0,
             );
+            // New orders may mean that a source has gained the files, so ask all of them again.
             let changed = timeout(
                 RETRY_DELAY,
                 inputs.wait_for_order(self.job, |new| *new != order),
