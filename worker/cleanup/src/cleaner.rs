@@ -105,6 +105,7 @@ impl<'a> Cleaner<'a> {
             return Ok(());
         };
         let owner = owner_of(&folder.path)?;
+        // The folder belongs to another job with the same id.
         if owner.is_some() && owner != self.plan.token {
             return Ok(());
         }
@@ -149,8 +150,8 @@ impl<'a> Cleaner<'a> {
         if job.has_owner {
             return Ok(true);
         }
-        // A job with a token marks the folders that `convoy run` creates for it, so an unmarked
-        // folder of `convoy run` belongs to another job.
+        // If this job has a token, it would have marked a folder that `convoy run` created for it.
+        // So an unmarked folder of `convoy run` must belong to another job.
         let is_other_run = self.plan.token.is_some() && crate::work_folder::is_run(&job.folder)?;
         let owns = self.plan.owns_unmarked_logs && !is_other_run;
         if !owns && !job.folder.entries()?.is_empty() {
@@ -183,8 +184,9 @@ impl<'a> Cleaner<'a> {
                 folder.remove_if_empty(names::LOGS_FOLDER)?;
             }
         }
-        // The records (the spec and the run's state) are needed to locate a kept model, and to stop
-        // `convoy run --resume-or-start` from training again.
+        // Keep the records (the spec and the run's state) in two cases. A kept model can only be
+        // located through them. And for a finished run, they stop `convoy run --resume-or-start`
+        // from training again, so they stay unless everything is to be deleted.
         let mut entries = folder.entries()?.into_iter();
         let is_finished_run = entries.any(|entry| entry.name == names::FINISHED_FILE);
         if self.keeps_model || (is_finished_run && self.plan.keep != KeepCheckpoints::Nothing) {
@@ -216,11 +218,8 @@ impl<'a> Cleaner<'a> {
                 continue;
             }
             // A file that another process has just deleted is not counted.
-            let exists = match self.dry_run || group.is_kept {
-                true => true,
-                false => folder.remove_file(&entry.name)?,
-            };
-            if exists {
+            let only_counts = self.dry_run || group.is_kept;
+            if only_counts || folder.remove_file(&entry.name)? {
                 self.add_bytes(&group, entry.bytes);
             }
         }

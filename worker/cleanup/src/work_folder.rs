@@ -16,7 +16,8 @@ use rustix::fs::FileType;
 use crate::folder::{Child, Folder};
 use crate::{CleanupPlan, KeepCheckpoints, OwnershipEvidence, names};
 
-/// A job writes its last checkpoint before its last log line, but file server clocks may differ.
+/// Tolerance when comparing a checkpoint's time with the job's last activity. A job writes its last
+/// checkpoint before its last log line, but the two may be on file servers with different clocks.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// The folder of one job below a `work_dir`.
@@ -48,6 +49,7 @@ impl WorkFolder {
         let mut parents = Vec::from_iter(Folder::open_root(work_dir)?);
         while let Some(parent) = parents.pop() {
             for entry in parent.entries()? {
+                // A fallback root holds the folders of jobs whose default folder was taken.
                 let is_fallback_root =
                     parent.path == work_dir && parse_fallback_root_name(&entry.name).is_some();
                 let job = parse_job_id(&entry.name).filter(&filter);
@@ -92,20 +94,16 @@ impl WorkFolder {
                 files.extend(logs.entries()?);
             }
         }
-        // Use the mtime of subfolders only if there are no files yet, since deletions change it.
-        let newest = |regular_files| {
-            let entries = files
-                .iter()
-                .filter(|file| is_file(file.kind) == regular_files);
-            entries.map(|file| file.modified).max()
-        };
+        // Prefer the mtimes of regular files, since deleting a file also changes its folder's
+        // mtime.
+        let regular_files = files.iter().filter(|file| is_file(file.kind));
+        let newest_file = regular_files.map(|file| file.modified).max();
+        let newest_entry = files.iter().map(|entry| entry.modified).max();
         Ok(Some(Self {
             job,
             path: folder.path.clone(),
             is_run,
-            last_modified: newest(true)
-                .or(newest(false))
-                .unwrap_or_else(SystemTime::now),
+            last_modified: newest_file.or(newest_entry).unwrap_or_else(SystemTime::now),
             has_spec,
             work_dir: work_dir.to_owned(),
             log_dir: log_dir.map(Path::to_owned),
@@ -163,9 +161,13 @@ impl WorkFolder {
         })
     }
 
-    /// Where `root` is now, if the folder around a `convoy run` was moved or copied. The spec still
-    /// has the original paths, so cleaning a copy would otherwise delete the original's files.
-    /// `tensorboard_dir` reveals the original `work_dir`, which is its default.
+    /// Translates `root` to its current location, in case the project folder of a `convoy run` was
+    /// moved or copied. The spec still has the original paths, so cleaning a copy would otherwise
+    /// delete the original's files.
+    ///
+    /// The original `work_dir` is taken from `tensorboard_dir`, which defaults to it. For example,
+    /// if that is `/old/runs` and `work_dir` is now `/new/runs`, `/old/models` becomes
+    /// `/new/models`.
     fn relocated(&self, root: &Path, tensorboard_dir: &Path) -> Option<PathBuf> {
         let relative = root.strip_prefix(tensorboard_dir.parent()?).ok()?;
         let current = self.work_dir.parent()?.join(relative);

@@ -88,17 +88,17 @@ impl Cleaner<'_> {
             false => FileKind::Checkpoints,
         };
         let group = file_group(kind, job, is_kept);
-        let deletes = !self.dry_run && !is_kept;
+        let should_delete = !self.dry_run && !is_kept;
         self.keeps_model |= is_kept;
         // Remove the manifest first, so that a partly deleted folder is not mistaken for a
         // checkpoint.
         self.delete_or_count(&folder, |name| name == MANIFEST_FILE, group.clone())?;
-        if deletes {
+        if should_delete {
             folder.sync()?;
         }
         let is_slice_or_temp = |name: &str| names::is_slice(name) || names::is_temporary(name);
         self.delete_or_count(&folder, is_slice_or_temp, group)?;
-        if deletes {
+        if should_delete {
             job.remove_if_empty(&step.name)?;
         }
         Ok(())
