@@ -64,9 +64,11 @@ pub enum Successor {
 }
 
 /// Whether every member knows the committed next generation, so that the group switches before its
-/// next step. Each member contributes that generation's number, or 0, to the all-reduced `sum`;
-/// this one contributed `own`. A generation has at most one successor, so no other values can give
-/// the same sum.
+/// next step.
+///
+/// Each member adds that generation's number to the all-reduced `sum`, or 0 if it does not know it
+/// yet. This member added `own`. A generation has at most one successor, so the sum is `own *
+/// members` only if all of them know it.
 #[must_use]
 pub fn all_ready_to_switch(own: Generation, sum: u64, members: u32) -> bool {
     own.0 > 0 && sum == own.0 * u64::from(members)
@@ -179,9 +181,9 @@ impl Agenda {
         let TrainingPosition { step, phase, .. } = self.training_position;
         let is_last_group = successor == Some(Successor::NoGroup);
         let evaluates_first = phase == Phase::Evaluate && self.timeline.evaluates_first();
-        if self.last_checkpoint_step != Some(step)
-            && !evaluates_first
-            && (is_last_group || self.is_checkpoint_due())
+        let is_checkpoint_handled = self.last_checkpoint_step == Some(step);
+        // The last group always saves before it leaves, since nobody takes over its state.
+        if !is_checkpoint_handled && !evaluates_first && (is_last_group || self.is_checkpoint_due())
         {
             return WorkerTask::Save(DueCheckpoint {
                 position: self.position(),
@@ -214,7 +216,7 @@ impl Agenda {
             // step.
             Phase::Train => step > generation_start && self.timeline.is_checkpoint_due(step),
             Phase::Evaluate => self.timeline.is_checkpoint_due(step),
-            // It is unknown whether the final checkpoint was written, so write it.
+            // Always write the final checkpoint, since an earlier group may have failed to.
             Phase::Finish => true,
         }
     }

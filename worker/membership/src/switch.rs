@@ -50,6 +50,7 @@ impl Membership {
         if attempt <= self.adopted {
             return self.ignore_stale("PrepareNext", attempt);
         }
+        // Only a newer attempt may replace a planned switch, and only until that is committed.
         if let Some(planned) = self.next
             && (attempt <= planned.attempt || matches!(planned.stage, SwitchStage::Committed(_)))
         {
@@ -141,6 +142,7 @@ impl Membership {
             attempt,
             stage: SwitchStage::Committed(generation),
         });
+        // A running worker switches together with its group. A joining one waits in the next group.
         vec![if self.phase.has_group() {
             Output::ArmSwitch {
                 attempt,
@@ -176,6 +178,7 @@ impl Membership {
             self.last_generation = generation;
             return vec![Output::Switched, entered];
         }
+        // Without a switch, this must be the generation that `Go` has just started.
         if attempt != self.adopted || self.phase != (Phase::Training { generation }) {
             return self.ignore_stale("the beginning of a generation", attempt);
         }
