@@ -74,13 +74,13 @@ fn parse_start<C, E: From<MalformedMessage>>(
 ) -> Result<StartPoint<C>, E> {
     let receivers: Vec<Rank> = wire.receiver_ranks.iter().copied().map(Rank).collect();
     let source = wire.source_rank.map(Rank);
-    let world = wire.members.len();
+    let group_size = wire.members.len();
     let invalid_ranks = || {
         MalformedMessage::new(format!(
-            "state from {source:?} for {receivers:?} in a group of {world}"
+            "state from {source:?} for {receivers:?} in a group of {group_size}"
         ))
     };
-    let is_member = |rank: &Rank| (rank.0 as usize) < world;
+    let is_member = |rank: &Rank| (rank.0 as usize) < group_size;
     if !receivers.iter().chain(&source).all(is_member) {
         return Err(invalid_ranks().into());
     }
@@ -117,14 +117,14 @@ fn parse_start<C, E: From<MalformedMessage>>(
 
 fn parse_next_group(wire: v1::PrepareNext) -> Result<NextGroup, MalformedMessage> {
     let receivers: Vec<Rank> = wire.receiver_ranks.into_iter().map(Rank).collect();
-    let (source, world) = (Rank(wire.source_rank), wire.members.len());
-    let is_member = |rank: &Rank| (rank.0 as usize) < world;
+    let (source, group_size) = (Rank(wire.source_rank), wire.members.len());
+    let is_member = |rank: &Rank| (rank.0 as usize) < group_size;
     let holds_state = is_member(&source) && !receivers.contains(&source);
     // An empty next group, in which all workers leave, needs no source.
-    let has_valid_source = holds_state || world == 0;
+    let has_valid_source = holds_state || group_size == 0;
     if !has_valid_source || !receivers.iter().all(is_member) {
         return Err(MalformedMessage::new(format!(
-            "state from {source:?} for {receivers:?} in a next group of {world}"
+            "state from {source:?} for {receivers:?} in a next group of {group_size}"
         )));
     }
     Ok(NextGroup {

@@ -16,8 +16,8 @@ use convoy_proto::v1::worker_report::Report;
 
 use crate::report::encode_report;
 
-/// More slices than a worker writes between two session heartbeats, but fewer than the checkpoints
-/// that the coordinator remembers, so that it recognises each.
+/// How many checkpoint slices are resent. More than a worker writes between two session heartbeats,
+/// but fewer than the checkpoints that the coordinator remembers, so that it recognises each.
 const MAX_SLICES: usize = 16;
 
 /// Matches the coordinator's limit. No later report replaces a lost evaluation, and the job's audit
@@ -81,9 +81,9 @@ impl SentReports {
                 push_bounded(&mut self.evaluations, report, MAX_EVALUATIONS);
             }
             Report::SliceWritten(_) => push_bounded(&mut self.slices, report, MAX_SLICES),
-            // The coordinator repeats manifest and delete requests in a new session.
-            // `encode_and_record` keeps switch reports. A lost state comparison is superseded by
-            // the next.
+            // These need no resending from here. In a new session, the coordinator repeats its
+            // manifest and delete requests. `NextReady` is recorded by `encode_and_record`. A lost
+            // state comparison is superseded by the next one.
             Report::ManifestWritten(_)
             | Report::CheckpointDeleted(_)
             | Report::NextReady(_)
@@ -121,8 +121,9 @@ impl SentReports {
         }
     }
 
-    /// The reports for a new session. A generation's start precedes its results, and the attempt's
-    /// state follows them, because it may announce that training is complete.
+    /// The reports for a new session, in the order in which to send them: `Loaded` and `Entered`,
+    /// then evaluations and slices, then the attempt's state. That comes last because it may
+    /// announce that training is complete.
     #[must_use]
     pub fn to_resend(&self) -> Vec<Report> {
         let lifecycle = self.loaded.iter().chain(&self.entered);

@@ -15,7 +15,8 @@ const MAX_COPIES: usize = 16;
 pub struct RecentCopies(VecDeque<v1::Copied>);
 
 impl RecentCopies {
-    /// Records an outgoing report if it is about a copy.
+    /// Records an outgoing report if it is about a copy. Only successful copies are remembered: a
+    /// failure or a deletion just removes the earlier report about that checkpoint.
     pub fn record(&mut self, report: &Report) {
         let Report::Copied(copied) = report else {
             return;

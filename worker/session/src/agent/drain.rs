@@ -3,8 +3,8 @@
 use std::ops::Add;
 use std::time::Duration;
 
-/// How long a draining agent waits for a coordinator. A restart or an election takes less; after a
-/// cluster shutdown none returns.
+/// How long a draining agent waits without a coordinator. Long enough for a restart or an election,
+/// but bounded, because no coordinator returns after the whole cluster is shut down.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Tracks whether the agent is draining, and until when it keeps serving its workers. `T` is a
@@ -33,15 +33,17 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> Drain<T> {
         }
     }
 
-    /// Handles the start of a session. Older coordinators never release agents, so the agent
-    /// doesn't wait for them to.
+    /// Handles the start of a session. The agent waits to be released only if the coordinator
+    /// supports that, since an older one would never release it.
     pub fn on_welcome(&mut self, supports_release: bool) {
         self.is_needed = supports_release;
     }
 
     /// Records the coordinator's decision on whether the agent may exit.
     pub fn on_release(&mut self, may_exit: bool) {
-        self.is_needed &= !may_exit;
+        if may_exit {
+            self.is_needed = false;
+        }
     }
 
     /// Starts draining. Returns false if a drain has already started or the timeout is zero.

@@ -2,8 +2,8 @@
 //! events in, actions out.
 //!
 //! **Invariant:** there is at most one process per slot and per (job, worker). A replacement waits
-//! until its predecessor is reaped, because the two would compete for the device and one would be
-//! fenced anyway.
+//! until its predecessor is reaped, because the two would compete for the device, and the
+//! coordinator accepts only one of them anyway.
 
 #[cfg(test)]
 mod tests;
@@ -285,7 +285,7 @@ impl Roster {
         });
         match conflict {
             None => StartDecision::Start,
-            // Its exit triggers another reconciliation.
+            // The conflicting process is stopping, and its exit triggers another reconciliation.
             Some((_, process)) if process.stopping => StartDecision::Wait,
             Some((other, process)) => StartDecision::Reject(format!(
                 "slot {slot} belongs to {other} in slot {}",
