@@ -39,7 +39,7 @@ pub fn delete(root: &Path, manifest: &Manifest) -> Result<DeleteOutcome, Checkpo
         return Ok(DeleteOutcome::FolderRemoved);
     };
     let CheckpointFolder { folder, .. } = &opened;
-    if manifest_matches(&opened, manifest) {
+    if may_delete_manifest(&opened, manifest) {
         remove(folder, MANIFEST_FILE, &path)?;
         sync(folder, &path)?;
     }
@@ -49,8 +49,8 @@ pub fn delete(root: &Path, manifest: &Manifest) -> Result<DeleteOutcome, Checkpo
     remove_folder_if_empty(root, &opened)
 }
 
-/// Deletes the slices of all ranks that one attempt wrote for a checkpoint without a manifest here,
-/// and then the folder if it is empty.
+/// Deletes a checkpoint that has no manifest here, by file name: all slices of this generation and
+/// attempt (one try to form a group of workers). Then removes the folder if it is empty.
 ///
 /// # Errors
 /// As [`delete`].
@@ -96,7 +96,7 @@ fn remove_folder_if_empty(
 
 /// Whether the stored manifest may be deleted: it has the same generation and attempt, or is
 /// missing or unreadable.
-fn manifest_matches(folder: &CheckpointFolder, manifest: &Manifest) -> bool {
+fn may_delete_manifest(folder: &CheckpointFolder, manifest: &Manifest) -> bool {
     let stored = folder.manifest();
     stored.is_none_or(|stored| {
         (stored.generation, stored.attempt) == (manifest.generation, manifest.attempt)

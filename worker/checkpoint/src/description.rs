@@ -15,16 +15,15 @@ const MODEL_KEY: &str = "convoy_model";
 /// file also serves as a network file.
 pub const NETWORK_KEY: &str = "convoy_network";
 
-/// Wraps a model that [`TrainedModel::has_newer_keys`], so that older releases reject it instead of
-/// ignoring those keys.
+/// A description with a version number. Only used if [`TrainedModel::has_newer_keys`]: older
+/// releases can't parse this wrapper, so they reject the file instead of ignoring the new keys.
 #[derive(Serialize, Deserialize)]
 struct Versioned<M> {
     version: u32,
     model: M,
 }
 
-/// The version of [`Versioned`]. An unwrapped model is version 1; version 2 lacks tasks and
-/// letterboxing.
+/// The current version, which added tasks and letterboxing. Version 2 introduced [`Versioned`].
 const VERSION: u32 = 3;
 
 /// Encodes `model` as file metadata.
@@ -50,6 +49,7 @@ pub(crate) fn model_entries(
     entries.map(|(key, json)| (key.clone(), json.clone()))
 }
 
+/// Parses and validates the description in a file's `metadata`.
 pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, String> {
     if metadata.contains_key(NETWORK_KEY) && !metadata.contains_key(MODEL_KEY) {
         return Err("it is a network that was not trained yet: name a checkpoint of it".to_owned());
@@ -65,6 +65,7 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
                 "its description of the model has version {version}, and {VERSION} is the newest known: upgrade Convoy"
             ));
         }
+        // Version 1 has no wrapper.
         Err(_) => serde_json::from_str(json),
     }
     .map_err(parse_error)?;

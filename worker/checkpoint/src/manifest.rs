@@ -18,7 +18,7 @@ use crate::slice::SliceRecord;
 /// Format version of slices and manifests. Readers reject any other version.
 pub const FORMAT_VERSION: u32 = 1;
 
-/// A manifest of 4096 slices is under 1 MiB, so a file above this limit cannot be a manifest.
+/// Far above any real manifest: one of 4096 slices is under 1 MiB.
 pub(crate) const MAX_MANIFEST_BYTES: u64 = 16 << 20;
 
 /// AdamW state and a weight average make a checkpoint four times the size of the model.
@@ -143,8 +143,8 @@ pub fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<PathBuf, Che
 fn may_replace(existing: &[u8], manifest: &Manifest) -> bool {
     let existing = serde_json::from_slice::<Manifest>(existing).ok();
     existing.is_none_or(|existing| {
-        // Compare attempts first: a recovered cluster always has higher terms than the old one, but
-        // not necessarily higher generations.
+        // Compare attempts first: after a cluster is recovered from a backup, its attempts are
+        // always higher than before, but its generations may not be.
         (existing.attempt, existing.generation) < (manifest.attempt, manifest.generation)
     })
 }

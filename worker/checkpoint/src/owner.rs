@@ -50,6 +50,7 @@ enum FolderState {
     Free,
     /// Has files but no owner file, and the job may take it over.
     Adoptable,
+    /// Belongs to another job, or can't be read or taken over.
     Foreign,
 }
 
@@ -85,6 +86,8 @@ impl FolderClaim<'_> {
             FolderState::Free | FolderState::Adoptable if self.uses_fallback()? => false,
             FolderState::Free | FolderState::Adoptable => match self.write_owner_file() {
                 Ok(CreateOutcome::New) => true,
+                // Another process was faster, or the root is unwritable. Stay in the default folder
+                // unless it now belongs to another job.
                 Ok(CreateOutcome::AlreadyExists) | Err(_) => {
                     self.default_folder_state()? != FolderState::Foreign
                 }
@@ -108,6 +111,7 @@ impl FolderClaim<'_> {
         self.root.join(self.job.as_str())
     }
 
+    /// Whether an earlier claim has already created the job's folder under its fallback root.
     fn uses_fallback(&self) -> Result<bool, FileError> {
         let folder = self.fallback_root().join(self.job.as_str());
         match fs::metadata(&folder) {
@@ -173,8 +177,10 @@ pub fn parse_fallback_root_name(name: &str) -> Option<OwnerToken> {
 /// Maps a root returned by [`FolderClaim::claim`] back to the configured root.
 #[must_use]
 pub fn configured_root(claimed: &Path) -> &Path {
-    let parent = fallback_root_token(claimed).and(claimed.parent());
-    parent.unwrap_or(claimed)
+    match fallback_root_token(claimed) {
+        Some(_) => claimed.parent().unwrap_or(claimed),
+        None => claimed,
+    }
 }
 
 /// The token of the job that claimed `folder`, or `None` if an older build created the folder.
@@ -184,6 +190,7 @@ pub fn configured_root(claimed: &Path) -> &Path {
 pub fn owner_of(folder: &Path) -> Result<Option<OwnerToken>, FileError> {
     let read_error = |error| FileError::new("read", &folder.join(OWNER_FILE), error);
     let Some(text) = read_owner(folder).map_err(read_error)? else {
+        // A folder under a fallback root has no owner file: the root's name holds the token.
         return Ok(folder.parent().and_then(fallback_root_token));
     };
     let token = parse_token(String::from_utf8_lossy(&text).trim_end());
@@ -197,6 +204,7 @@ fn fallback_root_token(root: &Path) -> Option<OwnerToken> {
 }
 
 fn parse_token(text: &str) -> Option<OwnerToken> {
+    // Accept only the exact spelling that Convoy writes.
     let token = OwnerToken(u64::from_str_radix(text, 16).ok()?);
     (token.to_string() == text).then_some(token)
 }

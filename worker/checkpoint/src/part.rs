@@ -1,4 +1,5 @@
-//! Reads byte ranges of slice files, to serve a checkpoint to another machine.
+//! Reads byte ranges of a checkpoint's slices (one tensor file per rank), to serve them to another
+//! machine.
 //!
 //! **Invariant:** only files listed in that checkpoint's manifest are read, regardless of what is
 //! requested or what else is in the folder.
@@ -36,7 +37,10 @@ pub fn read_part(
     // `check` rejects the whole manifest if a file name has a separator and could escape the
     // folder.
     let is_valid = manifest.check().is_ok() && manifest.job == *job && manifest.step == step;
-    let slice = listed.filter(|_| is_valid).ok_or_else(no_checkpoint)?;
+    if !is_valid {
+        return Err(no_checkpoint());
+    }
+    let slice = listed.ok_or_else(no_checkpoint)?;
     let read_error = |source| FileError::new("read", &path, source);
     let handle = folder
         .open_file(file)

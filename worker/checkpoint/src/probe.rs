@@ -16,7 +16,7 @@ use rustix::fs::OFlags;
 
 use crate::error::CheckpointError;
 
-/// A probe has about a hundred bytes.
+/// The read limit; a valid probe has about a hundred bytes.
 const MAX_PROBE_BYTES: u64 = 4096;
 
 /// Contents of the probe file.
@@ -62,15 +62,19 @@ impl StorageMode {
     }
 
     /// The ranks that should try to read a checkpoint, in order: `first`, then one rank for each
-    /// other folder. `folders` is indexed by rank.
+    /// other folder. `folders` identifies each rank's folder, and is indexed by rank.
     #[must_use]
     pub fn readers<F: Ord>(self, first: Rank, folders: &[F]) -> Vec<Rank> {
         let mut seen = BTreeSet::new();
-        let is_new = |rank: &Rank| seen.insert(folders.get(rank.0 as usize));
+        let has_unseen_folder = |rank: &Rank| seen.insert(folders.get(rank.0 as usize));
         let ranks = (0..).take(folders.len()).map(Rank);
         match self {
             Self::SharedFolder => vec![first],
-            Self::Copies(_) => [first].into_iter().chain(ranks).filter(is_new).collect(),
+            Self::Copies(_) => [first]
+                .into_iter()
+                .chain(ranks)
+                .filter(has_unseen_folder)
+                .collect(),
         }
     }
 }
@@ -144,12 +148,13 @@ pub fn read_probe(
         .read_to_end(&mut text)
         .map_err(read_error)?;
     let text = String::from_utf8_lossy(&text);
-    let digits = text
+    // The nonce is the last word. The rest is checked by formatting the probe again.
+    let nonce = text
         .trim_end()
         .rsplit(' ')
         .next()
         .and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    let Some(nonce) = digits else {
+    let Some(nonce) = nonce else {
         return Ok(ProbeResult::Invalid);
     };
     let expected = Probe {

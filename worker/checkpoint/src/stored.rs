@@ -1,4 +1,5 @@
-//! Loads a checkpoint, verifies it against its manifest, and gives access to its tensors by name.
+//! Loads a checkpoint's slices (one tensor file per rank), verifies them against its manifest, and
+//! gives access to the tensors by name.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Reads a checkpoint's slice files, verifying their length and digest against the manifest in the
-//! same pass.
+//! Reads a checkpoint's slices (one tensor file per rank), verifying their length and digest
+//! against the manifest in the same pass.
 //!
 //! **Invariant:** all returned bytes have been verified. No file is opened twice, since it could
 //! change in between.
@@ -66,10 +66,10 @@ pub fn receive_slice(
             .and_then(|()| check_digest(path.clone(), slice, &hasher))
             .map_err(io::Error::other)
     };
-    match path
+    let file_exists = path
         .symlink_metadata()
-        .is_ok_and(|metadata| metadata.is_file())
-    {
+        .is_ok_and(|metadata| metadata.is_file());
+    match file_exists {
         true => convoy_files::replace(&path, write).map(|()| CreateOutcome::AlreadyExists),
         false => convoy_files::create_new(&path, write),
     }
@@ -85,7 +85,8 @@ pub(crate) fn read_slices(
         let (mut spool, mut filled) = (Spool::default(), 0);
         read_verified(folder, slice, |chunk| {
             if filled == 0 {
-                // This length was checked against the file when it was opened.
+                // Allocate only on the first chunk: by then the manifest's length, which is
+                // untrusted, has been checked against the file.
                 spool = Spool::part_of(total_bytes, usize::try_from(slice.bytes).unwrap_or(0));
             }
             let range = filled..filled + chunk.len();

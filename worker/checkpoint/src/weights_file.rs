@@ -214,7 +214,8 @@ fn check_prefix(prefix: &[u8]) -> Result<(), String> {
                 .to_owned(),
         );
     }
-    // The gzip magic could also be a valid header length, in which case JSON starts at byte 8.
+    // A valid file starts with its header's length, which may happen to equal the gzip magic. Such
+    // a file has the `{` of its JSON header at byte 8.
     if prefix.starts_with(&GZIP_MAGIC) && prefix.get(8) != Some(&b'{') {
         return Err("it is compressed: unpack it with gunzip".to_owned());
     }
