@@ -98,9 +98,11 @@ pub trait Collective: Send + Sync {
         self.submit(buffer, op, tag, ReadyEvent::Queued)
     }
 
-    /// Whether the results of [`Collective::submit_in_step`] are valid only after a confirming
-    /// operation: an i64 sum in host memory, submitted the same way once all others are complete.
-    /// Its success proves that all ranks are at this step and that none aborted.
+    /// Whether the caller must confirm the results of [`Collective::submit_in_step`] before using
+    /// them. NCCL can return wrong values without an error if a rank aborts.
+    ///
+    /// To confirm, wait for the step's other operations, then submit an i64 sum in host memory the
+    /// same way. Its checksum proves that all ranks are at this step and that none aborted.
     fn needs_confirmation(&self) -> bool {
         false
     }

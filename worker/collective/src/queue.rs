@@ -14,8 +14,8 @@ use crate::operation::{Header, Op, Operation};
 use crate::sync::locked;
 use crate::wake::WakeEvent;
 
-/// A model with thousands of tensors has a few hundred buckets. The queue is preallocated to this
-/// size.
+/// The queue's preallocated capacity. A step submits one operation per gradient bucket, and even a
+/// model with thousands of tensors has only a few hundred buckets.
 const MAX_IN_FLIGHT: usize = 4_096;
 
 /// Pending operations and the count of completed ones.

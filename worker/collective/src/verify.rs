@@ -10,7 +10,8 @@ use crate::collective::{Collective, OpTag, ReadyEvent};
 use crate::element::ReduceOp;
 use crate::error::{CollectiveError, Failure};
 
-/// Enough to fill every segment of any likely ring, and deliberately not a round number.
+/// Enough to give every rank of any likely ring some elements to reduce. Not a round number, so
+/// that an uneven split is tested too.
 const ELEMENTS: usize = 4_099;
 
 /// The tag of operations that belong to no step. Callers number their own phases from 0.

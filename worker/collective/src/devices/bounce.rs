@@ -15,7 +15,7 @@ use crate::element::{Dtype, ReduceOp};
 use crate::error::CollectiveError;
 use crate::operation::{Header, Op};
 
-/// The largest host buffer has one value per parameter tensor of a network.
+/// Enough for the largest host buffer of a step, which has one value per parameter tensor.
 pub(super) const MAX_ELEMENTS: usize = 1 << 16;
 /// The capacity in 64-bit words, including the checksum.
 const WORDS: usize = MAX_ELEMENTS + 1;
@@ -55,6 +55,7 @@ impl BounceBuffer {
         stream: &Stream,
     ) -> Result<(u64, usize), CollectiveError> {
         let (address, len) = (self.device.address(), buffer.len());
+        // The word after the values holds this rank's checksum. It is reduced only for an i64 sum.
         let words = &mut self.words()[..=len];
         buffer.with_elements(&mut |elements| {
             let bytes = elements.into_bytes();
@@ -119,6 +120,7 @@ fn checksum(values: &[i64], header: &Header, ranks: u32) -> i64 {
     let tag = header.tag;
     let position = [header.sequence, tag.generation, tag.step, tag.phase.into()];
     let seed = position.into_iter().fold(1, |hash, part| mix(hash ^ part));
+    // Odd weights, so that a change of any one value changes the wrapping sum.
     let weights = (0..).map(|index| mix(seed ^ index).cast_signed() | 1);
     let terms = values.iter().copied().chain([ranks.into()]).zip(weights);
     terms.fold(0, |sum, (value, weight)| {

@@ -86,12 +86,15 @@ impl CommunicatorHandle {
         Ok(())
     }
 
+    /// Waits for the NCCL operation, and then for the latest tag check.
     pub(super) fn wait(
         &self,
         ring: &TcpRing,
         Ticket(number): Ticket,
     ) -> Result<(), CollectiveError> {
-        self.queue.wait(Ticket(number % (1 << ORDINAL_SHIFT)))?;
+        // Strip the bits that `enqueue` added to the queue's ticket.
+        let sequence = number % (1 << ORDINAL_SHIFT);
+        self.queue.wait(Ticket(sequence))?;
         let last_tag_check = *locked(&self.last_tag_check);
         last_tag_check.map_or(Ok(()), |check| ring.wait(Ticket(check.ticket)))
     }

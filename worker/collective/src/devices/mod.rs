@@ -110,18 +110,20 @@ impl DeviceGroup {
         }
     }
 
-    /// For a group with members of older builds, which reduce all main memory over the ring and
-    /// never shrink a communicator.
+    /// Makes the group behave like older builds, for compatibility with members that run one: host
+    /// buffers always use the ring, and communicators are never shrunk.
     #[must_use]
     pub fn with_older_members(mut self, has_older_members: bool) -> Self {
         self.has_older_members = has_older_members;
         self
     }
 
+    /// Gets a communicator for one GPU and starts its thread. Shrinks the previous group's
+    /// communicator (`parent`) to the remaining members if possible, and otherwise creates one.
     fn connect(&self, ordinal: usize) -> Result<CommunicatorHandle, CollectiveError> {
         let (device, timeouts) = (Device::open(ordinal)?, &self.gpus.timeouts);
         let bounce = BounceBuffer::new(&device)?;
-        let (parent, revoked) = self.gpus.replace_slot(ordinal);
+        let (parent, revoked_slot) = self.gpus.replace_slot(ordinal);
         let shrunk = match self.has_older_members {
             true => Ok(None),
             false => shrink::try_shrink(parent.as_ref(), &self.ring, timeouts),
@@ -129,7 +131,10 @@ impl DeviceGroup {
         if let Some(parent) = parent {
             parent.abort(timeouts);
         }
-        let communicator = shrunk?.map_or_else(|| self.new_communicator(&device), Ok)?;
+        let communicator = match shrunk? {
+            Some(communicator) => communicator,
+            None => self.new_communicator(&device)?,
+        };
         let stream = Stream::with_high_priority(&device)?;
         let queue = Queue::new(self.abort_handle()).map_err(|source| {
             CollectiveError::system("create an eventfd for the GPU group", source)
@@ -138,7 +143,7 @@ impl DeviceGroup {
         let pump = Pump {
             device: Arc::clone(&device),
             communicator,
-            revoked,
+            revoked_slot,
             stream,
             bounce,
             events: Arc::clone(&event_pool),
@@ -246,7 +251,7 @@ fn ring_sum(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveErro
     Ok(buffer.values().to_vec())
 }
 
-/// Creating a communicator takes at least tenths of a second.
+/// Polling faster gains nothing: creating a communicator takes tenths of a second or more.
 const JOIN_POLL_PERIOD: Duration = Duration::from_millis(1);
 
 impl Collective for DeviceGroup {

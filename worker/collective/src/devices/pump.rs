@@ -52,7 +52,8 @@ pub(super) struct InFlightOp {
 pub(super) struct Pump {
     pub(super) device: Arc<Device>,
     pub(super) communicator: Communicator,
-    pub(super) revoked: Weak<RevokedSlot>,
+    /// Where to leave the communicator if the group breaks, so that the next group can shrink it.
+    pub(super) revoked_slot: Weak<RevokedSlot>,
     pub(super) stream: Stream,
     pub(super) bounce: BounceBuffer,
     pub(super) events: Arc<EventPool>,
@@ -211,6 +212,7 @@ impl Pump {
     }
 
     fn wait_for_work(&self, queue: &Queue<DeviceRequest>) -> Result<(), CollectiveError> {
+        // Spin instead of sleeping while a caller waits for an operation that has just started.
         let is_recent = |newest: &InFlightOp| newest.started.elapsed() < MAX_SPIN;
         if queue.has_blocked_callers() && self.in_flight.back().is_some_and(is_recent) {
             std::thread::yield_now();
@@ -225,8 +227,8 @@ impl Pump {
         Ok(())
     }
 
-    /// Revokes the communicator and waits for its operations to end. Returns whether it can be
-    /// shrunk.
+    /// Revokes the communicator, which cancels its operations, and waits for them to end. Returns
+    /// whether it can be shrunk.
     fn revoke(&self) -> bool {
         if !self.communicator.revoke() {
             return false;
@@ -242,9 +244,10 @@ impl Pump {
     /// Revokes or aborts the communicator, and waits until the device has released all buffers.
     fn shut_down(self) {
         let _watchdog = Watchdog::watch(&self.device, &self.timeouts);
-        // Do this first: an allocation can block the default stream behind a collective that only a
-        // revoke or an abort ends (CUDA Programming Guide, "Implicit Synchronization").
-        match self.revoked.upgrade() {
+        // Revoke or abort before anything else touches the GPU. Nothing else ends a stuck
+        // collective, and after an allocation the default stream may be waiting for it (CUDA
+        // Programming Guide, "Implicit Synchronization").
+        match self.revoked_slot.upgrade() {
             Some(slot) if self.ring.check().is_err() && self.revoke() => {
                 *locked(&slot) = Some(RevokedCommunicator {
                     communicator: self.communicator,

@@ -1,5 +1,5 @@
-//! After a worker is lost, the survivors shrink the broken NCCL communicator, which avoids a new
-//! rendezvous.
+//! After a worker is lost, the survivors *shrink* the broken NCCL communicator (the *parent*): they
+//! derive one without the lost ranks from it, which avoids a new rendezvous.
 //!
 //! They agree on each step over the TCP ring, so that either all shrink or all create a new
 //! communicator.
@@ -51,9 +51,9 @@ pub(super) fn try_shrink(
         return Ok(None);
     };
     let (parent, started) = (&parent.communicator, Instant::now());
-    let mut state = parent.shrink(&mut excluded);
+    let mut status = parent.shrink(&mut excluded);
     loop {
-        let progress = state.and_then(|()| parent.progress());
+        let progress = status.and_then(|()| parent.progress());
         if let Err(error) = &progress {
             tracing::warn!(%error, "the communicator can't be shrunk, so a new one is made");
         }
@@ -73,7 +73,7 @@ pub(super) fn try_shrink(
             ));
         }
         std::thread::sleep(JOIN_POLL_PERIOD);
-        state = check_timeout(&"the shrink", started, timeouts.connect / TIMEOUT_DIVISOR);
+        status = check_timeout(&"the shrink", started, timeouts.connect / TIMEOUT_DIVISOR);
     }
 }
 
@@ -92,6 +92,7 @@ fn excluded_ranks(
     }
     let table = ring_sum(ring, table.into_flattened())?;
     let (table, _) = table.as_chunks();
+    // All members must come from the same parent, and keep their relative order.
     let is_shrinkable = table.is_sorted_by(|[group, rank], [next_group, next_rank]| {
         group == next_group && rank < next_rank
     });

@@ -1,5 +1,6 @@
-//! GPU state that outlives a single group: the timeouts, and the revoked NCCL communicators that
-//! the next group may shrink.
+//! GPU state that outlives a single group: the timeouts, and the NCCL communicators of a broken
+//! group. Those are *revoked* (their operations cancelled) rather than aborted, so that the next
+//! group can *shrink* them to the surviving workers instead of connecting from scratch.
 
 use std::sync::{Arc, Mutex, Weak};
 

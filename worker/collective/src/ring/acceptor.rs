@@ -182,8 +182,10 @@ impl<'a> Acceptor<'a> {
         Ok(())
     }
 
+    /// Runs one handshake until it would block or is over.
     fn advance(&mut self, handshake: &mut Handshake) -> HandshakeStatus {
         loop {
+            // `None` closes the connection.
             let next = match &mut handshake.stage {
                 Stage::AwaitingHello(reader) => match reader.receive(&mut handshake.stream) {
                     Ok(None) => return HandshakeStatus::Pending,
@@ -246,6 +248,7 @@ impl<'a> Acceptor<'a> {
                 return None;
             }
         };
+        // A hello has a nonce if its sender has a key. Either both sides have a key, or neither.
         let rejection = match (&self.key, hello.nonce) {
             (None, None) => return Some(self.admit_or_reject(&hello, address)),
             (Some(key), Some(_)) => match start_challenge(key, hello) {

@@ -154,7 +154,8 @@ impl<'a> Exchange<'a> {
         }
         let header = self.header;
         let peer_lost = |cause| previous.peer_lost(cause, format_args!("in {header}"));
-        // Outside the reduce-scatter, received bytes go straight into the buffer.
+        // Only the first half of an all-reduce (the reduce-scatter) combines values. In all other
+        // turns, received bytes go straight into the buffer.
         let Some(reduce) = self
             .reduce
             .filter(|_| self.layout.reduces(self.receiving.turn()))
@@ -172,6 +173,7 @@ impl<'a> Exchange<'a> {
         else {
             return Ok(false);
         };
+        // TCP may split an element. Reduce the complete ones, and keep the rest for the next call.
         let filled = self.partial + received;
         let complete_bytes = filled - filled % self.element_bytes;
         reduce(
@@ -261,8 +263,8 @@ impl<'a> Exchange<'a> {
     fn sendable(&mut self) -> usize {
         let unsent = self.unsent().len();
         let send_limit = self.layout.head_start(self.sending.turn()) + self.receiving.total();
-        // Saturate: at the start of a last piece with smaller segments, more than `send_limit` may
-        // have been sent already.
+        // Saturate, because the head start can shrink: a large buffer is reduced in pieces, and the
+        // last piece may have smaller segments than those before it.
         unsent.min(send_limit.saturating_sub(self.sending.total()))
     }
 }

@@ -92,6 +92,7 @@ impl CopyLayout {
         }
     }
 
+    /// The whole buffer if `condition` holds, otherwise an empty range.
     fn all_if(&self, condition: bool) -> Range<usize> {
         0..if condition { self.bytes } else { 0 }
     }
@@ -157,6 +158,7 @@ impl ReduceLayout {
         self.segment(turn / self.turns_per_piece(), 0).len()
     }
 
+    /// The byte range that this rank sends in `turn`, counted from the start of `piece`.
     fn segment(&self, piece: u64, turn: u64) -> Range<usize> {
         let start = piece * self.piece_elements;
         let end = if piece + 1 == self.pieces {

@@ -112,6 +112,7 @@ impl RingListener {
             })
         };
         let (first, last) = (*ports.start(), *ports.end());
+        // Try the next port only if this one is in use; any other error would just repeat.
         let mut source = io::Error::from(io::ErrorKind::AddrInUse);
         for port in ports {
             match listen(port) {

@@ -137,7 +137,8 @@ impl Communicator {
     /// shrink. Returns false if that is not possible.
     pub(in crate::devices) fn revoke(&self) -> bool {
         let symbols = &self.nccl.symbols;
-        // With a call in progress, NCCL 2.28 would free that call's job and keep the pointer.
+        // Revoking is useless unless this NCCL can also shrink. It is unsafe while a call is in
+        // progress: NCCL 2.28 would free that call's state and keep a dangling pointer.
         let (Some(revoke), Some(_), Ok(Progress::Done)) =
             (symbols.comm_revoke, symbols.comm_shrink, self.progress())
         else {
