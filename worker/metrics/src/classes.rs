@@ -60,9 +60,10 @@ impl Metric for SingleLabel {
                 .then(other.cmp(first))
         };
         let scored = (0..self.classes).filter(|class| !scores[*class].is_nan());
-        count(sums, scored.clone().max_by(order), Some(class));
-        let rank = scored.filter(|other| order(other, &class).is_gt()).count();
-        sums[COUNTERS_PER_CLASS * self.classes] += i64::from(rank < 5 && !scores[class].is_nan());
+        record(sums, scored.clone().max_by(order), Some(class));
+        let higher_scoring = scored.filter(|other| order(other, &class).is_gt()).count();
+        let is_in_top5 = higher_scoring < 5 && !scores[class].is_nan();
+        sums[COUNTERS_PER_CLASS * self.classes] += i64::from(is_in_top5);
     }
 
     fn values(&self, sums: &[i64], _: &[i64]) -> Vec<Vec<f64>> {
@@ -85,9 +86,10 @@ impl Metric for MultiLabel {
     }
 
     fn add(&self, probabilities: &[f32], target: &[f32], sums: &mut [i64], _: &mut [i64]) {
+        // A negative target means that the label is unknown.
         for class in (0..self.classes).filter(|class| target[*class] >= 0.0) {
             let positive = |values: &[f32]| (values[class] >= LABEL_THRESHOLD).then_some(class);
-            count(sums, positive(probabilities), positive(target));
+            record(sums, positive(probabilities), positive(target));
         }
     }
 
@@ -111,7 +113,7 @@ impl Metric for Segmentation {
     fn add(&self, predicted: &[f32], target: &[f32], sums: &mut [i64], _: &mut [i64]) {
         for (predicted, target) in predicted.iter().zip(target) {
             if let class @ Some(_) = class_of(*target, self.classes) {
-                count(sums, class_of(*predicted, self.classes), class);
+                record(sums, class_of(*predicted, self.classes), class);
             }
         }
     }
@@ -131,7 +133,8 @@ impl Metric for Segmentation {
     }
 }
 
-fn count(sums: &mut [i64], predicted: Option<usize>, target: Option<usize>) {
+/// Updates the counters of the predicted class and of the true class.
+fn record(sums: &mut [i64], predicted: Option<usize>, target: Option<usize>) {
     if let Some(class) = predicted {
         sums[COUNTERS_PER_CLASS * class + PREDICTED] += 1;
     }
@@ -141,6 +144,7 @@ fn count(sums: &mut [i64], predicted: Option<usize>, target: Option<usize>) {
     }
 }
 
+/// Each counter, summed over all classes.
 fn total(sums: &[i64]) -> [i64; COUNTERS_PER_CLASS] {
     std::array::from_fn(|counter| {
         sums.as_chunks::<COUNTERS_PER_CLASS>()

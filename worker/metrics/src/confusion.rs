@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use convoy_common::task::FieldKind;
 
-use crate::detection::{iou, rows};
+use crate::detection::{iou, is_crowd_region, rows};
 use crate::{Detection, LABEL_THRESHOLD, class_of, detections};
 
 /// Detections with a lower score are ignored.
@@ -84,9 +84,9 @@ fn match_boxes(
     truth: Vec<Detection>,
     mut count: impl FnMut(Option<usize>, Option<usize>),
 ) {
-    // In a target, a positive score marks a crowd region.
-    let (crowds, mut unmatched): (Vec<_>, Vec<_>) =
-        truth.into_iter().partition(|object| object.score > 0.0);
+    // A crowd region is an area whose objects are not annotated one by one. An unmatched detection
+    // inside one is ignored.
+    let (crowds, mut unmatched): (Vec<_>, Vec<_>) = truth.into_iter().partition(is_crowd_region);
     for detection in boxes {
         let match_key = |index: usize| {
             (

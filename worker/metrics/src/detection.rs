@@ -5,16 +5,19 @@ use convoy_common::task::{BOX_VALUES, FieldKind, MISSING};
 
 use crate::{Metric, PredictionInfo, class_of, ratio};
 
-/// Per image, as in COCO.
+/// The most detections that are kept per image, as in COCO.
 pub const MAX_DETECTIONS: usize = 100;
 /// Number of IoU thresholds, from 0.5 to 0.95.
 const IOU_THRESHOLDS: usize = 10;
 /// Precision is sampled at recalls from 0 to 1 in this many steps.
 const RECALL_STEPS: u32 = 100;
-/// Integers stored per detection: class + 1, the score's bits, and a two-bit outcome per IoU
-/// threshold (0, `MATCHED` or `IN_CROWD`).
+/// Each detection is stored as a *record* of three integers: class + 1 (0 marks an unused record),
+/// the score's bits, and a two-bit outcome per IoU threshold.
 const RECORD_LEN: usize = 3;
+/// The outcome of a true positive. That of a false positive is 0.
 const MATCHED: i64 = 1;
+/// The outcome of a detection that is ignored, because it only overlaps a *crowd region*: an area
+/// whose objects are not annotated one by one.
 const IN_CROWD: i64 = 2;
 
 /// A detected object's box.
@@ -63,6 +66,11 @@ pub fn rows(values: &[f32], classes: usize) -> impl Iterator<Item = Detection> {
             score,
         })
     })
+}
+
+/// Only meaningful for the boxes of a target.
+pub(crate) fn is_crowd_region(target: &Detection) -> bool {
+    target.score > 0.0
 }
 
 /// Intersection over union. If `b` is a crowd region, divides by the area of `a` instead.
@@ -116,15 +124,15 @@ impl Metric for MeanAveragePrecision {
             return;
         }
         let (crowds, objects): (Vec<_>, Vec<_>) =
-            rows(target, self.classes).partition(|candidate| candidate.score > 0.0);
+            rows(target, self.classes).partition(is_crowd_region);
         objects.iter().for_each(|object| sums[object.class] += 1);
-        // By IoU threshold, then by object.
+        // Indexed by IoU threshold, then by object.
         let mut is_matched = vec![vec![false; objects.len()]; IOU_THRESHOLDS];
         let boxes = detections(predicted, self.classes, self.nms_iou);
         for (candidate, record) in boxes.iter().zip(row.as_chunks_mut::<RECORD_LEN>().0) {
             let overlap = |other: &Detection| {
                 if other.class == candidate.class {
-                    iou(candidate.edges, other.edges, other.score > 0.0)
+                    iou(candidate.edges, other.edges, is_crowd_region(other))
                 } else {
                     0.0
                 }
@@ -132,16 +140,16 @@ impl Metric for MeanAveragePrecision {
             let overlaps: Vec<f64> = objects.iter().map(overlap).collect();
             let crowd_iou = crowds.iter().map(overlap).fold(0.0, f64::max);
             let mut outcomes = 0;
-            for (step, is_matched) in is_matched.iter_mut().enumerate() {
+            for (threshold, is_matched) in is_matched.iter_mut().enumerate() {
                 // Written this way to round exactly like NumPy's `linspace`.
-                let min_iou = 0.5 + step as f64 * ((0.95 - 0.5) / 9.0);
+                let min_iou = 0.5 + threshold as f64 * ((0.95 - 0.5) / 9.0);
                 let unmatched = (0..objects.len())
                     .filter(|object| !is_matched[*object] && overlaps[*object] >= min_iou);
                 if let Some(best) = unmatched.max_by(|a, b| overlaps[*a].total_cmp(&overlaps[*b])) {
                     is_matched[best] = true;
-                    outcomes += MATCHED << (2 * step);
+                    outcomes += MATCHED << (2 * threshold);
                 } else if crowd_iou >= min_iou {
-                    outcomes += IN_CROWD << (2 * step);
+                    outcomes += IN_CROWD << (2 * threshold);
                 }
             }
             *record = [
@@ -159,20 +167,20 @@ impl Metric for MeanAveragePrecision {
         let class_ap = |(class, objects): (i64, &i64)| -> [f64; IOU_THRESHOLDS] {
             let class_records = &records[records.partition_point(|record| record[0] < class)
                 ..records.partition_point(|record| record[0] <= class)];
-            std::array::from_fn(|step| {
+            std::array::from_fn(|threshold| {
                 average_precision(
-                    class_records
-                        .iter()
-                        .map(|record| record[2] >> (2 * step) & (MATCHED | IN_CROWD)),
+                    class_records.iter().map(|&[_, _, outcomes]| {
+                        (outcomes >> (2 * threshold)) & (MATCHED | IN_CROWD)
+                    }),
                     *objects,
                 )
             })
         };
         let classes: Vec<_> = (1..).zip(sums).map(class_ap).collect();
-        let mean_over = |steps: std::ops::Range<usize>| {
+        let mean_over = |thresholds: std::ops::Range<usize>| {
             classes
                 .iter()
-                .map(|ap| ap[steps.clone()].iter().sum::<f64>() / steps.len() as f64)
+                .map(|ap| ap[thresholds.clone()].iter().sum::<f64>() / thresholds.len() as f64)
                 .collect()
         };
         // Threshold 0 is an IoU of 0.5, and threshold 5 one of 0.75.
@@ -189,6 +197,7 @@ fn average_precision(outcomes: impl Iterator<Item = i64>, objects: i64) -> f64 {
     if objects == 0 {
         return f64::NAN;
     }
+    // Number the detections, and then the true positives among them, to get running totals.
     let counted = (1..).zip(outcomes.filter(|outcome| *outcome != IN_CROWD));
     let hits = (1..).zip(counted.filter(|(_, outcome)| *outcome == MATCHED));
     // A `(recall, precision)` point per true positive.

@@ -26,7 +26,7 @@ pub use detection::{Detection, MAX_DETECTIONS, detections, rows as boxes};
 /// each epoch.
 const MAX_ROW_VALUES: usize = 1 << 24;
 
-/// Sums of fractions are in fixed point.
+/// The integer that stands for 1.0 in sums of fractions: 2^20.
 const FIXED_POINT_ONE: f64 = 1_048_576.0;
 
 /// Each returns a metric if it applies to the prediction. Metrics are reported in this order.
@@ -212,6 +212,7 @@ impl MetricAccumulator {
                 .map(|value| value.is_finite().then_some(value))
                 .collect();
             let count = values.iter().flatten().count();
+            // The mean over the classes for which the metric is defined.
             MetricResult {
                 name,
                 value: (count > 0).then(|| values.iter().flatten().sum::<f64>() / count as f64),

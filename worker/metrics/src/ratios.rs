@@ -44,6 +44,7 @@ impl Metric for CharacterErrorRate {
     }
 
     fn add(&self, predicted: &[f32], target: &[f32], sums: &mut [i64], _: &mut [i64]) {
+        // A negative target means that the sample has no text.
         if target[0] >= 0.0 {
             let [predicted, target] =
                 [predicted, target].map(|text| decode(text, self.alphabet.as_deref()));
@@ -87,8 +88,9 @@ impl Metric for MeanAbsoluteError {
     }
 
     fn values(&self, sums: &[i64], _: &[i64]) -> Vec<Vec<f64>> {
-        let mean = ratio(sums[0], sums[2]) + ratio(sums[1], sums[2]) / FIXED_POINT_ONE;
-        vec![vec![if sums[3] > 0 { f64::NAN } else { mean }]]
+        let (whole, fractions, count, invalid) = (sums[0], sums[1], sums[2], sums[3]);
+        let mean = ratio(whole, count) + ratio(fractions, count) / FIXED_POINT_ONE;
+        vec![vec![if invalid > 0 { f64::NAN } else { mean }]]
     }
 }
 
@@ -114,7 +116,8 @@ impl Metric for PanopticQuality {
                 .entry([*predicted as u32, *target as u32])
                 .or_default() += 1;
         }
-        let areas = [0, 1].map(|side| {
+        // Pixels per instance, on each side of those pairs.
+        let [predicted_areas, true_areas] = [0, 1].map(|side| {
             let mut areas = BTreeMap::<u32, i64>::new();
             for (pair, pixels) in intersections.iter().filter(|(pair, _)| pair[side] > 0) {
                 *areas.entry(pair[side]).or_default() += pixels;
@@ -127,14 +130,14 @@ impl Metric for PanopticQuality {
         {
             let iou = ratio(
                 intersection,
-                areas[0][&predicted] + areas[1][&target] - intersection,
+                predicted_areas[&predicted] + true_areas[&target] - intersection,
             );
             // With an IoU above 0.5, each instance has at most one match.
             if iou > 0.5 {
                 sums[0] += (iou * FIXED_POINT_ONE).round() as i64;
             }
         }
-        sums[1] += (areas[0].len() + areas[1].len()) as i64;
+        sums[1] += (predicted_areas.len() + true_areas.len()) as i64;
     }
 
     fn values(&self, sums: &[i64], _: &[i64]) -> Vec<Vec<f64>> {

@@ -11,6 +11,7 @@ const QUANTIZED_NORM: f64 = 32_000.0;
 pub(crate) fn metric_for(
     PredictionInfo { kind, values, .. }: PredictionInfo<'_>,
 ) -> Option<Box<dyn Metric>> {
+    // Only an embedding has no kind.
     kind.is_none().then(|| Box::new(Recall { values }) as _)
 }
 
@@ -24,7 +25,7 @@ impl Metric for Recall {
         &["recall@1", "recall@5", "recall@10"]
     }
 
-    /// Each row holds class + 1, then the embedding.
+    /// Each sample's row holds its class + 1 (0 if it is unlabelled), then its embedding.
     fn state_size(&self) -> (usize, usize) {
         (0, 1 + self.values)
     }
@@ -79,5 +80,6 @@ fn rank(samples: &[(i64, Vec<i16>)], query: usize) -> Option<usize> {
     let closer = samples
         .iter()
         .filter(|(other, values)| other != class && similarity(values) >= best);
+    // Counting beyond the largest k would change no recall.
     Some(closer.take(K_VALUES[K_VALUES.len() - 1]).count())
 }
