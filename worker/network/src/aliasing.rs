@@ -4,6 +4,7 @@
 
 use crate::description::{Call, Computation, NetworkDescription, Value};
 
+/// Operators that return a view or a copy, depending on the memory format.
 const RESHAPES: [&str; 3] = ["reshape", "reshape_as", "flatten"];
 /// Operators whose result always shares memory with their first argument.
 const VIEWS: [&str; 7] = [
@@ -48,8 +49,10 @@ fn writes_through_reshape(computation: &Computation) -> bool {
     last_read[computation.output] = usize::MAX;
     // A write is lost if its base is read afterwards, unless the base is known to be contiguous.
     let is_lost = |(index, call): (usize, &Call)| {
-        let written = first_argument(call).filter(|_| call.is_in_place());
-        let Some(base) = written.and_then(|written| bases[written]) else {
+        if !call.is_in_place() {
+            return false;
+        }
+        let Some(base) = first_argument(call).and_then(|written| bases[written]) else {
             return false;
         };
         let base_operator = producer(base).and_then(Call::aten_name);

@@ -47,7 +47,12 @@ impl BuiltInNetwork {
         });
         let last_layer = tensors.last().and_then(|last| last.name.rsplit_once('.'));
         let last_layer = last_layer.map(|(layer, _)| layer);
-        let head = spec.task.is_dense().then_some(HEAD).or(last_layer);
+        // The head of a detector or U-Net is a whole module; that of a classifier is one layer.
+        let head = if spec.task.is_dense() {
+            Some(HEAD)
+        } else {
+            last_layer
+        };
         let network = NetworkDescription {
             version: crate::VERSION,
             source: name.to_string(),

@@ -161,6 +161,7 @@ fn is_allowed(operator: &str) -> bool {
     is_known && !has_prefix(&FORBIDDEN_PREFIXES)
 }
 
+/// Checks one graph: its inputs exist, its operators are allowed, and it reads only earlier values.
 fn check_calls(
     computation: &Computation,
     expected_inputs: usize,
@@ -171,12 +172,13 @@ fn check_calls(
         calls,
         output,
     } = computation;
-    let is_known = |name: &str| {
+    // Step counters have no tensor, so a graph can't read them.
+    let is_readable = |name: &str| {
         roles
             .get(name)
             .is_some_and(|role| *role != TensorRole::Counter)
     };
-    if let Some(name) = inputs.iter().flatten().find(|name| !is_known(name)) {
+    if let Some(name) = inputs.iter().flatten().find(|name| !is_readable(name)) {
         return Err(format!(
             "its calls take a tensor {name:?}, which it does not have"
         ));

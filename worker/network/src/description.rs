@@ -105,7 +105,8 @@ impl NetworkDescription {
 pub fn standard_metric_names(task: &Task) -> Vec<String> {
     let mut names = MetricAccumulator::new(task).names();
     if task.is_classifier {
-        // `top1` is already reported as accuracy.
+        // `top1` is already reported as accuracy, and `top5` is always 1 with five classes or
+        // fewer.
         names.retain(|name| name != "top1" && (name != "top5" || task.classes > 5));
     }
     names
@@ -322,6 +323,7 @@ impl Computation {
     pub fn with_frozen_batch_norm(&self) -> Self {
         let mut frozen = self.clone();
         for Call { operator, values } in &mut frozen.calls {
+            // The arguments: input, weight, bias, running mean, running variance, `training`.
             if let ("aten::batch_norm", [_, _, _, Value::Ref(_), Value::Ref(_), is_training, ..]) =
                 (operator.as_str(), values.as_mut_slice())
             {
@@ -351,7 +353,7 @@ impl Computation {
         for (value_index, index) in last_use.into_iter().enumerate() {
             let stays_live = value_index == self.output
                 || self.inputs.get(value_index).is_some_and(Option::is_some);
-            if let Some(index) = index.filter(|_| !stays_live) {
+            if !stays_live && let Some(index) = index {
                 last_uses[index].push(value_index);
             }
         }

@@ -187,8 +187,8 @@ impl NetworkFile {
     #[must_use]
     pub fn state(&self) -> Vec<StateEntry> {
         let entry = |tensor: &StateTensor| {
-            let is_trained = matches!(tensor.role, TensorRole::Parameter | TensorRole::Buffer);
-            let stored = self.weights.tensor(&tensor.name).filter(|_| is_trained);
+            let is_loadable = matches!(tensor.role, TensorRole::Parameter | TensorRole::Buffer);
+            let stored = self.weights.tensor(&tensor.name).filter(|_| is_loadable);
             StateEntry {
                 name: tensor.name.clone(),
                 shape: stored.map(|stored| stored.shape.to_vec()),

@@ -47,6 +47,8 @@ const NONDETERMINISTIC_WITH_GRADIENT: [&str; 18] = [
 
 /// The `mode` of `embedding_bag` that takes maxima.
 const BAG_MAXIMUM: Value = Value::Integer(2);
+/// `at::Reduction::None`.
+const NO_REDUCTION: Value = Value::Integer(0);
 
 impl NetworkDescription {
     /// The nondeterministic operators that a training step calls.
@@ -86,6 +88,7 @@ impl NetworkDescription {
         for call in &computation.calls {
             let mut reads_grad = false;
             call.for_each_ref(|index| reads_grad |= needs_grad.get(index) == Some(&true));
+            // A tensor's size carries no gradient.
             needs_grad.push(reads_grad && call.operator != "aten::sym_size.int");
         }
         let call_needs_grad = needs_grad.split_off(computation.inputs.len());
@@ -93,6 +96,8 @@ impl NetworkDescription {
     }
 }
 
+/// The operator's name if `call` is nondeterministic. `has_mask` means that the task has a
+/// segmentation mask as a target.
 fn nondeterministic_name(call: &Call, has_gradient: bool, has_mask: bool) -> Option<&str> {
     let name = call.aten_name()?;
     let is_nondeterministic = match (name, call.values.as_slice()) {
@@ -102,7 +107,7 @@ fn nondeterministic_name(call: &Call, has_gradient: bool, has_mask: bool) -> Opt
         }
         // On masks these call `nll_loss2d`, whose reduction is nondeterministic.
         ("cross_entropy_loss" | "nll_loss_nd", [_, _, _, reduction, ..]) => {
-            has_mask && *reduction != Value::Integer(0)
+            has_mask && *reduction != NO_REDUCTION
         }
         ("embedding_bag" | "_embedding_bag", [_, _, _, _, mode, ..]) => {
             has_gradient && *mode == BAG_MAXIMUM
@@ -110,7 +115,7 @@ fn nondeterministic_name(call: &Call, has_gradient: bool, has_mask: bool) -> Opt
         ("scatter_reduce" | "scatter_reduce_", [_, _, _, _, Value::Text(reduce), ..]) => {
             reduce == "prod"
         }
-        // `F.interpolate` calls the overload `vec`.
+        // The shim makes only the overload `vec`, which `F.interpolate` calls, deterministic.
         _ if name.contains("upsample_") => {
             has_gradient && !call.operator.ends_with(".vec") && !name.contains("nearest")
         }

@@ -69,6 +69,7 @@ fn check_calls(computation: &Computation) -> Result<(), OperatorNotAllowed> {
             Some(Value::Ref(first)) if FILL_OPERATORS.contains(&name) => Some(first),
             Some(_) | None => None,
         };
+        // No argument may be uninitialised, except the one that this call fills.
         let mut allocator = None;
         for value in call.values.iter().skip(usize::from(filled.is_some())) {
             value.for_each_ref(&mut |read| allocator = allocator.or(unfilled.get(&read).copied()));
@@ -85,7 +86,10 @@ fn check_calls(computation: &Computation) -> Result<(), OperatorNotAllowed> {
             return Err(OperatorNotAllowed::Unlisted(call.operator.clone()));
         }
     }
-    (unfilled.get(&computation.output).copied()).map_or(Ok(()), uninitialised)
+    match unfilled.get(&computation.output).copied() {
+        Some(allocator) => uninitialised(allocator),
+        None => Ok(()),
+    }
 }
 
 fn is_listed(name: &str) -> bool {

@@ -1,4 +1,7 @@
 //! Finds the point in a graph where the backbone ends and the last layer (the head) begins.
+//!
+//! A graph is a list of operator calls. A *value index* numbers its inputs, then the calls'
+//! results.
 
 use crate::description::{AUTOCAST, Call, Computation, NetworkDescription, Value};
 
@@ -76,8 +79,9 @@ fn is_grad_enabled(calls: &[Call]) -> bool {
     switch.is_none_or(|call| call.values != [Value::Bool(false)])
 }
 
-/// Index at which the trailing dropout in `calls` starts, or `calls.len()` if there is none. Skips
-/// a final switch to a no-autocast region and its cast to f32.
+/// Index at which the trailing dropout in `calls` starts, or `calls.len()` if there is none. If the
+/// last layer runs without autocast, the autocast switch and a cast to f32 come between the dropout
+/// and that layer; they are skipped.
 fn trailing_dropout_start(calls: &[Call]) -> usize {
     // Where the unbroken run of `operators` that ends at `end` starts.
     let run_start = |end: usize, operators: &[&str]| {
@@ -87,9 +91,15 @@ fn trailing_dropout_start(calls: &[Call]) -> usize {
             .rposition(is_other)
             .map_or(0, |index| index + 1)
     };
-    let entry = run_start(calls.len(), &[AUTOCAST, "aten::to.dtype"]);
-    let enters_region = calls[entry..].iter().any(|call| call.operator == AUTOCAST);
-    let end = if enters_region { entry } else { calls.len() };
+    let casts_start = run_start(calls.len(), &[AUTOCAST, "aten::to.dtype"]);
+    let switches_autocast = calls[casts_start..]
+        .iter()
+        .any(|call| call.operator == AUTOCAST);
+    let end = if switches_autocast {
+        casts_start
+    } else {
+        calls.len()
+    };
     let first_dropout = run_start(end, &["aten::dropout"]);
     if first_dropout < end {
         first_dropout
@@ -101,7 +111,7 @@ fn trailing_dropout_start(calls: &[Call]) -> usize {
 /// The only earlier value that the calls from `first` on read, not counting the network's tensors.
 /// `None` unless there is exactly one.
 fn single_live_value(computation: &Computation, first: usize) -> Option<usize> {
-    let is_before = |value_index: &usize| {
+    let is_earlier_activation = |value_index: &usize| {
         let is_tensor = computation
             .inputs
             .get(*value_index)
@@ -113,7 +123,7 @@ fn single_live_value(computation: &Computation, first: usize) -> Option<usize> {
         call.for_each_ref(|value_index| read.push(value_index));
     }
     read.push(computation.output);
-    read.retain(is_before);
+    read.retain(is_earlier_activation);
     read.dedup();
     match read.as_slice() {
         [value_index] => Some(*value_index),

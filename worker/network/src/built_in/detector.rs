@@ -14,18 +14,18 @@ pub(super) use loss::loss;
 
 /// Strides of the pyramid levels, in output order.
 const STRIDES: [usize; 3] = [32, 16, 8];
-/// Cap on the pyramid's channels, which are an eighth of the ResNet's last stage or one per class,
-/// whichever is more.
+/// The most channels that the pyramid may have.
 const MAX_WIDTH: usize = 256;
 /// Scores start at 0.01, so that the background does not swamp the first steps.
 const INITIAL_LOGIT: f64 = -4.6;
 /// Boxes start with sides of four strides.
 const INITIAL_LOG_DISTANCE: f64 = 0.7;
-/// 400 strides: beyond any image, and far from overflow.
+/// Limits distances to about 400 strides, which exceeds any image and keeps `exp` from overflowing.
 const MAX_LOG_DISTANCE: f64 = 6.0;
 
 /// Builds the detection head on the feature maps at strides 2 to 32.
 pub(super) fn head(nn: &mut Builder, features: [Activation; 5], classes: usize) -> Activation {
+    // An eighth of the ResNet's last stage, but at least one channel per class.
     let width = (features[4].shape[0] / 8).max(classes.next_multiple_of(32));
     let width = width.min(MAX_WIDTH);
     let (mut coarser, mut levels) = (None, Vec::new());
@@ -103,6 +103,7 @@ impl<'r> DecodedOutputs<'r> {
         [_, height, width]: [usize; 3],
         classes: usize,
     ) -> Self {
+        // For each level: the x, the y and the stride of each of its locations.
         let levels = STRIDES.map(|stride| {
             let (rows, columns) = (height.div_ceil(stride), width.div_ceil(stride));
             let centres = |count: usize| (graph.arange(count as i64) + 0.5) * stride as f64;

@@ -44,6 +44,7 @@ pub(super) fn backbone(
             x = residual(nn, &name, x, &block(64 << stage, stride), stride);
         }
         features[stage + 1] = x;
+        // At most the stem and the first stage are frozen.
         nn.is_frozen = false;
     }
     nn.conv_init = ConvInit::KaimingUniform;

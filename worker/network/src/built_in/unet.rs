@@ -9,7 +9,8 @@ use super::recorder::{Recorder, Var};
 const STAGES: [(usize, usize); 4] = [(128, 2), (64, 2), (32, 2), (32, 1)];
 /// Each stage has at least one channel per class, up to this limit.
 const MAX_WIDTH: usize = 128;
-/// Dice counts rare classes as much as frequent ones, as mIoU does.
+/// Dice outweighs cross-entropy because, like mIoU, it counts rare classes as much as frequent
+/// ones.
 const DICE_WEIGHT: f64 = 2.0;
 /// Classes with a smaller share of the pixels are weighted roughly as if they had this share.
 const RARE_SHARE: f64 = 0.002;
@@ -37,9 +38,12 @@ pub(super) fn decoder(
     nn.upsample(x, images)
 }
 
-/// The loss of a data shard, multiplied by its number of samples. Adds the mean cross-entropy of
-/// the labelled pixels, with class weights `1 / sqrt(area)`, and the mean soft Dice loss (Milletari
-/// et al., 2016) of the classes present.
+/// The loss of a data shard. It has two terms:
+///
+/// - the mean cross-entropy of the labelled pixels, with class weights `1 / sqrt(area)`;
+/// - the mean soft Dice loss (Milletari et al., 2016) of the classes present.
+///
+/// It is multiplied by the number of samples, because the training step expects a sum over samples.
 pub(super) fn loss<'r>(
     graph: &'r Recorder,
     logits: Var<'r>,

@@ -24,6 +24,7 @@ impl WeightMapping {
     /// Updates the mapping so that each class in `names` loads only the file's row for the same
     /// name. If `names` is empty, classes are named by index, as in checkpoints.
     pub fn match_classes(&mut self, file: &WeightsFile, names: &[String]) {
+        // The last layer is not loaded anyway.
         if self.new_layers.is_some() {
             return;
         }
@@ -41,23 +42,27 @@ impl WeightMapping {
             self.classes = Some(ClassMatch::NoLastLayer);
             return;
         };
-        let indexes = BTreeMap::from_iter(file_classes.iter().zip(0..));
-        let rows = Vec::from_iter(names.iter().map(|name| indexes.get(name).copied()));
+        let file_row_by_name = BTreeMap::from_iter(file_classes.iter().zip(0..));
+        let rows = Vec::from_iter(names.iter().map(|name| file_row_by_name.get(name).copied()));
+        // A tensor of class scores loads only its matching rows, or is dropped if it has none.
         self.sources.retain(|name, source| {
             if !is_class_score_layer(layer_of(name), head) {
                 return true;
             }
-            // Two classes may have a single logit.
+            // Rows can't always be matched: a binary classifier may have one logit for two classes.
             let outputs = file
                 .tensor(&source.name)
                 .and_then(|tensor| tensor.shape.first());
-            let has_rows = outputs == Some(&rows.len()) && file_classes.len() == rows.len();
-            if has_rows && rows.iter().any(Option::is_some) {
+            let has_row_per_class =
+                outputs == Some(&rows.len()) && file_classes.len() == rows.len();
+            if has_row_per_class && rows.iter().any(Option::is_some) {
                 source.rows = Some(rows.clone());
             }
             source.rows.is_some()
         });
-        let new_classes = names.iter().filter(|name| !indexes.contains_key(name));
+        let new_classes = names
+            .iter()
+            .filter(|name| !file_row_by_name.contains_key(name));
         let new_classes = new_classes.map(|name| name.escape_debug().to_string());
         match self.sources.values().any(|source| source.rows.is_some()) {
             true => self.classes = Some(ClassMatch::ByName(new_classes.collect())),

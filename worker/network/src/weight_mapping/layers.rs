@@ -21,7 +21,8 @@ pub(super) fn compare(
     let layers: Vec<Layer<'_>> = layers
         .map(|entries| Layer::new(entries, &tensor_index))
         .collect();
-    // The file may lack trailing layers. If it lacks all, each is reported as a difference.
+    // The file may lack trailing layers, but not all layers: in that case none counts as `missing`,
+    // so that the loop below reports each as a difference.
     let last = layers.iter().rposition(|layer| !layer.is_absent);
     let (present, missing) = layers.split_at(last.map_or(layers.len(), |last| last + 1));
     let mut mapping = WeightMapping {

@@ -22,11 +22,13 @@ impl<'a> TensorIndex<'a> {
         file: &'a WeightsFile,
         network_names: &BTreeSet<&str>,
     ) -> Result<Self, Vec<String>> {
-        let name = |name: &'a str| match is_known(name, network_names) {
+        let translate = |name: &'a str| match is_known(name, network_names) {
             true => Cow::Borrowed(name),
             false => torchvision_name(name),
         };
-        let named = file.tensors().map(|tensor| (name(tensor.name), tensor));
+        let named = file
+            .tensors()
+            .map(|tensor| (translate(tensor.name), tensor));
         let named: Vec<(Cow<'a, str>, TensorDescription<'a>)> = named.collect();
         let prefix =
             common_prefix(named.iter().map(|(name, _)| &**name), network_names)?.to_owned();
@@ -123,22 +125,23 @@ fn rename_stem(rest: &str) -> Option<String> {
 fn rename_stage(rest: &str) -> Option<String> {
     let (stage, rest) = rest.split_once(".layers.")?;
     let (block, rest) = rest.split_once('.')?;
-    let next = |number: &str| Some(u64::from(number.parse::<u32>().ok()?) + 1);
+    // Hugging Face counts stages and layers from 0, torchvision from 1.
+    let one_based = |number: &str| Some(u64::from(number.parse::<u32>().ok()?) + 1);
     let layer = match rest.strip_prefix("shortcut.") {
         Some(rest) => rename_conv_or_norm(rest, "downsample.0", "downsample.1")?,
         None => {
             let (index, rest) = rest.strip_prefix("layer.")?.split_once('.')?;
-            let number = next(index)?;
+            let number = one_based(index)?;
             rename_conv_or_norm(rest, &format!("conv{number}"), &format!("bn{number}"))?
         }
     };
-    Some(format!("layer{}.{block}.{layer}", next(stage)?))
+    Some(format!("layer{}.{block}.{layer}", one_based(stage)?))
 }
 
-fn rename_conv_or_norm(rest: &str, name: &str, norm: &str) -> Option<String> {
+fn rename_conv_or_norm(rest: &str, conv: &str, norm: &str) -> Option<String> {
     let (kind, tensor) = rest.split_once('.')?;
     match kind {
-        "convolution" => Some(format!("{name}.{tensor}")),
+        "convolution" => Some(format!("{conv}.{tensor}")),
         "normalization" => Some(format!("{norm}.{tensor}")),
         _ => None,
     }

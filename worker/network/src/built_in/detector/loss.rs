@@ -20,7 +20,9 @@ struct Objects<'r> {
     boxes: Boxes<'r>,
     /// 0 in empty rows.
     class: Var<'r>,
+    /// 1 for an ordinary object; 0 for a crowd region or an empty row.
     is_single: Var<'r>,
+    /// 1 for a region whose objects are not annotated one by one.
     is_crowd: Var<'r>,
 }
 
@@ -36,8 +38,8 @@ struct Assignment<'r> {
     loss_mask: Var<'r>,
 }
 
-/// The mean loss over a data shard's objects, with rare classes weighted up, multiplied by the
-/// number of samples.
+/// The mean loss over a data shard's objects, with rare classes weighted up. It is multiplied by
+/// the number of samples, because the training step expects a sum over samples.
 pub(in crate::built_in) fn loss<'r>(
     graph: &'r Recorder,
     outputs: Var<'r>,
@@ -62,11 +64,13 @@ pub(in crate::built_in) fn loss<'r>(
     let is_class = assigned(objects.class).eq(classes);
     let weight = (is_class * class_weights).sum([1]);
 
+    // Class loss: the quality focal loss, whose target score is the assignment's quality.
     let (logits, scores) = (predicted.logits, is_class * quality);
     let focal = logits.binary_cross_entropy(scores) * (logits.sigmoid() - scores).square();
     let class_loss = (focal * (loss_mask * is_labelled) * class_weights).sum_all();
     let class_loss = class_loss / (quality * weight).sum_all().clamp_min(1.0);
 
+    // Box loss: 1 - GIoU between each location's box and that of its object.
     let giou = predicted.boxes.generalised_iou(objects.boxes.map(assigned));
     let weight = box_weight * weight;
     let box_loss = (giou.complement() * weight).sum_all() / weight.sum_all().clamp_min(1.0);
@@ -85,6 +89,7 @@ fn assign<'r>(
     let iou = objects.boxes.iou(predicted.boxes.map(Var::detach)).0 * is_inside * objects.is_single;
     let class = objects.class.long().expand([-1, -1, locations as i64]);
     let score = predicted.logits.detach().sigmoid().gather(1, class);
+    // How well a location predicts an object: `score^0.5 * IoU^6`.
     let alignment = score.sqrt() * (iou.square() * iou).square();
     let is_candidate = alignment.ge(alignment.kth_largest(MAX_CANDIDATES));
 
