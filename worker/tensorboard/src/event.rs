@@ -92,10 +92,13 @@ impl Event {
 
     /// Events that make TensorBoard discard all values it has read from `first_step` on.
     ///
-    /// The default loader purges a tag when it gets a value for that step, and hides the value if
-    /// it is not a scalar. The other loader (`--load_fast=false`) purges all tags at each
-    /// `SessionLog` except a folder's first, and fails on non-scalars. So the placeholders go
-    /// between two `SessionLog`s.
+    /// They are a `SessionLog`, an empty placeholder for each tag, and another `SessionLog`,
+    /// because TensorBoard's two loaders need different things:
+    ///
+    /// - The default loader discards a tag's values when it gets a new one for that step. The
+    ///   placeholder is such a value, and is not plotted.
+    /// - The other loader (`--load_fast=false`) discards all tags at each `SessionLog` except a
+    ///   folder's first. It fails on placeholders, so the second `SessionLog` removes them.
     pub(crate) fn session_start(session: &SessionStart) -> [Self; 3] {
         let event = |what| Self::new(session.time, session.first_step, what);
         let status = SessionStatus::Start.into();

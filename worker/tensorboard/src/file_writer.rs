@@ -17,7 +17,7 @@ pub(crate) struct FileWriter {
     file_name: String,
     /// `None` until the file has been created.
     file: Option<EventFile>,
-    /// Records that must precede all further ones. Kept until they are written successfully.
+    /// The records that start a file or a session. Unlike scalars, they are retried until written.
     pending_header: Vec<u8>,
     has_warned: bool,
 }
