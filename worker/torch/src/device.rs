@@ -1,8 +1,7 @@
 //! The choice between CPU and GPU, CUDA settings, and transfers between host and GPU.
 //!
 //! The training step runs the same code on a GPU, with the flat gradient buffer on the device. The
-//! host queues the work and synchronizes once, at the end of each step, to read the results of its
-//! shards.
+//! host queues the work and synchronizes once, at the end of each step, to read the results.
 #![expect(unsafe_code, reason = "FFI: tensors cross as pointers")]
 
 use tch::kind::Element;

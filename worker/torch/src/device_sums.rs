@@ -18,8 +18,8 @@ const OPERATION: &str = "sum gradients on a GPU";
 
 /// Intercepts and sums parameter gradients. Dropping it restores autograd's own accumulation.
 pub struct DeviceSums {
-    /// The backward pass runs on its own thread and its hooks write without this lock, so other
-    /// threads must not call any method while it runs.
+    /// The gradient hooks write to the state without taking this lock. So while a backward pass
+    /// runs, only its thread may call methods.
     state: Mutex<State>,
     parameter_count: usize,
     has_integers: bool,
@@ -27,7 +27,8 @@ pub struct DeviceSums {
 
 struct State {
     raw: *mut sys::DeviceSums,
-    /// The parameter range of each addition whose magnitudes were measured.
+    /// The parameters of each [`DeviceSums::add`] that measured *magnitudes*: the largest absolute
+    /// value of each gradient.
     measured: Vec<Range<usize>>,
 }
 
@@ -62,6 +63,7 @@ impl DeviceSums {
         assert_eq!(parameters.len(), views.len(), "one view per parameter");
 
         let (parameter_ptrs, view_ptrs) = (sys::pointers(parameters), sys::pointers(views));
+        // A flat buffer has one tensor per device. Find the one on the device of `views`.
         let piece = |memory: &FlatBuffer| {
             let is_on_same_device =
                 |piece: &&Tensor| views.iter().all(|view| view.device() == piece.device());
@@ -182,6 +184,7 @@ impl DeviceSums {
         sys::check("convert sums to gradients", status)
     }
 
+    /// Also asserts that the range is in bounds, which the shim relies on.
     fn is_empty(&self, parameters: &Range<usize>) -> bool {
         let count = self.parameter_count;
         assert!(parameters.end <= count, "{parameters:?} of {count}");

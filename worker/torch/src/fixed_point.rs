@@ -88,7 +88,7 @@ impl FixedSums {
     /// # Panics
     /// If there is not one exponent per parameter, or a region of the buffer is lent.
     pub fn begin(&mut self, exponents: &[i32], limit: f32) {
-        self.check(exponents.len());
+        self.assert_ready(exponents.len());
         // SAFETY: there is one exponent per parameter, checked above.
         unsafe { sys::convoy_fixed_sums_begin(self.raw, exponents.as_ptr(), limit) };
     }
@@ -121,14 +121,17 @@ impl FixedSums {
     /// # Panics
     /// If a region of the buffer is lent.
     pub fn to_floats(&mut self) -> Result<(), TorchError> {
-        self.check(self.parameter_count);
+        self.assert_ready(self.parameter_count);
         // SAFETY: `raw` is ours, and no other thread uses the memory, checked above.
         let status = unsafe { sys::convoy_fixed_sums_to_floats(self.raw) };
         sys::check("convert sums to gradients", status)
     }
 
-    fn check(&self, exponents: usize) {
-        assert_eq!(exponents, self.parameter_count, "exponents of parameters");
+    fn assert_ready(&self, exponent_count: usize) {
+        assert_eq!(
+            exponent_count, self.parameter_count,
+            "exponents of parameters"
+        );
         self.lent.assert_none();
     }
 }

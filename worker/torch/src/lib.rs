@@ -5,10 +5,10 @@
 //! `worker/collective` and `worker/jpeg` contain `unsafe`.
 //!
 //! Linking this crate makes mimalloc the C allocator and puts large tensors in the heap of
-//! `shim/allocator.cpp`. Each step frees its activations, and the next allocates as much again.
-//! glibc returns large blocks to the kernel, which must then zero every page again. Retaining them
-//! with `mallopt(3)` fragments glibc's heap, because the gaps left by aligned allocations fit no
-//! later request.
+//! `shim/allocator.cpp`. glibc's allocator is too slow for training: it returns each step's
+//! activations to the kernel, which must zero every page again for the next step. Telling glibc to
+//! keep them (`mallopt(3)`) fragments its heap instead, because the gaps left by aligned
+//! allocations fit no later request.
 
 // Linking this replaces the malloc family; the shim configures it.
 use libmimalloc_sys as _;

@@ -1,13 +1,12 @@
-//! BatchNorm fused with the operations that follow it: two passes over memory forward and two
-//! backward, instead of one or two per operation.
+//! A test-only binding for Convoy's CPU kernels that fuse BatchNorm with the operations after it:
+//! two passes over memory forward and two backward, instead of one or two per operation.
 //!
 //! The kernels cover the common CPU case: f32 images in channels-last layout. For other inputs, and
 //! under [`Autocast`](crate::Autocast), each function does nothing and returns `None`. Statistics
 //! and gradients match libtorch's up to f32 rounding; sums use f32 only within small blocks. The
 //! exact bits depend on libtorch's instruction set, but not on the thread count.
 //!
-//! Networks reach these kernels through [`Program`](crate::Program); this binding is for their
-//! tests.
+//! Networks reach these kernels through [`Program`](crate::Program).
 #![expect(unsafe_code, reason = "FFI: tensors cross as pointers")]
 
 use tch::Tensor;

@@ -174,6 +174,7 @@ impl Program {
             operation: OPERATION,
             message: error.to_string(),
         })?;
+        // The shim returns the trace as a flat tensor, with four integers per event.
         let event = |&[call, is_saved, storage, bytes]: &[i64; 4]| TraceEvent {
             call: call as usize,
             is_saved: is_saved != 0,
@@ -200,7 +201,8 @@ impl Program {
         self.run_with(calls, inputs, output, ptr::null_mut())
     }
 
-    /// `events` is null, or a live tensor that nothing else uses.
+    /// `events` receives the trace. It must be a live tensor that nothing else uses, or null for no
+    /// trace.
     fn run_with<'t>(
         &self,
         calls: Range<usize>,
@@ -254,6 +256,7 @@ fn flatten(
     flat: &mut Vec<sys::Value>,
     strings: &mut Vec<CString>,
 ) -> Result<(), String> {
+    // The numbers are the shim's type tags. A list is its length, followed by its items.
     let (kind, integer, real, text) = match value {
         Value::None => (0, 0, 0.0, ptr::null::<c_char>()),
         Value::Bool(value) => (1, i64::from(*value), 0.0, ptr::null()),

@@ -81,6 +81,7 @@ impl FusedUpdate {
             })
             .collect();
         let lists = Vec::from_iter(views.iter().map(|list| sys::pointers(list)));
+        // The lists are parameters, gradients and up to two states. An absent state is null.
         let list = |index: usize| lists.get(index).map_or(std::ptr::null(), Vec::as_ptr);
         let mut raw = std::ptr::null_mut();
         // SAFETY: each list has `ranges.len()` tensors that outlive the call; the shim copies their
@@ -180,6 +181,7 @@ impl fmt::Debug for FusedUpdate {
     }
 }
 
+/// `buffers` is the parameters, the gradients, and then the optimizer states.
 fn check_layouts(buffers: &[&FlatBuffer], ranges: &[Range<usize>]) -> Result<(), TorchError> {
     let error = |message: String| TorchError {
         operation: "prepare the fused update",
