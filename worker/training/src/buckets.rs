@@ -6,9 +6,12 @@
 //! gradients. As in PyTorch's DDP, a bucket ends with the parameter that fills it, and the first
 //! bucket is small so that communication starts early.
 //!
-//! Later buckets hold 4 MiB for the TCP ring, which reaches full speed at 1 MiB: the last bucket,
-//! with the layers nearest the input, can't overlap with the backward pass. They hold 25 MiB on a
-//! single GPU, as in DDP, and 4 MiB with several stages, where memory is tight.
+//! The size of the later buckets depends on the device:
+//!
+//! - On CPUs, 4 MiB. The TCP ring already reaches full speed at 1 MiB, and small buckets shorten
+//!   the last all-reduce, which can't overlap with the backward pass.
+//! - On a single GPU, 25 MiB, as in DDP.
+//! - With several stages, 4 MiB, because memory is tight.
 
 use std::ops::Range;
 
@@ -63,7 +66,8 @@ impl BucketLayout {
         for (position, &index) in order.iter().enumerate().rev() {
             layout.offsets[index] = layout.elements;
             layout.bucket_of[index] = layout.buckets.len();
-            // An empty parameter still needs an offset on its own device.
+            // With several stages, an offset also selects the device. So even an empty parameter
+            // takes space, or its offset could fall into the next stage.
             let min_elements = if last_stage > 0 { 1 } else { 0 };
             let elements = parameter_elements[index].max(min_elements);
             layout.elements += elements.next_multiple_of(ALIGNMENT);

@@ -24,8 +24,9 @@ use crate::state::move_into;
 /// their leading bit.
 const FRACTION_BITS: i32 = 40;
 
-/// Half the range of an i64, so that the rounded terms can't overflow. Larger terms are clamped,
-/// which takes a value that grows by a factor of four million in one step.
+/// The limit of a sum: half the range of an i64, which leaves a margin for rounding. Each shard's
+/// term is clamped to its share of this. That happens only if a value grows by a factor of four
+/// million in one step.
 const MAX_SUM: f64 = (1u64 << 62) as f64;
 
 /// A model's buffers, packed into flat memory.
@@ -53,9 +54,10 @@ impl ModelBuffers {
             .is_gpu()
             .then(|| DeviceBufferSum::new(device_type));
         let stages = Vec::from_iter(buffers.iter().map(|buffer| buffer.stage));
-        let aligned = device_sum
-            .as_ref()
-            .and_then(|_| AlignedBuffers::new(&lengths, &stages, device_type));
+        let aligned = match device_type.is_gpu() {
+            true => AlignedBuffers::new(&lengths, &stages, device_type),
+            false => None,
+        };
         let mut offset = 0;
         for (index, buffer) in buffers.iter_mut().enumerate() {
             let shape = buffer.tensor.size();
@@ -81,13 +83,13 @@ impl ModelBuffers {
         })
     }
 
-    /// To be called before the network runs.
+    /// Copies `live` to the aligned copy, if there is one. Call it before the network runs.
     pub(crate) fn before_pass(&self) -> Result<(), TchError> {
         let aligned = self.aligned.as_ref();
         aligned.map_or(Ok(()), |aligned| aligned.load(&self.live))
     }
 
-    /// To be called after a forward pass that may have changed the buffers.
+    /// Copies the aligned copy back to `live`. Call it after a pass that may have changed buffers.
     pub(crate) fn after_pass(&self) -> Result<(), TchError> {
         let aligned = self.aligned.as_ref();
         aligned.map_or(Ok(()), |aligned| aligned.store(&self.live))
@@ -142,7 +144,10 @@ impl ModelBuffers {
     /// Like [`ModelBuffers::accumulate`], but on a GPU and without synchronizing. Returns the
     /// largest absolute value, if there are buffers.
     pub(crate) fn accumulate_on_gpu(&mut self, share: f64) -> Result<Option<Tensor>, TchError> {
-        let Some(sum) = self.device_sum.as_mut().filter(|_| !self.live.is_empty()) else {
+        if self.live.is_empty() {
+            return Ok(None);
+        }
+        let Some(sum) = &mut self.device_sum else {
             return Ok(None);
         };
         sum.add(
@@ -179,6 +184,7 @@ impl ModelBuffers {
 /// hold the same `start`, so they agree on it.
 fn fixed_point_scale(start: f32) -> f64 {
     let bits = f64::from(start).abs().to_bits();
+    // The unbiased exponent of the f64, which is `floor(log2(|start|))`.
     let exponent = (bits >> 52) as i32 - 1023;
     power_of_two(FRACTION_BITS - exponent.max(0))
 }

@@ -4,7 +4,7 @@ use convoy_common::ids::Generation;
 use convoy_data::Batch;
 use tch::{TchError, Tensor};
 
-/// The length of the control vector; see [`Counts::to_control`].
+/// The length of the *control vector*, the array of i64 in which the counters are all-reduced.
 pub(crate) const CONTROL_ELEMENTS: usize = 8;
 
 /// A loss of 1.0 in fixed point, which makes the sum independent of order. The resolution of 2^-20
@@ -21,8 +21,10 @@ const SKIPPED_SHIFT: u32 = 24;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) samples: u64,
+    /// The wrapping sum of the samples' hashes, which verifies that an epoch uses each sample once.
     pub(crate) hash_sum: u64,
     pub(crate) correct: u64,
+    /// The summed loss, in units of `1 / LOSS_FIXED_ONE`.
     loss_fixed: i64,
     /// Micro-batches that produced a non-finite loss or buffer.
     pub(crate) not_finite: u64,

@@ -78,6 +78,7 @@ impl Trainer {
         self.swap_average()?;
         let result = self.evaluate_batches(batches, source);
         self.swap_average()?;
+        // Errors are returned only now, so that the trained weights are always swapped back.
         self.submit_counts(result?, self.metrics_reduction())?;
         self.gate.finish()?;
         let totals = self.reduced_counts();

@@ -2,8 +2,8 @@
 //!
 //! **Invariant:** an image's features are bitwise the same whichever batch first requests them. A
 //! CPU computes each image separately. A GPU computes batches of a fixed size, and only after a
-//! probe has shown that features depend neither on an image's position in the batch nor on its
-//! neighbours.
+//! probe has shown *batch invariance*: that features depend neither on an image's position in the
+//! batch nor on its neighbours.
 
 use std::collections::HashMap;
 
@@ -62,6 +62,7 @@ impl FeatureCache {
             Split::Train => self.caches_train_split,
             Split::Test | Split::Validation => true,
         };
+        // Synthetic batches have no sample indexes to use as keys.
         is_unaugmented && batch.samples.len() == batch.len()
     }
 
@@ -151,6 +152,7 @@ impl Trainer {
     fn is_batch_invariant(&self, samples: usize) -> Result<bool, TchError> {
         let image = self.inputs.shape;
         let mut rng = SplitMix64::new(0);
+        // Random bytes, scaled to the range of normalised images, -2 to 2.
         let pixels = std::iter::repeat_with(|| (rng.draw() >> 56) as f32 / 64.0 - 2.0);
         let pixels: Vec<f32> = pixels.take((samples + 1) * image.values()).collect();
         let shape = [samples, image.channels, image.height, image.width].map(|side| side as i64);
@@ -193,6 +195,7 @@ impl Trainer {
             let rows = rows.flat_map(|sample| &features.entries[&(split, *sample)]);
             Ok(upload(self.device_type, &Vec::from_iter(rows.copied())))
         } else {
+            // Always compute the batch size that was probed; another could select other kernels.
             let computed =
                 padded(images, features.gpu_batch_size).and_then(|full_batch| compute(&full_batch));
             computed.and_then(|full_batch| {
@@ -203,6 +206,7 @@ impl Trainer {
                 let rows = unpadded
                     .f_to_dtype(Kind::Float, false, true)?
                     .f_reshape([-1])?;
+                // The rows are cached once the step reads its results back from the GPU.
                 if features.has_capacity(rows.numel() / batch.len()) {
                     let readback_kind = ReadbackKind::Features(split, batch.samples.clone());
                     self.readback.push(readback_kind, &rows)?;
@@ -220,7 +224,8 @@ impl Trainer {
 /// Pads the batch with zeros to `samples` images.
 fn padded(images: &Tensor, samples: usize) -> Result<Tensor, TchError> {
     let mut shape = images.size();
-    let image_count = std::mem::replace(&mut shape[0], samples as i64);
+    let image_count = shape[0];
+    shape[0] = samples as i64;
     if image_count == shape[0] {
         return Ok(images.shallow_clone());
     }

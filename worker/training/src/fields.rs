@@ -58,8 +58,10 @@ pub(crate) fn dummy_values(task: &Task, samples: usize) -> Vec<Vec<f32>> {
     let value = |kind: &FieldKind, index: usize| match kind {
         FieldKind::Class | FieldKind::Mask { .. } => index % task.classes as usize,
         FieldKind::Boxes { .. } => {
+            // A box of class 0 over the top left quarter of the image.
             [0, 0, width.div_ceil(2), height.div_ceil(2), 0, 0][index % BOX_VALUES]
         }
+        // A text of one character.
         FieldKind::Text { length, .. } => usize::from(index.is_multiple_of(*length)),
         FieldKind::Classes
         | FieldKind::Instances { .. }

@@ -120,7 +120,8 @@ impl Trainer {
             .and_then(|outputs| outputs.f_to_kind(Kind::Float))
             .map_err(torch_error)?;
         let loss = match pass {
-            // Comparable between jobs, whatever loss they minimise.
+            // A classifier is evaluated with plain cross-entropy, whatever loss it trains with, so
+            // that jobs are comparable.
             Pass::Evaluation if model.task.is_classifier => {
                 evaluation_loss(&outputs, &inputs.labels)
             }
@@ -173,6 +174,7 @@ impl Trainer {
                 .attack(&inputs.images, &loss)
                 .map_err(torch_error)?;
         }
+        // Undo the extra pass's update of the BatchNorm statistics.
         self.buffers.restore().map_err(torch_error)
     }
 }

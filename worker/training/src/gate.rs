@@ -32,7 +32,7 @@ struct Submission {
     tag: ReduceTag,
     /// The first bucket that was not submitted yet.
     next_bucket: usize,
-    /// The regions that were submitted.
+    /// The reductions that were submitted and not yet waited for, as indexes into `reductions`.
     pending: Vec<usize>,
     failure: Option<ReduceError>,
     /// Whether filled buckets are submitted, or only added to the sums.
@@ -146,7 +146,8 @@ impl BucketGate {
             return;
         }
         let bucket = self.bucket_of[parameter];
-        if self.missing_gradients[bucket].fetch_sub(1, Ordering::AcqRel) == 1 {
+        let was_last_missing = self.missing_gradients[bucket].fetch_sub(1, Ordering::AcqRel) == 1;
+        if was_last_missing {
             self.submit_filled(&mut self.submission());
         }
     }
@@ -181,6 +182,7 @@ impl BucketGate {
         failure.map_or(Ok(()), Err)
     }
 
+    /// Handles the filled buckets in layout order, and stops at the first that is not filled.
     fn submit_filled(&self, submission: &mut Submission) {
         while submission.next_bucket < self.missing_gradients.len()
             && self.missing_gradients[submission.next_bucket].load(Ordering::Acquire) == 0

@@ -2,10 +2,10 @@
 //!
 //! In `"fast"` mode gradients stay floats. In `"bitwise"` mode they are added as 32-bit integers,
 //! which makes the sum independent of order at no extra traffic. A hook replaces autograd's
-//! accumulation: one pass adds `round(g * 2^s)` and finds the largest magnitude. `s` is derived
-//! from the magnitudes of recent steps ([`crate::scales`]), which are part of the state. If a
-//! gradient overflows its scale, all members recompute the step with new scales. This always
-//! happens in a job's first step.
+//! accumulation: one pass adds `round(g * 2^s)` and finds the gradient's *magnitude*, its largest
+//! absolute value. `s` is derived from the magnitudes of recent steps ([`crate::scales`]), which
+//! are part of the state. If a gradient overflows its scale, all members recompute the step with
+//! new scales. This always happens in a job's first step.
 //!
 //! On a GPU the [`GradientCollector`] accumulates in both modes, and only for the last layer while
 //! the backbone is frozen. It also measures float gradients, so that the host can tell whether
@@ -224,7 +224,9 @@ impl GradientSums {
     pub(crate) fn status(&mut self, memory: &mut FlatBuffer) -> GradientStatus {
         let finite = match self {
             Self::Integers(fixed) => return fixed.status(),
-            // There are no more members than shards; twice the magnitude allows for rounding.
+            // The reduced sum has one term per member, and there are no more members than shards.
+            // So it is finite if that many terms of the largest magnitude are. The factor of 2 is a
+            // margin for rounding.
             Self::DeviceFloats {
                 scales, measured, ..
             } => measured.with_i32(|measured| {

@@ -101,6 +101,7 @@ impl InputBuffers {
             .as_mut()
             .map(PinnedBuffer::upload)
             .transpose()?;
+        // Rebuild the tables if this batch is normalised differently.
         self.tables.take_if(|tables| !tables.matches(stored));
         let tables = self.tables.get_or_insert_with(|| LookupTables::new(stored));
         let images = tables.transform(&values, indexes.as_ref(), shape, self.format);

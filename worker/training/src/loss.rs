@@ -49,9 +49,9 @@ impl LossFunction {
 
 /// The sum of a [`LossFunction`] over samples.
 ///
-/// The step divides the sum by the samples of its whole batch. PyTorch's mean over weighted samples
-/// divides by the sum of their weights instead, which depends on the labels of all shards; with
-/// weights of mean 1 over the dataset the two agree on average.
+/// The step divides the sum by the number of samples in its whole batch. With class weights,
+/// PyTorch divides by the sum of the samples' weights instead, but no worker knows all labels of a
+/// batch. The two agree on average if the weights have a mean of 1 over the dataset.
 pub(crate) struct Loss {
     function: LossFunction,
     /// One weight per class. With label smoothing each class's part of the target has its own
@@ -98,6 +98,7 @@ impl Loss {
         let Some(MixRatio { lambda: share }) = mix_ratio else {
             return Ok(loss);
         };
+        // Each image was mixed with its counterpart in the reversed batch.
         let partner_loss = sum(&[targets[0].f_flip([0])?])?;
         loss.f_mul_scalar(share)?
             .f_add(&partner_loss.f_mul_scalar(1.0 - share)?)

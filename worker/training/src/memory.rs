@@ -112,7 +112,10 @@ pub(crate) fn apply_memory_plan(
     let profile = MemoryProfile::trace(model, spec)?;
     let memory_plan = profile.plan(memory)?;
     let shortage = profile.shortage(&memory_plan.devices);
-    if let Some(shortage) = shortage.filter(|_| memory_plan.devices.iter().any(is_too_large)) {
+    // Activations are only estimated, so reject the job only if it is too large without them.
+    if let Some(shortage) = shortage
+        && memory_plan.devices.iter().any(is_too_large)
+    {
         return Err(TrainingError::Memory(shortage.message));
     }
     for (stage, device) in memory_plan.devices.iter().enumerate() {
@@ -126,7 +129,8 @@ pub(crate) fn apply_memory_plan(
 impl<'s> MemoryProfile<'s> {
     fn trace(model: &Model, spec: &'s TrainerSpec) -> Result<Self, TrainingError> {
         let run_trace = || -> Result<_, TchError> {
-            // In channels_last a CPU would use kernels that a GPU does not have.
+            // The trace always runs on the CPU. For a GPU job, avoid channels_last: it would select
+            // Convoy's CPU kernels, which save other tensors than the GPU's.
             let format = match spec.device_type.is_gpu() {
                 true => MemoryFormat::Contiguous,
                 false => spec.memory_format,
@@ -212,8 +216,8 @@ impl TrainerSpec {
         }
     }
 
-    /// The training memory for `bytes` of parameters. Its `activations` are only the pending
-    /// gradients.
+    /// The training memory for `bytes` of parameters. Its `activations` count only *pending
+    /// gradients*: those that a shard has computed but not yet added to the sums.
     fn parameter_memory(&self, bytes: u64) -> DeviceMemory {
         let states = match self.optimizer.name {
             OptimizerName::Sgd => u64::from(self.optimizer.momentum > 0.0),
@@ -224,12 +228,17 @@ impl TrainerSpec {
         // integers.
         let has_integer_copy =
             self.device_type.is_gpu() && self.reproducibility == Reproducibility::Bitwise;
-        let sums = 1 + u64::from(has_integer_copy);
-        let pending_copies = if self.device_type.is_gpu() { sums } else { 0 };
+        let gradient_copies = 1 + u64::from(has_integer_copy);
+        let pending_copies = if self.device_type.is_gpu() {
+            gradient_copies
+        } else {
+            0
+        };
         DeviceMemory {
+            // Autocast caches a 16-bit copy of the weights.
             weights: bytes + if self.uses_autocast() { bytes / 2 } else { 0 },
             optimizer: (states + u64::from(self.optimizer.ema_decay.is_some())) * bytes,
-            gradients: sums * bytes,
+            gradients: gradient_copies * bytes,
             activations: pending_copies * bytes,
         }
     }

@@ -10,8 +10,8 @@ use crate::counts::{LOSS_FIXED_ONE, MAX_LOSS};
 use crate::model::Model;
 use crate::reduce::Reduction;
 
-/// Each row holds numerator and denominator (in the fixed point of losses), and the number of
-/// micro-batches that gave NaN or too large a value.
+/// Each row holds three integers: numerator and denominator, both multiplied by [`LOSS_FIXED_ONE`],
+/// and the number of micro-batches that gave NaN or too large a value.
 const ROW_LEN: usize = 3;
 
 /// The rows of all custom metrics. They are on the same device as the logits, so adding needs no

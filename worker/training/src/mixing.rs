@@ -83,8 +83,8 @@ impl Mixing {
             return Ok(());
         }
         let (height, width) = image_size(images);
-        // Four bounds per image; an empty rectangle erases nothing.
-        let corners: Vec<i64> = request
+        // Top, bottom, left and right for each image. An empty rectangle erases nothing.
+        let bounds: Vec<i64> = request
             .positions
             .clone()
             .flat_map(|position| {
@@ -98,14 +98,15 @@ impl Mixing {
                     })
             })
             .collect();
-        let corners = upload(self.device_type, &corners).f_view([-1, 4, 1, 1])?;
-        let corner = |index: i64| corners.select(1, index).unsqueeze(1);
+        let bounds = upload(self.device_type, &bounds).f_view([-1, 4, 1, 1])?;
+        let bound = |index: i64| bounds.select(1, index).unsqueeze(1);
+        // Whether each row or column lies between the bounds at `first` and `first + 1`.
         let axis_mask = |length: i64, shape: [i64; 4], first: i64| {
             let coordinates =
                 Tensor::f_arange(length, (Kind::Int64, images.device()))?.f_view(shape)?;
             coordinates
-                .f_ge_tensor(&corner(first))?
-                .f_logical_and(&coordinates.f_lt_tensor(&corner(first + 1))?)
+                .f_ge_tensor(&bound(first))?
+                .f_logical_and(&coordinates.f_lt_tensor(&bound(first + 1))?)
         };
         let erased = axis_mask(height, [1, 1, -1, 1], 0)?.f_logical_and(&axis_mask(
             width,
@@ -131,20 +132,20 @@ fn mix_up(images: &Tensor, lambda: f64) -> Result<f64, TchError> {
 fn cut_mix(images: &Tensor, lambda: f64, rng: &mut SplitMix64) -> Result<f64, TchError> {
     let (height, width) = image_size(images);
     let side = libm::sqrt(1.0 - lambda);
-    let mut part = |length: i64| {
+    let mut random_span = |length: i64| {
         let (middle, half) = (
             random_below(length, rng),
             (length as f64 * side / 2.0) as i64,
         );
         (middle - half).max(0)..(middle + half).min(length)
     };
-    let (rows, columns) = (part(height), part(width));
-    let part = |images: &Tensor| {
+    let (rows, columns) = (random_span(height), random_span(width));
+    let rectangle = |images: &Tensor| {
         images
             .f_narrow(2, rows.start, rows.end - rows.start)?
             .f_narrow(3, columns.start, columns.end - columns.start)
     };
-    part(images)?.f_copy_(&part(&images.f_flip([0])?)?)?;
+    rectangle(images)?.f_copy_(&rectangle(&images.f_flip([0])?)?)?;
     let cut = (rows.end - rows.start) * (columns.end - columns.start);
     Ok(1.0 - cut as f64 / (height * width) as f64)
 }

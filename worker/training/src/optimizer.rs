@@ -28,6 +28,7 @@ const CLIP_EPSILON: f64 = 1e-6;
 pub(crate) struct Optimizer {
     spec: OptimizerSpec,
     schedule: Schedule,
+    /// One for each parameter tensor: its range in the flat buffer.
     segments: Vec<Segment>,
     /// The segments of the last layer.
     head: Vec<Segment>,
@@ -160,16 +161,16 @@ impl Optimizer {
                 groups.iter_mut().filter(is_trained).try_for_each(|group| {
                     // The backbone's moments start when it is unfrozen, so its bias correction
                     // counts from there.
-                    let steps = match group.settings.is_head {
-                        true => u64::MAX,
-                        false => time.step - self.frozen_until.0,
+                    let earlier_updates = match group.settings.is_head {
+                        true => time.updates,
+                        false => time.updates.min(time.step - self.frozen_until.0),
                     };
                     group.update.adamw(AdamWStep {
                         learning_rate: learning_rate * group.settings.rate_factor,
                         betas: self.spec.betas(),
                         eps: self.spec.eps(),
                         weight_decay: group.settings.weight_decay,
-                        count: time.updates.min(steps) + 1,
+                        count: earlier_updates + 1,
                         gradient_divisor,
                     })
                 })

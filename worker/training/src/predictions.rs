@@ -20,8 +20,9 @@ pub struct PredictionCounts {
     /// A row for each true class, a column for each predicted one. Empty unless the network is a
     /// classifier of at most 1,000 classes.
     pub confusions: Vec<i64>,
-    /// Replaces `confusions` for a classifier with more classes: each sample's 1-based cell index
-    /// in the matrix, or 0 for other members' samples. Ends at this member's last sample.
+    /// Replaces `confusions` for a classifier with more classes. Indexed by sample, up to this
+    /// member's last one. Each entry is the sample's cell in the matrix plus 1, or 0 if this member
+    /// did not count it, so that the members' vectors can be merged by addition.
     pub cells: Option<Vec<i64>>,
     classes: usize,
     pending: Vec<PendingBatch>,
@@ -52,6 +53,7 @@ impl PredictionCounts {
     /// `predictions` holds one row per sample, flattened.
     pub(crate) fn add(&mut self, batch: &Batch, predictions: &Tensor) -> Result<(), TchError> {
         let fields = match batch.fields.as_slice() {
+            // A classifier has no fields; its labels are the only target.
             [] => vec![batch.labels.iter().map(|label| *label as f32).collect()],
             fields => fields.to_vec(),
         };
@@ -88,7 +90,7 @@ impl PredictionCounts {
         Ok(())
     }
 
-    /// Images without a label don't count.
+    /// Adds a classifier's batch to `confusions` or `cells`. Skips unlabelled (negative) samples.
     fn add_confusions(&mut self, logits: &[f32], batch: &PendingBatch) {
         if self.confusions.is_empty() && self.cells.is_none() {
             return;

@@ -66,8 +66,8 @@ pub trait Reducer: Send + Sync {
     /// If the group broke or was aborted.
     fn wait(&self, region: usize) -> Result<(), ReduceError>;
 
-    /// Whether the counts confirm the other reductions of their step, and so must be submitted
-    /// after those are complete.
+    /// Whether a step's reductions are known to be valid only once its counters have been reduced
+    /// too, as with NCCL. If so, submit the counters after all other reductions are complete.
     fn needs_confirmation(&self) -> bool {
         false
     }

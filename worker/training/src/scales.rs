@@ -10,8 +10,8 @@ const HEADROOM: f64 = 8.0;
 /// The per-step decay of a running magnitude, which halves it in 11 steps.
 const DECAY: f32 = 15.0 / 16.0;
 
-/// A running magnitude is capped at this multiple of the latest one, or at another parameter's
-/// latest if that is larger. So even a huge spike costs few bits afterwards.
+/// How far a running magnitude may exceed the latest one, so that a huge spike does not cost
+/// precision for many steps afterwards; see [`running_magnitude`].
 const MAX_EXCESS: f32 = 256.0;
 
 /// Exponents for which 2^exponent and its inverse are normal numbers of f32.
@@ -36,6 +36,7 @@ impl Scales {
     /// `data_shards` must be at least 1.
     pub(crate) fn new(data_shards: u32) -> Self {
         let max_per_shard = i32::MAX.cast_unsigned() / data_shards.max(1);
+        // Round down to the significant bits that an f32 can hold.
         let excess_bits =
             (u32::BITS - max_per_shard.leading_zeros()).saturating_sub(SIGNIFICAND_BITS);
         let limit = (max_per_shard >> excess_bits << excess_bits) as f32;
@@ -54,6 +55,7 @@ impl Scales {
         } else {
             magnitude
         };
+        // `floor(log2(limit / HEADROOM / magnitude))`, computed from the bits so that it is exact.
         let (limit_exponent, limit_fraction) = decompose(f64::from(self.limit) / HEADROOM);
         let (magnitude_exponent, magnitude_fraction) = decompose(f64::from(magnitude));
         let exponent =
@@ -82,7 +84,10 @@ pub(crate) fn running_magnitude(previous: f32, latest: f32, largest: f32) -> f32
     if !previous.is_finite() {
         return latest;
     }
-    latest.max((previous * DECAY).min(largest.max(latest * MAX_EXCESS)))
+    // Remember earlier peaks, but only up to a cap, and never go below the latest magnitude.
+    let cap = largest.max(latest * MAX_EXCESS);
+    let remembered = (previous * DECAY).min(cap);
+    latest.max(remembered)
 }
 
 /// Exponent and fraction of a positive, finite number that is normal as f64, as every f32 is.

@@ -74,7 +74,9 @@ impl StepBatches<'_> {
 /// The result of a step after all reductions; the same on every member.
 struct StepOutcome {
     counts: Counts,
+    /// Something was not finite, so no update is applied.
     skipped: bool,
+    /// How many times the step was computed.
     runs: u32,
     /// The loss scale with which the gradients were computed.
     scale: LossScale,
@@ -159,11 +161,12 @@ impl Trainer {
             }
             let gradients = &mut self.parameters.gradients;
             let status = self.gradients.status(gradients);
+            // Non-finite gradients from a finite loss suggest that the f16 loss scale is too high.
             let may_be_loss_scale_overflow =
                 status == GradientStatus::NotFinite && counts.not_finite == 0;
-            if let Some(lower) = scale.lowered().filter(|_| may_be_loss_scale_overflow) {
-                // The measured magnitudes are useless, so allow one run to measure and one to
-                // compute.
+            if may_be_loss_scale_overflow && let Some(lower) = scale.lowered() {
+                // Retry with a lower loss scale. This run's non-finite gradients give no
+                // fixed-point scales, so allow two more runs: one to measure, one to compute.
                 (scale, max_runs) = (lower, runs + 2);
                 continue;
             }
@@ -235,7 +238,8 @@ impl Trainer {
         if self.sums_head_only()
             && let Some(magnitudes) = self.magnitudes_reduction()
         {
-            // The head's reductions follow the magnitudes, at the end of the list.
+            // Reduce only the last layer's gradients. They are the entries after the gradient
+            // magnitudes in `Trainer::reductions`.
             for head in magnitudes + 1..self.reductions().len() {
                 self.gate.submit(head);
             }

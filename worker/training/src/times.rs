@@ -34,6 +34,8 @@ impl AddAssign for StepTimes {
 
 /// Only this many shards per step are timed; the rest is extrapolated.
 const MAX_TIMED_SHARDS: usize = 64;
+/// One for each [`ShardMark`].
+const MARKS_PER_SHARD: usize = 3;
 
 /// Times a worker's shards on the GPU, since the host only sees how long it takes to queue the
 /// work.
@@ -56,7 +58,7 @@ impl ShardClock {
         match device_type {
             DeviceType::Cpu => Ok(None),
             DeviceType::Gpu => {
-                let clock = GpuClock::new(MAX_TIMED_SHARDS * 3)?;
+                let clock = GpuClock::new(MAX_TIMED_SHARDS * MARKS_PER_SHARD)?;
                 Ok(Some(Self { clock, shards: 0 }))
             }
         }
@@ -68,9 +70,12 @@ impl ShardClock {
 
     pub(crate) fn mark(&mut self, mark: ShardMark) -> Result<(), TorchError> {
         if self.shards < MAX_TIMED_SHARDS {
-            self.clock.mark(self.shards * 3 + mark as usize)?;
+            self.clock
+                .mark(self.shards * MARKS_PER_SHARD + mark as usize)?;
         }
-        self.shards += usize::from(matches!(mark, ShardMark::BackwardDone));
+        if matches!(mark, ShardMark::BackwardDone) {
+            self.shards += 1;
+        }
         Ok(())
     }
 
@@ -80,7 +85,7 @@ impl ShardClock {
         let mut phases = [Duration::ZERO; 2];
         for shard in 0..timed {
             for (phase, elapsed) in phases.iter_mut().enumerate() {
-                let first = shard * 3 + phase;
+                let first = shard * MARKS_PER_SHARD + phase;
                 *elapsed += self.clock.elapsed(first, first + 1)?;
             }
         }

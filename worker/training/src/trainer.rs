@@ -235,6 +235,7 @@ impl Trainer {
     /// A step that trains every parameter that the job ever trains.
     pub(crate) fn representative_step(&self) -> StepIndex {
         match self.frozen_until {
+            // The backbone stays frozen for the whole job.
             StepIndex(u64::MAX) => StepIndex(0),
             unfrozen => unfrozen,
         }
@@ -243,7 +244,9 @@ impl Trainer {
     /// Freezes or unfreezes the backbone for `step`.
     pub(crate) fn enter_step(&mut self, step: StepIndex) {
         self.model.is_frozen = step < self.frozen_until;
-        if let Some(feature_cache) = self.features.as_mut().filter(|_| !self.model.is_frozen) {
+        if !self.model.is_frozen
+            && let Some(feature_cache) = &mut self.features
+        {
             feature_cache.clear();
         }
     }

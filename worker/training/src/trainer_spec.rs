@@ -69,19 +69,19 @@ impl TrainerSpec {
             .parameters
             .iter()
             .any(|parameter| parameter.is_head);
-        if let Some(path) = self.model.file.as_ref().filter(|_| needs_head && !has_head) {
+        if needs_head
+            && !has_head
+            && let Some(path) = &self.model.file
+        {
             return Err(ModelError::NoLastLayer { path: path.clone() });
         }
         let default_loss = LossFunction::CrossEntropy {
             label_smoothing: 0.0,
         };
         let spec_sets_loss = self.loss != default_loss || !self.class_weights.is_empty();
-        let has_loss = model.has_loss();
-        if let Some(path) = self
-            .model
-            .file
-            .as_ref()
-            .filter(|_| spec_sets_loss && has_loss)
+        if spec_sets_loss
+            && model.has_loss()
+            && let Some(path) = &self.model.file
         {
             return Err(convoy_network::conflicting_loss_error(path).into());
         }

@@ -1,9 +1,9 @@
-//! Aligned copies of buffers, for the layers of a network on a GPU.
+//! Aligned copies of a model's buffers (such as BatchNorm statistics), for its layers on a GPU.
 //!
-//! The training state packs its buffers, so the buffer after a 3-channel BatchNorm is misaligned.
-//! cuDNN loads 16 bytes at once and may fault on that. The layers of such a network use an aligned
-//! copy, so that the state's layout need not change. Networks with several stages also use a copy,
-//! because all packed buffers are on the first GPU.
+//! The training state *packs* its buffers without padding, so the buffer after a 3-channel
+//! BatchNorm is misaligned. cuDNN loads 16 bytes at once and may fault on that. The layers of such
+//! a network use an aligned copy, so that the state's layout need not change. Networks with several
+//! stages also use a copy, because all packed buffers are on the first GPU.
 
 use convoy_torch::{DeviceType, FlatBuffer, upload};
 use tch::{Kind, TchError, Tensor};
@@ -16,10 +16,10 @@ pub(super) struct AlignedBuffers {
     pub(super) memory: FlatBuffer,
     /// The offset of each buffer in `memory`.
     pub(super) offsets: Vec<usize>,
-    /// The packed index of each value of the copy; 0 for padding.
-    from_packed: Tensor,
-    /// The index in the copy of each packed value.
-    from_aligned: Tensor,
+    /// For each value of the copy, its index in the packed buffers; 0 for padding.
+    packed_indexes: Tensor,
+    /// For each packed value, its index in the copy.
+    aligned_indexes: Tensor,
 }
 
 impl AlignedBuffers {
@@ -36,38 +36,42 @@ impl AlignedBuffers {
             return None;
         }
         let (mut offsets, mut pieces) = (vec![0; lengths.len()], Vec::new());
-        let (mut from_packed, mut from_aligned) = (Vec::new(), vec![0; lengths.iter().sum()]);
+        let (mut packed_indexes, mut aligned_indexes) = (Vec::new(), vec![0; lengths.iter().sum()]);
+        // Lay out the copy stage by stage, since each stage is on its own GPU.
         for stage in 0..=last_stage {
-            let (start, mut end) = (from_packed.len(), 0);
+            // `start` is an offset in the copy, `end` one in the packed buffers.
+            let (start, mut end) = (packed_indexes.len(), 0);
             for (index, length) in lengths.iter().enumerate() {
                 end += length;
                 if stages[index] != stage {
                     continue;
                 }
-                offsets[index] = from_packed.len();
-                for (packed, aligned) in (end - length..).zip(&mut from_aligned[end - length..end])
+                offsets[index] = packed_indexes.len();
+                for (packed, aligned) in
+                    (end - length..).zip(&mut aligned_indexes[end - length..end])
                 {
-                    *aligned = from_packed.len() as i64;
-                    from_packed.push(packed as i64);
+                    *aligned = packed_indexes.len() as i64;
+                    packed_indexes.push(packed as i64);
                 }
-                from_packed.resize(from_packed.len().next_multiple_of(ALIGNMENT), 0);
+                packed_indexes.resize(packed_indexes.len().next_multiple_of(ALIGNMENT), 0);
             }
-            pieces.push((stage, from_packed.len() - start));
+            pieces.push((stage, packed_indexes.len() - start));
         }
         Some(Self {
             memory: FlatBuffer::zeros_across(device_type, &pieces, Kind::Float),
             offsets,
-            from_packed: upload(device_type, &from_packed),
-            from_aligned: upload(device_type, &from_aligned),
+            packed_indexes: upload(device_type, &packed_indexes),
+            aligned_indexes: upload(device_type, &aligned_indexes),
         })
     }
 
+    /// Copies `packed` into the aligned copy.
     pub(super) fn load(&self, packed: &FlatBuffer) -> Result<(), TchError> {
         let packed = packed.tensor();
         for (range, piece) in self.memory.ranges().zip(self.memory.tensors()) {
-            let indexes = self
-                .from_packed
-                .f_narrow(0, range.start as i64, range.len() as i64)?;
+            let indexes =
+                self.packed_indexes
+                    .f_narrow(0, range.start as i64, range.len() as i64)?;
             if piece.device() == packed.device() {
                 let _ = packed.f_index_select_out(piece, 0, &indexes)?;
             } else {
@@ -79,6 +83,7 @@ impl AlignedBuffers {
         Ok(())
     }
 
+    /// Copies the aligned copy back into `packed`.
     pub(super) fn store(&self, packed: &FlatBuffer) -> Result<(), TchError> {
         let packed = packed.tensor();
         let pieces = self
@@ -89,7 +94,7 @@ impl AlignedBuffers {
             [only] => only.shallow_clone(),
             several => Tensor::f_cat(several, 0)?,
         };
-        all.f_index_select_out(packed, 0, &self.from_aligned)
+        all.f_index_select_out(packed, 0, &self.aligned_indexes)
             .map(drop)
     }
 }

@@ -1,5 +1,8 @@
-//! Sums model buffers in fixed point on a GPU, with results bitwise equal to the host code in the
-//! parent module.
+//! Sums model buffers (such as BatchNorm statistics) over a step's data shards, in fixed point on a
+//! GPU. The results are bitwise equal to those of the host code in the parent module.
+//!
+//! A value is stored as a whole number of *units*. Its unit depends on its size when the step
+//! began.
 
 use convoy_torch::{DeviceType, upload};
 use tch::{Kind, TchError, Tensor};
@@ -31,7 +34,9 @@ impl DeviceBufferSum {
         self.units = None;
     }
 
-    /// Adds `share` of `live` to `sum`, which the first shard of a step overwrites.
+    /// Adds `share` times the current values (`live`) to `sum`. The first shard of a step
+    /// overwrites `sum` instead, and derives the units from `start`, the values when the step
+    /// began.
     pub(super) fn add(
         &mut self,
         [start, live, sum]: [&Tensor; 3],

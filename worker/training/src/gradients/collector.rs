@@ -22,6 +22,7 @@ pub(crate) struct GradientCollector {
     /// The parameters of each bucket.
     buckets: Vec<Range<usize>>,
     all: ParameterSpan,
+    /// The last layer.
     head: ParameterSpan,
     step: Mutex<StepState>,
 }
@@ -59,11 +60,14 @@ impl GradientCollector {
         integers: Option<&FlatBuffer>,
     ) -> Result<Self, TorchError> {
         let order = &flat.layout.order;
-        let first = order
+        let head_start = order
             .iter()
             .position(|index| named[*index].is_head)
             .unwrap_or(0);
-        let last = order.iter().rposition(|index| named[*index].is_head);
+        let head_end = order
+            .iter()
+            .rposition(|index| named[*index].is_head)
+            .map_or(0, |last| last + 1);
         let attach = |stage: &Range<usize>| -> Result<_, TorchError> {
             let indexes = order[stage.clone()].iter();
             let (parameters, views): (Vec<_>, Vec<_>) = indexes
@@ -87,11 +91,13 @@ impl GradientCollector {
             order: order.clone(),
             buckets: flat.layout.parameter_ranges(),
             all: ParameterSpan::new(0..named.len(), &flat.layout),
-            head: ParameterSpan::new(first..last.map_or(0, |last| last + 1), &flat.layout),
+            head: ParameterSpan::new(head_start..head_end, &flat.layout),
             step: Mutex::default(),
         })
     }
 
+    /// Resets the sums. `exponents` has one entry per parameter for integer sums, and none for
+    /// floats.
     pub(super) fn begin(&self, exponents: &[i32], is_frozen: bool) {
         *self.step() = StepState {
             is_frozen,

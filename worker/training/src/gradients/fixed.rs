@@ -1,5 +1,6 @@
 //! Fixed-point gradient sums for `"bitwise"` mode, and the per-parameter scales that convert floats
-//! to integers.
+//! to integers. Each scale follows the *magnitude* (largest absolute value) of its parameter's
+//! gradient.
 
 use std::sync::Arc;
 
@@ -54,7 +55,9 @@ impl FixedGradients {
         }
     }
 
-    pub(super) fn begin(&mut self, is_retry: bool, factor: f32, is_frozen: bool) {
+    /// Chooses the scales and resets the sums. A retry uses the magnitudes that the overflowed run
+    /// measured. A first run uses those of recent steps, times the current loss scale.
+    pub(super) fn begin(&mut self, is_retry: bool, loss_scale: f32, is_frozen: bool) {
         let (scales, exponents) = (self.scales, &mut self.exponents);
         let all = 0..exponents.len();
         self.has_scales = if is_retry {
@@ -64,7 +67,7 @@ impl FixedGradients {
             })
         } else {
             self.magnitudes.read(all, |magnitudes: &[f32]| {
-                let magnitudes = magnitudes.iter().map(|magnitude| magnitude * factor);
+                let magnitudes = magnitudes.iter().map(|magnitude| magnitude * loss_scale);
                 set_exponents(scales, exponents, magnitudes)
             })
         };
@@ -105,7 +108,9 @@ impl FixedGradients {
         }
     }
 
-    pub(super) fn finalize(&mut self, factor: f32) -> Result<(), TorchError> {
+    /// Converts the reduced sums to floats, and updates the running magnitudes, which exclude the
+    /// loss scale.
+    pub(super) fn finalize(&mut self, loss_scale: f32) -> Result<(), TorchError> {
         match &mut self.sums {
             Accumulator::PerParameter(sums) => sums.to_floats()?,
             Accumulator::PerBucket { collector, .. } => collector.to_floats()?,
@@ -113,7 +118,7 @@ impl FixedGradients {
         let (magnitudes, measured) = (&mut self.magnitudes, &self.measured);
         magnitudes.with_f32(|magnitudes| {
             measured.read(0..measured.len(), |measured: &[i32]| {
-                let latest = || measured.iter().map(|bits| magnitude(*bits) / factor);
+                let latest = || measured.iter().map(|bits| magnitude(*bits) / loss_scale);
                 let largest = latest().fold(0.0, f32::max);
                 for (running, latest) in magnitudes.iter_mut().zip(latest()) {
                     *running = running_magnitude(*running, latest, largest);
@@ -124,6 +129,7 @@ impl FixedGradients {
     }
 }
 
+/// Decodes an entry of [`FixedGradients::measured`].
 pub(super) fn magnitude(bits: i32) -> f32 {
     f32::from_bits(bits.cast_unsigned())
 }

@@ -69,11 +69,11 @@ impl PinnedBatch {
     }
 
     fn prefetch(&mut self, with_images: bool) -> Result<(), TorchError> {
-        let images = self.crop_indexes.iter_mut().chain([&mut self.images]);
-        let targets = self.fields.iter_mut().chain([&mut self.labels]);
-        images
-            .filter(|_| with_images)
-            .chain(targets)
-            .try_for_each(PinnedBuffer::prefetch)
+        if with_images {
+            let mut images = self.crop_indexes.iter_mut().chain([&mut self.images]);
+            images.try_for_each(PinnedBuffer::prefetch)?;
+        }
+        let mut targets = self.fields.iter_mut().chain([&mut self.labels]);
+        targets.try_for_each(PinnedBuffer::prefetch)
     }
 }

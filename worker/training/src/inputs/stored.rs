@@ -46,6 +46,8 @@ impl LookupTables {
         let strides = image_strides(format, shape);
         let pixels = pixels.f_view(shape)?;
         let offsets = self.offsets.f_view([-1, 1, 1])?;
+        // Each pixel's index in the tables is its channel's offset plus its byte. Pixels that a
+        // crop takes from outside the image count as byte 0, black.
         let entries = Tensor::f_empty_strided(shape, strides, (Kind::Int, pixels.device()))?;
         let entries = if let Some(crop_indexes) = crop_indexes {
             let (cropped, is_inside) = crop_and_flip(&pixels, crop_indexes, shape)?;
@@ -90,6 +92,7 @@ fn crop_and_flip(
     shape: [i64; 4],
 ) -> Result<(Tensor, Tensor), TchError> {
     let [batch_size, _, height, width] = shape;
+    // In the first dimension, 0 selects the source indexes and 1 the flags; see `crop_indexes`.
     let lines = crop_indexes.f_view([2, batch_size, 1, 1, height + width])?;
     let rows = lines.f_narrow(4, 0, height)?.f_transpose(3, 4)?;
     let columns = lines.f_narrow(4, height, width)?;

@@ -19,6 +19,7 @@ impl MemoryProfile<'_> {
             .iter()
             .map(|device| device.weights + device.optimizer)
             .max()?;
+        // The size of the state is exact, whereas the rest is estimated.
         let is_certain = state > capacity;
         let needed = match is_certain {
             true => format!("weights and optimizer state alone take {}", size(state)),
@@ -41,7 +42,7 @@ impl MemoryProfile<'_> {
             true => MAX_GPUS_PER_WORKER as usize,
             false => 1,
         };
-        let fits = |memory: MemorySpec| {
+        let peak_if_fits = |memory: MemorySpec| {
             let plan = self.plan(memory).ok()?;
             peak(&plan.devices).filter(|total| *total <= capacity / 100 * MAX_USAGE_PERCENT)
         };
@@ -60,7 +61,7 @@ impl MemoryProfile<'_> {
                     shard_samples: current.shard_samples.div_ceil(factor),
                     ..current
                 };
-                let Some(total) = fits(memory) else {
+                let Some(total) = peak_if_fits(memory) else {
                     continue;
                 };
                 let shards = self.spec.data_shards as usize * factor;

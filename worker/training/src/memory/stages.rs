@@ -71,7 +71,8 @@ impl Weights {
             .map_or(0, |weight| weight.stage(boundaries))
     }
 
-    /// Each stage's memory. `activations` includes only the pending gradients.
+    /// Each stage's memory. `activations` includes only the *pending* gradients, which are computed
+    /// but not yet added to the sums.
     pub(super) fn memory_by_stage(
         &self,
         boundaries: &[usize],
@@ -88,8 +89,9 @@ impl Weights {
             device.gradients += usage.gradients;
             device.activations = match boundaries {
                 [] => device.activations + usage.activations,
-                // Stages accumulate gradients bucket by bucket, and any parameter may be the last
-                // of a bucket.
+                // With several stages, gradients are added to the sums one bucket at a time. A
+                // bucket ends with the parameter that fills it, so at most a full bucket plus the
+                // largest parameter is pending.
                 _ if weight.role == TensorRole::Parameter => {
                     device.activations.max(usage.activations + bucket)
                 }
@@ -135,6 +137,8 @@ impl Weights {
         } else {
             1
         };
+        // A call costs the activations that it saves, plus the state of the tensors that it reads
+        // first.
         let mut costs = Vec::from_iter(
             activations
                 .saved_bytes(0)
@@ -172,11 +176,13 @@ impl Weight {
 fn first_calls(model: &Model) -> BTreeMap<&str, usize> {
     let graphs = model.weights_by_call();
     let mut firsts = BTreeMap::new();
+    // Start from the first read in the training graph, which is `graphs[0]`.
     for (call, names) in graphs.iter().take(1).flatten().enumerate() {
         for name in names {
             firsts.entry(*name).or_insert(call);
         }
     }
+    // Tensors that one call reads must share a GPU, in every graph. Repeat until that holds.
     loop {
         let mut has_changed = false;
         for names in graphs.iter().flatten() {
@@ -188,7 +194,8 @@ fn first_calls(model: &Model) -> BTreeMap<&str, usize> {
                 continue;
             };
             for name in names {
-                has_changed |= firsts.insert(*name, first) != Some(first);
+                let previous = firsts.insert(*name, first);
+                has_changed |= previous != Some(first);
             }
         }
         if !has_changed {

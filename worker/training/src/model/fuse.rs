@@ -70,31 +70,38 @@ fn fuse_norm_and_activation(
         let index = value_index.checked_sub(computation.inputs.len())?;
         (uses[value_index] == 1).then_some((index, &computation.calls[index]))
     };
-    let (last, producer) = single_use_producer(call.values.first()?)?;
+    let (producer_index, producer) = single_use_producer(call.values.first()?)?;
     if is_norm(producer) {
-        return Some((fused_norm(producer, Value::None, activation), vec![last]));
+        return Some((
+            fused_norm(producer, Value::None, activation),
+            vec![producer_index],
+        ));
     }
     if activation != Activation::Relu {
         return None;
     }
     // ReLU may also follow a pooling or an addition whose argument comes from a BatchNorm.
-    let norm = |argument: usize| {
+    let norm_at = |argument: usize| {
         single_use_producer(&producer.values[argument]).filter(|(_, call)| is_norm(call))
     };
     if is_halving_pool(producer) {
-        let (first, norm) = norm(0)?;
+        let (norm_index, norm) = norm_at(0)?;
         return Some((
             new_call(NORM_POOL_RELU, norm.values.clone()),
-            vec![first, last],
+            vec![norm_index, producer_index],
         ));
     }
     // For an addition, fuse the first operand that is a BatchNorm. An in-place addition must write
     // to that operand.
     let operands = if producer.is_in_place() { 1 } else { 2 };
     let operand =
-        (0..operands).find(|operand| is_tensor_add(producer) && norm(*operand).is_some())?;
-    let ((first, norm), residual) = (norm(operand)?, producer.values[1 - operand].clone());
-    Some((fused_norm(norm, residual, activation), vec![first, last]))
+        (0..operands).find(|operand| is_tensor_add(producer) && norm_at(*operand).is_some())?;
+    let (norm_index, norm) = norm_at(operand)?;
+    let residual = producer.values[1 - operand].clone();
+    Some((
+        fused_norm(norm, residual, activation),
+        vec![norm_index, producer_index],
+    ))
 }
 
 /// Whether the `replaced` calls can be deferred into `fused_call` at `index`: no call in between
@@ -105,6 +112,7 @@ fn can_defer(
     replaced: &[usize],
     index: usize,
 ) -> bool {
+    // Whether `value` is one of the network's own tensors that the fused call does not read.
     let is_other_buffer = |value: &Value| {
         let is_named = |value_index: usize| {
             computation
@@ -116,6 +124,7 @@ fn can_defer(
             && !fused_call.values.contains(value)
     };
     let is_harmless = |call: &Call| match call.aten_name() {
+        // Outside ATen, only arithmetic on sizes has no side effects.
         None => call.operator.starts_with("number::"),
         // Argument 3 is the running mean, which a BatchNorm updates.
         Some("batch_norm") => is_norm(call) && is_other_buffer(&call.values[3]),
@@ -165,6 +174,7 @@ fn is_tensor_add(call: &Call) -> bool {
 
 /// Whether `call` is max-pooling over non-overlapping 2x2 windows.
 fn is_halving_pool(call: &Call) -> bool {
+    // Kernel, stride, padding, dilation and `ceil_mode`.
     let halving = [pair(2), pair(2), pair(0), pair(1), Value::Bool(false)];
     call.operator == "aten::max_pool2d" && call.values.get(1..) == Some(&halving)
 }

@@ -43,17 +43,20 @@ impl Graph {
         }
         for (call, last_uses) in computation.calls.iter().zip(computation.last_uses()) {
             let operator = match call.operator.as_str() {
+                // This call is only a marker.
                 AUXILIARY => NO_OP,
                 operator => operator,
             };
             program.push_call(operator, &call.values, &last_uses)?;
         }
         let arguments = computation.runtime_inputs();
+        // Each half of a split graph takes one tensor, so a graph with named inputs is not split.
+        let split = BackboneSplit::find(network, computation).filter(|_| arguments.len() == 1);
         Ok(Self {
             program,
             computation: computation.clone(),
             uses_rng_in_backward: false,
-            split: BackboneSplit::find(network, computation).filter(|_| arguments.len() == 1),
+            split,
             arguments,
         })
     }

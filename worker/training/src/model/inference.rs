@@ -12,7 +12,8 @@ use crate::metrics::MetricSums;
 pub struct Inference {
     /// A row of [`Task::predictions`](convoy_common::task::Task::predictions) for each image.
     pub rows: Vec<f32>,
-    /// The images with non-finite outputs, which rows of class indexes would not reveal.
+    /// The indexes of the images with non-finite outputs. `rows` may hide those, since an argmax of
+    /// NaN is still a valid class.
     pub not_finite: Vec<usize>,
 }
 
@@ -115,8 +116,8 @@ impl Model {
         Vec::try_from(heat.f_flatten(0, -1)?).map(Some)
     }
 
-    /// Returns the last feature maps larger than 1x1 (or else 1x1 maps), and the logits computed
-    /// from them with autograd.
+    /// Returns the network's last feature maps, and the logits computed from them with autograd.
+    /// Maps of 1x1 show no location, so they are used only if there are no larger ones.
     fn feature_maps(&self, image: &Tensor) -> Result<Option<(Tensor, Tensor)>, TchError> {
         let mut selected = None;
         for &split in &self.poolings {

@@ -118,9 +118,11 @@ impl Model {
         let loss = network.loss.as_ref().map(graph).transpose()?;
         let prediction = network.prediction.as_ref().map(graph).transpose()?;
         let metric_sums = custom.map(|custom| graph(&custom.sums)).transpose()?;
-        // The head of a detector or U-Net takes several feature maps, so no graph splits before it.
-        let has_head = spec.task.is_dense() || training.split.and(evaluation.split).is_some();
-        if let Some(head) = network.head.as_ref().filter(|_| has_head) {
+        // A head normally counts only if both graphs can be split before it. That of a detector or
+        // U-Net (a dense task) takes several feature maps, so it has no split but still counts.
+        let has_head =
+            spec.task.is_dense() || (training.split.is_some() && evaluation.split.is_some());
+        if has_head && let Some(head) = &network.head {
             registry.mark_head(head);
         }
         Ok(Self {
@@ -147,11 +149,10 @@ impl Model {
     /// Finds broken custom metrics now instead of after an epoch. Only a classifier's outputs have
     /// a shape that is known without a forward pass.
     fn check_metrics(&self, path: &Path) -> Result<(), ModelError> {
-        let Some(sums) = self
-            .metric_sums
-            .as_ref()
-            .filter(|_| self.task.is_classifier)
-        else {
+        if !self.task.is_classifier {
+            return Ok(());
+        }
+        let Some(sums) = &self.metric_sums else {
             return Ok(());
         };
         let rows = to_i64(self.metrics.iter().map(|metric| metric.rows).sum());

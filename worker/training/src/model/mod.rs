@@ -35,6 +35,10 @@ pub(crate) use trace::{Trace, TracedPass};
 /// Guards libtorch's process-wide random generator. Hold it from seeding until the last draw.
 static GENERATOR: Mutex<()> = Mutex::new(());
 
+/// Mixed into a pass's seed, so that the backbone and the head draw different random numbers.
+const BACKBONE_STREAM: u64 = 0;
+const HEAD_STREAM: u64 = 1;
+
 /// What a forward pass is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pass {
@@ -111,7 +115,8 @@ impl Model {
         if pass.is_training() || !is_single(images) || outputs.as_ref().is_ok_and(is_single) {
             return outputs;
         }
-        // Networks are traced on several samples and some fail on a single one, so duplicate it.
+        // A single image failed, or its output lost the batch dimension. Exported networks are
+        // traced on several samples and may not handle one, so retry with the image duplicated.
         let duplicate = |tensor| Tensor::f_cat(&[tensor, tensor], 0);
         let inputs = inputs
             .iter()
@@ -139,7 +144,9 @@ impl Model {
         };
         let graph = self.graph(pass);
         match graph.split {
-            Some(split) => graph.with_seed(pass, 0, || graph.run_before(split, images)),
+            Some(split) => {
+                graph.with_seed(pass, BACKBONE_STREAM, || graph.run_before(split, images))
+            }
             None => Ok(images.shallow_clone()),
         }
     }
@@ -152,7 +159,7 @@ impl Model {
         pass: Pass,
     ) -> Result<Tensor, TchError> {
         let (graph, features) = (self.graph(pass), self.dropout.forward(features, pass)?);
-        graph.with_seed(pass, 1, || match graph.split {
+        graph.with_seed(pass, HEAD_STREAM, || match graph.split {
             Some(split) => graph.run_after(split, &features),
             None => graph.run(&features, inputs),
         })

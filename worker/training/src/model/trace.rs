@@ -43,7 +43,7 @@ impl Model {
             .training
             .with_seed(pass, 0, || self.training.trace(images, inputs))?;
         let outputs = outputs.f_to_kind(Kind::Float)?;
-        // A classifier's batch has no fields.
+        // A classifier's targets are its labels, which the caller does not pass. Use zeros.
         let labels = [Tensor::f_zeros(
             [images.size()[0]],
             (Kind::Int64, images.device()),
@@ -58,6 +58,7 @@ impl Model {
             .as_ref()
             .map(|loss| loss.trace(&outputs, targets))
             .transpose()?;
+        // Undo the pass's update of the BatchNorm statistics.
         for (buffer, values) in buffers.zip(&before) {
             tch::no_grad(|| buffer.shallow_clone().f_copy_(values))?;
         }

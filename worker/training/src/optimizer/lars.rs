@@ -18,10 +18,17 @@ pub(super) struct LarsStep {
     pub(super) gradient_factor: f64,
 }
 
-/// `v = momentum * v + rate * (g + decay * w)`, `w = w - v`, where each parameter's rate is the
-/// learning rate times `eta * |w| / (|g| + decay * |w|)`. As is common, that ratio is 1 for
-/// normalisation layers and biases, and if either norm is zero. As in the paper, the velocity holds
-/// steps, not gradients, so a new learning rate does not rescale it.
+/// Updates each parameter tensor `w` from its gradient `g` and velocity `v`:
+///
+/// ```text
+/// trust = eta * |w| / (|g| + decay * |w|)
+/// v     = momentum * v + learning_rate * trust * (g + decay * w)
+/// w     = w - v
+/// ```
+///
+/// As is common, the trust ratio is 1 for normalisation layers and biases, and if either norm is
+/// zero. As in the paper, the velocity holds steps, not gradients, so a new learning rate does not
+/// rescale it.
 pub(super) fn update(
     step: LarsStep,
     segments: &[Segment],
@@ -103,6 +110,7 @@ fn update_on_gpu(
     let (parameter_norm, gradient_norm) = columns(Tensor::f_stack(&norms, 0)?)?;
     let (decay, rate) = columns(upload(buffers[0].device_type(), &settings).f_to_device(device)?)?;
     let gradient_norm = gradient_norm.f_mul_scalar(step.gradient_factor)?;
+    // Multiply each rate by its trust ratio, unless one of the norms is zero.
     let rate = parameter_norm
         .f_mul_scalar(step.trust_coefficient)?
         .f_div(&gradient_norm.f_addcmul(&decay, &parameter_norm)?)?

@@ -40,8 +40,9 @@ pub(super) fn global_norm(gradients: &FlatBuffer, segments: &[Segment]) -> f64 {
     })
 }
 
-/// Divides the gradients by `factor`, or by more if their norm would still exceed `limit`, without
-/// synchronizing. Uses libtorch's norm, which is bitwise equal on GPUs of the same kind.
+/// Divides the gradients by the loss scale `factor`, or by more if their norm would still exceed
+/// `limit`, without synchronizing. Uses libtorch's norm, which is bitwise equal on GPUs of the same
+/// kind.
 pub(super) fn clip_on_gpu(
     gradients: &FlatBuffer,
     segments: &[Segment],

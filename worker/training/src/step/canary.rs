@@ -41,8 +41,9 @@ impl Trainer {
     /// If libtorch fails.
     pub fn canary(&mut self, samples: usize) -> Result<StateDigest, TrainingError> {
         let mut canary = self.with_fixed_weights(|trainer| trainer.fixed_batch_digest(samples))?;
-        // Older builds perturb images with the unscaled loss. Fixed images may not reveal that, so
-        // force a difference.
+        // In adversarial f16 training, older builds don't scale the loss when they perturb images,
+        // so they must not join this build's group. The fixed images may not show that difference,
+        // so flip an arbitrary bit of the digest.
         let scales_adversarial_loss = self.adversary.is_some() && self.precision == Precision::F16;
         canary.0[13] ^= u8::from(scales_adversarial_loss);
         Ok(canary)
@@ -84,8 +85,9 @@ impl Trainer {
     /// their gradients.
     fn mix_in_stages(&self, mut digest: StateDigest) -> StateDigest {
         let pieces = self.parameters.layout.pieces();
-        let later = pieces.iter().skip(1);
-        let cuts = later.fold(0, |hash, (_, elements)| mix(hash ^ *elements as u64));
+        // Skip one stage, so that an unsplit network's digest stays unchanged.
+        let other_stages = pieces.iter().skip(1);
+        let cuts = other_stages.fold(0, |hash, (_, elements)| mix(hash ^ *elements as u64));
         for (byte, cut) in digest.0.iter_mut().zip(cuts.to_le_bytes()) {
             *byte ^= cut;
         }
@@ -164,6 +166,8 @@ impl Trainer {
         self.compute_digest(tag, &batch, batch.len() as u64, true)
     }
 
+    /// Computes one shard and digests its local sums. With `is_retry`, the fixed-point scales come
+    /// from the previous computation instead of the training state.
     fn compute_digest(
         &mut self,
         tag: ReduceTag,

@@ -11,7 +11,7 @@ use crate::trainer::Trainer;
 
 impl Trainer {
     /// Turns the count of skipped samples on or off. It must be off while the group has a worker of
-    /// an older build.
+    /// an older build, which would misread the counter that this one shares a word with.
     pub fn count_skipped_samples(&mut self, is_on: bool) {
         self.counts_skipped = is_on;
     }
@@ -74,7 +74,8 @@ impl Trainer {
         counts.add(batch, correct, loss)
     }
 
-    /// Submits the last reductions of a step or an evaluation: the counts, and `other`.
+    /// Submits the last reductions: the counts, and the one at index `other`, which is the gradient
+    /// magnitudes in a step and the custom metrics in an evaluation.
     pub(crate) fn submit_counts(
         &mut self,
         counts: Counts,
@@ -84,7 +85,8 @@ impl Trainer {
             .write(0..CONTROL_ELEMENTS, |values: &mut [i64]| {
                 values.copy_from_slice(&counts.to_control());
             });
-        // Where the counts confirm all other reductions, they must go last.
+        // With NCCL, the counts carry a checksum that confirms all other reductions, so they go
+        // last.
         let submit_other = || other.into_iter().for_each(|other| self.gate.submit(other));
         if self.gate.needs_confirmation() {
             submit_other();
