@@ -105,7 +105,8 @@ pub(crate) async fn save(
     Ok(())
 }
 
-/// Returns the unverified bytes of a backup.
+/// Returns the unverified bytes of a backup. With `stale`, any coordinator may answer from its own,
+/// possibly outdated, state.
 pub async fn download_backup(caller: &Caller, stale: bool) -> anyhow::Result<Vec<u8>> {
     let mut download = BackupDownload::start(caller, stale).await?;
     let mut bytes = Vec::new();
@@ -157,7 +158,7 @@ fn read(work_dir: &Path, job: &JobId) -> anyhow::Result<Backup> {
     Backup::read(&file).with_context(|| format!("run {job} can't be shown from {}", file.display()))
 }
 
-/// Both paths must be absolute and free of symlinks.
+/// The path of `to` relative to the folder `from`. Both must be absolute and free of symlinks.
 fn relative_path(from: &Path, to: &Path) -> PathBuf {
     let pairs = from.components().zip(to.components());
     let shared = pairs.take_while(|(a, b)| a == b).count();

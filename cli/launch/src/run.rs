@@ -74,20 +74,24 @@ pub fn run(
         summary::remove_stale_summary(file)?;
     }
     let spec_file = read_spec();
-    let (mut local_workers, mut earlier_summary) = (options.workers, Ok(None));
+    let (mut local_workers, mut finished_summary) = (options.workers, Ok(None));
     if let Ok(file) = &spec_file {
         if let Some(workers) = options.workers {
             launch.slots = Some(workers * file.spec.training.gpus_per_worker());
         }
-        // The logs of a run that had a rendezvous can only be continued through another one.
-        local_workers = local_workers.filter(|_| !origin::resumes_launch(options, &file.spec));
+        // A run that began with a rendezvous can only be resumed through another one, even if
+        // `--workers` is given.
+        if local_workers.is_some() && origin::resumes_launch(options, &file.spec) {
+            local_workers = None;
+        }
+        // A script that is rerun or requeued must not train a finished job again.
         if options.resume_or_start {
-            earlier_summary = finished::newest_summary(file, &options.work_dir);
+            finished_summary = finished::newest_summary(file, &options.work_dir);
         } else if local_workers.is_none() {
-            earlier_summary = Ok(finished::summary_before_requeue(file, &options.work_dir));
+            finished_summary = Ok(finished::summary_before_requeue(file, &options.work_dir));
         }
     }
-    let spec_file = match earlier_summary {
+    let spec_file = match finished_summary {
         Ok(Some(_)) if is_secondary => return Ok(ExitCode::SUCCESS),
         Ok(Some(summary)) => return reporter.already_finished(&summary),
         Ok(None) => spec_file,

@@ -73,6 +73,7 @@ impl Channel {
 
     /// Whether the peer has stopped waiting for a response. Call only after receiving its message.
     pub(super) fn is_closed(&self) -> bool {
+        // A waiting peer sends nothing more, so the read would block.
         let read = self.stream.try_read(&mut [0]);
         !read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }

@@ -17,6 +17,7 @@ pub(super) struct Gpu {
 
 /// Whether Slurm has granted this task any GPUs.
 pub(super) fn are_granted() -> bool {
+    // These three values all mean "no GPU".
     std::env::var(VISIBLE_GPUS).is_ok_and(|list| !matches!(list.as_str(), "" | "-1" | "NoDevFiles"))
 }
 

@@ -130,7 +130,8 @@ impl LaunchConfig {
         Ok(Access::open(self.key_file.as_deref(), self.is_insecure)?)
     }
 
-    /// Without a key, on loopback or with `--insecure`, messages carry only a checksum.
+    /// The key that authenticates rendezvous messages. A run without a cluster key (on loopback or
+    /// with `--insecure`) uses a fixed one, which only detects corruption.
     pub(super) fn rendezvous_key(&self) -> anyhow::Result<ClusterKey> {
         let access = self.access()?;
         Ok(access
@@ -142,8 +143,8 @@ impl LaunchConfig {
     /// Removes the Slurm rendezvous files. Only task 0 does so: another task might delete the files
     /// of the next command.
     pub(super) fn clean_up(&self) {
-        if let (RendezvousPoint::Slurm(files), false) =
-            (&self.rendezvous_point, self.is_secondary_task())
+        if let RendezvousPoint::Slurm(files) = &self.rendezvous_point
+            && !self.is_secondary_task()
         {
             files.remove();
         }
@@ -160,6 +161,7 @@ fn local_address(text: &str) -> anyhow::Result<IpAddr> {
     let matching = interfaces
         .iter()
         .filter(|interface| interface.name == text && !interface.is_link_local());
+    // `min` prefers an IPv4 address to an IPv6 one.
     matching.map(if_addrs::Interface::ip).min().ok_or_else(|| {
         let available = Vec::from_iter(
             interfaces

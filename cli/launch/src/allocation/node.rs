@@ -148,7 +148,8 @@ impl AllocationNode {
     /// Drains this node and returns whether the others can continue without it. The check follows
     /// the commit of the drain, so if several nodes leave at once, the last sees all their drains.
     pub(crate) async fn try_to_leave(&self, reason: &str) -> anyhow::Result<bool> {
-        // Slurm signals all tasks at once, so none would remain.
+        // Slurm signals all tasks at once, so none would remain. A run with a fixed number of nodes
+        // has none to spare.
         if self.launch.slurm.is_some() || self.launch.nodes.max == self.launch.nodes.min {
             return Ok(false);
         }
@@ -159,13 +160,14 @@ impl AllocationNode {
             .status()
             .await?;
         let coordinators = (1..).zip(&self.roster().coordinators);
-        let votes = coordinators.filter(|(id, (name, _))| {
+        let remaining_voters = coordinators.filter(|(id, (name, _))| {
             let member = status.members.iter().find(|member| member.id == *id);
             let progress = member.and_then(|member| member.progress.as_ref());
+            // The coordinator that answered is evidently active.
             let is_active = *id == status.id || progress.is_some_and(|progress| progress.is_active);
             is_active && remaining.iter().any(|node| node.node_id == name.as_str())
         });
-        let has_majority = 2 * votes.count() > self.roster().coordinators.len();
+        let has_majority = 2 * remaining_voters.count() > self.roster().coordinators.len();
         Ok(has_majority && remaining.len() >= self.launch.nodes.min as usize)
     }
 

@@ -28,13 +28,14 @@ pub(super) fn assess(
     let mut all_findings = Vec::new();
     for (hello, assignment) in hellos.iter().zip(assignments) {
         let (resources, tasks) = (&hello.resources, &hosts[&hello.address]);
-        let slots = |shares: &dyn Fn(&TaskResources) -> bool| {
+        let slots_sharing = |shares: &dyn Fn(&TaskResources) -> bool| {
             let sharing = tasks.iter().filter(|(task, _)| shares(&task.resources));
             let slots = sharing.map(|(_, slots)| *slots);
             slots.fold(0, u32::saturating_add).max(1)
         };
-        let cpus = resources.cpus / slots(&|other| other.affinity == resources.affinity);
-        let bytes = resources.memory_bytes / u64::from(slots(&|_| true));
+        // Tasks with the same affinity share their CPUs; all tasks of a host share its memory.
+        let cpus = resources.cpus / slots_sharing(&|other| other.affinity == resources.affinity);
+        let bytes = resources.memory_bytes / u64::from(slots_sharing(&|_| true));
         assignment.cpus_per_slot = Some(cpus);
         let mut findings = hello.findings.clone();
         findings.extend(checks::slot(cpus, bytes, !hello.gpus.is_empty()));
@@ -63,6 +64,7 @@ fn check_gpu_binding(resources: &TaskResources, tasks: &[(&Hello, u32)]) -> Opti
     Some(Finding::new("binding", message).problem(hint))
 }
 
+/// Reports the interface that gradients will use, and suggests InfiniBand if it is up but unused.
 fn check_network(launch: &LaunchConfig, hello: &Hello) -> Finding {
     let (resources, address) = (&hello.resources, hello.address.to_string());
     let name = resources.interfaces.get(&hello.address).unwrap_or(&address);

@@ -1,5 +1,6 @@
 //! The rendezvous at which the nodes of a multi-node run agree on a cluster. One node is the
-//! [`host`]; each other node connects to it as a [`guest`].
+//! [`host`]. Each other node, a [`guest`], sends it a [`Hello`] that describes the node, and
+//! receives the [`Roster`], which describes the cluster.
 //!
 //! The host keeps listening, so that nodes can join a running cluster. Nodes with a coordinator
 //! keep announcing the cluster to it, so that a restarted host rejoins instead of starting the job
@@ -234,6 +235,7 @@ async fn host_or_connect(
             Ok(response) => return Ok(RendezvousRole::Guest(response)),
             Err(reason) => timer.report(launch, hello, &reason)?,
         }
+        // Back off in proportion to the time waited so far.
         sleep((started.elapsed() / 20).clamp(MIN_RETRY_PERIOD, MAX_RETRY_PERIOD)).await;
     }
 }
@@ -255,6 +257,7 @@ async fn participate(
         RendezvousRole::Guest(response) => (response, false),
     };
     let (roster, assignment, is_late) = match response {
+        // Other tasks on this host got all of its GPUs, so this one has nothing to do.
         HostResponse::Start(_, assignment) if assignment.slots == 0 => {
             return Ok(RendezvousOutcome::Exit(ExitCode::SUCCESS));
         }
@@ -275,6 +278,7 @@ async fn participate(
         && !is_host
         && !is_late
     {
+        // Keep announcing the cluster, in case the host restarts.
         hello.running = Some(roster.clone());
         tasks.spawn(guest::announce(
             endpoint.clone(),
@@ -312,6 +316,7 @@ fn build_hello(
         None => {}
         Some(Ok(visible)) => gpus = visible,
         Some(Err(error)) if launch.slurm.is_none() => return Err(error),
+        // Under Slurm, send the error to the host, which aborts all tasks and prints it once.
         Some(Err(error)) => problem = problem.or(Some(format!("{error:#}"))),
     }
     let hello = Hello {

@@ -1,8 +1,10 @@
 //! Manages the folder with the Raft logs of a run's coordinators, on a shared disk or on each node.
 //!
 //! Each *launch* (start or resume) of a run is a new cluster, whose coordinators use the subfolders
-//! `launch-{launch}-{id}`. A local run keeps its log in the folder itself, as launch 0. Nodes
-//! with a coordinator hold a shared lock on the folder; local runs and `convoy rm` lock it
+//! `launch-{launch}-{id}`. A local run (one node, no rendezvous) counts as launch 0, and keeps its
+//! log in the folder itself.
+//!
+//! Nodes with a coordinator hold a shared lock on the folder; local runs and `convoy rm` lock it
 //! exclusively.
 
 use std::collections::BTreeMap;
@@ -105,7 +107,8 @@ impl ReplicaFolders {
         Ok(())
     }
 
-    /// Whether no other node holds the lock that [`Self::lock`] took.
+    /// Whether no other node holds the shared lock of [`Self::lock`]. Finds out by releasing it and
+    /// trying to lock exclusively.
     pub(super) fn is_last_user(&self) -> bool {
         let is_last = |lock: &File| lock.unlock().is_ok() && lock.try_lock().is_ok();
         self.lock.as_ref().is_some_and(is_last)

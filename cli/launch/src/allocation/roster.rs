@@ -17,7 +17,7 @@ const COORDINATORS: usize = 3;
 /// The launch number of a local run.
 pub(super) const LOCAL_LAUNCH: u64 = 0;
 
-/// A node's introduction to the rendezvous host.
+/// A node's introduction to the rendezvous host. Renamed fields keep their older names on the wire.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Hello {
     /// A hash of the work to run; see [`super::JoinProposal`] for this and the next fields.
@@ -122,13 +122,12 @@ impl Roster {
         let assignments = assign_nodes(hellos)?;
         let mut members = Vec::from_iter(hellos.iter().zip(&assignments));
         members.retain(|(_, assignment)| assignment.slots > 0);
-        let (nodes, slots) = (
-            members.len(),
-            members
-                .iter()
-                .map(|(hello, assignment)| assignment.slots / hello.slots_per_worker.max(1))
-                .fold(0, u32::saturating_add),
-        );
+        let nodes = members.len();
+        let slots = members
+            .iter()
+            .map(|(hello, assignment)| assignment.slots / hello.slots_per_worker.max(1))
+            .fold(0, u32::saturating_add);
+        // The node with the best state to resume from comes first, and so becomes the founder.
         members.sort_by_key(|(hello, _)| Reverse(hello.history.unfinished));
         let resumed = members
             .first()
@@ -146,6 +145,7 @@ impl Roster {
                 (claim_job_number(newest.unwrap_or(0))?, 1)
             }
         };
+        // Choose the coordinators: at most one per host.
         let mut addresses = BTreeSet::new();
         members.retain(|(hello, _)| addresses.insert(hello.address));
         members.truncate(if members.len() < COORDINATORS {

@@ -33,6 +33,8 @@ impl SlurmStep {
     /// `None` outside `srun`, including directly in a batch script.
     pub fn from_env() -> Option<Self> {
         let mut step = Self::from_variables(|name| env::var(name).ok())?;
+        // A command typed into an `srun --pty` shell runs only in task 0, so treat it as the only
+        // task.
         if step.task == 0 && env::var_os("SLURM_PTY_PORT").is_some() && is_shell_job() {
             (step.absent_tasks, step.tasks, step.hosts) = (step.tasks - 1, 1, 1);
         }

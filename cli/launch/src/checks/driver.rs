@@ -16,6 +16,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(20);
 /// A driver runs all builds up to its own CUDA major version ("minor version compatibility").
 pub fn compare_with_torch(nvml: &Nvml) -> Result<Finding, NvmlError> {
     let (driver, cuda) = (nvml.sys_driver_version()?, nvml.sys_cuda_driver_version()?);
+    // NVML encodes CUDA 12.8 as 12080.
     let (major, minor) = (cuda / 1_000, cuda % 1_000 / 10);
     let torch = libtorch::find().ok().flatten();
     let torch = torch.as_ref().map_or(VERSION, |torch| &torch.version);
@@ -27,7 +28,8 @@ pub fn compare_with_torch(nvml: &Nvml) -> Result<Finding, NvmlError> {
         (12, _) => "cu128",
         _ => "cu130",
     };
-    // Without a `+cu` or `+cpu` tag the build is unknown until a worker loads it.
+    // A tag such as `+cu128` means CUDA 12.8. Without a `+cu` or `+cpu` tag the build is unknown
+    // until a worker loads it.
     let is_compatible = match torch.split_once("+cu") {
         Some((_, tag)) => !tag.parse().is_ok_and(|tag: i32| tag / 10 > major),
         None => !torch.ends_with("+cpu"),

@@ -39,6 +39,8 @@ pub(super) fn local(
     require_locks(options)?;
     let setup = preflight::inspect(options, spec_file, Some(workers))?;
     let (name, work_dir) = (&setup.spec.name, &setup.work_dir);
+    // Resume the newest unfinished run if the flags allow it. Otherwise it is only mentioned to the
+    // user.
     let mut unfinished = job_number::newest_unfinished(name, work_dir, options.requested_job())?;
     let resumed = unfinished.take_if(|_| options.may_resume());
     let resumes = resumed.is_some();
@@ -76,6 +78,8 @@ pub(super) async fn by_rendezvous(
         Ok((setup, proposal)) => (Some(setup), proposal),
         Err(error) => (None, JoinProposal::for_error(&launch, error)?),
     };
+    // Only the rendezvous host of a new run reserves a job number; the others get it from the
+    // roster.
     let mut claimed = None;
     let claim = |newest| {
         let setup = setup.as_ref().context("this node can't take part")?;
@@ -114,7 +118,8 @@ fn propose(
     launch: &LaunchConfig,
     spec_file: anyhow::Result<SpecFile>,
 ) -> anyhow::Result<(RunSetup, JoinProposal)> {
-    // With an endpoint the node has its own folder and may get no coordinator, so it only warns.
+    // With `--rdzv-endpoint` each node has its own folder and may get no coordinator, so missing
+    // locks are only a warning.
     if !launch.has_endpoint() {
         require_locks(options)?;
     }

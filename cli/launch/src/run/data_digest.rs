@@ -48,8 +48,8 @@ pub fn hash_local_data(
     let data = DataSource::new(spec, Path::new("/"));
     let folder = Store::folder_from_env().unwrap_or_else(|| work_dir.join(INPUTS_FOLDER));
     let (store, bar) = (Store::new(folder, None), TransferBar::start(true));
-    let stamps = store.stamps(&data.origin().key());
-    let listing = data.list(task, Delivery::InPlace, &store, &stamps, bar.progress())?;
-    stamps.finish();
+    let hash_cache = store.stamps(&data.origin().key());
+    let listing = data.list(task, Delivery::InPlace, &store, &hash_cache, bar.progress())?;
+    hash_cache.finish();
     Ok(Some(listing.list))
 }

@@ -47,7 +47,8 @@ pub(super) fn record(prepared: &PreparedRun<'_>, summary: RunSummary) -> bool {
     written.is_ok()
 }
 
-/// Returns the summary of the newest run of this spec, if it finished.
+/// Returns the summary of the newest run of this spec, if it finished. The search ends at an
+/// unfinished run. Fails if it found only finished runs of the same name with another spec.
 pub(super) fn newest_summary(
     file: &SpecFile,
     work_dir: &Path,
@@ -58,19 +59,19 @@ pub(super) fn newest_summary(
         return Ok(None);
     }
     // Forks and `--set` variants share the name, so compare the specs.
-    let mut variant = None;
+    let mut other_spec_job = None;
     let runs = newest_first(&spec.name, &work_dir)?;
     for job in runs.iter().map(JobClaim::job) {
         match read_record(&record_path(&work_dir, job))? {
             Some(run) if spec_file::is_same_spec(&run.spec_json, &spec, folder) => {
                 return Ok(Some(run.summary));
             }
-            Some(_) => variant = variant.or(Some(job)),
+            Some(_) => other_spec_job = other_spec_job.or(Some(job)),
             None if coordinator_data_dir(&work_dir, job).is_dir() => break,
             None => {}
         }
     }
-    match variant {
+    match other_spec_job {
         Some(job) => bail!(
             "job {job} finished, and began with another spec than this one: undo the changes, or leave out --resume-or-start to \
              begin anew"

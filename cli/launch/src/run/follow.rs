@@ -1,5 +1,6 @@
 //! Follows a job until it ends: displays its progress, and handles signals and the exit of the
-//! local agent, if there is one.
+//! local agent, if there is one. The job belongs to a local run, a multi-node run or a standing
+//! cluster (see [`WorkerHost`]). A first interrupt stops it gracefully; a second one kills.
 
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ pub(crate) struct JobFollower<'a> {
     jobs: JobsClient,
     job: JobId,
     watch: JobWatch,
-    workers: WorkerHost<'a>,
+    host: WorkerHost<'a>,
     interrupts: &'a mut Interrupts,
     screen: &'a mut Screen,
     /// Set by the first interrupt.
@@ -67,6 +68,7 @@ pub(crate) struct JobFollower<'a> {
     /// The run stops once this step has been evaluated.
     pause_step: Option<u64>,
     view: v1::JobView,
+    /// Since when the job has been waiting for nodes.
     waiting_since: Option<Instant>,
     polls: Interval,
 }
@@ -76,14 +78,14 @@ impl<'a> JobFollower<'a> {
     pub(crate) async fn watch(
         jobs: JobsClient,
         job: JobId,
-        workers: WorkerHost<'a>,
+        host: WorkerHost<'a>,
         interrupts: &'a mut Interrupts,
         screen: &'a mut Screen,
     ) -> anyhow::Result<Self> {
         let watch = jobs.watch(&job).await?;
-        // An interrupt before the first update must not cancel a resumed job as one that never
-        // trained.
-        let view = match workers.is_local() {
+        // Fetch the state now: with an empty view, an early interrupt would mistake a resumed job
+        // for one that never trained, and cancel it.
+        let view = match host.is_local() {
             true => jobs.describe(&job).await?,
             false => v1::JobView::default(),
         };
@@ -95,7 +97,7 @@ impl<'a> JobFollower<'a> {
             jobs,
             job,
             watch,
-            workers,
+            host,
             interrupts,
             screen,
             stop: None,
@@ -112,10 +114,10 @@ impl<'a> JobFollower<'a> {
     /// Displays progress until the job ends, is stopped or can't continue.
     pub(crate) async fn follow(mut self) -> RunResult {
         loop {
-            let has_no_peers = self.workers.rendezvous_node().is_none();
-            if let Some(stop) = self
-                .stop
-                .filter(|stop| has_no_peers && stop.is_done(&self.view))
+            // A multi-node stop ends in `poll_nodes` or `check_paused_or_stuck` instead.
+            if let Some(stop) = self.stop
+                && self.host.rendezvous_node().is_none()
+                && stop.is_done(&self.view)
             {
                 return self.finish_stop(stop);
             }
@@ -136,7 +138,8 @@ impl<'a> JobFollower<'a> {
                     self.pause_if_due().await;
                 }
                 Event::Poll => {
-                    if let (true, Some(stop)) = (self.poll().await, self.stop) {
+                    let has_left = self.poll_nodes().await;
+                    if has_left && let Some(stop) = self.stop {
                         return self.finish_stop(stop);
                     }
                 }
@@ -151,7 +154,7 @@ impl<'a> JobFollower<'a> {
                     }
                 }
             }
-            if let Some((outcome, reason)) = self.check_stopped_or_stuck() {
+            if let Some((outcome, reason)) = self.check_paused_or_stuck() {
                 return self.into_result(outcome, reason);
             }
         }
@@ -166,10 +169,10 @@ impl<'a> JobFollower<'a> {
 
     /// Returns the outcome and reason if a multi-node job has paused, or if the job waits for nodes
     /// that won't come.
-    fn check_stopped_or_stuck(&mut self) -> Option<(Outcome, String)> {
+    fn check_paused_or_stuck(&mut self) -> Option<(Outcome, String)> {
         let is_paused = self.view.state() == v1::JobState::Paused && all_workers_exited(&self.view);
         // Another node of the allocation may have paused the job.
-        if self.workers.rendezvous_node().is_some() && is_paused {
+        if self.host.rendezvous_node().is_some() && is_paused {
             let reason = self
                 .stop
                 .map_or("stopped by another node, or by `convoy pause`", |stop| {
@@ -180,7 +183,7 @@ impl<'a> JobFollower<'a> {
                 format!("{reason}; {}", resume_hint(&self.view)),
             ));
         }
-        if !self.workers.waits_for_nodes(&self.view) {
+        if !self.host.waits_for_nodes(&self.view) {
             self.waiting_since = None;
             return None;
         }
@@ -188,16 +191,15 @@ impl<'a> JobFollower<'a> {
             .waiting_since
             .get_or_insert_with(Instant::now)
             .elapsed();
-        let reason = self
-            .workers
-            .stuck_reason(&self.view, waited)
-            .filter(|_| self.stop.is_none());
-        reason.map(|reason| (Outcome::Failed, reason))
+        let reason = self.host.stuck_reason(&self.view, waited)?;
+        // A job that is being stopped has not failed.
+        self.stop.is_none().then_some((Outcome::Failed, reason))
     }
 
-    /// Checks the state of the allocation's nodes. Returns whether this node has left the job.
-    async fn poll(&mut self) -> bool {
-        let Some(node) = self.workers.rendezvous_node() else {
+    /// Records the step for a later resume, and takes over the display if the printing node is
+    /// lost. Returns whether this node has finished leaving the job.
+    async fn poll_nodes(&mut self) -> bool {
+        let Some(node) = self.host.rendezvous_node() else {
             return false;
         };
         let position = self
@@ -213,8 +215,7 @@ impl<'a> JobFollower<'a> {
             && self.screen.is_silent()
             && node.is_first_surviving_coordinator().await
         {
-            // Take over the display, unless the job has ended: then the previous node printed the
-            // result.
+            // Stay silent if the job has ended: the previous node has printed the result.
             let view = self.jobs.describe(&self.job).await;
             let is_running =
                 |view| outcome(&view).is_none() && view.state() != v1::JobState::Paused;
@@ -229,7 +230,7 @@ impl<'a> JobFollower<'a> {
 
     async fn next_event(&mut self) -> Event {
         let deadline = self.stop.map(|stop| stop.deadline);
-        let should_poll = self.workers.rendezvous_node().is_some();
+        let should_poll = self.host.rendezvous_node().is_some();
         tokio::select! {
             // Prefer job updates: if the job has ended, that explains the agent's exit.
             biased;
@@ -239,38 +240,35 @@ impl<'a> JobFollower<'a> {
                 Err(error) => Event::WatchEnded(error.to_string()),
             },
             interrupt = self.interrupts.next() => Event::Interrupted(interrupt),
-            exit = self.workers.exited() => Event::AgentExited(exit),
+            exit = self.host.exited() => Event::AgentExited(exit),
             () = sleep_until_deadline(deadline) => Event::StopTimedOut,
             _ = self.polls.tick(), if should_poll => Event::Poll,
         }
     }
 
-    /// Starts a graceful stop. A job of `convoy run` saves its state for `--resume`. A local
-    /// job that has not started is cancelled, as is a cluster job, which would otherwise keep
-    /// running.
+    /// Starts a graceful stop. A job of `convoy run` saves its state for `--resume`. Two kinds of
+    /// job are cancelled instead: a local one that has not trained yet, and one on a standing
+    /// cluster.
     async fn request_stop(&mut self, interrupt: Interrupt) {
         let reason = interrupt.reason();
-        let owns_agent = self.workers.agent().is_some();
-        let (outcome, action) = if self.workers.is_resumable(&self.view) {
+        let owns_agent = self.host.agent().is_some();
+        let (outcome, action) = if self.host.is_resumable(&self.view) {
             (Outcome::Interrupted, "saving the job's state")
         } else {
             (Outcome::Cancelled, "cancelling the job")
         };
-        let again_suffix = if interrupt == Interrupt::Planned {
-            ""
-        } else {
-            " again"
-        };
+        let is_signal = interrupt != Interrupt::Planned;
+        let again_suffix = if is_signal { " again" } else { "" };
         let effect = if owns_agent {
             "to kill it at once"
         } else {
-            "to wait no longer"
+            "to stop waiting"
         };
         self.screen.print_line(&format!(
             "{reason}: {action}; press Ctrl-C{again_suffix} {effect}"
         ));
         let stop_result = if outcome == Outcome::Interrupted {
-            self.workers
+            self.host
                 .save_and_stop(&self.jobs, &self.job, interrupt)
                 .await
         } else {
@@ -297,7 +295,7 @@ impl<'a> JobFollower<'a> {
 
     async fn kill(mut self, stop: PendingStop) -> RunResult {
         let reason = stop.interrupt.reason();
-        let reason = match self.workers.agent() {
+        let reason = match self.host.agent() {
             Some(agent) => {
                 self.screen.print_line("killing the agent and its workers");
                 if let Err(error) = agent.kill().await {
@@ -306,10 +304,10 @@ impl<'a> JobFollower<'a> {
                 if stop.outcome == Outcome::Interrupted {
                     return self.finish_stop(stop);
                 }
-                format!("{reason}, and killed before it had ended in order")
+                format!("{reason}, and killed before it had shut down")
             }
             None => format!(
-                "{reason}, and not waited for until it ended: `convoy describe {}` tells whether it did",
+                "{reason}, without waiting for the job to end: `convoy describe {}` shows its state",
                 self.job
             ),
         };
@@ -340,18 +338,18 @@ impl<'a> JobFollower<'a> {
             let reason = self.view.reason.clone();
             return self.into_result(outcome, reason);
         }
-        let agent = self.workers.agent();
+        let agent = self.host.agent();
         let reason = agent.map_or_else(|| exit.to_string(), |agent| agent.exit_reason(exit));
         self.give_up(reason)
     }
 
     fn on_watch_ended(self, mut reason: String) -> RunResult {
-        match self.workers {
+        match self.host {
             WorkerHost::Node(ref node) if node.is_local() => {}
             WorkerHost::Node(_) => {
                 reason += "; if a majority of the coordinators is lost, --resume continues the job"
             }
-            WorkerHost::Cluster => reason += "; the job may continue all the same",
+            WorkerHost::Cluster => reason += "; the job may still be running",
         }
         self.give_up(reason)
     }

@@ -56,7 +56,8 @@ impl Drop for JobClaim {
     }
 }
 
-/// Removes the owner file if the folder holds nothing else.
+/// Removes the file that marks which job owns a checkpoint folder, if the folder holds nothing
+/// else.
 pub(crate) fn remove_lone_owner_file(folder: &Path) {
     if std::fs::read_dir(folder).is_ok_and(|entries| entries.count() == 1) {
         let _ = std::fs::remove_file(folder.join(convoy_checkpoint::OWNER_FILE));
@@ -103,6 +104,7 @@ pub(crate) fn claim(
                 folders,
             });
         }
+        // Another run reserved this number first.
         newest = number;
     }
 }

@@ -44,9 +44,9 @@ pub(super) async fn run(
         mut interrupts,
     } = admitted;
     let (is_local, is_founder) = (admission.is_local(), admission.is_founder());
-    // The tasks of a Slurm step share their output and their folders.
+    // The tasks of a Slurm step share their output and their folders, so only those with a
+    // coordinator write the summary and the record of a finished run.
     let is_slurm_task = launch.slurm.is_some();
-    // So only those with a coordinator write the summary and the record of a finished run.
     let writes_files = admission.coordinator_index().is_some() || !is_slurm_task;
     let plain = prepared.options.plain || !is_founder;
     let mut screen = Screen::new(plain, prepared.setup.folder.clone(), reporter.started);
@@ -67,6 +67,8 @@ pub(super) async fn run(
     let result = follow(&prepared, &mut node, &mut interrupts, &mut screen).await;
     screen.close();
     let reporter = reporter.with_summary_file_if(writes_files);
+    // Whether the state for `--resume` can be deleted. For a finished run, that requires its record
+    // to be written.
     let is_final = match &result {
         Ok(result) if result.outcome == Outcome::Finished => {
             writes_files && finished::record(&prepared, reporter.summary(job.clone(), result))
@@ -132,7 +134,7 @@ async fn start(
     }
     let submit = async |jobs: &JobsClient| submission::submit_local(prepared, jobs, screen).await;
     let started = AllocationNode::start_with(launch, admission, paths, submit).await;
-    // A new run has no job worth keeping, but a failed resume may succeed later.
+    // After an error, delete the coordinator's log, unless a later `--resume` could still use it.
     if let Err(error) = &started
         && (!prepared.resumes || error.is::<NeverStartedError>())
     {
@@ -197,9 +199,9 @@ async fn stop(
     // Fails only if no thread can be spawned; the timeouts below apply anyway.
     let _ = force_exit_after(SHUTDOWN_TIMEOUT);
     let is_local = node.is_local();
-    let ends_for_all = result.is_some_and(|result| is_local || !result.is_node_only);
+    let ends_on_all_nodes = result.is_some_and(|result| is_local || !result.is_node_only);
     // Archive first, or the agent's exit would become an interrupted job's final reason.
-    if !ends_for_all {
+    if !ends_on_all_nodes {
         prepared.claim.keep();
     } else if node.has_coordinator() {
         let (job, setup) = (prepared.job(), &prepared.setup);
@@ -216,8 +218,8 @@ async fn stop(
         _ = interrupts.next() => drop(node.agent.kill().await),
     }
     // Only in a local run are all the job's processes on this machine.
-    if let Some(result) = result.filter(|_| is_local) {
+    if is_local && let Some(result) = result {
         wait_for_workers_to_exit(&result.view).await;
     }
-    node.stop(ends_for_all && !is_local, is_final).await;
+    node.stop(ends_on_all_nodes && !is_local, is_final).await;
 }

@@ -74,8 +74,8 @@ pub(super) fn previous_runs(
     })
 }
 
-/// Whether the flags request resuming a run that had a rendezvous. Errors are ignored here and
-/// reported later.
+/// Whether the flags request resuming a run that was started through a rendezvous. Errors are
+/// ignored here and reported later.
 pub(super) fn resumes_launch(options: &RunOptions, spec: &JobSpec) -> bool {
     let work_dir = &options.work_dir;
     let run = job_number::newest_unfinished(&spec.name, work_dir, options.requested_job());

@@ -97,6 +97,7 @@ pub(super) fn inspect(
     convoy_files::probe_writable(&work_dir).context("--work-dir can't be written to")?;
     convoy_process::sibling_binary("convoy-agent")?;
     convoy_cli::worker_program::WorkerProgram::find_with_libtorch()?;
+    // A pause after the last epoch is ignored: the job finishes instead.
     let pause_epoch = options
         .pause_after_epoch
         .filter(|epoch| *epoch < spec.training.epochs);

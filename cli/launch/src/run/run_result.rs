@@ -35,6 +35,7 @@ impl RunResult {
     pub(crate) fn is_final(&self) -> bool {
         match self.outcome {
             Outcome::Finished | Outcome::Cancelled => true,
+            // The job itself failed, rather than this process, and it never trained.
             Outcome::Failed => outcome(&self.view).is_some() && self.view.generation == 0,
             Outcome::Interrupted => false,
         }

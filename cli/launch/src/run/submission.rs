@@ -39,6 +39,7 @@ pub(super) fn worker_range(
     max_nodes: u32,
 ) -> WorkerRange {
     let limit = bounds.data_shards.min(bounds.max_workers);
+    // Assume that each late node brings as many slots as the average node so far.
     let late_slots = slots
         .div_ceil(nodes.max(1))
         .saturating_mul(max_nodes.saturating_sub(nodes));
@@ -47,6 +48,7 @@ pub(super) fn worker_range(
         slots.saturating_add(late_slots).min(limit),
     );
     WorkerRange {
+        // Without room to grow, the job has a fixed size.
         min: (current < max).then_some(current.max(bounds.min_workers).min(max)),
         max,
     }

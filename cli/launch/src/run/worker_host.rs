@@ -1,5 +1,6 @@
-//! Where the workers of a followed job run, which determines how they are stopped and how long the
-//! job may wait for nodes.
+//! Where the workers of a followed job run: on this machine alone (a *local* run), on the nodes of
+//! a multi-node run, or on a standing cluster. This determines how they are stopped and how long
+//! the job may wait for nodes.
 
 use std::time::Duration;
 

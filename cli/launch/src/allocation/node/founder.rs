@@ -29,6 +29,7 @@ pub(super) fn prepare(
         StartMode::Create
     };
     if is_resumed {
+        // Mark this log as one that has the state, before the earlier logs are deleted.
         replica_folders.record_step(roster.launch, replica.id.0, 0)?;
     }
     replica_folders.remove_before(roster.launch);
@@ -80,6 +81,7 @@ impl AllocationNode {
                     .remove(&name, false)
                     .await;
             } else if node.drains.is_some() {
+                // Undo the drain that the node left behind in an earlier launch.
                 jobs.drain_node(&name, None).await?;
             }
         }

@@ -48,6 +48,7 @@ impl AllocationNode {
             }
             let started = coordinator.insert(Coordinator::start(settings).await?);
             if admission.is_local() {
+                // Only now is the port known, if the system chose it.
                 admission.roster.coordinators[index].1 = connect_address(started.address());
             }
         }
@@ -131,8 +132,8 @@ fn connect_address(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-/// Connects to the coordinators. Initial nodes wait for the founder, which locks and reads the
-/// earlier logs until it is up.
+/// Connects to the coordinators. A node that joins late may use any of them. The others wait for
+/// the founder, because it locks and reads the earlier logs until it is up.
 async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result<Caller> {
     let (coordinators, access) = (&admission.roster.coordinators, launch.access()?);
     let endpoints = |coordinators: &[(NodeId, SocketAddr)]| {
@@ -168,6 +169,7 @@ fn start_agent(
         .arg(paths.specs_from)
         // The run drains the node before it stops the agent.
         .args(["--drain-s", "0"])
+        // Skip the agent's test worker: a failing job gives the clearer error.
         .arg("--untried")
         .args(launch.gpus.then_some("--gpus"));
     if let Some(folder) = &paths.input_dir {
@@ -214,7 +216,8 @@ async fn wait_for_vacancy(
             let _ = jobs.drain_node(&name, None).await;
             return Ok(name);
         }
-        if !std::mem::replace(&mut has_notified, true) {
+        if !has_notified {
+            has_notified = true;
             eprint_line(format_args!(
                 "the run has all its {} nodes: this one waits until one is lost",
                 nodes.len()

@@ -117,6 +117,7 @@ pub(super) async fn gather(
     let mut arrivals = start_accepting(launch, listener, own_hello, tasks)?;
     let mut guests = Vec::new();
     let decision = match wait_for_guests(launch, own_hello, &mut arrivals, &mut guests).await {
+        // The cluster is running already, so the host and all guests join it late.
         Ok(Some(roster)) => Ok(Vec::from_iter(
             (0..=guests.len()).map(|_| HostResponse::Running(roster.clone())),
         )),
@@ -234,9 +235,8 @@ async fn wait_for_guests(
             () = sleep_until(deadline.min(next_notice)) => continue,
         };
         // Slurm tasks are compared in `plan_start` instead, where a mismatch aborts all of them.
-        if let Some(reason) = own_hello
-            .mismatch(&guest.hello)
-            .filter(|_| launch.slurm.is_none())
+        if let Some(reason) = own_hello.mismatch(&guest.hello)
+            && launch.slurm.is_none()
         {
             guest.respond(HostResponse::Refused(reason)).await;
         } else if let Some(roster) = guest.hello.running.take() {
@@ -285,6 +285,7 @@ fn plan_start(
             own_hello.min_slots
         );
     }
+    // Always print which network is used; print other findings only if they are warnings.
     for finding in placement::assess(launch, &hellos, &mut assignments) {
         match finding.subject == placement::NETWORK && finding.severity == Severity::Ok {
             true => eprint_line(&finding.message),
@@ -343,6 +344,7 @@ async fn accept(listener: TcpListener, key: ClusterKey, sender: mpsc::Sender<Gue
                 Err(_) => sleep(MAX_RETRY_PERIOD).await,
             },
             Some(result) = handshakes.join_next() => {
+                // Drop connections whose handshake panicked, timed out or failed.
                 if let Ok(Ok(Ok(guest))) = result && sender.send(guest).await.is_err() {
                     return;
                 }
