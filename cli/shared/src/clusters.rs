@@ -56,14 +56,11 @@ pub(crate) fn endpoints(
     } = resolve_target(flags, selection_from_env()?, load_configuration)?;
     let credentials =
         Credentials::default().with_key(key.as_deref().map(ClusterKey::read).transpose()?);
-    // A key that the user named takes precedence over a saved login.
-    let stored_token_file = || {
-        token_file
-            .or_else(|| find_token_file(&coordinators))
-            .filter(|_| !is_key_named)
-    };
+    let stored_token_file = || token_file.or_else(|| find_token_file(&coordinators));
     // A token derived from a cluster key is only for the status API, which commands don't use.
     let is_login_token = |token: &OsString| !KeyTokens::is_key_token(&token.to_string_lossy());
+    // In order of precedence: `--credentials`, the token variable, a key that the user named, and a
+    // saved login.
     let credentials = if let Some(folder) = credentials_dir {
         credentials.with_identity(Identity::coordinator(
             Authority::read(folder)?,
@@ -74,7 +71,7 @@ pub(crate) fn endpoints(
         let token = token.to_string_lossy().parse();
         credentials
             .with_token(token.map_err(|error| UsageError(format!("{TOKEN_VARIABLE}: {error}")))?)
-    } else if let Some(file) = stored_token_file() {
+    } else if !is_key_named && let Some(file) = stored_token_file() {
         credentials.with_token(read_token_file(&file)?)
     } else {
         credentials

@@ -60,16 +60,16 @@ impl Setting {
                 || UsageError(format!("--set {self}: the spec has no such key to remove"));
             return table.remove(&self.name).map(drop).ok_or_else(missing);
         }
-        // The shell strips quotes, so infer strings: these keys are always strings, and no key is a
-        // date.
-        let is_text = self.key() == "name" || self.key().starts_with("env.");
+        // Parse the value as TOML, and fall back to a string, because the shell strips quotes.
+        // `name` and `env.*` are strings even if they look like numbers, and no key holds a date.
+        let is_string_key = self.key() == "name" || self.key().starts_with("env.");
         let value = self
             .value
             .parse()
             .ok()
-            .filter(|value: &Value| value.is_str() || !(is_text || value.is_datetime()));
+            .filter(|value: &Value| value.is_str() || !(is_string_key || value.is_datetime()));
         // Also accept numbers like `.01`, which TOML does not.
-        let number = self.value.parse::<f64>().ok().filter(|_| !is_text);
+        let number = self.value.parse::<f64>().ok().filter(|_| !is_string_key);
         let value = value.or(number.filter(|number| number.is_finite()).map(Value::from));
         let value = value.unwrap_or_else(|| self.value.as_str().into());
         table.insert(&self.name, Item::Value(value));

@@ -174,7 +174,7 @@ pub fn check_data(spec: &JobSpec, is_new: bool) -> anyhow::Result<Workload> {
     let file = file.transpose().context("model.file can't be used")?;
     let task = declared_task(&spec.model, file.as_ref());
     let task = task.as_ref();
-    let (splits, unused) = inspect_data(data, spec.model.classes, task, is_new)?;
+    let (splits, unused_notes) = inspect_data(data, spec.model.classes, task, is_new)?;
     let shape = splits.train.shape();
     spec.model.check_images(shape.height, shape.width)?;
     Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?;
@@ -195,7 +195,7 @@ pub fn check_data(spec: &JobSpec, is_new: bool) -> anyhow::Result<Workload> {
                     .into_iter()
                     .map(move |note| format!("note: {name} split: {note}"))
             })
-            .chain(unused)
+            .chain(unused_notes)
             .collect(),
         plan,
         fingerprint: splits.fingerprint(),

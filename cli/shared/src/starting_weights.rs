@@ -112,6 +112,7 @@ fn ranking_metric(spec: &JobSpec, network: &NetworkDescription) -> anyhow::Resul
         .metrics
         .iter()
         .flat_map(|metrics| &metrics.definitions);
+    // Only for the standard metrics of a classifier is it known which direction is better.
     if task.is_classifier && !custom.any(|metric| metric.name == best.metric) {
         check_direction(&best)?;
     }
@@ -184,14 +185,14 @@ fn check_init(
 
 /// Infinity and NaN have all exponent bits set, and the exponent is in a value's last two bytes.
 fn are_finite(dtype: Dtype, bytes: &[u8]) -> bool {
-    let exponent = match dtype {
+    let exponent_mask = match dtype {
         Dtype::F16 => 0x7c00,
         Dtype::Bf16 | Dtype::F32 => 0x7f80,
         Dtype::F64 => 0x7ff0,
         Dtype::Bool | Dtype::U8 | Dtype::I32 | Dtype::I64 => return true,
     };
     let mut high_bytes = bytes.chunks(dtype.bytes()).filter_map(<[u8]>::last_chunk);
-    high_bytes.all(|pair| u16::from_le_bytes(*pair) & exponent != exponent)
+    high_bytes.all(|pair| u16::from_le_bytes(*pair) & exponent_mask != exponent_mask)
 }
 
 #[cfg(test)]

@@ -26,7 +26,9 @@ pub(crate) struct EventLines {
     /// The currently active warnings.
     warnings: Vec<String>,
     cannot_save: bool,
+    /// The last reported warning that the workers' connections keep breaking.
     repeated_breaks: Option<String>,
+    /// The last reported step at which the job moved to hardware with other numerics.
     comparable_until: Option<u64>,
 }
 
@@ -59,10 +61,12 @@ impl EventLines {
         let mut lines: Vec<String> = new
             .map(|warning| format!("warning: {}", one_line(warning)))
             .collect();
+        // Older coordinators omit `cannot_save`; all their warnings mean it.
         let cannot_save = view.cannot_save.unwrap_or(!view.warnings.is_empty());
-        if std::mem::replace(&mut self.cannot_save, cannot_save) && !cannot_save {
+        if self.cannot_save && !cannot_save {
             lines.push("checkpoints can be written again".to_owned());
         }
+        self.cannot_save = cannot_save;
         lines
     }
 

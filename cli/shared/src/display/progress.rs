@@ -100,6 +100,7 @@ fn time_left(progress: &v1::Progress) -> Option<Duration> {
 /// not timed.
 fn timed_steps(progress: &v1::Progress, steps: u64) -> Option<f64> {
     let time = progress.time.as_ref()?;
+    // Multiply the measured time by the speed to get samples, and convert those to steps.
     let samples = time.steps_us as f64 * time.pace_samples as f64 / time.pace_steps_us as f64;
     Some(samples * steps as f64 / progress.samples as f64).filter(|timed| timed.is_normal())
 }

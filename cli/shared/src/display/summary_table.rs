@@ -47,6 +47,7 @@ pub fn summary_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
     let path = |path: &PathBuf| formatting::relative_to(folder, path);
     let logs: Vec<_> = summary.logs.iter().map(path).collect();
     let best = summary.best_checkpoint.as_ref();
+    // Omit the best checkpoint if it is also the newest.
     let best = best.filter(|best| summary.checkpoint.as_ref() != Some(best));
     let best_name = match summary.best_not_kept {
         Some(_) => "best kept checkpoint",
