@@ -87,7 +87,7 @@ impl fmt::Display for Checkpoint {
     }
 }
 
-/// Parses `source` as a job id, unless a file or folder of that name exists.
+/// Parses `source` as a job id (`NAME-NUMBER`), unless a file or folder of that name exists.
 pub(crate) fn as_job_id(source: &Path) -> Option<JobId> {
     let text = source.to_str().filter(|_| !source.exists())?;
     let (_, number) = text.rsplit_once('-')?;
@@ -114,6 +114,8 @@ pub(crate) fn select_manifest(
         return Err(single_model_error(folder).into());
     }
     let job = read_manifest(&newest)?.job;
+    // The folder does not record which checkpoint is the best, so ask the cluster or the archived
+    // run.
     let best = async |located: &LocatedJob| from_job::best_manifest(&located.view);
     let best = choice
         .best
@@ -134,6 +136,7 @@ pub(crate) fn select_manifest(
         "{display_path} has no checkpoint after step {}",
         grouped(step.0)
     );
+    // Jobs of different clusters or work folders can have the same id.
     if let Some(best) = best {
         ensure!(
             read_manifest(&path)?.weights_sha256 == best.weights_sha256,

@@ -93,6 +93,7 @@ impl Axis {
     }
 
     fn draw(&self, random: &mut SplitMix64) -> Setting {
+        // The top 53 bits, as many as an f64 holds, give a number in [0, 1).
         let uniform = (random.draw() >> 11) as f64 / (1_u64 << 53) as f64;
         self.key.with_value(&match self.values {
             Values::List(ref values) => values[(uniform * values.len() as f64) as usize].clone(),
@@ -102,6 +103,7 @@ impl Axis {
                 is_logarithmic,
                 is_integer,
             } => {
+                // Integers are rounded down, so extend the range to include `high`.
                 let end = if is_integer { high + 1.0 } else { high };
                 let value = match is_logarithmic {
                     true => low * (end / low).powf(uniform),

@@ -44,6 +44,7 @@ pub(crate) async fn read(
             Err(error) => error,
         };
         (view, attempts) = (job.jobs.describe(&job.id).await?, attempts + 1);
+        // Retry only if the choice now selects another checkpoint.
         if attempts > MAX_ATTEMPTS || select_checkpoint(&view, choice)?.step == step {
             return Err(error);
         }

@@ -96,6 +96,7 @@ pub(crate) fn resolve_init(
     };
     let path = folder.join(&*init);
     let source = match path.exists() {
+        // A checkpoint folder or a manifest.
         true if !is_model_file(&path) => &path,
         false if as_job_id(init).is_some() => &*init,
         // A file, which may exist only on the nodes.

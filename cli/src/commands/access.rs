@@ -50,8 +50,8 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
     if runs_dir.is_some() {
         endpoints = endpoints.with_fail_fast();
     }
-    // Any coordinator serves the dashboard; a status request finds the leader, which is known to be
-    // up.
+    // Any coordinator serves the dashboard, but may be down. A status request finds the leader,
+    // whose address is then used.
     let coordinators = CoordinatorsClient::new(Caller::new(endpoints.clone()));
     match (
         block_on(async { Ok(coordinators.status().await) })?,

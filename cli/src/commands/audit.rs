@@ -19,6 +19,7 @@ use crate::job_locator::LocatedJob;
 
 /// The table lists only the newest contributions of a long history.
 const MAX_LISTED_CONTRIBUTIONS: usize = 12;
+const MAX_LISTED_SKIPPED_STEPS: usize = 5;
 
 /// Verifies that each sample was trained on exactly once per epoch, and reports any violations.
 pub(crate) fn audit(arguments: &AuditArguments) -> anyhow::Result<ExitCode> {
@@ -119,7 +120,7 @@ fn format_skipped(ledger: &Ledger) -> String {
     let first: Vec<String> = ledger
         .skipped_steps
         .iter()
-        .take(5)
+        .take(MAX_LISTED_SKIPPED_STEPS)
         .map(ToString::to_string)
         .collect();
     format!(

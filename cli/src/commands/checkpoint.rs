@@ -49,7 +49,8 @@ struct CheckpointsJson {
 pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
     let view = async |located: &LocatedJob| Ok(Job::from(located.view.clone()));
     let job = block_on(arguments.locator.with_job(&arguments.job, view))?;
-    let best = job.best_not_kept.as_ref().map_or("yes", |_| "of-kept");
+    // "of-kept": the best of the kept checkpoints, since a better one was not kept.
+    let best_label = job.best_not_kept.as_ref().map_or("yes", |_| "of-kept");
     let to_row = |checkpoint: Checkpoint| {
         let evaluation = job
             .evaluations
@@ -57,7 +58,7 @@ pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
             .find(|evaluated| evaluated.step == checkpoint.step);
         CheckpointRow {
             metrics: evaluation.map(|evaluated| evaluated.test_text(2)),
-            best: checkpoint.is_best.then_some(best),
+            best: checkpoint.is_best.then_some(best_label),
             checkpoint,
         }
     };

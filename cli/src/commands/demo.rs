@@ -39,6 +39,7 @@ pub(crate) fn demo(arguments: &DemoArguments) -> anyhow::Result<ExitCode> {
 
 /// The example spec, with its repository paths replaced by `SPEC_PATH` and `data`.
 fn demo_spec(data: &Path) -> anyhow::Result<String> {
+    // The example has its own quotes, so only the escaped text between these is used.
     let quoted = super::new::quote_path(data)?;
     Ok(EXAMPLE_SPEC
         .replace("deploy/examples/fashion-mnist.toml", SPEC_PATH)

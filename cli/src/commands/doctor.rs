@@ -98,7 +98,9 @@ pub(crate) fn doctor(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
         work_dir: &arguments.work_dir,
     })?;
     let has_host_flags = arguments.config_dir.is_some() || arguments.data_dir.is_some();
-    if let Some(launch) = launch.filter(|_| !has_host_flags && !arguments.coordinators.is_named()) {
+    // Under srun or with --nnodes, check all nodes, unless a flag selects this host or a cluster.
+    let has_other_target = has_host_flags || arguments.coordinators.is_named();
+    if !has_other_target && let Some(launch) = launch {
         let Some(findings) = allocation::check(launch, &arguments.work_dir)? else {
             return Ok(ExitCode::SUCCESS);
         };

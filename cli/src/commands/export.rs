@@ -192,6 +192,7 @@ fn metadata(trained: &TrainedModel, network: &NetworkDescription, file: &Weights
         "interpolation": images.interpolation,
         "pixels": images.pixels,
     });
+    // A plain classifier resizes the shorter side and crops the centre.
     if network.task.is_none() {
         (metadata["resize"], metadata["shorter_side"]) =
             ("center_crop".into(), images.resize.into());

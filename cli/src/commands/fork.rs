@@ -94,6 +94,7 @@ async fn submit(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Resul
     check_permission(jobs, id, masked_spec, arguments.as_admin)
         .await
         .with_context(|| format!("job {id} can be forked by those who can resubmit it"))?;
+    // The fork reuses the uploaded data; its weights and network come from the checkpoint.
     spec.inputs.retain(|kind, _| *kind == InputKind::Data);
     check_uploads(jobs, id, &spec)
         .await
@@ -142,6 +143,8 @@ async fn prepare_fork(
     );
     let started_epochs = checkpoint.manifest.step.0.div_ceil(audit.steps_per_epoch);
     changes::check_freeze_epochs(spec, &fork, started_epochs)?;
+    // A parent with early stopping (`patience`) that has finished can only continue if the fork has
+    // epochs left and, if the parent stopped early, more patience.
     let (before, after) = (&spec.training, &fork.training);
     let ended_early = started_epochs < before.epochs.into();
     let can_continue =

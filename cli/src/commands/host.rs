@@ -61,6 +61,8 @@ struct Host {
 }
 
 impl Host {
+    /// Locates the configuration and folders for `role`. Clears a configuration that belongs to no
+    /// cluster yet, such as the example of the .deb.
     fn find(role: HostRole, options: &HostOptions) -> anyhow::Result<Self> {
         network::check_advertised(options)?;
         let (service, state_name) = match role {

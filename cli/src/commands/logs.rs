@@ -138,6 +138,7 @@ impl<'a> JobLogReader<'a> {
             // The first workers seen decide for good whether lines get a worker prefix.
             let prefix_lines = self.logs.len() > 1;
             let has_grown = match (&mut printer, self.logs.is_empty()) {
+                // No worker has been seen yet.
                 (None, true) => false,
                 (printer, _) => {
                     let printer =

@@ -37,6 +37,7 @@ pub(crate) fn resume(arguments: &ResumeArguments) -> anyhow::Result<ExitCode> {
     super::print_warnings(&view.warnings);
     print_line(match from_start {
         true => format!("job {job} begins again from its first step"),
+        // No checkpoint is left to continue from, so print the job's own explanation.
         false if has_lost_checkpoints && view.checkpoints.is_empty() => {
             format!(
                 "job {job} {}",

@@ -51,8 +51,10 @@ pub(super) fn original_request(
     Ok((WorkerRange { min, max }, request))
 }
 
-/// Fails if the caller may not reuse the job's spec: if it came with secrets masked out, or belongs
-/// to another user and would run with the rights of an admin, unless `as_admin` allows that.
+/// Fails if the caller may not reuse the job's spec, for one of two reasons:
+/// - Secrets in it were hidden from the caller; `masked_spec` is set if that is possible.
+/// - The caller is an admin and the job is another user's, so it would gain admin rights.
+///   `as_admin` allows that.
 pub(super) async fn check_permission(
     jobs: &JobsClient,
     original: &JobId,

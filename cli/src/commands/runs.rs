@@ -16,7 +16,7 @@ use convoy_status::{JobPage, JobSummary};
 use serde_json::Value;
 
 use super::block_on;
-use super::sweep::swept_name;
+use super::sweep::base_name_of_trial;
 use crate::arguments::{OutputFormat, RunsArguments};
 use crate::spec_diff::{FlatSpec, differing_keys, flatten_spec};
 
@@ -93,7 +93,9 @@ fn fill_sweep_changes(runs: &mut [Run]) -> anyhow::Result<()> {
     let schema = serde_json::to_value(json_schema())?;
     let mut sweeps = BTreeMap::<String, Vec<usize>>::new();
     for (index, run) in runs.iter().enumerate() {
-        if let Some(name) = swept_name(&run.job.name).filter(|_| !run.spec.contains_key("fork.job"))
+        // A fork of a trial inherits its name, but is not part of the sweep.
+        if let Some(name) =
+            base_name_of_trial(&run.job.name).filter(|_| !run.spec.contains_key("fork.job"))
         {
             sweeps.entry(name.to_owned()).or_default().push(index);
         }
@@ -106,8 +108,9 @@ fn fill_sweep_changes(runs: &mut [Run]) -> anyhow::Result<()> {
                 .chain(&baseline)
                 .map(|index| &runs[*index].spec),
         );
-        let mut swept = BTreeSet::from_iter(differing_keys(&specs).into_iter().map(str::to_owned));
-        swept.remove("name");
+        let mut varied_keys =
+            BTreeSet::from_iter(differing_keys(&specs).into_iter().map(str::to_owned));
+        varied_keys.remove("name");
         for index in trials {
             let text = |key: &String| {
                 // A stored spec omits some keys that have their default.
@@ -115,7 +118,7 @@ fn fill_sweep_changes(runs: &mut [Run]) -> anyhow::Result<()> {
                 let default = schema.pointer(&default).filter(|value| !value.is_null());
                 format_setting(key, runs[index].spec.get(key).or(default))
             };
-            runs[index].changes = Vec::from_iter(swept.iter().map(text)).join(" ");
+            runs[index].changes = Vec::from_iter(varied_keys.iter().map(text)).join(" ");
         }
     }
     Ok(())

@@ -79,8 +79,8 @@ fn job_request(arguments: &SubmitArguments) -> Result<JobRequest, UsageError> {
     Ok(request)
 }
 
-/// Whether all of the spec's data are local files. Unless `trusts_folders`, a folder that exists
-/// everywhere, such as `.`, counts only if it contains data.
+/// Whether all of the spec's data are local files. With `trusts_folders`, a folder only has to
+/// exist. Otherwise one that exists everywhere, such as `.`, must also contain data.
 pub(super) fn has_local_data(spec: &JobSpec, folder: &Path, trusts_folders: bool) -> bool {
     let source = DataSource::new(spec, folder);
     let missing = match trusts_folders {

@@ -29,10 +29,10 @@ use crate::search_space::{self, MAX_TRIALS};
 use crate::spec_source::SpecSource;
 use cluster::ClusterQueue;
 use trial::Trial;
-pub(super) use trial::swept_name;
+pub(super) use trial::base_name_of_trial;
 
 /// Applied to image datasets without a validation split.
-const HOLD_OUT: &str = "data.validation_share=0.1";
+const VALIDATION_SETTING: &str = "data.validation_share=0.1";
 
 struct Sweep<'a> {
     arguments: &'a SweepArguments,
@@ -95,11 +95,11 @@ impl<'a> Sweep<'a> {
             DataFiles::Images(images) if images.validation_split().is_some() => {}
             DataFiles::Images(_) => {
                 eprint_line(format_args!(
-                    "note: the spec has no validation split to rank by, so all trials get {HOLD_OUT}"
+                    "note: the spec has no validation split to rank by, so all trials get {VALIDATION_SETTING}"
                 ));
                 sweep
                     .shared_settings
-                    .push(HOLD_OUT.parse().map_err(anyhow::Error::msg)?);
+                    .push(VALIDATION_SETTING.parse().map_err(anyhow::Error::msg)?);
             }
             DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => {
                 eprint_line(
@@ -183,7 +183,7 @@ impl<'a> Sweep<'a> {
             if *stop.borrow() {
                 break;
             }
-            trials.sort_by(Trial::rank);
+            trials.sort_by(Trial::cmp_best_first);
         }
         Ok(())
     }
@@ -220,7 +220,9 @@ impl<'a> Sweep<'a> {
     }
 }
 
-/// Returns, for each round, the number of trials and the divisor of their epochs.
+/// Returns, for each round, the number of trials and the divisor of their epochs. For 9 trials and
+/// a factor of 3, that is `[(9, 9), (3, 3), (1, 1)]`: all train a ninth of their epochs, the best
+/// three a third, and the best one all.
 fn plan_rounds(trials: usize, halving: Option<u32>) -> Vec<(usize, u32)> {
     let Some(factor) = halving else {
         return vec![(trials, 1)];

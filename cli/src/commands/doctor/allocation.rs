@@ -45,6 +45,7 @@ pub(super) fn check(
     match driver.recv_timeout(remaining(checks::driver::TIMEOUT)) {
         // The library check reports the hung driver.
         Err(_) => launch.gpus = false,
+        // Without Slurm to grant GPUs, check them if there is a driver.
         Ok(has_driver) if launch.slurm.is_none() => launch.gpus = has_driver,
         Ok(true) if !launch.gpus => {
             findings.push(Finding::new("GPUs", "Slurm granted none").note("add --gpus-per-node=N"))

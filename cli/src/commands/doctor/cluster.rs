@@ -88,6 +88,8 @@ async fn check_lost_checkpoints(report: &mut DoctorReport, jobs: &JobsClient) {
 async fn skew_ms(node: &v1::NodeView, credentials: &Credentials) -> Result<u64, String> {
     let before = now_unix_ms();
     let node_time = agents::read_clock(&node.copies_address, credentials).await?;
+    // The node read its clock between `before` and now; only a time outside that interval proves
+    // skew.
     Ok(before
         .saturating_sub(node_time)
         .max(node_time.saturating_sub(now_unix_ms())))

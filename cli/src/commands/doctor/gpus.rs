@@ -107,6 +107,7 @@ async fn check_worker_group(report: &mut DoctorReport, trial: &mut Trial, weight
         Ok(output) => output.result,
         Err(error) => return report.problem("group", &format!("{error:#}"), hint),
     };
+    // Looks up a check of `convoy chaos`: whether it passed, and its message.
     let check = |name: &str| {
         let mut checks = chaos_report["checks"].as_array().into_iter().flatten();
         let check = checks.find(|check| check["name"] == name);
@@ -119,6 +120,7 @@ async fn check_worker_group(report: &mut DoctorReport, trial: &mut Trial, weight
         .as_array()
         .into_iter()
         .flatten();
+    // Each row is one step; column 3 is its number of workers.
     let steps = rows.filter(|row| row[3] == workers).count() as u64;
     let message = format!(
         "{} all-reduced by {workers} workers {placement}",

@@ -42,6 +42,7 @@ pub(super) fn check(report: &mut DoctorReport, arguments: &DoctorArguments) {
             ),
             ("data_port_range", agent.data_port_range),
         ];
+        // Port 0 means any free port, which needs no check.
         for (key, range) in ranges {
             range
                 .into_iter()

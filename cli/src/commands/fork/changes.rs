@@ -35,7 +35,7 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         |key: &str| parent.training.patience.is_some() && key.starts_with("training.best_");
     let mut changed = differing_keys(&[&before, &after]).into_iter();
     let immutable_key = changed.find(|key| {
-        has_prefix(&IMMUTABLE_KEYS, key) && !has_prefix(&MUTABLE_KEYS, key) || is_ranking(key)
+        (has_prefix(&IMMUTABLE_KEYS, key) && !has_prefix(&MUTABLE_KEYS, key)) || is_ranking(key)
     });
     let mut pairs = optional_state(parent).into_iter().zip(optional_state(fork));
     let toggled_key = pairs
@@ -62,14 +62,12 @@ pub(super) fn check_freeze_epochs(
     fork: &JobSpec,
     started_epochs: u64,
 ) -> Result<(), UsageError> {
-    let unfreeze_epochs =
+    let [old_epoch, new_epoch] =
         [parent, fork].map(|spec| spec.model.freeze_epochs.map_or(u64::MAX, u64::from));
-    if unfreeze_epochs[0] == unfreeze_epochs[1]
-        || unfreeze_epochs[0].min(unfreeze_epochs[1]) >= started_epochs
-    {
+    if old_epoch == new_epoch || old_epoch.min(new_epoch) >= started_epochs {
         return Ok(());
     }
-    Err(UsageError(match unfreeze_epochs[0] < started_epochs {
+    Err(UsageError(match old_epoch < started_epochs {
         true => "a fork can't change model.freeze_epochs after the thaw: fork an earlier checkpoint with --step".to_owned(),
         false => format!("a fork can't thaw before its own start: set model.freeze_epochs to {started_epochs} or more"),
     }))

@@ -82,6 +82,6 @@ fn coordinator_addresses(reply: &v1::JoinReply) -> BTreeMap<u64, CoordinatorAddr
         .coordinators
         .iter()
         .filter_map(|(id, address)| Some((*id, address.parse().ok()?)));
-    // Leave one entry free for the address that the caller adds.
+    // Keep the highest ids, and leave one entry free for the address that the caller adds.
     parsed.rev().take(MAX_COORDINATORS - 1).collect()
 }

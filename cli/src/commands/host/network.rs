@@ -140,15 +140,21 @@ fn updated_addresses(
     old: &CoordinatorAddress,
 ) -> anyhow::Result<(SocketAddr, CoordinatorAddress)> {
     let is_new = |ip: &IpAddr| old.host().trim_matches(['[', ']']) != ip.to_string();
-    let is_covered =
+    let is_listened_on =
         |ip: &IpAddr| old_listen.ip().is_unspecified() && ip.is_ipv4() == old_listen.is_ipv4();
-    let uncovered = options.advertise.filter(|ip| is_new(ip) && !is_covered(ip));
-    let implied = SocketAddr::new(uncovered.unwrap_or(old_listen.ip()), old_listen.port());
+    // Without `--listen`, listen on a new `--advertise` address, unless the old wildcard covers it.
+    let new_ip = options
+        .advertise
+        .filter(|ip| is_new(ip) && !is_listened_on(ip));
+    let implied = SocketAddr::new(new_ip.unwrap_or(old_listen.ip()), old_listen.port());
     let listen = options.listen.unwrap_or(implied);
+    // The advertised port may differ from the listen port, as behind NAT; it changes only if that
+    // does.
     let port = match listen.port() == old_listen.port() {
         true => old.port(),
         false => listen.port(),
     };
+    // Advertise `--advertise`, else a new specific listen address, else the old host.
     let listen_ip = Some(listen.ip()).filter(|ip| *ip != old_listen.ip() && !ip.is_unspecified());
     let address = match options.advertise.or(listen_ip) {
         Some(ip) => SocketAddr::new(ip, port).into(),

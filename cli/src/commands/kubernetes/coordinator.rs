@@ -76,6 +76,7 @@ pub(super) async fn prepare(pod: &CoordinatorPod) -> anyhow::Result<PathBuf> {
                 .with_context(|| format!("{} is damaged", path.display()))?,
         ),
     };
+    // A membership file is valid only together with the data that it was written for.
     let membership = match stored.filter(|_| !is_empty(&config.data_dir)) {
         Some(membership) => membership,
         None => retry(async || create_or_join(pod, &config).await).await,
@@ -133,6 +134,8 @@ async fn create_or_join(
     })
 }
 
+/// In the first pod, creates the cluster once all others have reported an empty volume in the
+/// Secret. In any other pod, reports its empty volume and fails, so that the caller retries.
 async fn create(
     pod: &CoordinatorPod,
     config: &CoordinatorConfig,

@@ -183,13 +183,14 @@ struct NodeCleanup<'a> {
 }
 
 impl NodeCleanup<'_> {
-    /// Cleans the pending jobs. With `known_jobs`, also cleans the node's idle jobs that are not in
-    /// it.
+    /// Cleans the pending jobs. With `known_jobs`, first adds the forgotten ones: jobs that are
+    /// idle on the node and not in `known_jobs`.
     async fn run(
         &mut self,
         known_jobs: Option<&JobsById>,
         report: &mut RemovalReport,
     ) -> anyhow::Result<()> {
+        // Page through the idle jobs: a request without job ids lists those after `list_after`.
         while let Some(known_jobs) = known_jobs {
             let idle_jobs = self.request_cleanup(&[]).await?.idle_job_ids;
             let Some(last) = idle_jobs
@@ -213,6 +214,7 @@ impl NodeCleanup<'_> {
             };
             let batch = &self.pending[..self.pending.len().min(limit)];
             let cleaned = self.request_cleanup(batch).await?.jobs;
+            // The agent may handle only the first jobs of a batch.
             ensure!(
                 (1..=batch.len()).contains(&cleaned.len()),
                 "its agent answered for other jobs"

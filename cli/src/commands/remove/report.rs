@@ -71,6 +71,8 @@ impl RemovalReport {
         self.add(Some(node), &JobFiles { job_id, ..files });
     }
 
+    /// Records `group`, and returns whether another node has reported the same folder. Deleted
+    /// files can be reported only once, and a `folder_id` of 0 is unknown.
     fn is_duplicate(&mut self, job: &str, group: &FileGroup) -> bool {
         let still_exists = self.dry_run || group.is_kept;
         let folder = group.folder.clone();

@@ -81,6 +81,7 @@ fn free_inputs(
         return Ok(());
     };
     let may_continue = |folder: &WorkFolder| {
+        // An agent's job, or a run that can be resumed.
         let is_open = !folder.is_run || folder.path.join(COORDINATOR_FOLDER).exists();
         is_open
             && removed
@@ -102,6 +103,7 @@ fn free_inputs(
         bytes,
         ..FileGroup::default()
     });
+    // The store belongs to no single job, so report it under the last removed one.
     let files = JobFiles {
         job_id: last.job.to_string(),
         groups: Vec::from_iter(group),

@@ -133,11 +133,10 @@ impl ClusterQueue {
         trial: &mut Trial,
     ) -> anyhow::Result<()> {
         let job = trial.job.insert(self.jobs.describe(id).await?.into());
-        Ok(if job.state.has_ended() {
-            Ok(())
-        } else {
-            result
-        }?)
+        if !job.state.has_ended() {
+            result?;
+        }
+        Ok(())
     }
 
     async fn find_or_submit(&self, trial: &Trial) -> anyhow::Result<JobId> {
@@ -170,6 +169,7 @@ impl ClusterQueue {
             let mut watch = self.jobs.watch(id).await?;
             while let Some(view) = watch.next().await? {
                 let job = Job::from(view);
+                // A job that ends without finishing its round has failed or was cancelled.
                 let failure = job.state.has_ended().then(|| job.reason.clone());
                 let was_paused = trial
                     .job

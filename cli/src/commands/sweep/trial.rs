@@ -1,4 +1,7 @@
 //! A trial of `convoy sweep`: one variant of the spec, with its job's progress and score.
+//!
+//! Trials train in *rounds*. Each round ends at a given epoch, where the trials are ranked and only
+//! the best continue. The last round ends with the job's last epoch.
 
 use std::cmp::Ordering;
 use std::path::Path;
@@ -70,10 +73,14 @@ impl Trial {
             return false;
         };
         let evaluated_step = job.evaluations.last().map(|last| last.step);
-        let has_passed = self.round_end_step().is_some() && evaluated_step >= self.round_end_step();
-        job.state == JobState::Finished || has_passed && self.epochs < self.spec.training.epochs
+        let end_step = self.round_end_step();
+        let is_evaluated = end_step.is_some() && evaluated_step >= end_step;
+        // After its last epoch the job must also commit its final checkpoint, so wait for its end.
+        let is_last_round = self.epochs >= self.spec.training.epochs;
+        job.state == JobState::Finished || (is_evaluated && !is_last_round)
     }
 
+    /// The step at which the current round ends. `None` until the job knows its number of steps.
     fn round_end_step(&self) -> Option<u64> {
         let steps = self.job.as_ref()?.progress.as_ref()?.steps;
         Some(steps / u64::from(self.spec.training.epochs) * u64::from(self.epochs))
@@ -96,6 +103,7 @@ impl Trial {
             }),
             None => candidates.next_back(),
         };
+        // The job may not have been evaluated by the end of a short round.
         chosen.or(job.evaluations.first())
     }
 
@@ -110,11 +118,14 @@ impl Trial {
             .unwrap_or(0)
     }
 
-    /// Orders the better trial first: by rounds entered, then score, then loss. Unscored trials
-    /// come last.
-    pub(super) fn rank(&self, other: &Self) -> Ordering {
+    /// Orders the better trial first. The first difference decides:
+    /// 1. A trial with a score beats one that failed or has none.
+    /// 2. A trial that reached a later round wins.
+    /// 3. The higher score wins.
+    /// 4. The lower loss wins.
+    pub(super) fn cmp_best_first(&self, other: &Self) -> Ordering {
         let key = |trial: &Self| {
-            let loss = trial
+            let negated_loss = trial
                 .evaluation()
                 .map(|evaluation| -evaluation.validation_loss.unwrap_or(evaluation.loss));
             let score = trial
@@ -125,7 +136,7 @@ impl Trial {
                 score.is_some(),
                 trial.rounds,
                 score,
-                loss.filter(|loss| !loss.is_nan()),
+                negated_loss.filter(|loss| !loss.is_nan()),
             )
         };
         key(other)
@@ -134,8 +145,9 @@ impl Trial {
     }
 }
 
-/// Strips the digest from a trial's job name. Returns `None` for other names.
-pub(in crate::commands) fn swept_name(name: &str) -> Option<&str> {
+/// The name of the spec that a trial was made from: `photos` for `photos-1a2b3c4d`. `None` if
+/// `name` does not end with a digest.
+pub(in crate::commands) fn base_name_of_trial(name: &str) -> Option<&str> {
     let (stem, digest) = name.rsplit_once('-')?;
     (digest.len() == DIGEST_DIGITS && u32::from_str_radix(digest, 16).is_ok()).then_some(stem)
 }
@@ -143,9 +155,11 @@ pub(in crate::commands) fn swept_name(name: &str) -> Option<&str> {
 /// The ranking metric, negated if necessary so that higher is better.
 fn score(evaluation: &Evaluation) -> Option<f64> {
     let metric = evaluation.results.first()?;
-    let value = metric
-        .validation
-        .or(metric.test.filter(|_| evaluation.validation_loss.is_none()))?;
+    // Rank by the test split only if there is no validation split.
+    let value = match evaluation.validation_loss {
+        Some(_) => metric.validation?,
+        None => metric.validation.or(metric.test)?,
+    };
     let lower_is_better = evaluation.best_is.as_deref() == Some(BestIs::Lowest.name());
     Some(if lower_is_better { -value } else { value })
 }

@@ -96,6 +96,7 @@ impl TopState {
                 self.connection_error = None;
                 self.nodes.replace(nodes, |node| node.node.clone());
                 self.jobs.replace(jobs, |job| job.job.clone());
+                // If no job is watched yet, watch the first.
                 let first = self.jobs.items().first().map(|job| job.job.clone());
                 return first
                     .filter(|_| self.watched_job.is_none())
@@ -106,6 +107,7 @@ impl TopState {
                 let newest_first = events.into_iter().rev();
                 let history = self.events.items().iter().cloned();
                 let events = newest_first.chain(history).take(MAX_EVENTS).collect();
+                // A cursor on the newest event stays at the top; any other follows its event.
                 let at_newest = self.events.cursor() == 0;
                 self.events.replace(events, |event| event.number);
                 if at_newest {
@@ -166,6 +168,7 @@ impl TopState {
             KeyCode::Home => self.move_cursor(isize::MIN),
             KeyCode::End => self.move_cursor(isize::MAX),
             KeyCode::Tab | KeyCode::Right => self.focus = self.focus.next(),
+            // Of four panes, three steps forward are one step back.
             KeyCode::BackTab | KeyCode::Left => self.focus = self.focus.next().next().next(),
             KeyCode::Enter => return self.open_selected(),
             _ => {}

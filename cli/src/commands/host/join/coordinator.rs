@@ -23,6 +23,8 @@ use crate::commands::host::{ExistingSetup, Host, is_empty};
 /// A restarting coordinator must not wait for a leader, whose election may need its vote.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Completed steps are skipped, so the same command continues an interrupted join or restarts the
+/// coordinator.
 pub(super) async fn join(
     host: &mut Host,
     arguments: &JoinArguments,
@@ -35,7 +37,9 @@ pub(super) async fn join(
     if !is_new {
         host.move_coordinator(&arguments.host)?;
     }
-    if host.existing != ExistingSetup::Credentials || Authority::read(&host.credentials).is_err() {
+    let needs_authority =
+        host.existing != ExistingSetup::Credentials || Authority::read(&host.credentials).is_err();
+    if needs_authority {
         let reply = exchange_token(arguments, token, &v1::JoinRequest::default()).await?;
         let Some(IssuedCredentials::Authority(pem)) = &reply.credentials else {
             bail!(WRONG_ROLE_MESSAGE)
@@ -135,6 +139,7 @@ async fn check_membership(
         (Some(member), true) if member.standing != Standing::Learner => {
             format!("has lost its data: run `convoy cluster remove {id}`,")
         }
+        // Not added yet, still catching up as a learner, or a member with its data.
         (None, true) | (Some(_), _) => return Ok(()),
     };
     bail!(

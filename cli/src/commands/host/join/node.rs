@@ -33,11 +33,12 @@ pub(super) async fn join(
         node_id: name.clone(),
         public_key: key.public_key_raw().to_vec(),
     };
-    let is_member =
+    // A node that has joined before can start even if its token has expired or the cluster is down.
+    let has_certificate =
         configured_name.as_ref() == Some(&name) && Identity::read_node(&host.credentials).is_ok();
     let reply = match exchange_token(arguments, token, &request).await {
         Ok(reply) => Some(reply),
-        Err(error) if is_member => {
+        Err(error) if has_certificate => {
             eprint_line(format_args!(
                 "node {name} keeps the certificate that it has: {error}"
             ));
@@ -68,7 +69,7 @@ pub(super) async fn join(
                 reply.cluster
             )),
             // A node with a full or read-only disk must still start, to serve its checkpoints.
-            Err(_) if is_member => eprint_line(format_args!(
+            Err(_) if has_certificate => eprint_line(format_args!(
                 "node {name} keeps the certificate that it has, as {} can't be written to",
                 host.credentials.display()
             )),
@@ -78,6 +79,7 @@ pub(super) async fn join(
     host.config.save()
 }
 
+/// Adds the address from the command line to the agent's `coordinators`, if it is missing.
 fn store_join_address(
     host: &mut Host,
     join_address: &CoordinatorAddress,

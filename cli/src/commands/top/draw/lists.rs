@@ -84,16 +84,16 @@ pub(super) fn jobs(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, area
         })
     });
     let names = top.jobs.items().iter().map(|job| job.job.as_str());
-    // Size the column for the final step, so that the layout stays stable.
+    // Size the column for `TOTAL/TOTAL`, so that the layout stays stable.
     let all_steps = top.jobs.items().iter().filter_map(|job| job.steps);
-    let step = 2 * grouped(all_steps.max().unwrap_or(10)).len() as u16 + 1;
+    let step_width = 2 * grouped(all_steps.max().unwrap_or(10)).len() as u16 + 1;
     let evaluations = top.jobs.items().iter().flat_map(|job| &job.evaluation);
     let metric_widths = evaluations.map(|evaluation| evaluation.test_text(1).chars().count());
     let widths = [
         name_width(names),
         Length(8),
         Length(7),
-        Length(step),
+        Length(step_width),
         Length(7),
         Length(metric_widths.max().unwrap_or(0).clamp(4, 24) as u16),
         REST,

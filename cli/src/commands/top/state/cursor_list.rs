@@ -32,7 +32,7 @@ impl<T> CursorList<T> {
     }
 
     /// Replaces the items. The cursor follows the item with the same key, or else keeps its index.
-    pub(super) fn replace<Name: PartialEq>(&mut self, items: Vec<T>, key: impl Fn(&T) -> Name) {
+    pub(super) fn replace<Key: PartialEq>(&mut self, items: Vec<T>, key: impl Fn(&T) -> Key) {
         let selected = self.selected().map(&key);
         self.items = items;
         let index = self
