@@ -8,7 +8,7 @@ use std::path::Path;
 use super::{ClientConfig, CoordinatorConfig, TimingsConfig};
 use crate::address::CoordinatorAddress;
 use crate::document::{Finding, KeyPath, quoted};
-use crate::limits::VANISHED_COORDINATOR_MS;
+use crate::limits::{MAX_LABELS, VANISHED_COORDINATOR_MS};
 use crate::listen::ListenPolicy;
 use crate::nearest::nearest;
 
@@ -16,7 +16,6 @@ use crate::nearest::nearest;
 const MAX_INTERFACE_BYTES: usize = 15;
 
 /// Bounded because labels are sent in every agent hello and node view.
-const MAX_LABELS: usize = 64;
 const MAX_LABEL_BYTES: usize = 128;
 
 /// With fewer, one late heartbeat could depose a healthy leader.

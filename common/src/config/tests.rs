@@ -337,6 +337,16 @@ fn conflicting_settings_are_reported() {
 }
 
 #[test]
+fn agent_may_have_no_more_labels_than_the_coordinators_accept() {
+    let findings = |count: usize| {
+        let labels = (0..count).map(|index| (format!("l{index}"), String::from("x")));
+        super::rules::check_labels(&labels.collect()).len()
+    };
+    assert_eq!(findings(crate::limits::MAX_LABELS), 0);
+    assert_eq!(findings(crate::limits::MAX_LABELS + 1), 1);
+}
+
+#[test]
 fn inconsistent_peers_are_reported() {
     check_coordinator(
         "id = 2\n",
