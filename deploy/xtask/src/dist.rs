@@ -26,7 +26,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SUMMARY: &str = "Distributed training of convolutional networks that survives lost workers";
 /// The Cargo profile of packaged binaries.
 const PROFILE: &str = "packaged";
-/// Keeps installation down to seconds.
+/// The size limit of the wheel and the .deb, so that they install within seconds.
 const MAX_PACKAGE_BYTES: u64 = 50_000_000;
 
 /// Each shell's completion file, relative to `share`.
@@ -70,6 +70,7 @@ pub(crate) fn run(
     arguments: &DistArguments,
     steps: &mut Steps,
 ) -> Result<()> {
+    // `--for-python` applies only if the source tree has no libtorch yet.
     let python = arguments
         .for_python
         .as_deref()
@@ -110,8 +111,12 @@ pub(crate) fn run(
         }
         Ok(StepOutcome::Done)
     })?;
-    let mut images = arguments.images.iter().filter(|_| !arguments.wheel_only);
-    images.try_for_each(|variant| pack_image(workspace, *variant, &out, steps))
+    if !arguments.wheel_only {
+        for variant in &arguments.images {
+            pack_image(workspace, *variant, &out, steps)?;
+        }
+    }
+    Ok(())
 }
 
 fn build_programs(
@@ -136,6 +141,7 @@ fn build_programs(
             for program in PROGRAMS {
                 manylinux::check(&workspace.target.join(PROFILE).join(program))?;
             }
+            // Check that the worker still loads libtorch when built with this toolchain.
             let mut worker = Command::new(workspace.target.join(PROFILE).join("convoy-worker"));
             worker.env("LD_LIBRARY_PATH", workspace.libtorch_link().join("lib"));
             commands::capture(worker.arg("--version"), "starting the worker")?;
@@ -214,7 +220,7 @@ fn install_files(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32>
 pub(crate) fn strip(from: &Path, to: &Path) -> Result<()> {
     commands::capture(
         Command::new("strip").arg("-o").arg(to).arg(from),
-        "taking the symbols away",
+        "stripping the symbols",
     )
     .map(drop)
 }

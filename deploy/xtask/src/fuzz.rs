@@ -102,7 +102,7 @@ fn fuzz_all(workspace: &Workspace, targets: &[String], seconds: u32) -> Result<(
         let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
         let mut results = workers.into_iter().map(|worker| {
             let result = worker.join();
-            result.unwrap_or_else(|_| bail!("a thread that fuzzes panicked"))
+            result.unwrap_or_else(|_| bail!("a fuzzing thread panicked"))
         });
         results.try_for_each(|result| result)
     })

@@ -98,6 +98,7 @@ pub(crate) fn plan(workspace: &Workspace, custom_libtorch: Option<&Path>) -> Res
 
 pub(crate) fn apply_plan(workspace: &Workspace, plan: &LibtorchPlan) -> Result<StepOutcome> {
     let slim = slim_folder(workspace);
+    // Several runs may set up the same checkout at once.
     let _lock = staging::lock(&workspace.root.join(".libtorch"))?;
     match plan {
         LibtorchPlan::Use { folder, note } => {
@@ -125,11 +126,13 @@ fn update_link(workspace: &Workspace, folder: &Path) -> Result<()> {
     staging::replace_link(&link, folder.strip_prefix(&parent).unwrap_or(folder))
 }
 
+/// Where the pinned distribution is installed. Canonical, to be comparable with the link's target.
 fn slim_folder(workspace: &Workspace) -> PathBuf {
     let root = fs::canonicalize(&workspace.root).unwrap_or_else(|_| workspace.root.clone());
     root.join(".libtorch/slim")
 }
 
+/// Whether `path` is a folder itself, rather than a symlink to one.
 fn is_real_folder(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }

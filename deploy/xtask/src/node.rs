@@ -47,6 +47,8 @@ pub(crate) fn install(
     })
 }
 
+/// An `npm ci` command for `folder`. A bare `node` is the system's and uses the system's npm; any
+/// other uses the npm that was installed with it.
 fn npm(node: &Path, folder: &Path) -> Command {
     let mut npm = match node
         .parent()
@@ -73,10 +75,8 @@ fn system_node_is_usable() -> bool {
         .trim_start_matches('v')
         .split('.')
         .map(str::parse);
-    let mut next = || numbers.next()?.ok();
+    let mut next_number = || numbers.next()?.ok();
     let has_npm = commands::succeeds("npm", &["--version"]);
-    has_npm
-        && next()
-            .zip(next())
-            .is_some_and(|version| version >= MIN_NODE_VERSION)
+    let major_and_minor = next_number().zip(next_number());
+    has_npm && major_and_minor.is_some_and(|version| version >= MIN_NODE_VERSION)
 }

@@ -128,10 +128,12 @@ impl Packages {
             .args(["--upgrade", "--target"])
             .arg(&folder)
             .args(self.requirements);
-        let running = (!self.is_installed_in(&folder))
-            .then(|| pip.spawn())
-            .transpose()
-            .with_context(|| commands::spawn_error_message(&pip, self.name))?;
+        let running = if self.is_installed_in(&folder) {
+            None
+        } else {
+            let child = pip.spawn();
+            Some(child.with_context(|| commands::spawn_error_message(&pip, self.name))?)
+        };
         Ok(Installation {
             packages: self,
             folder,

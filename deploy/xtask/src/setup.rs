@@ -39,6 +39,8 @@ pub(crate) fn install_build_dependencies(
     prepare(workspace, custom_libtorch, false, steps)
 }
 
+/// Installs system packages and libtorch. Python is required if `python` is set, or to fetch
+/// libtorch.
 fn prepare(
     workspace: &Workspace,
     custom_libtorch: Option<&Path>,

@@ -64,7 +64,7 @@ impl Steps {
         let duration = start.elapsed();
         let (outcome, note) = match &result {
             Ok(StepOutcome::Done) => ("done", String::new()),
-            Ok(StepOutcome::UpToDate(reason)) => ("already right", reason.clone()),
+            Ok(StepOutcome::UpToDate(reason)) => ("up to date", reason.clone()),
             Ok(StepOutcome::NotRun(reason)) => ("NOT RUN", reason.clone()),
             Err(_) => ("FAILED", String::new()),
         };
@@ -151,9 +151,9 @@ impl Steps {
         let count = |outcome| tests().filter(|test| test.outcome == outcome).count();
         if tests().next().is_some() {
             let (passed, failed) = (count(Outcome::Passed), count(Outcome::Failed));
-            let skipped = lines.len();
+            let skipped_count = lines.len();
             lines.push(format!(
-                "tests: {passed} passed, {skipped} skipped, {failed} failed"
+                "tests: {passed} passed, {skipped_count} skipped, {failed} failed"
             ));
         }
         lines
@@ -188,6 +188,7 @@ impl Steps {
 }
 
 fn format_duration(duration: Duration) -> String {
+    // Round to the nearest second.
     let seconds = (duration + Duration::from_millis(500)).as_secs();
     match seconds {
         0..=9 => format!("{:.1} s", duration.as_secs_f64()),
@@ -211,7 +212,7 @@ mod tests {
         let failed = steps.run("clippy", "b", || anyhow::bail!("3 warnings"));
         assert_eq!(failed.unwrap_err().to_string(), "3 warnings");
         let table = steps.table().join("\n");
-        assert!(table.contains("already right (2.11.0)"), "{table}");
+        assert!(table.contains("up to date (2.11.0)"), "{table}");
         assert!(table.contains("clippy    "), "{table}");
         assert!(table.contains("FAILED"), "{table}");
         assert!(table.contains("total"), "{table}");

@@ -117,6 +117,7 @@ struct OutputParser {
 }
 
 impl OutputParser {
+    /// Consumes a chunk of output, and returns the tests whose result lines it completes.
     fn feed(&mut self, bytes: &[u8]) -> Vec<TimedTest> {
         self.partial_line.extend(bytes);
         let Some(end) = self.partial_line.iter().rposition(|byte| *byte == b'\n') else {
@@ -131,6 +132,7 @@ impl OutputParser {
     }
 
     fn parse_line(&mut self, line: &str) -> Option<TimedTest> {
+        // A skip report may land in the middle of another line, whose rest then comes next.
         if let Some((before, report)) = line.split_once(convoy_skip::MARKER)
             && let Some((test, reason)) = report.split_once(convoy_skip::SEPARATOR)
         {
@@ -193,10 +195,10 @@ fn parse_rust_result(line: &str) -> Option<(Duration, bool)> {
     let (before, seconds) = line.strip_suffix("s>")?.rsplit_once(" <")?;
     let has_passed = before.ends_with("ok");
     let is_result = has_passed || before.ends_with("FAILED");
-    Some((
-        parse_duration(seconds, 1.0).filter(|_| is_result)?,
-        has_passed,
-    ))
+    if !is_result {
+        return None;
+    }
+    Some((parse_duration(seconds, 1.0)?, has_passed))
 }
 
 /// Parses `✔ test name (1234.5ms)` or `﹣ test name (0.5ms) # skip reason`.

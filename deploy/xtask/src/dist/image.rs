@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::{SUMMARY, VERSION, strip, write};
 use crate::workspace::PROGRAMS;
 
-/// Must match `deploy/Containerfile` and the `fsGroup` of the Helm chart.
+/// The user and group id. Must match `deploy/Containerfile` and the `fsGroup` of the Helm chart.
 const USER: u32 = 65_532;
 const MEDIA_TYPE_PREFIX: &str = "application/vnd.oci.image";
 const PACKAGES_DIR: &str = "opt";
@@ -147,6 +147,7 @@ fn system_libraries(files: &[PathBuf], torch: &Path) -> Result<BTreeSet<PathBuf>
     ldd.args(files).env("LD_LIBRARY_PATH", torch.join("lib"));
     let output = commands::capture(&mut ldd, "listing the libraries")?;
     let packages = torch.with_file_name("");
+    // ldd prints `<tab>NAME => PATH (ADDRESS)`, or `<tab>PATH (ADDRESS)` for the dynamic loader.
     let paths = output.lines().filter_map(|line| {
         let (resolved, _address) = line.strip_prefix('\t')?.rsplit_once(" (")?;
         Some(PathBuf::from(
@@ -171,6 +172,7 @@ fn system_libraries(files: &[PathBuf], torch: &Path) -> Result<BTreeSet<PathBuf>
     Ok(resolved)
 }
 
+/// The OCI image configuration, given the descriptors of the layers.
 fn configuration(layers: &[Value]) -> Value {
     json!({
         "architecture": "amd64",
@@ -196,7 +198,7 @@ fn configuration(layers: &[Value]) -> Value {
     })
 }
 
-/// Stores what `fill` writes under its hash, and returns its descriptor.
+/// Lets `fill` write a file, stores it as a blob named by its hash, and returns its OCI descriptor.
 fn write_blob(layout: &Path, kind: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Result<Value> {
     let (blobs, file) = (layout.join("blobs/sha256"), layout.join("new"));
     fs::create_dir_all(&blobs)?;

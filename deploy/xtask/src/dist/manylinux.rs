@@ -12,7 +12,7 @@ use super::write;
 use crate::conda;
 use crate::steps::StepOutcome;
 
-/// The minor version of glibc 2 in RHEL 8.
+/// The oldest supported system, the *baseline*, is RHEL 8 with glibc 2.28.
 const BASELINE_GLIBC: u32 = 28;
 const CC: &str = "bin/x86_64-conda-linux-gnu-gcc";
 const CXX: &str = "bin/x86_64-conda-linux-gnu-g++";
@@ -28,10 +28,10 @@ pub(super) fn use_toolchain(folder: &Path, build: &mut Command) -> Result<StepOu
     conda::install(&runtime, &["libstdcxx-ng=7.5"], &["lib/libstdc++.so.6"])?;
     let outcome = conda::install(&gcc, &["gxx_impl_linux-64=12.4", &sysroot], &[CC, CXX])?;
     write(&folder.join("libstdc++.so"), LIBSTDCXX)?;
-    // Replace libtorch.so: it needs CUDA, and GNU ld would link it for the libstdc++ symbols it
-    // exports.
+    // Shadow libtorch.so with a script that links only the CPU library. The real one needs CUDA,
+    // and GNU ld would link it because it exports libstdc++ symbols.
     write(&folder.join("libtorch.so"), "INPUT(-ltorch_cpu)\n")?;
-    // conda's own specs would put this folder into the programs' library search path.
+    // Use GCC's built-in specs: conda's would add this folder to the programs' library search path.
     let script = format!(
         r#"#!/bin/sh
 here=$(dirname "$0")
@@ -75,6 +75,7 @@ fn symbol_versions(programs: &[PathBuf]) -> Result<String> {
 /// Returns the glibc minor version that `symbols` require. Versions of libstdc++ and libgcc are
 /// mapped to glibc versions as in auditwheel's policies.
 fn required_glibc(symbols: &str) -> Option<u32> {
+    // A symbol version looks like `GLIBC_2.34` or `(GLIBCXX_3.4.29)`.
     let required = |word: &str| {
         let (library, version) = word.trim_matches(['(', ')']).split_once('_')?;
         let version = Vec::from_iter(version.split('.').map_while(|part| part.parse().ok()));

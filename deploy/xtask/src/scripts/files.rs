@@ -35,9 +35,12 @@ pub(super) struct Scripts {
 }
 
 impl Scripts {
-    /// Finds all scripts under `root`. Fails if the exempt list has grown, or if it lists a missing
-    /// file, since a new file with that name would be exempt too. A file stays exempt after a
-    /// committed move.
+    /// Finds all scripts under `root`.
+    ///
+    /// # Errors
+    /// - If the exempt list names a missing file: a new file with that name would be exempt too.
+    /// - If the list has an entry that any committed version of it lacks: it may only shrink. The
+    ///   new path of a moved file is allowed once the move is committed.
     pub(super) fn find(root: &Path) -> Result<Self> {
         let mut paths = BTreeSet::new();
         collect(root, "", &mut paths)?;
@@ -96,7 +99,8 @@ fn committed_lists(root: &Path) -> Vec<BTreeSet<String>> {
 fn former_paths(root: &Path, path: &str) -> BTreeSet<String> {
     let log = ["log", "--follow", "--name-status", "--format=", "--", path];
     let changes = git(root, &log).unwrap_or_default();
-    // A move is listed as `R100<tab>FROM<tab>TO`.
+    // Changes are listed newest first, back to where the file was added (`A`) or copied (`C`). A
+    // move is listed as `R100<tab>FROM<tab>TO`.
     let changes = changes
         .lines()
         .take_while(|line| !line.starts_with(['A', 'C']));
@@ -108,6 +112,7 @@ fn git(root: &Path, arguments: &[&str]) -> Option<String> {
     commands::capture(Command::new("git").args(arguments).current_dir(root), "git").ok()
 }
 
+/// Recursively adds the scripts in the folder `prefix`, which is empty or ends with a slash.
 fn collect(root: &Path, prefix: &str, paths: &mut BTreeSet<String>) -> Result<()> {
     let folder = root.join(prefix);
     let entries = fs::read_dir(&folder);
