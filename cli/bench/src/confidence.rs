@@ -45,9 +45,11 @@ pub(crate) fn format_ratio(numerators: &[f64], denominators: &[f64]) -> String {
 /// the true median is binomially distributed.
 fn trim_count(count: usize) -> usize {
     if count > 1_000 {
-        // Use the normal approximation; the exact probabilities would underflow.
+        // Use the normal approximation; the exact probabilities would underflow. 0.98 is half of
+        // 1.96, the z-score for 95 %.
         return (count as f64 / 2.0 - 0.98 * (count as f64).sqrt()) as usize;
     }
+    // The probability that exactly `below` values are below the true median.
     let mut probability = 0.5_f64.powi(count as i32);
     let mut cumulative = 0.0;
     for below in 0..count {

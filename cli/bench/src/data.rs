@@ -84,8 +84,8 @@ pub(super) async fn run(arguments: &DataArguments) -> anyhow::Result<()> {
     let recognised =
         convoy_cli::spec_file::recognise(&arguments.images, None, &LayoutChoices::default())?;
     let splits = pack(&recognised.images, &packed, pack_options, &|| {})?;
-    let shards = spec_lines(&packed, &splits);
-    let (_, shards) = shards.first().context("there are no images")?;
+    let archives_by_split = spec_lines(&packed, &splits);
+    let (_, archives) = archives_by_split.first().context("there are no images")?;
     let outcome = |competitor| Outcome {
         competitor,
         images_per_second: Vec::new(),
@@ -99,7 +99,7 @@ pub(super) async fn run(arguments: &DataArguments) -> anyhow::Result<()> {
             let competitor = outcomes[index].competitor;
             let timing = match competitor {
                 Competitor::Convoy => run_convoy_epoch(&arguments.images, arguments.threads)?,
-                Competitor::ConvoyPacked => run_convoy_epoch(shards, arguments.threads)?,
+                Competitor::ConvoyPacked => run_convoy_epoch(archives, arguments.threads)?,
                 Competitor::TorchvisionPillow => run_pytorch("pillow", &arguments.images).await?,
                 Competitor::TorchvisionTensor => run_pytorch("tensor", &arguments.images).await?,
                 Competitor::Webdataset => run_pytorch("webdataset", &packed).await?,

@@ -87,11 +87,11 @@ pub(super) async fn run(arguments: &GoodputArguments) -> anyhow::Result<()> {
         workers: WORKERS as u32,
     };
     let mut job = ElasticJob::start(&Hosts::local(), folder.path(), &dataset, config).await?;
-    let (mut kills_done, mut measured) = (0, Vec::new());
+    let (mut kills_done, mut finished_rounds) = (0, Vec::new());
     for round in 0..rounds {
         // Spread the kills evenly over the rounds.
         let end = (u64::from(kills) * (u64::from(round) + 1)).div_ceil(u64::from(rounds)) as u32;
-        measured.push(run_round(&mut job, kills_done..end, interval).await?);
+        finished_rounds.push(run_round(&mut job, kills_done..end, interval).await?);
         kills_done = end;
         eprint_line(format_args!(
             "{kills_done} of {}",
@@ -101,7 +101,7 @@ pub(super) async fn run(arguments: &GoodputArguments) -> anyhow::Result<()> {
     let after = run_undisturbed(&mut job, interval).await?;
     let timeline = job.timeline()?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let results = GoodputResults::from_rounds(&timeline, &measured, &after, cores);
+    let results = GoodputResults::from_rounds(&timeline, &finished_rounds, &after, cores);
     print_line(table(&results));
     report.write(json!({
         "benchmark": "goodput",
@@ -160,6 +160,7 @@ async fn kill_worker(
     signal_process(pid, Signal::KILL)?;
     let remaining = || interval.saturating_sub(started.elapsed());
     let goal = "the replacement of a killed worker";
+    // The replacement has joined once a new, full group has completed a step after the kill.
     let rejoin = wait_until(job, goal, remaining(), |timeline| {
         let (last, _) = timeline.newest_group()?;
         (last.at > at && last.members == WORKERS && timeline.recovery(at).is_some()).then_some(())
@@ -216,6 +217,7 @@ impl GoodputResults {
     }
 }
 
+/// The recovery time from the kill at `at`, minus the step that has to run anyway.
 fn net_recovery_seconds(timeline: &Timeline, at: UnixMicros) -> Option<f64> {
     let recovery = timeline.recovery(at)?;
     Some(recovery.seconds - median(&timeline.step_seconds(recovery.members))?)

@@ -63,16 +63,18 @@ pub struct ModelCluster {
     pub now_ms: u64,
     start_ms: u64,
     resize_ms: u64,
+    /// A cache of specs, by worker count and slots per worker.
     specs: BTreeMap<(u32, u32), StoredSpec>,
     runs: BTreeMap<JobId, JobRun>,
     /// When each starting worker will be ready.
     loading: BTreeMap<Incarnation, u64>,
+    /// The sequence number of the last submission.
     sequence: u64,
 }
 
 impl ModelCluster {
     /// Creates an empty cluster. Workers take `start_ms` to start; `resize_ms` is the coordinators'
-    /// setting.
+    /// `timings.resize_ms`.
     #[must_use]
     pub fn new(start_ms: u64, resize_ms: u64) -> Self {
         Self {
@@ -139,6 +141,7 @@ impl ModelCluster {
     pub fn add_user(&mut self, name: &UserName) {
         let user = User {
             role: Role::Admin,
+            // A placeholder: simulated users never authenticate.
             token_hash: Digest([0; 32]),
             expires_unix_s: None,
             is_revoked: false,

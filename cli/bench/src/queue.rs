@@ -51,7 +51,7 @@ struct QueueResults {
 pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
     let report = BenchReport::without_python(1, &arguments.file)?;
     let entries = trace::read(&arguments.trace)?;
-    let largest = entries
+    let largest_job = entries
         .iter()
         .map(|entry| u64::from(entry.gpus))
         .max()
@@ -62,19 +62,24 @@ pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
     } else {
         MAX_DATA_SHARDS
     };
-    if largest > limit.into() {
-        return Err(UsageError(format!("the largest job has {largest} workers, and can have {limit}: lower --scale, or raise --slots")).into());
+    if largest_job > limit.into() {
+        return Err(UsageError(format!("the largest job has {largest_job} workers, and can have {limit}: lower --scale, or raise --slots")).into());
     }
     let mut results = replay(&entries, arguments).await?;
     results.minutes.sort_by(f64::total_cmp);
     results.slowdowns.sort_by(f64::total_cmp);
-    let longest = results
+    let plans_near_peak = results
         .plans
         .iter()
-        .filter(|(queue_length, _)| 10 * queue_length >= 9 * results.longest_queue);
-    let decisions_ms = sorted(longest.map(|(_, ms)| *ms));
+        .filter(|(queue_length, _)| is_near_peak(*queue_length, results.longest_queue));
+    let decisions_ms = sorted(plans_near_peak.map(|(_, ms)| *ms));
     print_line(table(&results, &entries, &decisions_ms));
     report.write(json!({"benchmark": "queue", "slots": arguments.slots, "figures": results, "decisions_ms": decisions_ms}))
+}
+
+/// Whether the queue has at least 90 % of its greatest length.
+fn is_near_peak(queue_length: usize, longest_queue: usize) -> bool {
+    10 * queue_length >= 9 * longest_queue
 }
 
 async fn replay(
@@ -82,11 +87,11 @@ async fn replay(
     arguments: &QueueArguments,
 ) -> anyhow::Result<QueueResults> {
     let mut cluster = ModelCluster::new(WORKER_START_MS, RESIZE_MS);
-    for (number, first) in (0..arguments.slots)
+    for (number, first_slot) in (0..arguments.slots)
         .step_by(arguments.node_slots as usize)
         .enumerate()
     {
-        let slots = arguments.node_slots.min(arguments.slots - first);
+        let slots = arguments.node_slots.min(arguments.slots - first_slot);
         cluster.add_node(
             NodeId::try_from(format!("node-{number}"))?,
             slots,
@@ -134,16 +139,19 @@ async fn replay(
 }
 
 fn job(number: usize, entry: &TraceEntry, arguments: &QueueArguments) -> anyhow::Result<ModelJob> {
-    // The seed and the number of the job determine its speed and its user.
+    // The seed and the number of the job determine its user and its speed, which is log-uniform.
     let hash = blake3::hash(
         [arguments.seed, number as u64]
             .map(u64::to_le_bytes)
             .as_flattened(),
     );
     let [a, b, c, d, ..] = *hash.as_bytes();
-    let share = f64::from(u16::from_le_bytes([a, b])) / f64::from(u16::MAX);
+    let speed_exponent = f64::from(u16::from_le_bytes([a, b])) / f64::from(u16::MAX);
     let user = u32::from(u16::from_le_bytes([c, d])) % arguments.users;
-    let (total_ms, shard_ms) = (entry.minutes * 60e3, SLOWEST_SHARD_MS / 100_f64.powf(share));
+    let (total_ms, shard_ms) = (
+        entry.minutes * 60e3,
+        SLOWEST_SHARD_MS / 100_f64.powf(speed_exponent),
+    );
     let steps = (total_ms / shard_ms).ceil();
     Ok(ModelJob {
         owner: Some(UserName::try_from(format!("user-{user}"))?),
@@ -170,7 +178,7 @@ fn settle(cluster: &mut ModelCluster, results: &mut QueueResults) -> anyhow::Res
             .filter(|job| job.is_queued())
             .count();
         results.longest_queue = results.longest_queue.max(queue_length);
-        if 10 * queue_length >= 9 * results.longest_queue {
+        if is_near_peak(queue_length, results.longest_queue) {
             results.plans.push((queue_length, elapsed_ms));
         }
         let commands = cluster.commands(&plan);
@@ -195,11 +203,11 @@ fn settle(cluster: &mut ModelCluster, results: &mut QueueResults) -> anyhow::Res
                 Some((job, Resize::Shrink { .. })) => {
                     has_shrunk = true;
                     let is_paused = cluster.state.job(&job).is_some_and(|job| job.is_queued());
-                    *if is_paused {
-                        &mut results.pauses
+                    if is_paused {
+                        results.pauses += 1;
                     } else {
-                        &mut results.shrinks
-                    } += 1;
+                        results.shrinks += 1;
+                    }
                 }
                 Some((_, Resize::Grow { .. })) => results.growths += 1,
                 Some((_, Resize::Readmit { .. })) | None => {}

@@ -284,6 +284,7 @@ impl RecoveryBench<'_> {
             let folder = self.create_folder(&results.next_folder_name())?;
             let (competitor, fault) = (results.competitor, results.fault);
             let outcome = turn::run_turn(self, &folder, competitor, fault, remaining).await?;
+            // A turn has at least one sample even if it fails, so this loop ends.
             remaining = &remaining[outcome.recoveries.len()..];
             results.turns.push(outcome);
         }
@@ -292,12 +293,16 @@ impl RecoveryBench<'_> {
 
     fn competitors(&self, fault: WorkerFault, heartbeats_ms: &[u32]) -> Vec<Competitor> {
         let mut competitors = vec![Competitor::Convoy];
-        competitors.extend(self.with_tls.then_some(Competitor::ConvoyTls));
+        if self.with_tls {
+            competitors.push(Competitor::ConvoyTls);
+        }
         if self.python.is_some() {
             let torchft = |&heartbeat_ms| Competitor::Torchft { heartbeat_ms };
             competitors.extend(heartbeats_ms.iter().map(torchft));
             // torchrun starts all workers on one host, so there is no link to cut.
-            competitors.extend((fault != WorkerFault::Cut).then_some(Competitor::Torchrun));
+            if fault != WorkerFault::Cut {
+                competitors.push(Competitor::Torchrun);
+            }
         }
         competitors
     }

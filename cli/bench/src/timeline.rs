@@ -1,4 +1,7 @@
 //! Derives step times, recovery times and throughput from the steps of a run. Does no I/O.
+//!
+//! A *group* is a fixed set of workers that train together. Each loss or join of a worker starts a
+//! new group with a higher number.
 
 use std::ops::Range;
 
@@ -118,6 +121,7 @@ impl Timeline {
             if after.members <= before.members || !is_continuation {
                 continue;
             }
+            // The two steps of `pair`, and `JOIN_WINDOW_STEPS` more on each side.
             let window = index.saturating_sub(JOIN_WINDOW_STEPS)
                 ..self.steps.len().min(index + 2 + JOIN_WINDOW_STEPS);
             // A step interrupted by a worker loss counts toward that loss, even if a join follows

@@ -26,8 +26,8 @@ use self::workload::Workload;
 
 /// Untimed steps at the start of a turn, when caches still hold the previous competitor's data.
 const WARM_UP_STEPS: u32 = 1;
-/// The warm-up when prefetched batches, which would be free, must be used up, or GPU kernels
-/// chosen.
+/// A longer warm-up. End-to-end runs must first use up prefetched batches, which would cost no
+/// time, and GPUs must choose their kernels.
 const LONG_WARM_UP_STEPS: u32 = 10;
 const END_TO_END_STEPS: u32 = 60;
 
@@ -145,9 +145,9 @@ async fn measure(
     let competitors = if arguments.end_to_end {
         end_to_end_competitors(&modes, &arguments.shards, workers, python.is_some())
     } else {
-        let formats = pytorch_variants(arguments.gpu, arguments.compile);
-        let formats = if python.is_some() { formats } else { &[] };
-        step_competitors(&modes, &arguments.shards, workers, formats)
+        let variants = pytorch_variants(arguments.gpu, arguments.compile);
+        let variants = if python.is_some() { variants } else { &[] };
+        step_competitors(&modes, &arguments.shards, workers, variants)
     };
     let default_steps = if arguments.end_to_end {
         END_TO_END_STEPS
@@ -176,8 +176,10 @@ async fn measure(
         }
         eprint_line(format_args!("round {} done", round + 1));
     }
-    for (index, outcome) in outcomes.iter_mut().enumerate().filter(|_| arguments.memory) {
-        outcome.peak_bytes = groups.peak_bytes(index);
+    if arguments.memory {
+        for (index, outcome) in outcomes.iter_mut().enumerate() {
+            outcome.peak_bytes = groups.peak_bytes(index);
+        }
     }
     let metadata = groups.metadata();
     groups.shutdown().await?;

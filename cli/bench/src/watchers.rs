@@ -56,11 +56,12 @@ pub(super) async fn run(arguments: &WatchersArguments) -> anyhow::Result<()> {
     let mut job = ElasticJob::start(&Hosts::local(), folder.path(), &dataset, config).await?;
     let members = arguments.workers as usize;
     wait_for_full_group(&mut job, members, WARM_UP_STEPS, WARM_UP_TIMEOUT).await?;
+    // The turns without clients, and those with them.
     let mut turns: [Vec<Turn>; 2] = [Vec::new(), Vec::new()];
     for round in 0..rounds as usize {
-        for kind in rotation(2, round) {
-            let is_watched = kind == 1;
-            turns[kind].push(run_turn(&mut job, arguments, is_watched).await?);
+        for index in rotation(2, round) {
+            let is_watched = index == 1;
+            turns[index].push(run_turn(&mut job, arguments, is_watched).await?);
             job.supervise().await?;
         }
     }

@@ -59,10 +59,12 @@ pub(super) async fn measure(
     watch_duration: Duration,
 ) -> anyhow::Result<AgentLoadResults> {
     let (address, leader) = convoy.coordinators.leader_process().await?;
-    let (arrival, mut directives) = mpsc::unbounded_channel();
+    let (arrival_sender, mut arrivals) = mpsc::unbounded_channel();
     let started = Instant::now();
-    let _sessions =
-        attach_all(address, agents, 1, |stream| listen(stream, arrival.clone())).await?;
+    let _sessions = attach_all(address, agents, 1, |stream| {
+        listen(stream, arrival_sender.clone())
+    })
+    .await?;
     let attach_seconds = started.elapsed().as_secs_f64();
     eprint_line(format_args!("{agents} agents are attached"));
     // Let the leader finish processing the registrations.
@@ -74,7 +76,7 @@ pub(super) async fn measure(
     submit(convoy, agents).await?;
     let mut directive_seconds = Vec::with_capacity(agents);
     while directive_seconds.len() < agents {
-        let Ok(Some(arrival)) = timeout(TIMEOUT, directives.recv()).await else {
+        let Ok(Some(arrival)) = timeout(TIMEOUT, arrivals.recv()).await else {
             let reached = directive_seconds.len();
             bail!(
                 "{reached} of {agents} agents were instructed to start a worker within {TIMEOUT:?}"

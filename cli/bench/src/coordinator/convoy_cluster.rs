@@ -19,7 +19,7 @@ use super::{MEMBERS, VALUE_BYTES};
 
 /// Finding no leader for this long indicates a bug.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// One per writer; a quarter of the limit per job.
+/// Each writer has its own annotation, so this many writers share a job. A quarter of the limit.
 const ANNOTATIONS_PER_JOB: usize = 16;
 
 /// Three coordinators on loopback, and the jobs that are written to.
@@ -57,6 +57,7 @@ impl ConvoyCluster {
         for _ in 0..=clients.div_ceil(ANNOTATIONS_PER_JOB) {
             cluster.jobs.push(jobs.submit(spec_json(1), 1).await?);
         }
+        // Annotate the readers' job once, so that reads return a value.
         let mut writer = cluster.clients(1, 1).await?.remove(0);
         writer.job.clone_from(&writer.read_job);
         writer.write().await?;

@@ -126,12 +126,8 @@ impl Etcd {
         eventually("an etcd to lead", START_TIMEOUT, async || {
             self.members.check()?;
             for (index, address) in self.client_addresses.iter().enumerate() {
-                if self
-                    .members
-                    .processes
-                    .get(index)
-                    .is_none_or(Option::is_none)
-                {
+                let is_running = matches!(self.members.processes.get(index), Some(Some(_)));
+                if !is_running {
                     continue;
                 }
                 if let Ok(status) = status(*address).await

@@ -1,5 +1,5 @@
 //! The coordinator benchmark's closed-loop load generator, used for both Convoy and etcd. Each
-//! client keeps one request in flight for the duration of a turn.
+//! client keeps one request in flight for the duration of a *turn*, one timed run.
 
 use std::time::{Duration, Instant};
 
@@ -96,7 +96,9 @@ pub(super) async fn take_turns(
                 .await?;
             let mut clients = clients.into_iter().map(Client::Convoy).collect();
             let turn = run_turn(&mut clients, case.operation, duration).await?;
-            turns[index].extend((round > 0).then_some(turn));
+            if round > 0 {
+                turns[index].push(turn);
+            }
         }
     }
     Ok(turns)

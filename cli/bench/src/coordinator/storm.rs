@@ -107,6 +107,7 @@ impl FakeAgents {
             }
             let sender = sender.clone();
             handle.spawn(async { run_agent(Link::start(endpoints, hello, TIMEOUT), sender).await });
+            // Once the limit is reached, wait for one agent to attach before starting the next.
             if number >= MAX_CONCURRENT_ATTACHES {
                 fake_agents.next_welcome().await?;
             }

@@ -23,6 +23,7 @@ impl ModelCluster {
         let (from_ms, now_ms) = (self.now_ms, self.now_ms + elapsed_ms);
         for job in self.state.started_jobs() {
             let run = self.runs.get_mut(&job.id).context("a job has no run")?;
+            // A job trains only while it has a generation whose members are all alive.
             if job.members().next().is_none()
                 || !job.members().all(|member| job.is_live(&member.worker))
             {
@@ -33,12 +34,14 @@ impl ModelCluster {
             let remaining_ms = (run.steps as f64 - run.completed_steps) * step_ms;
             if remaining_ms <= elapsed_ms as f64 {
                 ended.push((job.id.clone(), from_ms + remaining_ms as u64));
+                // Cancelling stands in for finishing, which would need a final checkpoint.
                 let (job, reason) = (job.id.clone(), "it is done".to_owned());
                 commands.push(Command::CancelJob { job, reason });
                 continue;
             }
             run.completed_steps += elapsed_ms as f64 / step_ms;
             run.step_seconds += elapsed_ms as f64 / 1e3;
+            // A generation's first two records are sent at once, since a rate needs two.
             if run.records < 2 || now_ms - run.last_record_ms >= RECORD_INTERVAL_MS {
                 run.records += 1;
                 run.last_record_ms = now_ms;
@@ -136,6 +139,8 @@ impl ModelCluster {
         })
     }
 
+    /// A new generation of the job's ready workers, if they differ from its current members. The
+    /// first generation waits for all workers; later ones need only one.
     fn next_formation(&self, job: &Job) -> Option<Formation> {
         let is_ready = |worker: &WorkerRef| !self.loading.contains_key(&worker.incarnation);
         let ready = job
@@ -172,6 +177,7 @@ impl ModelCluster {
             },
             members: members.collect(),
             start: StepIndex(self.runs.get(&job.id)?.completed_steps as u64),
+            // A placeholder: simulated jobs have no data.
             dataset: DatasetFingerprint {
                 train_samples: 1,
                 test_samples: 1,
@@ -183,6 +189,7 @@ impl ModelCluster {
     }
 }
 
+/// Identifies the first member of the newest generation as the sender of a report.
 fn fence(job: &Job) -> Option<Fence> {
     let newest = job.newest_generation()?;
     Some(Fence {

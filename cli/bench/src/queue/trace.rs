@@ -46,6 +46,7 @@ fn parse(bytes: &[u8]) -> anyhow::Result<Vec<TraceEntry>> {
     let text = str::from_utf8(bytes).context("it is not UTF-8: save it as \"CSV UTF-8\"")?;
     let is_header = |line: &&str| line.to_lowercase().contains(COLUMNS[0]);
     let header = text.lines().find(is_header).unwrap_or_default();
+    // Spreadsheets also export with semicolons or tabs; the header shows which is used.
     let delimiter = b";\t".iter().find(|byte| header.as_bytes().contains(byte));
     let mut reader = csv::ReaderBuilder::new()
         .delimiter(*delimiter.unwrap_or(&b','))

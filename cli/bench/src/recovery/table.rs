@@ -28,6 +28,7 @@ pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {
     for results in rows {
         let costs = sorted(results.recoveries().filter_map(RecoverySample::net_seconds));
         let totals = total_seconds(results);
+        // Convoy's own row gets no ratio.
         let convoy = convoy.filter(|convoy| convoy.competitor != results.competitor);
         let convoy_totals = convoy.map(total_seconds).unwrap_or_default();
         let steps = results
@@ -54,7 +55,9 @@ pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {
 
 /// The slowdown when a replacement worker joins; `None` if none joined.
 pub(super) fn joins(rows: &[CompetitorResults]) -> Option<String> {
-    rows.iter().flat_map(CompetitorResults::joins).next()?;
+    if rows.iter().all(|results| results.joins().count() == 0) {
+        return None;
+    }
     let mut table = table_with_headers(&[
         "",
         "joins",

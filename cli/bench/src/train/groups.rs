@@ -40,8 +40,10 @@ impl CompetitorGroups {
                 .iter()
                 .position(|(existing, _)| *existing == framework && !arguments.memory);
             indexes.push(shared.unwrap_or(groups.len()));
+            if shared.is_some() {
+                continue;
+            }
             let group = match framework {
-                _ if shared.is_some() => continue,
                 Framework::Convoy(mode) => {
                     let config = workload.convoy_config(mode, data_shards).to_string();
                     let command = || {

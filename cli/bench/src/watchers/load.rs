@@ -82,6 +82,7 @@ impl LoadGenerator {
         let rate_per_poller = f64::from(arguments.requests_per_second) / f64::from(POLLERS);
         if rate_per_poller > 0.0 {
             for poller in 0..POLLERS {
+                // Stagger the pollers evenly over one period.
                 let initial_delay = Duration::from_secs_f64(
                     f64::from(poller) / f64::from(POLLERS) / rate_per_poller,
                 );
