@@ -11,7 +11,7 @@ use crate::coordinators::LocalCoordinators;
 use crate::hosts::Host;
 use crate::steps::LOG_FILTER;
 
-/// The same as for agents with a configuration file, because a link may be cut for a while.
+/// Ten minutes, as for agents with a configuration file, so that an agent survives a cut link.
 const COORDINATOR_TIMEOUT_MS: &str = "600000";
 
 /// Lets several nodes on one machine share its GPUs. NCCL rejects a GPU that is used twice on a

@@ -172,7 +172,9 @@ impl ChaosRun {
         .await
     }
 
-    /// Finds the expected final weights, if necessary by rerunning the spec without faults.
+    /// Finds the expected final weights, or the reason why they can't be compared. Prefers the
+    /// digest in the scenario, then that of a job that finished before the faults, and otherwise
+    /// reruns the spec without faults.
     async fn reference_weights(
         &mut self,
         job: &JobId,

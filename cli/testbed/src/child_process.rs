@@ -66,6 +66,7 @@ impl ChildProcess {
             .append(true)
             .open(log)
             .with_context(|| format!("can't write {}", log.display()))?;
+        // The wrapper makes the child die with this process, then execs it; see `exec_child`.
         let mut wrapper = Command::new(sibling_binary("convoy")?);
         wrapper
             .args(["bench", "member"])

@@ -44,9 +44,10 @@ impl LocalCoordinators {
     ) -> anyhow::Result<Self> {
         let addresses = host.free_addresses(count)?;
         let mut endpoints = Endpoints::new(addresses.iter().map(|address| (*address).into()))?;
-        let signer = (security == Security::Tls)
-            .then(|| Signer::create(&folder.join(CREDENTIALS_DIR)))
-            .transpose()?;
+        let signer = match security {
+            Security::Tls => Some(Signer::create(&folder.join(CREDENTIALS_DIR))?),
+            Security::Plaintext => None,
+        };
         if let Some(signer) = &signer {
             endpoints = endpoints.with_credentials(signer.coordinator()?);
         }

@@ -38,6 +38,7 @@ impl SmallDisk {
             .arg(mib.to_string());
         let log = folder.with_extension("log");
         let holder = ChildProcess::start("a small disk", &command, &log)?;
+        // The mount is visible from here only through the holder's root in /proc.
         let namespace_root = Path::new("/proc")
             .join(holder.pid().to_string())
             .join("root");

@@ -18,7 +18,8 @@ use crate::polling::eventually;
 
 /// An unrouted range reserved for benchmarks (RFC 2544).
 const NETWORK_PREFIX: [u8; 2] = [198, 18];
-/// The last octet of each address. The third comes from the PID, to keep concurrent runs apart.
+// The last octets of the addresses. The third octet comes from the PID, to keep concurrent runs
+// apart.
 const HUB: u8 = 1;
 const THIS_MACHINE: u8 = 254;
 const FIRST_NODE: u8 = 10;

@@ -21,7 +21,7 @@ const LOG_MESSAGE: &str = "step completed ";
 /// How a process writes its steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepFormat {
-    /// `FOLDER/*.steps`: microseconds since 1970, group, step.
+    /// `FOLDER/*.steps`: lines of `UNIX_MICROS GROUP STEP`; see [`StepCompletion`].
     Lines,
     /// `FOLDER/worker-*.log`: log lines.
     Log,
@@ -109,6 +109,7 @@ impl StepReader {
                     .to_str()
                     .is_some_and(|name| self.format.matches_file(name))
                 {
+                    // Each file belongs to one process; number them in the order of discovery.
                     let process = self.files.len();
                     let cursor = self.files.entry(entry.path());
                     cursor.or_insert_with(|| FileCursor::from_start(process));

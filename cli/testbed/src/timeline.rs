@@ -60,6 +60,7 @@ pub struct GroupStep {
 /// finished any step in it. Steps that only some of them finished are dropped.
 pub fn group_steps(completions: &[StepCompletion]) -> Vec<GroupStep> {
     let mut groups: BTreeMap<u64, BTreeSet<usize>> = BTreeMap::new();
+    // For each (group, step): how many processes finished it, and when the last one did.
     let mut steps: BTreeMap<(u64, u64), (usize, UnixMicros)> = BTreeMap::new();
     for completion in completions {
         let members = groups.entry(completion.group).or_default();

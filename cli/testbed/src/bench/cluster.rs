@@ -109,6 +109,8 @@ impl JobRunner {
         };
         let (started, mut last_reason) = (Instant::now(), String::new());
         while job.view.generation == 0 {
+            // A timeout is not an error: the checks below must also run while the view is
+            // unchanged.
             timeout(WAIT_NOTICE_DELAY, job.next())
                 .await
                 .unwrap_or(Ok(()))?;

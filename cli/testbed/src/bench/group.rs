@@ -36,7 +36,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// One member's response to a turn.
 #[derive(Clone, Debug, Deserialize)]
 pub struct TurnResult {
-    /// Timed portions of the turn.
+    /// The duration of each training step, or the total time of all all-reduces.
     pub seconds: Vec<f64>,
     /// The number of results that differ from the reference.
     #[serde(default)]

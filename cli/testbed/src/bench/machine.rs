@@ -5,8 +5,8 @@ use std::fs;
 use convoy_cli::timestamps::{now_unix_ms, utc};
 use serde::Serialize;
 
-/// The load average above which the machine counts as busy. A core that was just in use still
-/// counts for a minute.
+/// The load average above which the machine counts as busy. The average covers a minute, so it
+/// includes work that has just ended.
 const BUSY_LOAD: f64 = 0.75;
 
 /// Properties of the machine that affect results.

@@ -35,6 +35,7 @@ impl Python {
         }
         let venv = absolute(VENV_DIR).context("the working directory is gone")?;
         let program = match &arguments.python {
+            // A bare name such as `python3` stays as it is, to be looked up in PATH.
             Some(path) if path.components().count() > 1 => absolute(path)?,
             Some(path) => path.clone(),
             None => venv.join("bin/python"),

@@ -104,6 +104,7 @@ pub(super) async fn run(
     }))
 }
 
+/// Reads the spec, checks it against the sorted worker `counts`, and uploads its inputs.
 async fn prepare(
     arguments: &ScalingArguments,
     counts: &[u32],
@@ -130,6 +131,8 @@ async fn prepare(
     Ok(spec)
 }
 
+/// Lets the job warm up for a quarter of `duration`, then measures it for `duration`. Both phases
+/// are extended until they have `MIN_STEPS` steps.
 async fn measure(
     job: &mut RunningJob,
     workers: u32,
@@ -143,6 +146,7 @@ async fn measure(
     {
         job.next().await?;
     }
+    // The warm-up is over. Measure from here, and sample the workers' step times on each update.
     let (first, started, mut times) = (progress(job), Instant::now(), Vec::new());
     while !job.is_finished()
         && (step(&progress(job)) < step(&first) + MIN_STEPS || started.elapsed() < duration)
@@ -176,10 +180,8 @@ async fn measure(
         ]
     };
     let sum_us = |part: usize| times.iter().map(|times| parts_us(times)[part]).sum::<u64>() as f64;
-    let (parts, step_ms) = (
-        std::array::from_fn::<_, { PARTS.len() }, _>(sum_us),
-        1e3 * seconds / steps as f64,
-    );
+    let parts: [f64; PARTS.len()] = std::array::from_fn(sum_us);
+    let step_ms = 1e3 * seconds / steps as f64;
     Ok(ScalingPoint {
         workers,
         nodes: job_nodes(&job.view).len(),

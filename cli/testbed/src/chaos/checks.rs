@@ -69,7 +69,9 @@ pub(super) fn run_checks(outcome: &ScenarioOutcome<'_>, limits: &ScenarioChecks)
             .map(|min| check_inputs(outcome.view, min)),
     );
     let starts_s = &outcome.record.urgent_starts_s;
-    checks.extend((!starts_s.is_empty()).then(|| check_urgent_jobs(starts_s)));
+    if !starts_s.is_empty() {
+        checks.push(check_urgent_jobs(starts_s));
+    }
     checks
 }
 
@@ -87,6 +89,7 @@ fn check_urgent_jobs(starts_s: &[Option<f64>]) -> Check {
     }
 }
 
+/// Passes if the job has inputs and each is stored on at least `min` nodes.
 fn check_inputs(view: &v1::JobView, min: usize) -> Check {
     let copies = view.inputs.iter().map(|input| input.node_ids.len()).min();
     let details = match copies {
@@ -117,10 +120,10 @@ fn check_job(view: &v1::JobView) -> Check {
 /// Random faults may be missed.
 fn check_faults(record: &ChaosRecord) -> Check {
     let injected = count(record.injected.len() as u64, "fault");
-    let (missed_random, missed): (Vec<_>, Vec<_>) =
+    let (missed_random, missed_scripted): (Vec<_>, Vec<_>) =
         record.missed.iter().partition(|missed| missed.is_random);
     let mut details = format!("{injected} caused");
-    if let Some(missed) = missed.first() {
+    if let Some(missed) = missed_scripted.first() {
         details += &format!(", but {} failed: {}", missed.action, missed.reason);
     }
     if let Some(first) = missed_random.first() {
@@ -129,7 +132,7 @@ fn check_faults(record: &ChaosRecord) -> Check {
     }
     Check {
         name: "faults",
-        passed: Some(missed.is_empty() && !record.injected.is_empty()),
+        passed: Some(missed_scripted.is_empty() && !record.injected.is_empty()),
         details,
     }
 }

@@ -57,10 +57,13 @@ impl DiskReplacement {
             .as_mut()
             .context("the scenario has no cluster of its own")?;
         cluster.supervise()?;
+        // `silent_ms` is set only while the agent has a session with the leader.
         let is_connected =
             cluster.is_running(&self.node) && view.lost.is_none() && view.silent_ms.is_some();
-        // The drain to request next: `Some` starts it, and `None` ends it.
-        let drain_reason = match (self.is_wiped, view.drains.is_some()) {
+        let is_draining = view.drains.is_some();
+        // The steps, in order: start the drain (`Some`), wipe the drained node, end the drain
+        // (`None`) once the agent is back, and finish. The last arm waits between them.
+        let drain_reason = match (self.is_wiped, is_draining) {
             (false, false) => Some("a chaos scenario replaces its disk"),
             (false, true) if view.is_drained => {
                 cluster.wipe_disk(&self.node)?;

@@ -164,6 +164,8 @@ impl ChaosDriver {
                     screen.show(&view);
                     record.spans.observe_job(UnixMicros::now(), &view);
                     steps.observe(&view);
+                    // Fail early if a fault is scheduled after the job's end. `--short` drops such
+                    // faults instead.
                     if let Some(progress) = view.progress.as_ref().filter(|_| !is_short) {
                         for PendingFault { scheduled, .. } in &pending {
                             check_reachable(&scheduled.fault, progress.epochs, Some(progress.steps))?;
@@ -204,7 +206,8 @@ impl ChaosDriver {
     async fn advance_replacement(&mut self, record: &mut ChaosRecord) -> anyhow::Result<()> {
         if let Some(replacement) = self.replacement.take() {
             self.replacement = replacement.advance(&self.jobs, &mut self.local).await?;
-            // A stall at any point of the replacement counts as its recovery time.
+            // Keep moving the confirmation time forward, so that a stall at any point of the
+            // replacement counts as its recovery time.
             let mut faults = record.injected.iter_mut();
             if let Some(fault) = faults.rfind(|fault| fault.action == Action::ReplaceDisk) {
                 fault.confirmed_at = UnixMicros::now();
@@ -213,6 +216,8 @@ impl ChaosDriver {
         Ok(())
     }
 
+    /// Injects the pending faults that are due, and records them. If one can't be injected now, a
+    /// scripted fault is retried later and a random one is recorded as missed.
     async fn inject_due(
         &mut self,
         pending: &mut Vec<PendingFault>,
@@ -224,8 +229,9 @@ impl ChaosDriver {
         // Faults with `at_start` are injected in their order, so each waits for those before it.
         let mut index = 0;
         while let Some((before, [next, ..])) = pending.split_at_mut_checked(index) {
-            let is_queued = next.is_at_start() && before.iter().any(PendingFault::is_at_start);
-            if is_queued || !next.scheduled.is_due(progress) || Instant::now() < next.next_try {
+            let awaits_earlier = next.is_at_start() && before.iter().any(PendingFault::is_at_start);
+            if awaits_earlier || !next.scheduled.is_due(progress) || Instant::now() < next.next_try
+            {
                 index += 1;
                 continue;
             }
@@ -270,10 +276,10 @@ impl ChaosDriver {
 fn progress(completions: &[StepCompletion], view: &v1::JobView) -> Progress {
     let first = completions.iter().map(|step| step.at).min();
     let steps = step_count(completions);
-    let epochs = view.progress.as_ref();
+    let reported = view.progress.as_ref();
     Progress {
         seconds: first.map(|first| UnixMicros::now().seconds_after(first)),
         steps,
-        epochs: epochs.map_or(0, |progress| completed_epochs(steps, progress)),
+        epochs: reported.map_or(0, |progress| completed_epochs(steps, progress)),
     }
 }

@@ -43,12 +43,12 @@ impl IdleJobs {
         workers: u32,
     ) -> anyhow::Result<Self> {
         let jobs = driver.jobs.clone();
-        let first = jobs.submit(spec_json.to_owned(), workers).await?;
-        let finished = run_to_completion(driver, &first).await?;
-        let second = jobs.submit(spec_json.to_owned(), workers).await?;
+        let job_to_finish = jobs.submit(spec_json.to_owned(), workers).await?;
+        let finished = run_to_completion(driver, &job_to_finish).await?;
+        let job_to_pause = jobs.submit(spec_json.to_owned(), workers).await?;
         Ok(Self {
             finished,
-            paused: pause(&jobs, &second).await?,
+            paused: pause(&jobs, &job_to_pause).await?,
             is_bitwise: job::is_bitwise(spec_json)?,
         })
     }

@@ -45,7 +45,7 @@ pub(super) struct LocalCluster {
     slots: u32,
     /// Whether workers compute on GPUs.
     gpus: bool,
-    /// Also counts nodes that the scenario adds later.
+    /// Whether there is more than one node, counting those that the scenario adds later.
     has_several_nodes: bool,
     /// When each exited process is due to restart.
     restarts: BTreeMap<ProcessId, Instant>,
@@ -110,7 +110,8 @@ impl LocalCluster {
         self.folder.path()
     }
 
-    /// Where jobs save checkpoints. Each node resolves a relative path in its own folder.
+    /// Where jobs save checkpoints. If disks get replaced, the path is relative, so that each node
+    /// keeps checkpoints in its own folder. Otherwise all nodes share one.
     pub(super) fn checkpoints(&self, scenario: &Scenario) -> PathBuf {
         match scenario.replaces_disks() {
             true => PathBuf::from(CHECKPOINTS),
@@ -223,8 +224,8 @@ impl LocalCluster {
         let exited: Vec<_> = agents.chain(coordinators).collect();
         let now = Instant::now();
         for (process, error) in exited {
-            let is_new = !self.restarts.contains_key(&process);
-            if is_new && !self.expected_exits.remove(&process) {
+            let has_just_exited = !self.restarts.contains_key(&process);
+            if has_just_exited && !self.expected_exits.remove(&process) {
                 eprint_line(format_args!("{error}"));
                 self.crashes.push(error.to_string());
             }
@@ -252,7 +253,8 @@ impl LocalCluster {
     }
 }
 
-/// Maps `node-1` to 0, `node-2` to 1, and so on.
+/// Maps `node-1` to 0, `node-2` to 1, and so on. A name without a number gets an index that no node
+/// has.
 fn node_index(node: &str) -> usize {
     let number = node
         .rsplit('-')

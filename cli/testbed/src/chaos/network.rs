@@ -61,6 +61,7 @@ impl Network {
     }
 }
 
+/// Whether any fault cuts all links of a node.
 fn partitions_nodes(scenario: &Scenario) -> bool {
     scenario.faults().any(|fault| {
         fault.action == Action::Partition

@@ -208,12 +208,14 @@ fn draw_fault_markers(
     scale: TimeScale,
     (subjects, lanes_top, bottom): (&[&Subject], f64, f64),
 ) {
-    // Stagger numbers that would overlap over two rows.
-    let mut last = [f64::MIN; 2];
+    // The numbers have two rows. One that would overlap its neighbour in row 0 goes into row 1,
+    // unless that row was used more recently.
+    let mut last_x_by_row = [f64::MIN; 2];
     for (index, injected) in report.record.injected.iter().enumerate() {
         let x = scale.x(injected.at);
-        let row = usize::from(x - last[0] < 18.0 && last[1] <= last[0]);
-        last[row] = x;
+        let overlaps = x - last_x_by_row[0] < 18.0;
+        let row = usize::from(overlaps && last_x_by_row[1] <= last_x_by_row[0]);
+        last_x_by_row[row] = x;
         let y = TOP_MARGIN - 10.0 - 17.0 * row as f64;
         svg.line((x, y), (x, bottom), "fault");
         let lanes = subjects.iter().enumerate();

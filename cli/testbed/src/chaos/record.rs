@@ -9,8 +9,8 @@ use super::targeting::Subject;
 use crate::statistics::{quantile, sorted};
 use crate::timeline::{GroupStep, StepCompletion, UnixMicros, group_steps};
 
-/// Agents and coordinators respond before applying a fault that would silence them, and apply it
-/// within this time.
+/// How long a confirmed fault may take to have an effect. If a fault would silence an agent or a
+/// coordinator, that process responds first and applies it afterwards.
 pub(super) const MAX_FAULT_DELAY_S: f64 = 0.3;
 
 #[derive(Clone, Debug, Serialize)]

@@ -77,6 +77,7 @@ fn unit_interval(draw: u64) -> f64 {
 
 impl ScheduledFault {
     pub(super) fn is_due(&self, progress: Progress) -> bool {
+        // Before the first step, only `at_start` faults are due.
         let Some(seconds) = progress.seconds else {
             return self.fault.at_start;
         };

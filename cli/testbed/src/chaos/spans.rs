@@ -95,7 +95,8 @@ impl Spans {
         self.observe(at, std::iter::empty(), |_| true);
     }
 
-    /// Subjects that match `is_of_kind` but are missing from `observed` count as inactive.
+    /// Closes and opens spans wherever the activity has changed; `None` means inactive. Subjects
+    /// that match `is_of_kind` but are missing from `observed` count as inactive.
     fn observe(
         &mut self,
         at: UnixMicros,

@@ -139,19 +139,23 @@ fn target_coordinator(
         let progress = member.progress.as_ref();
         let is_active = progress.is_none_or(|progress| progress.is_active);
         let is_leader = status.leader == Some(member.id);
-        is_leader == wants_leader && (is_leader || is_active)
+        if wants_leader {
+            is_leader
+        } else {
+            !is_leader && is_active
+        }
     };
-    let kind = match wants_leader {
+    let description = match wants_leader {
         true => "known leader",
         false => "active follower",
     };
     let members = status.members.iter().filter(is_candidate);
-    let member = pick(members.collect(), draw, kind)?;
+    let member = pick(members.collect(), draw, description)?;
     let address = member.address.parse();
     let address =
         address.map_err(|_| format!("the address of coordinator {} is unknown", member.id))?;
     let for_ms = fault.duration_ms();
-    let kind = match fault.action {
+    let coordinator_fault = match fault.action {
         Action::Kill => CoordinatorFault::Kill(v1::KillCoordinator {}),
         Action::Pause => CoordinatorFault::Pause(v1::PauseCoordinator { for_ms }),
         Action::Partition => CoordinatorFault::Cut(v1::CutCoordinator { for_ms }),
@@ -166,7 +170,7 @@ fn target_coordinator(
     };
     Ok(FaultTarget {
         subject: Some(Subject::Coordinator(member.id)),
-        command: FaultCommand::Coordinator(address, kind),
+        command: FaultCommand::Coordinator(address, coordinator_fault),
     })
 }
 
@@ -187,7 +191,9 @@ fn select_workers<'a>(
         (Target::AllWorkers, _) => return Ok([training, joining].concat()),
         (Target::Newcomer, _) => {
             // The workers of the first generation are not newcomers.
-            joining.retain(|_| snapshot.job.generation > 0);
+            if snapshot.job.generation == 0 {
+                joining.clear();
+            }
             pick(joining, draw, "worker that gets ready to join")?
         }
         (_, Some(rank)) => {
@@ -301,6 +307,7 @@ fn target_node(
             return Err("there is no checkpoint".to_owned());
         }
         Action::DamageCheckpoint => {
+            // Step 0 selects the newest checkpoint.
             NodeFault::DamageCheckpoint(v1::DamageCheckpoint { job_id, step: 0 })
         }
         Action::FillDisk => NodeFault::FillDisk(v1::FillDisk {
@@ -322,7 +329,8 @@ fn target_node(
 
 /// Commands that clear the faults on the named node, or on all live nodes.
 fn clear_node_faults(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Vec<FaultTarget> {
-    // The previous fault may have killed the agent, which also ends its faults.
+    // With `at_start`, skip agents without a session (`silent_ms` is unset): the previous fault may
+    // have killed the agent, which also ends its faults.
     let nodes =
         live_nodes(fault, snapshot).filter(|node| !fault.at_start || node.silent_ms.is_some());
     let ids = nodes.filter_map(|node| node_id(&node.node_id).ok());
@@ -333,6 +341,8 @@ fn clear_node_faults(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Vec<Fault
     .collect()
 }
 
+/// Starts a node in a local cluster. In an external one, ends one of this scenario's drains
+/// instead.
 fn add_node(snapshot: &ClusterSnapshot) -> Result<FaultTarget, String> {
     if snapshot.is_local {
         return Ok(FaultTarget {
@@ -349,6 +359,7 @@ fn add_node(snapshot: &ClusterSnapshot) -> Result<FaultTarget, String> {
     })
 }
 
+/// Postponed until the previous urgent job is gone and the scenario's job has all its workers back.
 fn urgent_job(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Result<FaultTarget, String> {
     let workers = snapshot.job.workers.iter();
     let training = workers.filter(|worker| worker.state == "training").count();
@@ -363,7 +374,7 @@ fn urgent_job(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Result<FaultTarg
     })
 }
 
-/// Such a node is not targeted, because the end of the fault would end someone else's drain.
+/// A draining node is not drained again: ending the fault would end someone else's drain.
 fn is_draining(node: &NodeId, snapshot: &ClusterSnapshot) -> bool {
     let mut nodes = snapshot.nodes.iter();
     nodes.any(|view| view.node_id == node.as_str() && view.drains.is_some())

@@ -75,6 +75,7 @@ impl UrgentJobs {
                 .is_some_and(|progress| progress.samples > 0)
             {
                 open.cancel_at = Some(Instant::now() + open.duration);
+                // Replace the `None` that `submit` added for this job.
                 self.starts_s.pop();
                 self.starts_s
                     .push(Some(open.submitted_at.elapsed().as_secs_f64()));

@@ -19,7 +19,7 @@ pub(super) struct Link {
     pub(super) busbw_gb_s: f64,
 }
 
-/// A node's links as bandwidth and partner, the slowest first.
+/// A node's links as (bandwidth, name of the other node), slowest first.
 type Partners<'a> = Vec<(f64, &'a str)>;
 
 /// Nodes ordered by their best link, slowest first. The worst link would mislead: a healthy node is
@@ -49,6 +49,7 @@ impl<'a> Summary<'a> {
         Self(nodes)
     }
 
+    /// The best bandwidth of the median node.
     fn median(&self) -> f64 {
         self.0
             .get(self.0.len() / 2)
@@ -68,6 +69,7 @@ impl<'a> Summary<'a> {
 
 impl fmt::Display for Summary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // With two nodes there is only one link, so neither can be singled out.
         if self.0.len() < 3 {
             return write!(f, "finding a slow node takes at least three hosts");
         }

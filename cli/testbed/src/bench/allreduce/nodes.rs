@@ -127,12 +127,12 @@ async fn read_results(
     runner: &JobRunner,
     job: &mut RunningJob,
 ) -> anyhow::Result<Vec<AllreduceReport>> {
-    let first = job.view.workers.iter().find(|worker| worker.rank == 0);
-    let first = first.context("the job has no worker")?;
+    let rank_zero = job.view.workers.iter().find(|worker| worker.rank == 0);
+    let rank_zero = rank_zero.context("the job has no worker")?;
     let worker = WorkerRef {
         job: job.id.clone(),
-        worker: WorkerId(first.worker_id),
-        incarnation: Incarnation(first.incarnation),
+        worker: WorkerId(rank_zero.worker_id),
+        incarnation: Incarnation(rank_zero.incarnation),
     };
     let (mut results, mut buffer, mut offset) = (Vec::new(), Vec::new(), 0);
     loop {
@@ -147,6 +147,7 @@ async fn read_results(
             .rposition(|byte| *byte == b'\n')
             .map_or(0, |last| last + 1);
         let lines = Vec::from_iter(buffer.drain(..end));
+        // Skip ordinary log lines, which don't parse as results.
         for result in lines
             .split(|byte| *byte == b'\n')
             .flat_map(serde_json::from_slice)
@@ -164,6 +165,7 @@ async fn read_results(
             "the first worker ended without all results: see `convoy logs {}`",
             job.id
         );
+        // Wait before the next read, and meanwhile watch a running job for disruptions.
         if !job.is_finished() {
             timeout(READ_PERIOD, job.next()).await.unwrap_or(Ok(()))?;
         } else {

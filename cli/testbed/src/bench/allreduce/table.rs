@@ -26,6 +26,7 @@ pub(super) fn table(rows: &[Row]) -> String {
 
 /// Two lines: the competitors' names, and the titles of the columns.
 fn header(competitors: &[Measurement]) -> String {
+    // Leave the four leading columns and the spaces between them blank.
     let mut names = " ".repeat(37);
     let mut titles = format!(
         "{:>11} {:>11} {:>6} {:>6}",

@@ -8,8 +8,10 @@ use crate::svg::Svg;
 
 const PANEL_SIZE: (f64, f64) = (380.0, 220.0);
 const MARGIN: f64 = 40.0;
+/// The y coordinate on which the bars stand.
 const BASELINE: f64 = 100.0 + PANEL_SIZE.1;
-/// The CSS class that colours each of [`PARTS`].
+/// The CSS class that colours each of [`PARTS`]. The classes are shared with the chaos timeline and
+/// named after their use there; only their colours matter here.
 const PART_CLASSES: [&str; PARTS.len()] = ["joins", "even", "odd", "mark", "leads"];
 
 pub(super) fn draw(points: &[ScalingPoint], name: &str) -> String {
@@ -19,6 +21,7 @@ pub(super) fn draw(points: &[ScalingPoint], name: &str) -> String {
     let column = PANEL_SIZE.0 / points.len() as f64;
     let width = (0.6 * column).min(60.0);
     draw_frame(&mut svg, [left, right]);
+    // The throughput that perfect scaling would give.
     let linear = |point: &ScalingPoint| point.images_per_second / point.efficiency;
     let step_ms = |point: &ScalingPoint| point.parts_ms.iter().sum::<f64>();
     let max_over = |value: &dyn Fn(&ScalingPoint) -> f64| {

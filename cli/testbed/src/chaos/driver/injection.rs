@@ -29,7 +29,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The result of an injection that will not be retried.
 pub(super) struct InjectionResult {
     pub(super) injected: Option<InjectedFault>,
-    /// Why the fault did not, or may not, have reached all its targets.
+    /// The errors of targets that rejected the fault or did not confirm it.
     pub(super) error: Option<String>,
 }
 
@@ -84,6 +84,7 @@ impl ChaosDriver {
                 None => {}
             }
         }
+        // Retry only if certainly nothing happened, so that no fault is injected twice.
         if descriptions.is_empty() && indeterminate.is_empty() {
             return Ok(Err(rejected.join("; ")));
         }
@@ -152,8 +153,9 @@ impl ChaosDriver {
         })
     }
 
-    /// Registers drains and expected exits before any request is sent. Also executes commands that
-    /// only this process can, and returns their subject and description.
+    /// Registers drains and expected exits before any request is sent. Some commands, such as
+    /// starting a node, are executed here rather than sent; for those, returns their subject and
+    /// description.
     fn prepare(
         &mut self,
         target: &FaultTarget,
