@@ -42,7 +42,7 @@ pub(super) fn join(member: &MemberArguments) -> anyhow::Result<Option<TcpRing>> 
             rank: Rank(rank),
             address: address
                 .parse()
-                .with_context(|| format!("{address} is no address"))?,
+                .with_context(|| format!("{address} is not a valid address"))?,
             incarnation: incarnation(rank),
         })
     };
@@ -69,6 +69,7 @@ pub(super) fn join(member: &MemberArguments) -> anyhow::Result<Option<TcpRing>> 
     Ok(Some(ring))
 }
 
+/// A made-up incarnation that every member can derive from the rank alone.
 fn incarnation(rank: u32) -> Incarnation {
     Incarnation(u64::from(rank) + 1)
 }

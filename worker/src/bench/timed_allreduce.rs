@@ -76,20 +76,21 @@ impl<'g> AllreduceBench<'g> {
 /// The test value of `rank` at `index`. The Python baseline uses the same formula.
 fn value(rank: u32, world: u32, index: usize) -> f32 {
     let range = CHECK_RANGE.min(MAX_EXACT / u64::from(world));
+    // The factors are arbitrary primes that make ranks and neighbouring elements differ.
     ((index as u64 * 31 + u64::from(rank) * 977) % range) as f32
 }
 
 fn count_mismatches(sums: &[f32], world: u32) -> usize {
     // The values are periodic, so only one period of expected sums is computed.
     let period = CHECK_RANGE.min(MAX_EXACT / u64::from(world)) as usize;
-    let exact = |index| {
+    let expected_sum = |index| {
         (0..world)
             .map(|rank| value(rank, world, index))
             .sum::<f32>()
     };
-    let exact = Vec::from_iter((0..period.min(sums.len())).map(exact));
-    let pairs = sums.iter().zip(exact.iter().cycle());
-    pairs.filter(|(sum, exact)| sum != exact).count()
+    let expected = Vec::from_iter((0..period.min(sums.len())).map(expected_sum));
+    let pairs = sums.iter().zip(expected.iter().cycle());
+    pairs.filter(|(sum, expected)| sum != expected).count()
 }
 
 #[cfg(test)]

@@ -184,6 +184,7 @@ struct Bench<'a> {
 }
 
 impl Bench<'_> {
+    /// Runs the requested steps and replies with their timings.
     fn run(&mut self, request: TrainRequest) -> anyhow::Result<()> {
         let samples = self.batches.global_batch();
         let world = self.member.world;

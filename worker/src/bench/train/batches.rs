@@ -36,6 +36,7 @@ pub(super) struct Batches {
     world: u32,
     config: Config,
     dataset: Option<(DataSpec, Splits)>,
+    /// By source and total number of data shards.
     sources: BTreeMap<(Source, u32), Box<dyn BatchSource>>,
 }
 
@@ -80,15 +81,16 @@ impl Batches {
 
     fn assigned_shards(&self, shards: u32) -> Vec<ShardIndex> {
         let assigned = part(shards.into(), self.world.into(), self.rank.into());
-        // Below `shards`, which is a u32.
+        // The cast is lossless: each index is below `shards`.
         assigned.map(|shard| ShardIndex(shard as u32)).collect()
     }
 
     fn fixed(&self, shards: u32) -> FixedBatches {
-        let values = self.config.shape().values() as u64;
+        let values_per_image = self.config.shape().values() as u64;
         let batch = |shard: ShardIndex| {
             let samples = part(self.config.batch, shards.into(), shard.0.into());
-            let images: Vec<f32> = (samples.start * values..samples.end * values)
+            let images: Vec<f32> = (samples.start * values_per_image
+                ..samples.end * values_per_image)
                 .map(pixel)
                 .collect();
             let classes = u64::from(self.config.model.outputs());
@@ -146,6 +148,7 @@ impl Batches {
 /// Deterministic noise in -1..1 for the pixel at `index`. The Python baseline uses the same
 /// formula.
 fn pixel(index: u64) -> f32 {
+    // Knuth's multiplicative hash.
     let mixed = index.wrapping_mul(2_654_435_761) & 0xffff_ffff;
     (mixed as f64 / f64::from(1u32 << 31) - 1.0) as f32
 }
