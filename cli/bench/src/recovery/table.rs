@@ -27,10 +27,10 @@ pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {
         .find(|results| results.competitor == Competitor::Convoy);
     for results in rows {
         let costs = sorted(results.recoveries().filter_map(RecoverySample::net_seconds));
-        let totals = total_seconds(results);
+        let totals = results.recoveries().filter_map(|recovery| recovery.seconds);
         // Convoy's own row gets no ratio.
         let convoy = convoy.filter(|convoy| convoy.competitor != results.competitor);
-        let convoy_totals = convoy.map(total_seconds).unwrap_or_default();
+        let speedup = convoy.map(|convoy| format_speedup(results, convoy));
         let steps = results
             .recoveries()
             .filter(|recovery| recovery.seconds.is_some());
@@ -43,8 +43,8 @@ pub(super) fn recoveries(title: &str, rows: &[CompetitorResults]) -> String {
             quantile_ms(&costs, 0.95),
             quantile_ms(&costs, 1.0),
             median_ms(&steps),
-            median_ms(&totals),
-            format_ratio(&totals, &convoy_totals),
+            median_ms(&totals.collect::<Vec<_>>()),
+            speedup.unwrap_or_default(),
             spurious.to_string(),
         ]);
     }
@@ -105,12 +105,13 @@ pub(super) fn failovers(results: &FailoverResults) -> String {
     format!("\nsteps around {kills} of the leading coordinator; {waits} for a coordinator\n{table}")
 }
 
-/// Recovery times including the step, in fault order so that competitors can be paired.
-fn total_seconds(results: &CompetitorResults) -> Vec<f64> {
-    results
-        .recoveries()
-        .filter_map(|recovery| recovery.seconds)
-        .collect()
+/// Compares the recovery times, including the step, of the faults from which both recovered.
+fn format_speedup(results: &CompetitorResults, convoy: &CompetitorResults) -> String {
+    let faults = results.recoveries().zip(convoy.recoveries());
+    let (theirs, ours): (Vec<f64>, Vec<f64>) = faults
+        .filter_map(|(theirs, ours)| theirs.seconds.zip(ours.seconds))
+        .unzip();
+    format_ratio(&theirs, &ours)
 }
 
 /// Formats a nearest-rank quantile in milliseconds; empty without samples.
@@ -174,6 +175,16 @@ mod tests {
         }
         let text = joins(&rows).unwrap();
         assert_eq!(text.matches("1.50").count(), 4, "{text}");
+    }
+
+    #[test]
+    fn failed_recovery_does_not_shift_the_pairs_of_faults() {
+        let convoy = row(Competitor::Convoy, &[Some(0.1), Some(0.5)]);
+        let torchft = row(
+            Competitor::Torchft { heartbeat_ms: 100 },
+            &[None, Some(1.0)],
+        );
+        assert_eq!(format_speedup(&torchft, &convoy), "2.00 [2.00 - 2.00]");
     }
 
     #[test]
