@@ -197,7 +197,8 @@ impl<L: Log> Leader<L> {
         self.needs_round |= effects.impact == CommandImpact::Decisions;
         if let Ok(Outcome::Submitted(job)) = result {
             self.views.mark_changed(job);
-            if self.views.prune(&self.cluster) {
+            self.views.prune(&self.cluster);
+            if self.jobs.len() > self.cluster.job_count() {
                 self.jobs.retain(|id, _| self.cluster.job(id).is_some());
             }
         }

@@ -102,15 +102,12 @@ impl Views {
         self.changed.extend(queued.map(|(id, _)| id.clone()));
     }
 
-    /// Drops the views of jobs that were removed from the cluster state. Returns whether there were
-    /// any.
-    pub(super) fn prune(&mut self, cluster: &Cluster) -> bool {
-        let has_removed_jobs = self.newest.len() > cluster.job_count();
-        if has_removed_jobs {
+    /// Drops the views of jobs that were removed from the cluster state.
+    pub(super) fn prune(&mut self, cluster: &Cluster) {
+        if self.newest.len() > cluster.job_count() {
             self.newest.retain(|id, _| cluster.job(id).is_some());
             self.outdated.retain(|id| cluster.job(id).is_some());
         }
-        has_removed_jobs
     }
 }
 

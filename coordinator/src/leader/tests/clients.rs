@@ -187,3 +187,14 @@ fn submitted_spec_can_be_read_back() {
     assert!(spec.json.contains("\"talk\""), "{}", spec.json);
     assert_eq!(spec.workers, 2);
 }
+
+#[test]
+fn leader_forgets_jobs_that_left_the_state_even_if_nobody_viewed_them() {
+    let mut fixture = Fixture::training();
+    for gone in ["gone-1", "gone-2"] {
+        fixture.leader.jobs.entry(job_id(gone)).or_default();
+    }
+    fixture.submit(2, 1).unwrap();
+    assert!(fixture.leader.jobs.contains_key(&job_id("talk-1")));
+    assert!(!fixture.leader.jobs.contains_key(&job_id("gone-1")));
+}
