@@ -69,10 +69,11 @@ impl BalancedEpochs {
         let class = entry % classes;
         let samples = &self.classes[class as usize];
         let entries_per_epoch = (self.entries - class).div_ceil(classes);
+        // How many samples of this class were drawn before this entry, over all epochs.
         let drawn = u64::from(epoch.0) * entries_per_epoch + entry / classes;
         let count = samples.len() as u64;
-        let round = EpochIndex(u32::try_from(drawn / count).unwrap_or(u32::MAX));
-        let order = SampleOrder::new(self.seed ^ hash_u64(class), round, count);
+        let pass = EpochIndex(u32::try_from(drawn / count).unwrap_or(u32::MAX));
+        let order = SampleOrder::new(self.seed ^ hash_u64(class), pass, count);
         samples[order.sample_at(drawn % count) as usize]
     }
 }

@@ -67,10 +67,12 @@ struct Shared {
     progress: Arc<Progress>,
 }
 
-/// What a reader found at a path. In a recording, later variants override earlier ones.
+/// What a reader found at a path. The order matters: a recording keeps the greatest, so a file that
+/// was read once stays `ReadFile`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PathUse {
     Folder,
+    /// A file whose existence was noted, but not its content. Lookups return this for any file.
     UnreadFile,
     ReadFile,
 }
@@ -154,6 +156,7 @@ impl Files {
                             || self.stat_outside_archives(ancestor) == Some(PathUse::UnreadFile))
             })
         };
+        // If archives are nested, take the outermost.
         let archive = path.ancestors().filter(is_archive).last()?;
         let name = archive::normalised(path.strip_prefix(archive).ok()?)?;
         Some((archive.to_path_buf(), name))
@@ -230,6 +233,7 @@ impl Files {
 
     /// The pinned list that serves `path`, if any. Downloaded files have relative paths.
     fn pinned_list_for(&self, path: &Path) -> Option<&PinnedFiles> {
+        // Advancing by 0 signals that the work is still going on.
         let _ = self.shared.progress.advance(0);
         let is_recorded = self.shared.recorded.is_some() && path.is_absolute();
         self.shared.pinned.as_ref().filter(|_| !is_recorded)

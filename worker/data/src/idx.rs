@@ -132,7 +132,8 @@ impl Dataset for IdxDataset {
             hasher.update(&number.to_le_bytes());
         }
         hasher.update(&self.images.len().to_le_bytes());
-        // The hash must not depend on the integer type that the file stores labels in.
+        // The hash must not depend on the integer type that the file stores labels in, so use one
+        // byte per label if all fit, and otherwise four.
         let bytes: Option<Vec<u8>> = self
             .labels
             .iter()

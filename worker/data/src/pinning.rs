@@ -169,6 +169,7 @@ impl DataSource {
         let splits = files.open(&self.data, self.classes, task);
         files.check_no_denials()?;
         let splits = splits?;
+        // Opening a dataset doesn't read its images and masks, so record those too.
         for split in [&splits.train, &splits.test]
             .into_iter()
             .chain(&splits.validation)

@@ -32,9 +32,10 @@ impl Files {
         let DataFiles::Images(images) = &mut strict.files else {
             return Ok(());
         };
-        if std::mem::replace(&mut images.on_broken, OnBroken::Fail) == OnBroken::Fail {
+        if images.on_broken == OnBroken::Fail {
             return Ok(());
         }
+        images.on_broken = OnBroken::Fail;
         for (split_index, (split, dataset)) in splits.named().enumerate() {
             if has_valid_sample(dataset)? {
                 continue;

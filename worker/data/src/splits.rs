@@ -118,6 +118,7 @@ pub(crate) fn open_in(
         DataFiles::Cifar100 { folder } => cifar(CifarVersion::Cifar100, folder)?,
     };
     splits.train = images::with_augmentation(splits.train, &spec.augment);
+    // Only to validate `mean` and `std` against the images.
     normalisation::tables(splits.train.shape(), &spec.mean, &spec.std)?;
     Ok(splits)
 }

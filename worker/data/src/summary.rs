@@ -122,6 +122,7 @@ fn pixel_bytes<'a>(sample: &'a Sample<'_>) -> Cow<'a, [u8]> {
     }
 }
 
+/// Whether each plane has a single value, which holds if it equals itself shifted by one value.
 fn is_uniform(pixels: &[u8], [channels, height, width]: [usize; 3]) -> bool {
     let plane = pixels.len() / channels;
     let value_bytes = plane / (height * width);
@@ -130,6 +131,7 @@ fn is_uniform(pixels: &[u8], [channels, height, width]: [usize; 3]) -> bool {
         && planes.all(|plane| plane[value_bytes..] == plane[..plane.len() - value_bytes])
 }
 
+/// The rows that hold a box. Index 4 is the class, which is [`MISSING`] in padding rows.
 fn boxes(values: &[f32]) -> impl Iterator<Item = &[f32]> {
     let rows = values.chunks_exact(BOX_VALUES);
     rows.filter(|row| row[4] != MISSING)

@@ -112,6 +112,7 @@ impl Canvas {
             |[left, top, right, bottom], [[a, b, c], [d, e, f]]| {
                 let mut bounds = [f64::MAX, f64::MAX, f64::MIN, f64::MIN];
                 for (x, y) in [(left, top), (right, top), (left, bottom), (right, bottom)] {
+                    // The matrix maps output to source, so apply its inverse to each corner.
                     let (x, y, determinant) = (x - c, y - f, a * e - b * d);
                     let (x, y) = ((e * x - b * y) / determinant, (a * y - d * x) / determinant);
                     bounds = [

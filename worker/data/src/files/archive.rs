@@ -30,8 +30,10 @@ impl Format {
     pub fn from_path(path: &Path) -> Option<Self> {
         let extension = path.extension()?;
         let has_extension = |name: &str| extension.eq_ignore_ascii_case(name);
-        let tar = has_extension("tar").then_some(Self::Tar);
-        has_extension("zip").then_some(Self::Zip).or(tar)
+        if has_extension("zip") {
+            return Some(Self::Zip);
+        }
+        has_extension("tar").then_some(Self::Tar)
     }
 }
 
@@ -94,7 +96,7 @@ impl Archive {
     fn index_zip(&mut self, files: &Files, file: File) -> io::Result<()> {
         let damaged = |error| {
             io::Error::other(format!(
-                "it is no whole zip archive ({error}); fetch it again"
+                "it is not a complete zip archive ({error}); fetch it again"
             ))
         };
         // Use a small buffer: local headers are short and scattered across the file.
@@ -145,17 +147,18 @@ impl Archive {
     }
 
     fn insert(&mut self, name: &Path, archive_entry: ArchiveEntry) -> io::Result<()> {
-        if archive_entry
+        let (archive_bytes, _) = self.version;
+        let end = archive_entry
             .offset
-            .saturating_add(archive_entry.stored_bytes)
-            > self.version.0
-        {
+            .saturating_add(archive_entry.stored_bytes);
+        if end > archive_bytes {
             return Err(io::Error::other("it is cut off: fetch it again"));
         }
         let name = normalised(name).filter(|name| (1..=MAX_DEPTH).contains(&name.iter().count()));
         let Some(name) = name else {
             return Ok(());
         };
+        // Archives need not list folders, so add each ancestor until one is already known.
         let (mut child, mut is_folder) = (name.as_path(), false);
         while let Some((folder, child_name)) = child.parent().zip(child.file_name()) {
             let children = self.folders.entry(folder.to_path_buf()).or_default();
@@ -223,7 +226,9 @@ pub(crate) fn for_each_tar_file(
         let mut entry = entry.map_err(|error| {
             io::Error::other(match end {
                 0 => {
-                    format!("it is no tar archive ({error}); if it is compressed, gunzip it first")
+                    format!(
+                        "it is not a tar archive ({error}); if it is compressed, gunzip it first"
+                    )
                 }
                 _ => {
                     format!("it is cut off or damaged after {end} bytes ({error}): fetch it again")

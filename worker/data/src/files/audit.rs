@@ -1,5 +1,14 @@
-//! Readers report which files they use and what they skip, so that a command that checks a dataset
-//! can print warnings. A training worker has no [`Auditor`], and the reports go nowhere.
+//! Lets dataset readers report which files they use, what they skip and what they may misread.
+//!
+//! Readers report to the [`Audit`] in their [`Files`]. A command that checks a dataset attaches an
+//! [`Auditor`], which turns the reports into warnings. A training worker attaches none, so its
+//! reports are dropped.
+//!
+//! Earlier releases silently misread some data. Rejecting such data everywhere would break the jobs
+//! that already train on it, so a reader picks one of two methods:
+//!
+//! - [`Audit::reject_if_strict`] fails in strict mode, which setting `data.layout` turns on.
+//! - [`Audit::reject_if_new_job`] fails only while a command checks the data of a new job.
 
 use std::fmt::{Debug, Display};
 use std::path::{Path, PathBuf};
@@ -20,10 +29,13 @@ pub trait Auditor: Debug + Send + Sync {
     /// Whether no job has started with this data yet.
     fn is_new_job(&self) -> bool;
 
+    /// See [`Audit::mark_used`].
     fn mark_used(&self, path: &Path);
 
+    /// See [`Audit::count`].
     fn count(&self, noun: &str, reason: &str, example: &dyn Fn() -> String);
 
+    /// See [`Audit::warn`].
     fn warn(&self, message: String);
 
     /// Checks what a reader has just read from `files`. An error rejects the data.
@@ -65,7 +77,8 @@ impl Files {
         files
     }
 
-    /// Reports nothing, for open datasets and for checks whose reads don't count as a use.
+    /// Returns a copy that reports nothing. Use it once a dataset is open, and for reads that
+    /// should not mark a file as used.
     #[must_use]
     pub fn unaudited(&self) -> Self {
         let mut files = self.clone();
@@ -73,7 +86,8 @@ impl Files {
         files
     }
 
-    /// Makes readers reject data that they would otherwise misread.
+    /// Turns on strict mode if `is_strict`, so that readers reject data that they would otherwise
+    /// misread. Never turns it off.
     #[must_use]
     pub fn strict(mut self, is_strict: bool) -> Self {
         self.audit.is_strict |= is_strict;
@@ -88,6 +102,7 @@ impl Files {
 }
 
 impl Audit {
+    /// Whether an auditor is attached. If not, readers can skip work that only serves reports.
     pub(crate) fn is_active(&self) -> bool {
         self.auditor.is_some()
     }
@@ -99,8 +114,9 @@ impl Audit {
         }
     }
 
-    /// Counts a file, row or object toward the message "3 `noun`s `reason`: `example`, ...".
-    /// `reason` must read correctly after both a singular and a plural noun.
+    /// Records one occurrence of an issue. Those with the same `noun` and `reason` become one
+    /// warning: "row" and "without a label" give "3 rows without a label: line 7, ...". `reason`
+    /// must read correctly after both a singular and a plural noun.
     pub fn count(&self, noun: &str, reason: &str, example: impl Fn() -> String) {
         if let Some(auditor) = &self.auditor {
             auditor.count(noun, reason, &example);
@@ -114,9 +130,10 @@ impl Audit {
         }
     }
 
-    /// Rejects data that would be misread, or only warns if not in strict mode. Released builds
-    /// accepted such data, so workers of a job without `data.layout` still do, and the job keeps
-    /// its samples.
+    /// Reports data that would be misread: fails in strict mode, and otherwise only warns.
+    ///
+    /// The warning is for backward compatibility. Earlier releases accepted such data in jobs
+    /// without `data.layout`, and those jobs must still resume with the same samples.
     pub(crate) fn reject_if_strict<E: Display>(&self, error: E) -> Result<(), E> {
         match self.is_strict {
             true => Err(error),
@@ -127,14 +144,11 @@ impl Audit {
         }
     }
 
-    /// Like [`Self::reject_if_strict`], for data that released builds accepted even with
-    /// `data.layout`. Fails only for a new job.
+    /// Reports data that would be misread: fails for a new job, and otherwise only warns. Use it
+    /// for data that earlier releases accepted even in strict mode.
     pub fn reject_if_new_job<E: Display>(&self, error: E) -> Result<(), E> {
-        if self
-            .auditor
-            .as_ref()
-            .is_some_and(|auditor| auditor.is_new_job())
-        {
+        let auditor = self.auditor.as_ref();
+        if auditor.is_some_and(|auditor| auditor.is_new_job()) {
             return Err(error);
         }
         self.warn(error.to_string());

@@ -37,9 +37,11 @@ impl Files {
     /// Must be called before opening `path`. Relative paths refer to downloads and are always
     /// allowed.
     pub(crate) fn check_access(&self, path: &Path) -> io::Result<()> {
-        let Some(guard) = self.guard.as_ref().filter(|_| path.is_absolute()) else {
-            return Ok(());
+        let guard = match &self.guard {
+            Some(guard) if path.is_absolute() => guard,
+            Some(_) | None => return Ok(()),
         };
+        // Advancing by 0 signals that the work is still going on.
         let _ = self.progress().advance(0);
         guard.policy.check(path).map_err(|reason| {
             guard.denied.get_or_init(|| reason.clone());

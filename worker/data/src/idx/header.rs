@@ -141,6 +141,7 @@ impl Header {
         })
     }
 
+    /// With four dimensions, a small last one is the channels (NHWC); otherwise the second (NCHW).
     fn from_dims(
         element: ElementType,
         dims: &[u32],

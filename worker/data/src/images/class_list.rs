@@ -1,4 +1,12 @@
 //! Parses files of class names: one name per line, label maps with colours, YOLO's YAML, and JSON.
+//!
+//! ```text
+//! classes.txt     cat              a name per line
+//! labelmap.txt    cat:128,0,0::    a name and a colour per line
+//! classes.csv     0,cat            an index and a name per line, after a header
+//! data.yaml       names: [cat]
+//! classes.json    ["cat"], {"0": "cat"} or {"cat": 0}
+//! ```
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -52,7 +60,7 @@ pub fn read(files: &Files, path: &Path) -> Result<ClassList, ImagesError> {
     let pair = |(number, line): &(u64, &str)| {
         let pair = line.split_once([',', ';']);
         let pair = pair.map(|(index, name)| (index.trim().into(), name.trim().to_owned()));
-        let reason = || format!("{} is no index with a name", quote_truncated(line));
+        let reason = || format!("{} is not an index with a name", quote_truncated(line));
         pair.ok_or_else(|| line_error(path, *number, reason()))
     };
     let pairs = rows.map(pair).collect::<Result<_, _>>()?;
@@ -93,9 +101,11 @@ fn parse_json(text: &str) -> Result<Vec<String>, String> {
     let value: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
     if let Value::Object(map) = value {
         let pairs: Option<_> = map.into_iter().map(pair).collect();
-        return names_by_index(pairs.ok_or("it is no map between indexes and names of classes")?);
+        return names_by_index(
+            pairs.ok_or("it is not a map between indexes and names of classes")?,
+        );
     }
-    serde_json::from_value(value).map_err(|_| "it is no list of names of classes".to_owned())
+    serde_json::from_value(value).map_err(|_| "it is not a list of class names".to_owned())
 }
 
 /// Converts an index-to-name map to a list. The indexes must count from 0 without gaps.

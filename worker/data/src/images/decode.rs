@@ -46,15 +46,15 @@ pub(super) fn decode_with_background(
     background: Option<&Colour>,
 ) -> Result<RgbImage, String> {
     run_decoder(bytes, |format| {
-        let has_bands = format == ImageFormat::Tiff && tiff::has_supported_colours(bytes);
-        let needs_bands = has_bands
+        let can_use_own_reader = format == ImageFormat::Tiff && tiff::has_supported_colours(bytes);
+        let needs_own_reader = can_use_own_reader
             && (tiff::has_overhanging_planes(bytes)
                 || tiff::is_fax(bytes)
                 || background.is_some() && !tiff::fits_rgb8(bytes));
-        if !needs_bands {
+        if !needs_own_reader {
             match decode_upright(bytes, format) {
                 Ok(image) => return Ok(flatten_alpha(image, background.and_then(Colour::rgb))),
-                Err(reason) if !has_bands => return Err(reason),
+                Err(reason) if !can_use_own_reader => return Err(reason),
                 // The image crate supports few TIFF sample types; fall back to our own reader.
                 Err(_) => {}
             }

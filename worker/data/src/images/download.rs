@@ -1,6 +1,8 @@
 //! Downloads the files behind a URL (bucket or web server) into the local content-addressed input
 //! store. A *stamp* identifies one version of a remote file, so that unchanged files are not
 //! fetched again.
+//!
+//! A *claim* reserves space in the store, and keeps the files in it from being evicted.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -113,7 +115,9 @@ fn with_server_progress<T>(progress: &Progress, work: impl FnOnce() -> T) -> T {
         scope.spawn(move || {
             let mut last_activity = activity();
             while done.recv_timeout(ACTIVITY_POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if std::mem::replace(&mut last_activity, activity()) != last_activity {
+                let current_activity = activity();
+                if current_activity != last_activity {
+                    last_activity = current_activity;
                     let _ = progress.advance(0);
                 }
             }
@@ -123,7 +127,7 @@ fn with_server_progress<T>(progress: &Progress, work: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Downloads the files that are not in the store yet, and returns the `Content` of every file.
+/// Downloads the files that are not in the store yet, and returns the content id of every file.
 fn download(
     listing: &RemoteFiles,
     root: &Path,
@@ -157,7 +161,7 @@ fn download(
     progress.start_stage(format!("downloading {}", root.display()), missing_bytes);
     let destination = Destination {
         claim,
-        intake: &object_writer,
+        object_writer: &object_writer,
         stamps: &stamps,
         progress,
     };
@@ -229,7 +233,7 @@ fn version_stamp(root: &Path, name: &str, version: &str, bytes: Option<u64>) -> 
 
 struct Destination<'a> {
     claim: &'a Claim,
-    intake: &'a ObjectWriter<'a>,
+    object_writer: &'a ObjectWriter<'a>,
     stamps: &'a Stamps,
     progress: &'a Progress,
 }
@@ -241,11 +245,14 @@ impl Destination<'_> {
         file: &RemoteFile,
         stamp: Option<Stamp>,
     ) -> Result<ContentId, ImagesError> {
+        // Resume a partial download only if the file's own version shows that it is unchanged.
         let object = match stamp.filter(|_| file.version.is_some()) {
             Some(stamp) => self
-                .intake
+                .object_writer
                 .resume_synced(&digest_of(&stamp.0), self.progress)?,
-            None => self.intake.create(&digest_of(file.name.as_bytes()))?,
+            None => self
+                .object_writer
+                .create(&digest_of(file.name.as_bytes()))?,
         };
         let offset = object.written_bytes();
         self.progress.skip(offset);
@@ -259,8 +266,10 @@ impl Destination<'_> {
         // Check local errors first, so that they are not reported as server failures.
         sink.failure.map_or(Ok(()), Err)?;
         read?;
-        let content = self.intake.accept_new(sink.object)?;
-        stamp.inspect(|stamp| self.stamps.insert(*stamp, content));
+        let content = self.object_writer.accept_new(sink.object)?;
+        if let Some(stamp) = stamp {
+            self.stamps.insert(stamp, content);
+        }
         Ok(content)
     }
 }

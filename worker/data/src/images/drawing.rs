@@ -123,6 +123,7 @@ impl Drawing {
     /// Colours each pixel by a value from 0 (blue) to 1 (red).
     pub fn draw_heatmap(&mut self, heat: &[f32], width: usize) {
         self.overlay(heat, width, |value| {
+            // The "jet" colour map: red peaks at 3/4, green at 1/2 and blue at 1/4.
             Some([3.0, 2.0, 1.0].map(|peak| (255.0 * (1.5 - (4.0 * value - peak).abs())) as u8))
         });
     }

@@ -42,7 +42,7 @@ const MAX_LEVELS: usize = 16;
 pub struct Entries {
     pub(crate) images: Vec<PathBuf>,
     pub(crate) folders: Vec<PathBuf>,
-    /// Files with many images each.
+    /// Tar archives and Parquet files, which hold many images each.
     pub packed: Vec<PathBuf>,
 }
 
@@ -149,7 +149,10 @@ pub fn all_files(files: &Files, folder: &Path) -> Result<Vec<PathBuf>, ImagesErr
             continue;
         }
         for (child, is_folder) in entries {
-            if is_folder { &mut pending } else { &mut paths }.push(name.join(child));
+            match is_folder {
+                true => pending.push(name.join(child)),
+                false => paths.push(name.join(child)),
+            }
         }
         if paths.len() > MAX_FILES {
             let reason =

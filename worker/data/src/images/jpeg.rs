@@ -55,7 +55,9 @@ fn headers(bytes: &[u8]) -> Option<(Vec<Segment<'_>>, &[u8])> {
     }
 }
 
-/// Returns `None` if that can't be determined.
+/// Whether the scan has data for every 8x8 block of the frame, or `None` if that can't be
+/// determined. Computes the number of blocks from the headers, then skips through those after the
+/// last restart marker to see whether the data run out.
 fn has_all_blocks(bytes: &[u8]) -> Option<bool> {
     let (segments, scan) = headers(bytes)?;
     let segments_of = |kind: u8| {
@@ -120,6 +122,8 @@ fn last_interval(scan: &[u8]) -> (Vec<u8>, usize) {
     let mut pieces = scan.split(|byte| *byte == 0xff);
     data.extend_from_slice(pieces.next().unwrap_or_default());
     for piece in pieces {
+        // The byte after 0xff: another 0xff is padding, 0 escapes a data byte, and 0xd0 to 0xd7 are
+        // restart markers. Any other marker ends the scan.
         match piece {
             [] => continue,
             [0, ..] => data.push(0xff),
@@ -178,6 +182,8 @@ fn parse_huffman_tables<'b>(
 }
 
 impl HuffmanTable<'_> {
+    /// The length and symbol of the code that `bits` starts with, if it has at most `max_length`
+    /// bits.
     fn search(&self, bits: u16, max_length: usize) -> Option<(u8, u8)> {
         let (mut first, mut index) = (0, 0);
         for (length, count) in (1_u8..).zip(&self.counts[..max_length]) {
@@ -204,6 +210,8 @@ impl HuffmanTable<'_> {
     }
 }
 
+/// Advances `bit` past one block: a DC coefficient, then up to 63 AC coefficients. An AC symbol's
+/// high nibble counts the zeros before it, and symbol 0 ends the block.
 fn skip_block(
     data: &[u8],
     bit: &mut usize,

@@ -1,7 +1,9 @@
-//! The supported on-disk dataset layouts. Each submodule reads one layout into a [`SampleList`].
+//! The supported dataset layouts. A *layout* is the way that images and labels are arranged on
+//! disk, such as class folders or COCO. Each submodule reads one into a [`SampleList`].
 //!
-//! **Invariant:** reading never guesses the layout. Either the spec names it, or the split's path
-//! implies it by a rule that must not change, because stored jobs depend on it.
+//! **Invariant:** reading never guesses the layout. Either the spec names it in `data.layout`, or
+//! the split's path implies it by [`implied_layout`], whose rules must not change because stored
+//! jobs depend on them.
 
 pub mod class_folders;
 pub mod coco;
@@ -52,8 +54,9 @@ pub fn is_mask(kind: &FieldKind) -> bool {
     matches!(kind, FieldKind::Mask { .. } | FieldKind::Instances { .. })
 }
 
-/// Possible names of a field's column or folder, likeliest first. Conventional names apply only if
-/// the field is the only one of its kind.
+/// Possible names of a field's column or folder, likeliest first: its own name, the plural of that,
+/// then conventional names such as `masks`. A conventional name applies only if the field is the
+/// only one of its kind, and no field has that name.
 pub fn field_aliases(field: &Field, task: &Task) -> Vec<String> {
     let conventional: &[&str] = match field.kind {
         FieldKind::Class => &LABEL_COLUMNS,
@@ -74,7 +77,7 @@ pub fn field_aliases(field: &Field, task: &Task) -> Vec<String> {
     let is_same_kind =
         |other: &&Field| std::mem::discriminant(&other.kind) == std::mem::discriminant(&field.kind);
     let is_only = task.fields().filter(is_same_kind).count() == 1;
-    let is_free = |name: &&&str| {
+    let is_available = |name: &&&str| {
         is_only
             && task
                 .fields()
@@ -84,7 +87,7 @@ pub fn field_aliases(field: &Field, task: &Task) -> Vec<String> {
     let plural = (!task.is_classifier).then(|| field_name.clone() + "s");
     let conventional = conventional
         .iter()
-        .filter(is_free)
+        .filter(is_available)
         .map(|name| (*name).to_owned());
     [field_name]
         .into_iter()
@@ -93,6 +96,7 @@ pub fn field_aliases(field: &Field, task: &Task) -> Vec<String> {
         .collect()
 }
 
+/// Reads one split with its layout's reader, and applies the spec's subset and class list.
 pub(crate) fn read(request: SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     let (layout, path) = resolve_layout(&request)?;
     let request = &SplitRequest {
@@ -116,10 +120,10 @@ pub(crate) fn read(request: SplitRequest<'_>) -> Result<SampleList, ImagesError>
         DataLayout::Cvat => cvat::read(request),
         DataLayout::LabelStudio => label_studio::read(request),
     }?;
-    let has_own_subsets = request.spec.labels.split_column.is_some()
+    let reader_selects_subset = request.spec.labels.split_column.is_some()
         || layout == DataLayout::Cvat
         || yolo::is_config(&path);
-    if let Some(subset) = request.subset.filter(|_| !has_own_subsets) {
+    if !reader_selects_subset && let Some(subset) = request.subset {
         let keep = in_subset(request, &list, subset, layout)?;
         list.retain(&keep);
     }
@@ -160,10 +164,9 @@ fn in_subset(
         return Ok(names.map(|name| listed.contains(name)).collect());
     }
     // Skip the class folder, which may have the same name as a split.
-    let (skipped, is_split) = (
-        usize::from(layout == DataLayout::ClassFolders),
-        SplitRole::from_name(subset).is_some(),
-    );
+    let skipped = usize::from(layout == DataLayout::ClassFolders);
+    let is_split = SplitRole::from_name(subset).is_some();
+    // If `subset` is a split, the outermost split folder decides: `train/test/a.jpg` is in `train`.
     let is_below = |name: &Path| {
         let mut folders = parent(name)
             .iter()
@@ -249,6 +252,7 @@ pub fn implied_layout(
             if let Some(file) = coco::find_annotation_file(files, &folder) {
                 return Ok((DataLayout::Coco, file));
             }
+            // Subfolders are classes, unless one is named like `images` or images lie next to them.
             let has_classes = task.fields().any(|field| field.kind == FieldKind::Class)
                 && paired::image_subfolder(files, &folder)?.is_none()
                 && folders::entries(files, &folder)?.images.is_empty();

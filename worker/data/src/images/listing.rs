@@ -145,7 +145,7 @@ impl Listing {
 
     /// For each image, whether the hash of its name, scaled to 0..1, falls within `shares`.
     pub(crate) fn in_shares(&self, shares: Range<f64>) -> Vec<bool> {
-        // Shares are at most 1.
+        // Scale shares from 0..1 to 32-bit integers, to compare them with the top half of the hash.
         let bound = |share: f64| (share * (1_u64 << 32) as f64) as u64;
         let bounds = bound(shares.start)..bound(shares.end);
         let is_inside = |index| {

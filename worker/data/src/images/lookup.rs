@@ -92,6 +92,7 @@ impl NameIndex {
     /// The files whose paths best match the end of `raw_name`.
     pub fn matches(&self, raw_name: &str) -> Vec<NameMatch<'_>> {
         let raw_name = raw_name.replace('\\', "/");
+        // Label Studio serves local files as `/data/local-files/?d=PATH`. Other queries are noise.
         let path = match raw_name.split_once("?d=") {
             Some((_, path)) => path,
             None if raw_name.contains("://") => raw_name.split('?').next().unwrap_or_default(),
@@ -109,18 +110,19 @@ impl NameIndex {
         let Some(name) = parts.next() else {
             return Vec::new();
         };
-        let matched_folders: Vec<String> = parts.map(fold_name).collect();
+        let named_folders: Vec<String> = parts.map(fold_name).collect();
         let indexes = candidate_stems(name).into_iter().find_map(|stem| {
-            index_keys(&matched_folders, &fold_name(stem)).find_map(|key| self.by_name.get(&key))
+            index_keys(&named_folders, &fold_name(stem)).find_map(|key| self.by_name.get(&key))
         });
         let (name, exact) = (fold_name(name), Path::new(name));
         let scored = |index: &u32| {
             let file = self.files[*index as usize].as_path();
-            let ancestors = parent(file).iter().rev().zip(&matched_folders);
+            let ancestors = parent(file).iter().rev().zip(&named_folders);
             let shared = ancestors.take_while(|(folder, named_folder)| {
                 fold_name(&folder.to_string_lossy()) == **named_folder
             });
             let is_exact = file.ends_with(exact) || file.with_extension("").ends_with(exact);
+            // Most matching folders first, then a matching extension, then the exact spelling.
             let score = (
                 shared.count(),
                 fold_name(&file_name(file)) == name,
@@ -149,7 +151,8 @@ fn index_keys<'k>(folders: &'k [String], stem: &'k str) -> impl Iterator<Item = 
     })
 }
 
-/// The file stems that a name in a table may refer to.
+/// The file stems that a name in a table may refer to, likeliest first. `7.0` may be the id 7 as
+/// pandas writes it, and `1a2b3c4d-cat.jpg` an upload of `cat.jpg`.
 fn candidate_stems(name: &str) -> Vec<&str> {
     let stem = match name.rsplit_once('.') {
         Some((stem, extension)) if extension == "0" || is_image(Path::new(name)) => stem,
@@ -167,6 +170,8 @@ pub(crate) struct FileLookup {
     files: Files,
     pub(crate) folder: PathBuf,
     index: Option<NameIndex>,
+    /// Whether any name so far was a file's exact path. If so, a match in another folder is
+    /// suspicious and gets reported.
     has_exact_names: bool,
     /// Picks `a.png` over `a.jpg` when both match, as specs without a layout do.
     pub(crate) prefers_last: bool,
@@ -225,6 +230,7 @@ impl FileLookup {
         }
     }
 
+    /// Looks the name up in the index. Fails if files in several folders match equally well.
     fn search(&mut self, raw_name: &str, unix_path: &Path) -> Result<Option<PathBuf>, String> {
         let folder = &self.folder;
         if self.index.is_none() {

@@ -121,19 +121,21 @@ pub fn has_label_word(name: &str) -> bool {
         .any(|word| LABEL_WORDS.contains(&&**word) || has_label_suffix(word))
 }
 
-/// Whether these folders are splits. Classes may be called `train`, `valid` or `test_tube` too.
+/// Whether these folders are splits rather than classes, which may be called `train` or `test_tube`
+/// too. There must be both a training and a held-out split. If fewer than half of the folders
+/// mention a split, only one-word names count.
 pub fn are_splits(folders: &[PathBuf]) -> bool {
     let roles = Vec::from_iter(folders.iter().filter_map(|folder| {
         let name = file_name(folder);
         Some((SplitRole::from_name(&name)?, split_words(&name).len() == 1))
     }));
-    let has_split = |is_training, is_exact: bool| {
-        roles
-            .iter()
-            .any(|(role, exact)| role.is_training() == is_training && (*exact || !is_exact))
+    let needs_one_word = 2 * roles.len() < folders.len();
+    let has_split = |is_training: bool| {
+        roles.iter().any(|(role, is_one_word)| {
+            role.is_training() == is_training && (*is_one_word || !needs_one_word)
+        })
     };
-    let is_exact = 2 * roles.len() < folders.len();
-    has_split(true, is_exact) && has_split(false, is_exact)
+    has_split(true) && has_split(false)
 }
 
 /// The deepest common ancestor of `folders`.

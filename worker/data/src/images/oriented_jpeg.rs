@@ -89,6 +89,7 @@ impl<'b> OrientedJpeg<'b> {
         (matches!(exif, 2 | 3 | 7 | 8), matches!(exif, 3 | 4 | 6 | 7))
     }
 
+    /// EXIF orientations 5 to 8 swap rows and columns.
     fn swap_if_transposed(&self, (x, y): (u32, u32)) -> (u32, u32) {
         match self.orientation.to_exif() {
             5.. => (y, x),

@@ -116,7 +116,8 @@ fn update_extremes(extremes: &mut Vec<f32>, value: f32) {
     }
 }
 
-/// Whether the file is an image that could be a mask.
+/// Whether the file is an image that could be a mask: a few colours cover 90% of up to 10,000
+/// evenly spaced pixels.
 pub fn has_few_colours(bytes: &[u8]) -> bool {
     let Ok(image) = decode::decode(bytes) else {
         return false;

@@ -207,6 +207,7 @@ impl Raster {
         for (channel, band) in bands.iter().enumerate() {
             self.push_plane(&mut values, band - 1, channel, spec);
         }
+        // An RGB image for a network with one channel: convert it to grey.
         if bands.len() > channels {
             let plane_len = values.len() / 3;
             let grey = |offset: usize| {
@@ -220,6 +221,8 @@ impl Raster {
         Ok(Planes { size, values })
     }
 
+    /// Appends `band` as the plane of `channel`: scaled so that black is 0 and white is 1, and
+    /// composited over `spec.background` if the image has alpha.
     fn push_plane(&self, values: &mut Vec<f32>, band: usize, channel: usize, spec: &PixelsSpec) {
         let is_colour = band < self.colour_bands();
         let range = spec

@@ -24,8 +24,10 @@ pub fn image_input(spec: &DataSpec, shape: ImageShape) -> Option<ImageInput> {
     let images = match &spec.files {
         DataFiles::Images(images) => images,
         DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => {
-            let side = u32::try_from(shape.width).ok();
-            let side = Some(side.filter(|_| shape.width == shape.height)?);
+            if shape.width != shape.height {
+                return None;
+            }
+            let side = Some(u32::try_from(shape.width).ok()?);
             &ImagesSpec {
                 image_size: side,
                 resize: side,

@@ -14,6 +14,7 @@ use super::samples::SampleList;
 use crate::batch::Split;
 use crate::files::Files;
 
+/// A spec whose paths can be read through `files`.
 pub struct ResolvedSpec {
     pub spec: ImagesSpec,
     pub files: Files,
@@ -23,6 +24,7 @@ pub struct ResolvedSpec {
 
 impl ResolvedSpec {
     pub fn new(source: &Files, spec: &ImagesSpec) -> Result<Self, ImagesError> {
+        // These readers scan tar archives themselves. For all others, an archive acts as a folder.
         let reads_tar_itself = matches!(
             spec.layout,
             None | Some(DataLayout::Webdataset | DataLayout::Parquet)

@@ -54,6 +54,7 @@ pub struct LabelInterner {
 }
 
 impl LabelInterner {
+    /// Returns the label's index in `entries`, adding it if it is new.
     pub(crate) fn add(&mut self, label: &str) -> u32 {
         let label = self
             .shard_index_map
@@ -162,6 +163,7 @@ impl SampleList {
         self.cells.extend(cells);
     }
 
+    /// Keeps the samples whose entry in `keep` is true.
     pub(crate) fn retain(&mut self, keep: &[bool]) {
         let fields = self.cells.len() / keep.len().max(1);
         let mut flags = keep.iter().flat_map(|flag| vec![*flag; fields]);

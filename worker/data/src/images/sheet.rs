@@ -258,7 +258,8 @@ fn parse_delimited(
     text.drain(..comments.iter().sum::<usize>());
     let first = non_empty_lines(&text).next().map_or("", |(_, line)| line);
     let count = |separator: &u8| first.bytes().filter(|byte| byte == separator).count();
-    // Spreadsheets use semicolons in locales with a decimal comma.
+    // Take the most frequent separator in the first line; on a tie, the comma. Spreadsheets use
+    // semicolons in locales with a decimal comma. A `.txt` file with none of them uses spaces.
     let separator = [b'\t', b';', b','].into_iter().max_by_key(count);
     let separator = separator.filter(|separator| count(separator) > 0 || !is_plain_text);
     let separator = separator.unwrap_or(b' ');
@@ -325,13 +326,14 @@ impl DelimitedReader<'_> {
             };
             // If two columns have the same name, the first wins.
             let row = self.columns.iter().enumerate().rev().map(cell).collect();
-            let result = self.check(&record).and_then(|()| visit(line, &row));
+            let result = self.check_record(&record).and_then(|()| visit(line, &row));
             result.map_err(|reason| (line, reason))?;
             last = Some((line, record));
         }
         let Some((line, record)) = last else {
             return Ok(());
         };
+        // An unclosed quote swallows the rest of the file, so it shows in the last record.
         let rest = &text[record.position().map_or(0, |start| start.byte() as usize)..];
         let has_unclosed_quote = rest.matches('"').count() % 2 == 1;
         match has_unclosed_quote && record.iter().any(|cell| cell.contains(['\n', '\r'])) {
@@ -343,7 +345,8 @@ impl DelimitedReader<'_> {
         }
     }
 
-    fn check(&self, record: &csv::StringRecord) -> Result<(), String> {
+    /// Detects a cell that has swallowed later rows through a stray quote, and surplus cells.
+    fn check_record(&self, record: &csv::StringRecord) -> Result<(), String> {
         let (separator, columns) = (char::from(self.separator), self.columns.len());
         let is_row = |line: &str| {
             let mut cells = line.split(separator);

@@ -87,7 +87,7 @@ fn find_in_folder(
     match (&folders[..], &packed[..]) {
         ([], [first, ..]) if images.is_empty() => {
             let splits = split_patterns(&packed);
-            if let [_, _, ..] = &splits[..] {
+            if splits.len() > 1 {
                 return Err(ImagesError::Splits {
                     key,
                     path: folder.to_path_buf(),

@@ -113,6 +113,7 @@ fn build_splits(
         }),
         _ => Ok(samples),
     };
+    // Held-out shares are consecutive ranges of the hashes of image names, so they can't overlap.
     let mut taken = 0.0;
     let mut held_out = |split, split_name, source| match source {
         HeldOutSplit::Files(_) => require_samples(split_name, read(split)?),
@@ -257,6 +258,7 @@ fn masks_spec_for_model(
         return Ok(masks);
     };
     let names = class_list::read(&resolved.files, file)?.names;
+    // For each class of the model, its index in the dataset's class list.
     let order: Option<Vec<usize>> = model
         .classes
         .iter()
@@ -265,6 +267,7 @@ fn masks_spec_for_model(
     let Some(order) = order.filter(|_| names != model.classes) else {
         return Ok(masks);
     };
+    // Without a palette, the masks hold the indexes themselves, which can't be reordered here.
     let palette: Option<_> = order
         .iter()
         .map(|index| masks.palette.get(*index).cloned())

@@ -97,6 +97,7 @@ fn allocate_raster(directory: &Directory<'_>) -> Result<Raster, String> {
     );
     let bands = tag_value(Tag::SamplesPerPixel, 1) as usize;
     let count = limits::check_values(size, bands)?;
+    // TIFF's sample formats: 1 is unsigned, 2 signed and 3 floating point.
     let depth = match (
         tag_value(Tag::SampleFormat, 1),
         tag_value(Tag::BitsPerSample, 1),
@@ -164,6 +165,7 @@ fn decode_chunks(
     limits::check_values((chunk_width, chunk_height), samples)?;
     let (chunks_x, chunks_y) = (width.div_ceil(chunk_width), height.div_ceil(chunk_height));
     let (mut chunk, fax) = (Vec::new(), FaxDecoder::new(patched));
+    // Chunks are numbered row by row. In a planar file, each band has its own run of chunks.
     for index in 0..chunks_x * chunks_y * (bands / samples) as u32 {
         let (left, top) = (
             index % chunks_x * chunk_width,

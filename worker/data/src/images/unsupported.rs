@@ -41,7 +41,7 @@ const FORMATS: [(&[&str], &str, &str); 5] = [
 pub fn describe(files: &[PathBuf]) -> Option<String> {
     FORMATS.iter().find_map(|(extensions, format, hint)| {
         let file = files.iter().find(|file| {
-            // As in `train.tfrecord-00000-of-00004`.
+            // Also try the name without a shard suffix, as in `train.tfrecord-00000-of-00004`.
             let name = file_name(file).to_lowercase().replace("-of-", "");
             let name = name.trim_end_matches(|ch: char| ch.is_ascii_digit() || ch == '*');
             let names = [

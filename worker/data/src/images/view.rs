@@ -3,6 +3,9 @@
 //!
 //! Crops and their distributions follow torchvision. The results are bit-identical on every
 //! machine.
+//!
+//! A [`View`] holds the settings. It takes a *crop* of the source image, and scales it into a
+//! *window* of the input; the pair is a *tile*. A mosaic has four tiles, and any other sample one.
 
 mod crop;
 mod decoded;
@@ -240,8 +243,8 @@ impl View {
         Ok(RenderedTiles { canvas, floats })
     }
 
-    /// The resizer gets the same region however much of the image was decoded, so its rounding is
-    /// the same too.
+    /// Scales a tile's crop to the size of its window. The resizer gets the same region however
+    /// much of the image was decoded, so that partial decoding can't change its rounding.
     fn scale_crop(
         &self,
         image: &Bitmap,

@@ -57,6 +57,7 @@ pub(super) fn open_gz(
         Err(FileProblem::NotAFile) => {
             return decompress_to_memory(files, gz, content, &"its name is taken");
         }
+        // Any other problem is reported by the second check below.
         Ok(()) | Err(_) => {}
     }
     check_regular(plain.path).map_err(|problem| problem.in_file(&plain))?;

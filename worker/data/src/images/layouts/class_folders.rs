@@ -1,4 +1,9 @@
 //! Reads datasets with one folder of images per class, like torchvision's `ImageFolder`.
+//!
+//! ```text
+//! train/cat/1.jpg         class "cat"
+//! train/dog/pups/2.jpg    class "dog": deeper folders don't matter
+//! ```
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -59,6 +64,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     Ok(list)
 }
 
+/// Returns the parent of the class folders, and all images relative to it, ordered by class.
 fn all_images(request: &SplitRequest<'_>) -> Result<(PathBuf, Vec<PathBuf>), ImagesError> {
     let files = request.files;
     let (key, path) = (request.key, request.path.to_path_buf());
@@ -77,7 +83,9 @@ fn all_images(request: &SplitRequest<'_>) -> Result<(PathBuf, Vec<PathBuf>), Ima
             ImagesError::NoImages { key, path },
         ));
     }
-    if let Some(content) = non_class_content(&classes).filter(|_| !request.has_explicit_layout()) {
+    if !request.has_explicit_layout()
+        && let Some(content) = non_class_content(&classes)
+    {
         let names = Vec::from_iter(classes.iter().map(|name| name.display().to_string()));
         let reason = format!(
             "its folders {} look like {content}, not like classes; `convoy new` finds the layout, and data.layout = \"class_folders\" takes them as classes",
@@ -117,6 +125,7 @@ fn find_classes(
 ) -> Result<(PathBuf, Vec<PathBuf>), ImagesError> {
     let mut root = folder.to_path_buf();
     let mut listing = entries(files, &root)?;
+    // Descend through lone folders. One without subfolders is a class, not a wrapper.
     while let ([only], true) = (&listing.folders[..], listing.images.is_empty()) {
         let inner = root.join(only);
         let inner_listing = entries(files, &inner)?;

@@ -1,5 +1,11 @@
 //! Reads COCO datasets: one JSON file with images, categories, and objects as boxes, polygons or
 //! run-length encoded masks.
+//!
+//! ```text
+//! {"images": [{"id": 1, "file_name": "a.jpg", "width": 640, "height": 480}],
+//!  "categories": [{"id": 7, "name": "dog"}],
+//!  "annotations": [{"image_id": 1, "category_id": 7, "bbox": [4, 8, 56, 82]}]}
+//! ```
 
 mod file;
 
@@ -79,6 +85,7 @@ pub(crate) fn parse_json<T: DeserializeOwned>(
     }
     let mut reader = BufReader::with_capacity(1 << 16, content);
     let parsed = match reader.fill_buf().map_err(ImagesError::io(path))? {
+        // A UTF-16 byte order mark: the file must be decoded as a whole.
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
             serde_json::from_str(&sheet::read_text(files, path)?)
         }
@@ -113,12 +120,13 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     if request.task.fields().any(|field| is_mask(&field.kind)) {
         return build_samples(request, parse::<Segmentation>(files, request.path)?);
     }
+    // Segmentations are large, so skip them. Parse again only if a box is missing or rotated.
     let coco = parse::<IgnoredAny>(files, request.path)?;
-    match coco
+    let are_boxes_enough = coco
         .annotations
         .iter()
-        .all(|object| object.bbox.0.is_some() && !matches!(object.rotation, Rotation::Degrees(_)))
-    {
+        .all(|object| object.bbox.0.is_some() && !matches!(object.rotation, Rotation::Degrees(_)));
+    match are_boxes_enough {
         true => build_samples(request, coco),
         false => build_samples(request, parse::<Segmentation>(files, request.path)?),
     }
@@ -138,9 +146,9 @@ fn build_samples<S: SegmentationField>(
     if request.has_explicit_layout() {
         drop_parent_categories(&mut coco);
     }
-    let first = coco.images.first().map_or("", |image| image.name());
+    let first_image = coco.images.first().map_or("", |image| image.name());
     let folder = request.images.map_or_else(
-        || find_image_folder(files, request.path, first),
+        || find_image_folder(files, request.path, first_image),
         Path::to_path_buf,
     );
     let (mut images, mut list) = (FileLookup::new(files, &folder), request.empty_list(&folder));
@@ -228,7 +236,7 @@ fn convert_object<S: SegmentationField>(
         Rotation::Degrees(degrees) if shapes.is_empty() => {
             edges = edges.map(|edges| rotation::upright_bounds(edges, degrees));
         }
-        // An outline, and the box around it, may be rotated already.
+        // The outline and its box may already include the rotation, so only warn.
         Rotation::Degrees(_) => {
             rotation::report(&request.files.audit, "attributes.rotation", request.path)
         }
@@ -239,11 +247,12 @@ fn convert_object<S: SegmentationField>(
         edges,
         shapes,
         is_crowd: object.iscrowd == Crowd::Yes
-            || (object.iscrowd == Crowd::Loosely && request.has_explicit_layout()),
+            || (object.iscrowd == Crowd::LooseYes && request.has_explicit_layout()),
     }
 }
 
-/// Roboflow adds the dataset's name as a parent category that no object uses.
+/// Removes top-level categories that no object uses and that are another's `supercategory`.
+/// Roboflow adds the dataset's name in this way, and it must not become a class.
 fn drop_parent_categories<S>(coco: &mut Coco<S>) {
     let used = BTreeSet::from_iter(coco.annotations.iter().map(|object| &object.category_id));
     let parents = coco

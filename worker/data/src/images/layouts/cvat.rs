@@ -1,5 +1,14 @@
 //! Reads "CVAT for images" exports: one XML file with the boxes, polygons, masks and tags of all
 //! images.
+//!
+//! ```text
+//! <annotations>                                             depth 1
+//!   <meta> ... <label><name>dog</name></label> ... </meta>
+//!   <image name="a.jpg" width="640" height="480">           depth 2
+//!     <box label="dog" xtl="4" ytl="8" xbr="60" ybr="90"/>  depth 3
+//!   </image>
+//! </annotations>
+//! ```
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -92,6 +101,7 @@ pub fn for_each_image(
             Event::Start(start) => {
                 let element = Element::new(&start).map_err(error_here)?;
                 open_tags.push(element.name.clone());
+                // The number of open tags is the element's depth, as shown at the top of this file.
                 match (element.name.as_str(), open_tags.len(), &mut image) {
                     ("track", 2, _) => {
                         return Err(error_here(
@@ -116,9 +126,11 @@ pub fn for_each_image(
             }
             Event::End(_) => {
                 open_tags.pop();
-                image
-                    .take_if(|_| open_tags.len() == 1)
-                    .map_or(Ok(()), &mut *visit)?;
+                if open_tags.len() == 1
+                    && let Some(finished) = image.take()
+                {
+                    visit(finished)?;
+                }
             }
             Event::Eof if open_tags.is_empty() => return Ok(names),
             Event::Eof => {

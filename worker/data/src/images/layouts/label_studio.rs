@@ -1,5 +1,13 @@
 //! Reads Label Studio's JSON export: a list of tasks, each with an image and its annotations. The
 //! CSV and JSON-MIN exports are read as tables, whose cells hold the same regions.
+//!
+//! ```text
+//! [{"data": {"image": "/data/upload/1/a.jpg"},
+//!   "annotations": [{"result": [{"original_width": 640, "original_height": 480, "value":
+//!     {"x": 10, "y": 20, "width": 30, "height": 40, "rectanglelabels": ["dog"]}}]}]}]
+//! ```
+//!
+//! Each item of `result` is a *region*. Its coordinates are percentages of the image size.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -170,7 +178,7 @@ fn parse_object(value: &Value, [width, height]: [f64; 2]) -> Result<Option<Objec
         Shape::polygon(
             points
                 .collect::<Option<_>>()
-                .ok_or("a point of a polygon is no pair of numbers")?,
+                .ok_or("a point of a polygon is not a pair of numbers")?,
         )?
     } else if let Some(bytes) = value["rle"].as_array() {
         let bytes: Option<Vec<u8>> = bytes
@@ -223,7 +231,9 @@ fn decode_brush(bytes: &[u8]) -> Option<Vec<u32>> {
             // A pixel's last channel (opacity) decides whether it is inside.
             let pixels = (decoded + piece) / BRUSH_CHANNELS - decoded / BRUSH_CHANNELS;
             decoded += piece;
-            if pixels > 0 && is_inside == (lengths.len() % 2 == 1) {
+            // Runs alternate and start outside, so with an odd count the last one is outside.
+            let is_last_run_outside = lengths.len() % 2 == 1;
+            if pixels > 0 && is_inside == is_last_run_outside {
                 lengths.push(0);
             }
             *lengths.last_mut()? += pixels as u32;

@@ -1,4 +1,11 @@
 //! Parses LabelMe annotations: one JSON file of shapes and flags per image.
+//!
+//! ```text
+//! {"shapes": [{"label": "dog", "shape_type": "rectangle", "points": [[4, 8], [60, 90]]}],
+//!  "flags": {"outdoor": true}, "imageWidth": 640, "imageHeight": 480}
+//! ```
+//!
+//! Points are in pixels. Flags that are set label the whole image.
 
 use std::collections::BTreeMap;
 
@@ -56,6 +63,7 @@ pub(crate) fn parse(
             rotation::check(audit, &raw.other_keys, &label_interner.file);
         }
         let label = label_interner.add(raw.label.trim());
+        // The index of the group's object. For a new group it is one past the end, so one is added.
         let group = raw
             .group_id
             .map(|group| *groups.entry((group, label)).or_insert(objects.len()));
@@ -78,6 +86,7 @@ pub(crate) fn parse(
     })
 }
 
+/// Returns `None` for unsupported shapes, such as points and lines.
 fn convert_shape(raw: &RawShape) -> Result<Option<Shape>, String> {
     let points = raw.points.iter();
     Ok(

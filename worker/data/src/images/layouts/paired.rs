@@ -1,6 +1,11 @@
-//! Reads layouts with one label file per image and target, named after the image:
-//! `images/train/a.jpg` with `masks/train/a.png` or `labels/train/a.txt`. YOLO, Pascal VOC and
-//! LabelMe work this way.
+//! Reads layouts in which each image has its own label files, paired with it by name. YOLO, Pascal
+//! VOC and LabelMe work this way. Each field (input or target) of the task has its own file:
+//!
+//! ```text
+//! images/train/a.jpg    the image
+//! masks/train/a.png     its mask, in a parallel folder
+//! images/train/a.txt    its boxes, next to the image
+//! ```
 
 mod patterns;
 mod sets;
@@ -58,11 +63,11 @@ pub(crate) fn image_subfolder(
 /// Samples are in the order of their list file, or else sorted by name.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     let files = request.files;
-    let (sets, task) = (sets::sets(request)?, request.task);
-    let folders = sets.iter().flat_map(|set| {
-        [set.labels.as_ref().map_or(set.root(), |_| &set.images)]
-            .into_iter()
-            .chain(set.labels.as_deref())
+    let (sets, task) = (sets::find_image_sets(request)?, request.task);
+    // Samples are named relative to the deepest folder that contains all images and labels.
+    let folders = sets.iter().flat_map(|set| match &set.labels {
+        Some(labels) => vec![set.images.as_path(), labels.as_path()],
+        None => vec![set.root()],
     });
     let root = common_folder(folders);
     let mut reader = Reader {
@@ -71,6 +76,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         yolo_folders: BTreeSet::new(),
         folders: HashMap::new(),
     };
+    // Every field needs a file for at least one image. A view is derived from the image itself.
     let mut is_found = Vec::from_iter(task.fields().map(|field| field.kind == FieldKind::View));
     for set in &sets {
         let columns = task
@@ -80,13 +86,12 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         for (is_found, column) in is_found.iter_mut().zip(&columns) {
             *is_found |= column.iter().any(Option::is_some);
         }
-        reader.add(set, &columns)?;
+        reader.add_samples(set, &columns)?;
     }
     let mut list = reader.list;
     let missing = task.fields().zip(is_found).find(|(_, is_found)| !is_found);
-    if let Some((Field { name, .. }, _)) =
-        missing.filter(|_| sets.iter().any(|set| !set.files.is_empty()))
-    {
+    let has_images = sets.iter().any(|set| !set.files.is_empty());
+    if has_images && let Some((Field { name, .. }, _)) = missing {
         let reason = format!(
             "the network takes {name:?}, and the data have nothing but images; put a file for each (a.txt, a.xml or a.png for a.jpg) into a folder of that name beside \"images\", or name the folder in data.train_labels and data.test_labels"
         );
@@ -104,6 +109,8 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     Ok(list)
 }
 
+/// Reads the first class list that exists: the split's own YOLO config, one of
+/// [`CLASS_LIST_FILES`], or, for a task with boxes, a `data.yaml` nearby.
 fn class_names(request: &SplitRequest<'_>, root: &Path) -> Result<Vec<String>, ImagesError> {
     let mut fields = request.task.fields();
     let has_boxes = fields.any(|field| matches!(field.kind, FieldKind::Boxes { .. }));
@@ -133,7 +140,11 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Finds each image's file for `field`, in the first candidate folder that has any.
+    /// Finds each image's file for `field`. Tries these folders, and uses the first that has any:
+    ///
+    /// 1. Folders named after the field, such as `masks/train`. Skipped for the [`main_target`] if
+    ///    the set has a label folder.
+    /// 2. The set's label folder or, if it has none, the image folder itself.
     fn find_field_files(
         &mut self,
         set: &ImageSet,
@@ -141,31 +152,26 @@ impl<'a> Reader<'a> {
     ) -> Result<Vec<Option<PathBuf>>, ImagesError> {
         let (request, task) = (self.request, self.request.task);
         let is_main = main_target(task).is_some_and(|main| main.name == field.name);
-        let pattern = request
-            .spec
-            .labels
-            .label_name
-            .as_deref()
-            .filter(|_| is_main);
-        let (mut folders, default_extensions) = (Vec::new(), extensions(&field.kind, None));
-        if !is_main || set.labels.is_none() {
-            folders.extend(
-                set.folders_named(request.files, &field_aliases(field, task))?
-                    .into_iter()
-                    .map(|folder| (folder, default_extensions)),
-            );
-        }
-        // One annotation file can provide boxes, masks and classes.
+        let label_name = request.spec.labels.label_name.as_deref();
+        let pattern = if is_main { label_name } else { None };
+        let default_extensions = extensions(&field.kind, None);
         let layout_extensions = extensions(&field.kind, request.spec.layout);
-        let configured = set
-            .labels
-            .clone()
-            .filter(|_| is_main || layout_extensions != default_extensions);
-        // Labelling tools save their files next to the image.
-        let is_beside =
-            set.labels.is_none() && (!are_image_extensions(layout_extensions) || pattern.is_some());
-        let fallback = configured.or(is_beside.then(|| set.images.clone()));
-        folders.extend(fallback.map(|folder| (folder, layout_extensions)));
+        let mut folders = Vec::new();
+        if !is_main || set.labels.is_none() {
+            for folder in set.folders_named(request.files, &field_aliases(field, task))? {
+                folders.push((folder, default_extensions));
+            }
+        }
+        if let Some(labels) = &set.labels {
+            // The main target's annotation files may hold this field too, as LabelMe's do.
+            let shares_annotation_files = layout_extensions != default_extensions;
+            if is_main || shares_annotation_files {
+                folders.push((labels.clone(), layout_extensions));
+            }
+        } else if !are_image_extensions(layout_extensions) || pattern.is_some() {
+            // Without a name pattern, an image would be found here as its own mask.
+            folders.push((set.images.clone(), layout_extensions));
+        }
         for (folder, extensions) in folders {
             let find = |image: &PathBuf| {
                 self.find_label_file(&folder, image, pattern.unwrap_or("*"), extensions)
@@ -178,6 +184,8 @@ impl<'a> Reader<'a> {
         Ok(vec![None; set.files.len()])
     }
 
+    /// Finds the label file of `a.jpg`: preferably `a.txt`, but with `data.layout` also an inexact
+    /// match such as `A.txt` or `a.jpg.txt`. Ties go to the earliest of `extensions`.
     fn find_label_file(
         &mut self,
         folder: &Path,
@@ -202,17 +210,22 @@ impl<'a> Reader<'a> {
             .filter_map(|name| self.folders[&key].get(name))
             .flatten();
         let ranked = candidates.filter_map(|file| {
-            let extension = extensions
+            let extension_rank = extensions
                 .iter()
                 .position(|candidate| has_extension(file, &[candidate]))?;
             let is_exact =
                 label_stem(pattern, file).as_deref() == Some(shared.unwrap_or(&image_stem));
-            (is_exact || has_explicit_layout).then_some((!is_exact, extension, file))
+            (is_exact || has_explicit_layout).then_some((!is_exact, extension_rank, file))
         });
         Ok(ranked.min().map(|(.., file)| key.0.join(file)))
     }
 
-    fn add(&mut self, set: &ImageSet, columns: &[Vec<Option<PathBuf>>]) -> Result<(), ImagesError> {
+    /// Adds a sample per image. `columns[field][image]` is the label file, if there is one.
+    fn add_samples(
+        &mut self,
+        set: &ImageSet,
+        columns: &[Vec<Option<PathBuf>>],
+    ) -> Result<(), ImagesError> {
         let task = self.request.task;
         let is_yolo = |column: &Vec<Option<PathBuf>>| match column.iter().flatten().next() {
             Some(first) => has_extension(first, &["txt"]),
@@ -223,6 +236,7 @@ impl<'a> Reader<'a> {
             let image = set.images.join(image);
             let mut cells = Vec::new();
             for (field_index, field) in task.fields().enumerate() {
+                let is_input = field_index < task.inputs.len();
                 let cell = match (&columns[field_index][index], &field.kind) {
                     (Some(file), kind) => self.read_field(file, kind)?,
                     // In YOLO, an image without a label file has no objects.
@@ -231,15 +245,13 @@ impl<'a> Reader<'a> {
                             .to_cell(&self.request.files.audit, kind, &image)
                             .map_err(|reason| unusable(&image, reason))?
                     }
-                    (None, FieldKind::Text { .. }) if field_index < task.inputs.len() => {
-                        Cell::Values {
-                            values: Vec::new(),
-                            padding: 0.0,
-                        }
-                    }
+                    (None, FieldKind::Text { .. }) if is_input => Cell::Values {
+                        values: Vec::new(),
+                        padding: 0.0,
+                    },
                     (None, _) => Cell::Missing,
                 };
-                let checked = check_complete(&cell, &field.kind, field_index < task.inputs.len());
+                let checked = check_complete(&cell, &field.kind, is_input);
                 checked.map_err(|reason| unusable(&image, format!("{}: {reason}", field.name)))?;
                 cells.push(cell);
             }
@@ -317,6 +329,7 @@ pub(crate) fn read_label_file(
     cell.map_err(|reason| unusable(path, reason))
 }
 
+/// Groups the files in `folder` by the normalised text that the `*` in `pattern` matches.
 fn index_by_shared_name(
     files: &Files,
     folder: &Path,

@@ -3,6 +3,11 @@
 //!
 //! Embedded images are compressed together, which prevents random access. They are unpacked once
 //! into a tar archive next to the file.
+//!
+//! ```text
+//! train.parquet        columns `image.bytes`, `mask.bytes` and `label`
+//! train.parquet.tar    00000000.jpg, ... from `image`, then 00000000-1.png, ... from `mask`
+//! ```
 
 mod rows;
 mod schema;
@@ -250,22 +255,26 @@ impl Table {
             let ColumnReader::ByteArrayColumnReader(mut reader) =
                 group.get_column_reader(column)?
             else {
-                return Err(ParquetError::General("its images are no bytes".to_owned()));
+                return Err(ParquetError::General(
+                    "its images are not stored as bytes".to_owned(),
+                ));
             };
             loop {
                 let (mut levels, mut images) = (Vec::new(), Vec::new());
-                let read =
+                let (records, ..) =
                     reader.read_records(IMAGE_BATCH_SIZE, Some(&mut levels), None, &mut images)?;
                 self.files.report_progress()?;
-                if read.0 == 0 {
+                if records == 0 {
                     break;
                 }
-                if row + read.0 > self.row_count() {
+                if row + records > self.row_count() {
                     return Err(ParquetError::General(
                         "it has more images than rows".to_owned(),
                     ));
                 }
-                levels.resize(read.0, non_null_level);
+                // A row's definition level tells whether it is null. A required column has no
+                // levels, and null rows have no entry in `images`.
+                levels.resize(records, non_null_level);
                 let mut images = images.iter().map(|image| image.data());
                 for level in levels {
                     visit(

@@ -19,9 +19,13 @@ pub struct SplitRequest<'a> {
     pub files: &'a Files,
     /// The spec key of `path`, for messages.
     pub key: &'static str,
+    /// The split's file, folder or pattern, such as the value of `data.train`.
     pub path: &'a Path,
+    /// The image folder, if the spec names one, as in `data.train_images`.
     pub images: Option<&'a Path>,
+    /// The label folder, if the spec names one, as in `data.train_labels`.
     pub labels: Option<&'a Path>,
+    /// Selects a part of the samples at `path`, as in `data.labels.train_subset`.
     pub subset: Option<&'a str>,
     pub spec: &'a ImagesSpec,
     pub task: &'a Task,
@@ -30,7 +34,8 @@ pub struct SplitRequest<'a> {
 }
 
 impl SplitRequest<'_> {
-    /// Whether the spec sets `data.layout`. If not, labels are read literally.
+    /// Whether the spec sets `data.layout`. If not, readers take names and labels literally, as
+    /// earlier releases did, so that existing jobs keep their samples.
     pub(crate) fn has_explicit_layout(&self) -> bool {
         self.spec.layout.is_some()
     }
@@ -114,6 +119,8 @@ impl SplitRequest<'_> {
         Ok(paths)
     }
 
+    /// The column with the images: `data.labels.image_column`, or else the likeliest column of
+    /// embedded images, or else one of [`FILE_COLUMNS`].
     pub(crate) fn image_column(&self, sheet: &Sheet) -> Result<String, ImagesError> {
         let targets = Vec::from_iter(self.spec.labels.columns.values().flatten().cloned());
         let configured = self.spec.labels.image_column.as_ref();

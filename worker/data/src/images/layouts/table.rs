@@ -1,5 +1,14 @@
 //! The table layout: each row names an image and has its targets in other columns. Covers the
 //! tables of Kaggle, Roboflow and Label Studio, and Hugging Face's `metadata.csv`.
+//!
+//! ```text
+//! file_name,label    one row per image
+//! a.jpg,cat
+//!
+//! file_name,class,xmin,ymin,xmax,ymax    one row per object; an image's rows are merged
+//! a.jpg,cat,4,8,60,90
+//! a.jpg,dog,70,8,120,90
+//! ```
 
 pub mod columns;
 mod embedded;
@@ -85,6 +94,7 @@ pub(crate) fn for_each_split_row(
         if is_in(subset) {
             return visit(line, row);
         }
+        // Report rows that belong to no split, but only once: while reading the training split.
         let is_in_other = subsets.iter().copied().flatten().any(|other| is_in(other));
         if !is_in_other && labels_spec.train_subset.as_deref() == Some(subset) {
             let reason = format!("of {:?} in no split, left out", file_name(&sheet.path));
@@ -123,7 +133,8 @@ impl TableReader<'_> {
         if let Some(names) = columns.iter().find_map(FieldColumns::class_names) {
             (self.list.class_names, self.list.labels_are_names) = (names.to_vec(), true);
         }
-        // Released builds ignored extra cells, which is harmless if the last column is unused.
+        // For backward compatibility, a row may have more cells than the header. That is harmless
+        // unless the last column is read, since its value may have been cut at a separator.
         let last = sheet.header.last().map(|name| column_name(name));
         let reads_last_column =
             image_column == last || columns.iter().any(|column| column.name() == last.as_ref());
@@ -148,6 +159,7 @@ impl TableReader<'_> {
     ) -> Result<(), ImagesError> {
         let (request, task, path) = (self.request, self.request.task, &sheet.path);
         let audit = &request.files.audit;
+        // If the spec selects no subset, watch the unused columns for one that names splits.
         let checks_unused =
             audit.is_active() && request.subset.is_none() && request.key == "data.train";
         let used = columns
@@ -162,9 +174,11 @@ impl TableReader<'_> {
             .take(MAX_COLUMNS_INSPECTED);
         let unused = Vec::from_iter(unused.filter(|name| checks_unused && !used.contains(name)));
         let are_tags = |kind: &FieldKind| matches!(kind, FieldKind::Classes | FieldKind::View);
+        // An image may have several rows if each holds one object, or one of its tags.
         let merges_rows = columns.iter().any(FieldColumns::has_row_for_each_object)
             || (request.has_explicit_layout() && task.fields().all(|field| are_tags(&field.kind)));
         self.list.labels.file = path.to_path_buf();
+        // A 0 in the presence column says that the row's class is not in the image.
         let presence = request.spec.labels.presence_column.as_ref();
         let presence = presence
             .map(|name| sheet.require_column(&[name], "presence_column"))
@@ -185,6 +199,7 @@ impl TableReader<'_> {
                     Some(embedded::image_path(&row[column])?)
                 }
                 Some(column) => self.find_image(row, column)?,
+                // A task without images names each sample after its row.
                 None => Some(format!("{}:{line}", file_name(path)).into()),
             };
             let Some(image) = image else {
@@ -204,6 +219,7 @@ impl TableReader<'_> {
     }
 
     fn find_image(&mut self, row: &Value, column: &str) -> Result<Option<PathBuf>, String> {
+        // Without `data.layout`, an empty cell falls back to the other conventional columns.
         let fallback_columns = FILE_COLUMNS
             .into_iter()
             .filter(|_| !self.request.has_explicit_layout());

@@ -1,4 +1,13 @@
 //! The Pascal VOC layout: one XML file of bounding boxes per image.
+//!
+//! ```text
+//! <annotation>
+//!   <size><width>500</width><height>375</height></size>
+//!   <object><name>dog</name><bndbox><xmin>48</xmin> ... <ymax>371</ymax></bndbox></object>
+//! </annotation>
+//! ```
+//!
+//! This module parses one file; [`super::paired`] finds the file of each image.
 
 use convoy_common::spec::BoxFormat;
 use serde::Deserialize;
@@ -60,6 +69,7 @@ struct Attribute {
 }
 
 impl Object {
+    /// Left, top, right and bottom. For a rotated box, those of the upright box around it.
     fn edges(&self) -> Option<[f64; 4]> {
         if let Some(RotatedBox {
             cx,
@@ -95,7 +105,7 @@ pub(crate) fn parse(
     label_interner: &mut LabelInterner,
 ) -> Result<Annotation, String> {
     let Voc { object, size } = quick_xml::de::from_str(text)
-        .map_err(|error| format!("it is no annotation of Pascal VOC: {error}"))?;
+        .map_err(|error| format!("it is not a Pascal VOC annotation: {error}"))?;
     if audit.is_active() && object.iter().all(|item| item.robndbox.is_none()) {
         // Other tools may store an angle in any tag.
         for (tag, content) in text.split('<').filter_map(|piece| piece.split_once('>')) {
@@ -109,7 +119,7 @@ pub(crate) fn parse(
     let convert = |object: Object| {
         let edges = object
             .edges()
-            .ok_or("it is no annotation of Pascal VOC: an object has no bndbox")?;
+            .ok_or("it is not a Pascal VOC annotation: an object has no bndbox")?;
         Ok(AnnotatedObject::from_box(
             label_interner.add(object.name.trim()),
             edges,
@@ -129,6 +139,7 @@ pub(crate) fn check_numeric_names(
     request: &SplitRequest<'_>,
 ) -> Result<(), ImagesError> {
     let names = &list.class_names;
+    // With the classes ["1", "2"], the label "1" would be taken as index 1, which is class "2".
     let is_misread = |label: &String| {
         let index = label
             .parse::<usize>()

@@ -1,5 +1,9 @@
-//! Reads images from tar archives without unpacking them. Supports WebDataset shards, where `1.jpg`
-//! and `1.cls` form one sample, and archives of class folders.
+//! Reads images from tar archives (*shards*) without unpacking them. Supports two layouts:
+//!
+//! ```text
+//! 1.jpg, 1.cls, 2.jpg, 2.json    WebDataset: a sample's files agree up to the first dot
+//! cat/1.jpg, dog/2.jpg           class folders, used if no image has a label file
+//! ```
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -33,7 +37,8 @@ pub struct ArchivedImage {
     pub(crate) name: PathBuf,
     pub(crate) location: ArchiveLocation,
     pub label: Option<String>,
-    /// Whether the label file's name has more dots than WebDataset allows.
+    /// Whether the label file has a name like `a.b.cls`, which WebDataset would not read as a
+    /// label. Such labels are used only with `data.layout`.
     has_extra_dots: bool,
 }
 
@@ -164,6 +169,7 @@ pub fn scan(
         let (offset, bytes) = (entry.raw_file_position(), entry.size());
         let (sample, extension) = split_sample_key(&name);
         if is_image(&name) {
+            // Index `a.b.jpg` under both `a` and `a.b`, so that either label file finds it.
             samples.entry(sample).or_insert(images.len());
             samples
                 .entry(name.with_extension(""))
@@ -202,9 +208,12 @@ pub fn scan(
         let image = samples
             .get(&sample)
             .and_then(|index| images.get_mut(*index));
-        if let Some(image) =
-            image.filter(|image| label.is_some() && !(has_extra_dots && image.label.is_some()))
-        {
+        let Some(image) = image else {
+            continue;
+        };
+        // A label file with extra dots never replaces a label that the image already has.
+        let keeps_label = has_extra_dots && image.label.is_some();
+        if label.is_some() && !keeps_label {
             (image.label, image.has_extra_dots) = (label, has_extra_dots);
         }
     }
@@ -280,7 +289,8 @@ pub fn label_by_folder(
             names.filter(|part| part != ".").collect()
         })
         .collect();
-    let level = |level: usize| folders.iter().map(move |names| names.get(level));
+    // Each image's folder at this depth, or `None` if the image is not nested that deep.
+    let level = |depth: usize| folders.iter().map(move |names| names.get(depth));
     // Skip folders that merely wrap all the others.
     let is_wrapper = |depth: &usize| {
         let first = level(*depth).next().flatten();

@@ -1,5 +1,13 @@
 //! The YOLO layout: one text file of boxes or polygons per image, and a YAML file that lists the
 //! classes and splits.
+//!
+//! ```text
+//! data.yaml             train: images/train
+//!                       names: [cat, dog]
+//! images/train/a.jpg
+//! labels/train/a.txt    1 0.5 0.5 0.2 0.3            class, centre x and y, width, height
+//!                       0 0.1 0.1 0.4 0.1 0.2 0.6    class, points of a polygon
+//! ```
 
 pub mod yaml;
 
@@ -25,6 +33,7 @@ use crate::images::sheet::{self, non_empty_lines};
 /// Coordinates are fractions of the image size. Rounding can put them slightly outside 0 to 1.
 const COORDINATE_RANGE: std::ops::RangeInclusive<f64> = -0.1..=1.1;
 
+/// The annotation of an image without objects.
 pub(crate) fn empty() -> Annotation {
     Annotation::new(CoordinateUnit::Normalized, Vec::new())
 }
@@ -43,12 +52,16 @@ pub(crate) fn parse(
                 .ok()
                 .filter(|coordinate| COORDINATE_RANGE.contains(coordinate))
         };
-        let count = if labels_spec.box_format.is_some() {
+        // With `box_format` set, every line is a box, and any further numbers are ignored.
+        let max_numbers = if labels_spec.box_format.is_some() {
             4
         } else {
             usize::MAX
         };
-        let coordinates: Vec<f64> = words.take(count).map(coordinate).collect::<Option<_>>()?;
+        let coordinates: Vec<f64> = words
+            .take(max_numbers)
+            .map(coordinate)
+            .collect::<Option<_>>()?;
         if let Ok(numbers) = coordinates[..].try_into() {
             return Some(AnnotatedObject::from_box(
                 label_interner.add(label),
@@ -99,7 +112,7 @@ impl YoloConfig {
         let keys = yaml::top_level_keys(&sheet::read_text(files, path)?, last_key);
         Ok(Self {
             path: path.to_path_buf(),
-            keys: keys.map_err(|error| unusable(path, format!("it is no YAML: {error}")))?,
+            keys: keys.map_err(|error| unusable(path, format!("it is not valid YAML: {error}")))?,
         })
     }
 
@@ -139,6 +152,7 @@ impl YoloConfig {
         );
         let names = Vec::from_iter(raw_path.iter());
         let suffixes = (0..names.len()).map(|skipped| PathBuf::from_iter(&names[skipped..]));
+        // Never drop the folder that names the split: `train/images` must not become `images`.
         let suffixes = suffixes
             .take_while(|suffix| SplitRole::from_path(suffix) == SplitRole::from_path(&raw_path));
         let bases = self
@@ -213,18 +227,12 @@ pub fn image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesErr
 /// Follows Ultralytics: replaces the last `images` in the path with `labels`, and falls back to the
 /// image folder.
 fn labels_folder(files: &Files, images: &Path) -> PathBuf {
-    let images_root = images
-        .ancestors()
-        .find(|ancestor| ancestor.ends_with("images"));
-    let images_root = images_root.map(|top| {
-        (
-            top.with_file_name("labels"),
-            images.strip_prefix(top).unwrap_or(images),
-        )
-    });
-    let mirrored = images_root.filter(|(labels, _)| files.is_dir(labels));
-    mirrored.map_or_else(
-        || images.to_path_buf(),
-        |(labels, relative)| labels.join(relative),
-    )
+    let mut ancestors = images.ancestors();
+    if let Some(images_root) = ancestors.find(|ancestor| ancestor.ends_with("images")) {
+        let labels_root = images_root.with_file_name("labels");
+        if files.is_dir(&labels_root) {
+            return labels_root.join(images.strip_prefix(images_root).unwrap_or(images));
+        }
+    }
+    images.to_path_buf()
 }

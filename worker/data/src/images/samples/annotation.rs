@@ -108,6 +108,7 @@ impl Annotation {
         self.objects.iter().filter_map(bounding_box).collect()
     }
 
+    /// An object with only a box gives a region without a class, whose pixels are ignored.
     fn regions(&self, audit: &Audit, image: &Path) -> Regions {
         let region =
             |object: &AnnotatedObject| match object.edges.filter(|_| object.shapes.is_empty()) {

@@ -113,6 +113,8 @@ pub(crate) fn enclosing_box(a: [f64; 4], b: [f64; 4]) -> [f64; 4] {
     ]
 }
 
+/// Rejects inverted or non-finite boxes, and pixel coordinates that look like fractions of the
+/// image size.
 pub(crate) fn validate(objects: Vec<BoundingBox>) -> Result<Vec<BoundingBox>, String> {
     for (number, BoundingBox { edges, .. }) in (1..).zip(&objects) {
         if !edges.iter().all(|edge| edge.is_finite()) || edges[2] < edges[0] || edges[3] < edges[1]

@@ -1,4 +1,7 @@
 //! Maps the label strings in a dataset to class indexes.
+//!
+//! A label such as `2` is ambiguous: it may be an index into the dataset's class list, the name of
+//! a class, or the network's own class index. `ClassMap` decides which.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +31,7 @@ pub fn assign(
 ) -> Result<Vec<String>, ImagesError> {
     let is_mask = |kind: &FieldKind| matches!(kind, FieldKind::Mask { .. });
     let mut cells = task.fields().cycle().zip(&list.cells);
+    // Masks that are drawn from objects need class 0 for the pixels outside all objects.
     let has_background =
         cells.any(|(field, cell)| is_mask(&field.kind) && matches!(cell, Cell::Regions(_)));
     let classes = ClassMap::new(list, task, known_classes, has_background);
@@ -68,7 +72,8 @@ pub fn assign(
     )
 }
 
-/// Class lists for masks often omit the background.
+/// Warns if a mask's class list is one name short, which usually means that it omits the
+/// background. For backward compatibility, the name is only inserted with `data.layout`.
 fn add_missing_background(
     audit: &Audit,
     mut names: Vec<String>,
@@ -108,7 +113,9 @@ fn has_class_labels(field: &Field) -> bool {
     )
 }
 
+/// Resolves labels to the network's class indexes.
 struct ClassMap {
+    /// The network's classes, in index order.
     names: Vec<String>,
     indexes: BTreeMap<String, u32>,
     /// The dataset's own class list.
@@ -136,7 +143,8 @@ impl ClassMap {
         let mut dataset_names = list.class_names.clone();
         let is_unlabelled = labels.clone().next().is_none();
         if is_unlabelled && dataset_names.len() > task.classes as usize {
-            // A list may end with a name for the pixels that are ignored.
+            // The list is too long for the network. Drop its last name if that stands for the
+            // ignored pixels of a mask, and otherwise the whole list.
             let ignore = u16::try_from(dataset_names.len() - 1).ok();
             let is_ignored =
                 |field: &Field| ignore.is_some() && field.kind == FieldKind::Mask { ignore };
@@ -145,6 +153,7 @@ impl ClassMap {
             dataset_names.truncate(if fits { dataset_names.len() - 1 } else { 0 });
         }
         let listed: BTreeSet<&str> = dataset_names.iter().map(String::as_str).collect();
+        // A number that the class list doesn't contain shows that labels are indexes after all.
         let is_index =
             |label| !dataset_names.is_empty() && !listed.contains(label) && number(label).is_some();
         let labels_are_names = list.labels_are_names && !labels.clone().any(is_index);
@@ -192,7 +201,12 @@ impl ClassMap {
         }
     }
 
-    /// Returns the label's class index, or the unknown name as the error.
+    /// Returns the label's class index, or the unknown name as the error. A numeric label may first
+    /// be translated by the dataset's class list. Then the first of these applies:
+    ///
+    /// 1. The class with that name.
+    /// 2. Class 0, if it is reserved for the background and the name means that.
+    /// 3. The number itself as an index, not counting the background.
     fn index<'a>(&'a self, label: &'a str) -> Result<u32, &'a str> {
         let number: Option<u32> = label.parse().ok();
         let listed_name = number.and_then(|number| self.dataset_names.get(number as usize));

@@ -1,4 +1,9 @@
 //! Parses a table cell that holds all boxes of an image, as in Hugging Face datasets.
+//!
+//! ```text
+//! {"bbox": [[4, 8, 56, 82], ...], "category": [7, ...]}    parallel lists
+//! [{"bbox": [4, 8, 56, 82], "category": 7}, ...]           a list of objects
+//! ```
 
 use serde_json::{Value, json};
 

@@ -98,7 +98,7 @@ impl Shape {
         if points.len() > MAX_POINTS {
             let points = points.len();
             return Err(format!(
-                "a polygon has {points} points, of at most {MAX_POINTS}"
+                "a polygon has {points} points, more than the limit of {MAX_POINTS}"
             ));
         }
         match points.as_flattened().iter().all(|value| value.is_finite()) {
@@ -192,6 +192,8 @@ impl Canvas {
         let pixel = |position: f64| (position - 0.5).ceil() as usize;
         let rows = points.iter().map(|point| pixel(point[1]));
         let (top, bottom) = (rows.clone().min().unwrap_or(0), rows.max().unwrap_or(0));
+        // Scanline fill: in each row, fill between pairs of the points where the outline crosses
+        // it.
         let mut crossings = Vec::new();
         for row in top..bottom.min(self.height) {
             let y = row as f64 + 0.5;
@@ -240,6 +242,8 @@ impl Regions {
             scales,
         };
         let are_instances = matches!(kind, FieldKind::Instances { .. });
+        // Draw ignored regions first, so that labelled ones cover them. A crowd is not a single
+        // instance, so instance masks ignore it.
         let is_ignored =
             |region: &&Region| region.class.is_none() || (are_instances && region.is_crowd);
         let ignored = self.regions.iter().filter(is_ignored);

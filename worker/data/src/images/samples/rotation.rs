@@ -56,7 +56,9 @@ pub(crate) fn angle_key(value: &Value) -> Option<&str> {
 
 /// Warns if `annotation` has an angle, because its boxes are read as axis-aligned.
 pub(crate) fn check(audit: &Audit, annotation: &Value, file: &Path) {
-    if let Some(key) = audit.is_active().then(|| angle_key(annotation)).flatten() {
+    if audit.is_active()
+        && let Some(key) = angle_key(annotation)
+    {
         report(audit, key, file);
     }
 }

@@ -100,7 +100,7 @@ impl ValueReader<'_> {
                 ["x", "y", "width", "height"].map(|key| object["coordinates"][key].as_f64());
             let [Some(x), Some(y), Some(width), Some(height)] = numbers else {
                 return Err(format!(
-                    "{} is no object of Label Studio or Create ML",
+                    "{} is not a Label Studio or Create ML object",
                     quote_truncated(&object.to_string())
                 ));
             };
@@ -190,6 +190,7 @@ impl ValueReader<'_> {
                 .map(|(index, flag)| self.parse_class_flag(&index.to_string(), flag))
                 .collect();
         }
+        // A list such as `0,1,0` is probably a flag per class, not the classes 0 and 1.
         if items.len() > 2 && items.iter().all(is_binary_flag) {
             self.files.audit.reject_if_strict(format!(
                 "{} is read as the classes 0 and 1; if it has a mark for each class, set data.labels.multi_hot = true",

@@ -100,8 +100,9 @@ impl TaskDataset {
         }
     }
 
-    /// No target has to follow a classifier's image. So only its crop is decoded, and the padded
-    /// crop and the flip are left to [`Transform`].
+    /// A faster path for classifiers, which have no masks or boxes to transform along with the
+    /// image. Unless the image is cached, only its crop is decoded. The padded crop and the flip
+    /// are left to [`Transform`].
     fn classifier_sample(
         &self,
         index: usize,
@@ -139,6 +140,7 @@ impl TaskDataset {
         };
         let (pixels, placement) = render()?;
         let cells = self.task.fields().zip(self.samples.cells(index));
+        // A view field is the same image rendered again, with new random augmentations.
         let fields = cells.map(|(field, cell)| match field.kind == FieldKind::View {
             true => Ok(self.normalised(&render()?.0)),
             false => self.field_values(index, &field.kind, cell, &placement),
@@ -159,6 +161,8 @@ impl TaskDataset {
         self.samples.cells(index).iter().map(count_in_cell).sum()
     }
 
+    /// Converts a cell to the values that the network gets. Boxes, masks and paired images are
+    /// moved by `placement`, like the sample's image.
     pub(super) fn field_values(
         &self,
         index: usize,

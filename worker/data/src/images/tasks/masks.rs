@@ -1,5 +1,11 @@
 //! Converts the pixels of a mask file to classes according to `[data.masks]`. By default, a pixel's
 //! grey value or palette index is its class index.
+//!
+//! The first setting that is present applies:
+//!
+//! 1. `threshold`: pixels at least this bright are class 1, and all others class 0.
+//! 2. `palette`: the colour of each class.
+//! 3. `levels`: the grey value of each class. With `[0, 128, 255]`, grey 128 is class 1.
 
 mod file;
 mod histogram;
@@ -191,9 +197,10 @@ fn map_pixels<T: Copy + Ord>(
     distance: impl Fn(T, T) -> u32,
     use_nearest: bool,
 ) -> Result<Vec<f32>, BTreeSet<T>> {
-    let (mut unknown, mut cached) = (BTreeSet::new(), (None, MISSING));
+    // Neighbouring pixels are mostly equal, so remember the last pixel and its class.
+    let (mut unknown, mut previous) = (BTreeSet::new(), (None, MISSING));
     let class = |pixel: T| {
-        if cached.0 != Some(pixel) {
+        if previous.0 != Some(pixel) {
             let nearest = entries
                 .iter()
                 .min_by_key(|(entry, _)| distance(*entry, pixel));
@@ -201,9 +208,9 @@ fn map_pixels<T: Copy + Ord>(
             if found.is_none() {
                 unknown.insert(pixel);
             }
-            cached = (Some(pixel), found.map_or(MISSING, |(_, class)| *class));
+            previous = (Some(pixel), found.map_or(MISSING, |(_, class)| *class));
         }
-        cached.1
+        previous.1
     };
     let values = pixels.map(class).collect();
     if unknown.is_empty() {

@@ -102,17 +102,18 @@ impl Samples {
             .into()
     }
 
-    /// False for a task without targets.
+    /// Whether no sample has any target. False if the task needs no labels: it has no targets, or
+    /// one of them is a view of the image.
     pub(super) fn lacks_all_targets(&self, task: &Task) -> bool {
         let lacks_targets = |index| {
             let mut targets = self.cells(index)[task.inputs.len()..].iter();
             targets.all(|cell| matches!(cell, Cell::Missing))
         };
-        let has_targets = task
+        let has_no_view_target = task
             .targets
             .iter()
             .all(|field| field.kind != FieldKind::View);
-        has_targets && !task.targets.is_empty() && (0..self.images.len()).all(lacks_targets)
+        has_no_view_target && !task.targets.is_empty() && (0..self.images.len()).all(lacks_targets)
     }
 
     /// Notes for the user about data that is valid but may be a mistake.
@@ -151,8 +152,7 @@ impl Samples {
                 (0..total).map(|index| self.images.path(index)).collect();
             notes.push((
                 total - files.len(),
-                "repeat the image of another: all labels of an image belong into one row"
-                    .to_owned(),
+                "repeat the image of another: all labels of an image belong in one row".to_owned(),
             ));
         }
         notes

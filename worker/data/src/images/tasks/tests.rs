@@ -298,7 +298,7 @@ fn invalid_targets_are_rejected_with_location_and_hint() {
             "labels/a.xml",
             "<annotation><object>",
             boxes_target(),
-            "no annotation of Pascal VOC",
+            "not a Pascal VOC annotation",
         ),
         (
             "masks/a.jpg",

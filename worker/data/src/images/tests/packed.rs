@@ -101,14 +101,14 @@ fn unusable_archives_are_rejected_with_a_hint() {
     fs::write(path("packed.tar"), [0x1f, 0x8b, 8, 0]).unwrap();
     assert_rejected(path("packed.tar"), "gunzip it first");
     fs::write(path("photos.ZIP"), b"PK\x03\x04").unwrap();
-    assert_rejected(path("photos.ZIP"), "it is no whole zip archive");
+    assert_rejected(path("photos.ZIP"), "it is not a complete zip archive");
     fs::write(path("photos.7z"), b"7z").unwrap();
     assert_rejected(path("photos.7z"), "unpack this archive");
     let intact = fs::read(path("train-0000.tar")).unwrap();
     fs::write(path("cut.tar"), &intact[..600]).unwrap();
     assert_rejected(path("cut.tar"), "cut off");
     fs::write(path("text.tar"), "x".repeat(2_000)).unwrap();
-    assert_rejected(path("text.tar"), "it is no tar archive");
+    assert_rejected(path("text.tar"), "it is not a tar archive");
     write_tar(&path("bare.tar"), &[("a.png", png(RED))]);
     assert_rejected(path("bare.tar"), "beside each other");
     fs::remove_file(path("train-0001.tar")).unwrap();

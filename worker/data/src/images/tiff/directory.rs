@@ -1,5 +1,11 @@
 //! Reads and patches the first image file directory (IFD) of a TIFF or BigTIFF file. Malformed or
 //! out-of-bounds entries are treated as absent.
+//!
+//! A directory is a count, that many entries, and the offset of the next directory. An entry is:
+//!
+//! ```text
+//! tag (2 bytes) | type (2 bytes) | count (a word) | the values, or their offset (a word)
+//! ```
 
 use tiff::tags::Tag;
 

@@ -54,7 +54,7 @@ impl<'b> FaxDecoder<'b> {
     pub(super) fn read(
         &self,
         index: u32,
-        (columns, row_writer): (u32, u32),
+        (columns, rows): (u32, u32),
         row_bytes: usize,
         target: &mut [u8],
     ) -> Result<(), String> {
@@ -67,7 +67,7 @@ impl<'b> FaxDecoder<'b> {
         }
         let settings = DecodeSettings {
             columns,
-            rows: row_writer,
+            rows,
             end_of_block: true,
             end_of_line: false,
             rows_are_byte_aligned: self.compression == MODIFIED_HUFFMAN,
@@ -76,13 +76,13 @@ impl<'b> FaxDecoder<'b> {
             cancel: None,
         };
         let mut row_writer =
-            RowWriter(target[..row_writer as usize * row_bytes].chunks_exact_mut(row_bytes));
+            RowWriter(target[..rows as usize * row_bytes].chunks_exact_mut(row_bytes));
         hayro_ccitt::decode(&encoded, &mut row_writer, &settings)
             .map_err(|error| format!("its fax code can't be decoded ({error})"))?;
-        row_writer
-            .0
-            .next()
-            .map_or(Ok(()), |_| Err(TRUNCATED.to_owned()))
+        match row_writer.0.next() {
+            Some(_unwritten_row) => Err(TRUNCATED.to_owned()),
+            None => Ok(()),
+        }
     }
 }
 

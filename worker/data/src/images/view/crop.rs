@@ -133,6 +133,7 @@ impl CropRect {
                 };
             }
         }
+        // No attempt fitted: take the largest centre crop with an allowed aspect ratio.
         let ratio = (width / height).clamp(narrow, wide);
         let crop_width = width.min((height * ratio).round());
         let crop_height = height.min((width / ratio).round());

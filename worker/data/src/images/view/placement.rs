@@ -150,6 +150,7 @@ impl Placement {
                 window.height,
             ),
         ];
+        // Each edge in input coordinates, before and after clipping to the window.
         let pairs = [0, 1, 2, 3].map(|edge| {
             let (side, start, length, offset, count) = axes[edge % 2];
             let [side, offset, count] = [side, offset, count].map(f64::from);

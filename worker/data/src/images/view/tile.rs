@@ -110,6 +110,8 @@ impl View {
             source,
             libm::exp(rng.between(libm::log(min), libm::log(max))),
         );
+        // Returns `(start, length)` of the crop and of the window. The random offset cuts into an
+        // image that is larger than the area, and shifts one that is smaller.
         let mut per_axis = |source: u32, scaled: u32, area: u32| {
             let offset = rng.below(u64::from(scaled.abs_diff(area)) + 1) as u32;
             let (cropped, padding) = if scaled > area {

@@ -92,6 +92,7 @@ pub(super) enum Id {
 
 impl From<Value> for Id {
     fn from(value: Value) -> Self {
+        // Accept `7.0` too, within the range in which a float holds integers exactly.
         let integral = value
             .as_f64()
             .filter(|number| number.fract() == 0.0 && number.abs() < 1e15);
@@ -134,6 +135,7 @@ impl From<Value> for Number {
     }
 }
 
+/// The `iscrowd` flag: whether an annotation covers a group of objects.
 #[derive(Clone, Copy, Default, PartialEq, Deserialize)]
 #[serde(from = "Value")]
 pub(super) enum Crowd {
@@ -141,14 +143,14 @@ pub(super) enum Crowd {
     No,
     Yes,
     /// Written as `"1"` or `1.0`. Counts as a crowd only if the spec sets `data.layout`.
-    Loosely,
+    LooseYes,
 }
 
 impl From<Value> for Crowd {
     fn from(value: Value) -> Self {
         match (value == 1 || value == true, Number::from(value).0 == 1.0) {
             (true, _) => Self::Yes,
-            (false, true) => Self::Loosely,
+            (false, true) => Self::LooseYes,
             (false, false) => Self::No,
         }
     }
@@ -273,7 +275,7 @@ impl<'de> Visitor<'de> for Segmentation {
             Some(text) => decode_rle_string(text),
             None => serde_json::from_value(counts).ok(),
         };
-        let lengths = lengths.ok_or_else(|| A::Error::custom("counts are no run lengths"))?;
+        let lengths = lengths.ok_or_else(|| A::Error::custom("counts are not run lengths"))?;
         let runs = Runs::from_alternating(lengths, [0, 0, width, height], false);
         Ok(Self(vec![runs.map_err(A::Error::custom)?]))
     }

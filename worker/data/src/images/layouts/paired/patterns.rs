@@ -1,5 +1,8 @@
 //! The patterns in `data.labels.image_name` and `label_name`, which tell images from label files
 //! and pair them by name.
+//!
+//! With `image_name = "*_sat"` and `label_name = "*_mask"`, the image `12_sat.jpg` pairs with
+//! `12_mask.png`. The text that `*` matches, here `12`, is their *shared name*.
 
 use std::path::{Path, PathBuf};
 
@@ -40,14 +43,14 @@ fn is_label_file(pattern: &str, file: &Path) -> bool {
         .any(|name| wildcard_match(pattern, name).is_some())
 }
 
-/// The part of an image's name that its label files share. A pattern with one split's suffix also
-/// matches the suffixes of other splits.
+/// The part of an image's name that its label files share. A pattern that names a split also
+/// matches other splits: `*_training` gives `21` for both `21_training` and `21_test`.
 pub(super) fn shared_name<'n>(pattern: &str, name: &'n str) -> Option<&'n str> {
     let strip_split_suffix = || {
         let (shared, suffix) = name.rsplit_once(['_', '-'])?;
-        SplitRole::from_name(pattern)
-            .and(SplitRole::from_name(suffix))
-            .and(Some(shared))
+        let both_name_splits =
+            SplitRole::from_name(pattern).is_some() && SplitRole::from_name(suffix).is_some();
+        both_name_splits.then_some(shared)
     };
     wildcard_match(pattern, name).or_else(strip_split_suffix)
 }

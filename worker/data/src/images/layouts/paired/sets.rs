@@ -1,5 +1,15 @@
 //! Resolves a split of a paired layout into sets of images, one per image folder, each with the
 //! location of its label files.
+//!
+//! The split's path may be:
+//!
+//! ```text
+//! data.yaml                   a YOLO config: a set for each folder of its images
+//! a.jpg                       a single image
+//! ImageSets/Main/train.txt    a list of image names
+//! cities/*/images             a pattern: a set for each matching folder
+//! train                       a folder of images, or a folder that contains `images`
+//! ```
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,7 +25,9 @@ use crate::images::lookup::{parent, stem};
 use crate::images::sheet::column_name;
 use crate::images::sources::{matches_pattern, wildcard_match};
 
+/// The images under one folder, and where their label files are.
 pub struct ImageSet {
+    /// The image folder.
     pub images: PathBuf,
     /// Relative to `images`.
     pub files: Vec<PathBuf>,
@@ -61,7 +73,7 @@ impl ImageSet {
     }
 }
 
-pub(crate) fn sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesError> {
+pub(crate) fn find_image_sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesError> {
     let (path, labels) = (request.path, request.labels.map(Path::to_path_buf));
     let set = |images: &Path, files| ImageSet {
         images: images.to_path_buf(),
@@ -71,12 +83,8 @@ pub(crate) fn sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesEr
     if yolo::is_config(path) {
         return yolo::image_sets(request);
     }
-    if request.files.is_file(path)
-        && !has_extension(
-            path,
-            &["txt", "csv", "tsv", "jsonl", "ndjson", "json", "parquet"],
-        )
-    {
+    let list_extensions = ["txt", "csv", "tsv", "jsonl", "ndjson", "json", "parquet"];
+    if request.files.is_file(path) && !has_extension(path, &list_extensions) {
         return Ok(vec![set(
             parent(path),
             vec![path.file_name().unwrap_or_default().into()],
@@ -90,6 +98,7 @@ pub(crate) fn sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesEr
         return Ok(vec![set(&images, request.listed_images(&images)?)]);
     }
     if !request.files.is_dir(path) {
+        // A `*` in the label path stands for the same text as the `*` in the image path.
         let labels_for = |capture: &str| {
             Some(PathBuf::from(
                 request.labels?.to_string_lossy().replacen('*', capture, 1),
@@ -106,8 +115,8 @@ pub(crate) fn sets(request: &SplitRequest<'_>) -> Result<Vec<ImageSet>, ImagesEr
             |(capture, images): (String, _)| folder_set(request, images, labels_for(&capture));
         return folders.into_iter().map(to_set).collect();
     }
-    let is_guessed = labels.is_none() && request.spec.layout != Some(DataLayout::Labelme);
-    let inner = if is_guessed {
+    let may_descend = labels.is_none() && request.spec.layout != Some(DataLayout::Labelme);
+    let inner = if may_descend {
         image_subfolder(request.files, path)?
     } else {
         None
@@ -138,12 +147,15 @@ fn folder_set(
     labels: Option<PathBuf>,
 ) -> Result<ImageSet, ImagesError> {
     let spec = &request.spec.labels;
-    let inside = labels
+    // The label folder relative to the image folder, if it is inside it.
+    let nested_labels = labels
         .as_ref()
         .and_then(|labels| labels.strip_prefix(&images).ok());
-    let is_beside = inside.map_or(labels.is_none(), |inside| inside == Path::new(""));
-    let is_mask =
-        |file: &PathBuf| !is_beside && inside.is_some_and(|inside| file.starts_with(inside));
+    // Masks in a subfolder are recognised by their path, and masks among the images by their name.
+    let shares_folder = labels.is_none() || nested_labels == Some(Path::new(""));
+    let is_mask = |file: &PathBuf| {
+        !shares_folder && nested_labels.is_some_and(|folder| file.starts_with(folder))
+    };
     let matches_pattern = |file: &PathBuf| {
         spec.image_name
             .as_ref()
@@ -151,7 +163,7 @@ fn folder_set(
     };
     let mut files = images_within(request.files, &images)?;
     files.retain(|file| matches_pattern(file) && !is_mask(file));
-    if let Some(pattern) = spec.label_name.as_ref().filter(|_| is_beside) {
+    if shares_folder && let Some(pattern) = &spec.label_name {
         remove_masks(pattern, &mut files);
     }
     Ok(ImageSet {

@@ -1,4 +1,8 @@
 //! Reads the rows of a Parquet file as JSON objects.
+//!
+//! Parquet stores a nested column as one *leaf* column per scalar: `objects.bbox` and
+//! `objects.category` are leaves of the *root* `objects`. A leaf inside a list has a repetition
+//! level above 0.
 
 use parquet::basic::Type;
 use parquet::column::reader::ColumnReader;
@@ -44,6 +48,7 @@ impl Table {
             header.push(raw_name);
             Ok(())
         };
+        // Add the scalar columns first, then the lists, then the images.
         let mut nested = Vec::new();
         for (index, column) in self.schema().columns().iter().enumerate() {
             let root = self.schema().get_column_root(index);
@@ -56,7 +61,10 @@ impl Table {
             } else if !is_unsupported && !is_image {
                 add(
                     column.path().string(),
-                    self.cells(index)?.into_iter().map(Value::from).collect(),
+                    self.read_scalar_column(index)?
+                        .into_iter()
+                        .map(Value::from)
+                        .collect(),
                 )?;
             }
         }
@@ -91,7 +99,7 @@ impl Table {
             .map_err(ImagesError::io(&self.path))?;
         if rows > MAX_VALUES {
             return Err(self.error(format!(
-                "it has {rows} rows, of at most {MAX_VALUES}: split it"
+                "it has {rows} rows, more than the limit of {MAX_VALUES}: split it"
             )));
         }
         match self
@@ -164,21 +172,25 @@ impl Table {
     }
 
     /// Reads a whole column as strings, with `None` for nulls.
-    fn cells(&self, column: usize) -> Result<Vec<Option<String>>, ImagesError> {
+    fn read_scalar_column(&self, column: usize) -> Result<Vec<Option<String>>, ImagesError> {
         let schema = self.reader.metadata().file_metadata().schema_descr();
         let (mut values, non_null_level) = (Vec::new(), schema.column(column).max_def_level());
         for group in 0..self.reader.num_row_groups() {
             let group = self.reader.get_row_group(group);
-            let read =
-                group.and_then(|group| cells(group.get_column_reader(column)?, non_null_level));
+            let read = group
+                .and_then(|group| read_chunk(group.get_column_reader(column)?, non_null_level));
             values.extend(read.map_err(|error| self.error(error))?);
         }
         Ok(values)
     }
 }
 
-/// Reads one column chunk as strings. A row is non-null if its definition level equals `filled`.
-fn cells(reader: ColumnReader, filled: i16) -> Result<Vec<Option<String>>, ParquetError> {
+/// Reads one column chunk as strings. A row is null unless its definition level is
+/// `non_null_level`.
+fn read_chunk(
+    reader: ColumnReader,
+    non_null_level: i16,
+) -> Result<Vec<Option<String>>, ParquetError> {
     macro_rules! texts {
         ($reader:ident, $text:expr) => {{
             let mut texts = Vec::new();
@@ -189,12 +201,12 @@ fn cells(reader: ColumnReader, filled: i16) -> Result<Vec<Option<String>>, Parqu
                 if read.0 == 0 || texts.len() > MAX_VALUES {
                     break Ok(texts);
                 }
-                levels.resize(read.0, filled);
+                levels.resize(read.0, non_null_level);
                 let mut values = values.iter().map($text);
                 texts.extend(
                     levels
                         .iter()
-                        .map(|level| (*level == filled).then(|| values.next())?),
+                        .map(|level| (*level == non_null_level).then(|| values.next())?),
                 );
             }
         }};

@@ -32,7 +32,9 @@ impl ColumnTypes {
         !self.images.is_empty()
     }
 
-    /// The column of images that is likeliest to be the network's input.
+    /// The image column that is likeliest to be the network's input. Avoids `targets` above all,
+    /// then names that suggest labels, such as `mask`. Among the rest, conventional names come
+    /// first.
     pub fn input_column(&self, targets: &[String]) -> Option<&String> {
         self.images.iter().min_by_key(|name| {
             let priority = IMAGE_COLUMN_NAMES

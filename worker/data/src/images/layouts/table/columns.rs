@@ -1,4 +1,7 @@
 //! Maps each field (input or target) of a task to table columns, and parses its value from a row.
+//!
+//! `data.labels.columns` lists a field's columns, such as `["class", "x", "y", "w", "h"]` for
+//! boxes. A field that it omits uses the column named like the field.
 
 use convoy_common::spec::{BoxFormat, LabelsSpec, RunOrder};
 use convoy_common::task::{Field, FieldKind, Task};
@@ -80,11 +83,8 @@ impl FieldColumns {
             return column.ok_or_else(|| line_error(&sheet.path, 1, reason()));
         }
         let (names, classes) = (column_aliases(field, task, sheet), &task.class_names);
-
-        let has_each_class = || {
-            let mut classes = classes.iter();
-            classes.all(|name| sheet.find_column(&[name]).is_some())
-        };
+        let has_column = |name: &String| sheet.find_column(&[name]).is_some();
+        let has_each_class = || classes.iter().all(has_column);
         let is_ambiguous_number = field.kind == FieldKind::Numbers { length: 1 }
             && labels_spec.decimal_mark.is_none()
             && sheet.is_comma_separated();
@@ -107,6 +107,7 @@ impl FieldColumns {
         }
     }
 
+    /// Interprets the listed columns by their count. `names` are `spec_names`, normalised.
     fn from_spec_columns(
         kind: &FieldKind,
         spec_names: &[String],
@@ -117,16 +118,15 @@ impl FieldColumns {
         if matches!(kind, FieldKind::Boxes { .. })
             && (count > 1 || labels_spec.box_format.is_some())
         {
+            // The coordinates take one or four columns. One more before them is the class.
             let class = matches!(count, 2 | 5).then(|| names.remove(0));
             return matches!(names.len(), 1 | 4).then_some(Self::Box {
                 class,
                 edges: names,
             });
         }
-        if let Some(order) = labels_spec
-            .run_lengths
-            .filter(|_| is_mask(kind) && count <= 2)
-        {
+        let may_be_runs = is_mask(kind) && count <= 2;
+        if may_be_runs && let Some(order) = labels_spec.run_lengths {
             let (runs, class) = (names.pop()?, names.pop());
             return Some(Self::Runs { class, runs, order });
         }
@@ -236,7 +236,7 @@ impl FieldColumns {
     }
 }
 
-/// Possible names of the column of `field`. With embedded images, a mask is one of those.
+/// Possible names of the column of `field`. With embedded images, masks are in an image column.
 fn column_aliases(field: &Field, task: &Task, sheet: &Sheet) -> Vec<String> {
     let mut names = field_aliases(field, task);
     if is_mask(&field.kind) && sheet.types.has_images() {
@@ -253,6 +253,7 @@ fn column_aliases(field: &Field, task: &Task, sheet: &Sheet) -> Vec<String> {
     names
 }
 
+/// Fails if an input or a target image is missing, even in part. Other targets may be missing.
 pub(crate) fn check_complete(cell: &Cell, kind: &FieldKind, is_input: bool) -> Result<(), String> {
     let is_needed = *kind != FieldKind::View && (is_input || *kind == FieldKind::Image);
     if is_needed && matches!(cell, Cell::Missing) {

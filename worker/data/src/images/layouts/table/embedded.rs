@@ -1,4 +1,6 @@
-//! Tables with embedded image bytes, such as Hugging Face's Parquet files.
+//! Supports tables with embedded image bytes, such as Hugging Face's Parquet files. The images of
+//! each file (a *shard*) are unpacked into an archive, and their cells then hold paths such as
+//! `train.parquet.tar/00000007.jpg`.
 
 use std::path::PathBuf;
 
@@ -34,14 +36,8 @@ pub(super) fn prepare_shard(
         }
         used.extend(column.names());
     }
-    let is_explicit = request
-        .spec
-        .labels
-        .image_column
-        .as_deref()
-        .map(column_name)
-        .as_ref()
-        == image_column;
+    let configured = request.spec.labels.image_column.as_deref().map(column_name);
+    let is_explicit = configured.as_ref() == image_column;
     let unused = Vec::from_iter(images.iter().filter(|name| !used.contains(name)).cloned());
     if let Some(used_column) = image_column.filter(|_| !unused.is_empty() && !is_explicit) {
         request.files.audit.warn(format!(
@@ -56,6 +52,7 @@ pub(super) fn prepare_shard(
             .find_map(|name| sheet.types.class_names.get(name));
         list.start_shard(&sheet.path, names.map_or(&[], Vec::as_slice));
     }
+    // Columns are unpacked in order, so unpack all up to the last one in use.
     let last = images.iter().rposition(|name| used.contains(name));
     last.map_or(Ok(()), |last| {
         parquet::unpack(request.files, &sheet.path, last + 1)

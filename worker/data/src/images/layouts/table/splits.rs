@@ -47,7 +47,7 @@ impl UnusedColumns {
 
     /// Warns about each column whose name or values suggest a split column.
     pub(super) fn report(self, request: &SplitRequest<'_>) {
-        let has_test_file = request
+        let has_separate_test_data = request
             .spec
             .test
             .as_ref()
@@ -56,11 +56,14 @@ impl UnusedColumns {
             let roles = values
                 .iter()
                 .filter_map(|value| SplitRole::from_name(value));
-            let is_named = SplitRole::from_name(&column).is_some()
+            let has_split_name = SplitRole::from_name(&column).is_some()
                 || split_words(&column)
                     .iter()
                     .any(|word| SPLIT_WORDS.contains(&&**word));
-            let is_split = BTreeSet::from_iter(roles).len() > 1 || (is_named && !has_test_file);
+            // Values such as `train` and `test` are enough. A name such as `fold` counts only if
+            // the test data don't come from elsewhere.
+            let is_split =
+                BTreeSet::from_iter(roles).len() > 1 || (has_split_name && !has_separate_test_data);
             if is_split && (2..=MAX_VALUES).contains(&values.len()) {
                 let (column, values) = (
                     quote_truncated(&column),

@@ -1,5 +1,11 @@
 //! Reads the top-level keys of a YAML file as PyYAML does: aliases and merge keys are resolved, and
 //! the last duplicate key wins.
+//!
+//! ```text
+//! train: images/train        (["images/train"], false)
+//! val: [a, b]                (["a", "b"], false)
+//! names: {0: cat, 1: dog}    (["0", "cat", "1", "dog"], true)
+//! ```
 
 use std::collections::{BTreeMap, HashMap};
 use std::panic::catch_unwind;
@@ -15,7 +21,8 @@ const MAX_DEPTH: usize = 64;
 /// For each key: its scalar values, and whether they are the alternating keys and values of a map.
 pub type TopLevelKeys = BTreeMap<String, (Vec<String>, bool)>;
 
-/// Children are indexes of earlier nodes, so that an alias copies nothing.
+/// A scalar, list or map. Children are indexes of earlier nodes, so that an alias copies nothing. A
+/// map's children are its keys and values, alternating.
 #[derive(Default)]
 pub struct Node {
     pub text: Option<String>,
@@ -49,6 +56,8 @@ pub(super) fn top_level_keys(text: &str, last_key: Option<&str>) -> Result<TopLe
         bytes += added + 1;
         (bytes <= MAX_BYTES).then_some(()).ok_or_else(too_long)
     };
+    // Visit the root, then whatever it merges with `<<`: a map, or a list of maps. The first value
+    // seen for a key is kept, so each map is read backwards.
     while let Some(map) = maps.pop() {
         count_bytes(map.children.len())?;
         if !map.is_map {
@@ -88,6 +97,7 @@ fn parse(text: &str, last_key: Option<&str>) -> Result<(Vec<Node>, Node), String
     let mut parser = Parser::new();
     parser.set_input(text.as_bytes());
     let (mut nodes, mut anchors) = (Vec::<Node>::new(), HashMap::new());
+    // The lists and maps that are still open, each with its anchor.
     let mut stack = Vec::<(Option<String>, Node)>::new();
     loop {
         let event = match parser.parse() {

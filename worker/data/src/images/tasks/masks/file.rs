@@ -40,7 +40,7 @@ impl MaskFile {
     /// Uses `png` directly, because the `image` crate would expand palette indexes to colours and
     /// rescale values of fewer than 8 bits.
     fn from_png(bytes: &[u8]) -> Result<Self, String> {
-        let decode_error = |error| format!("it is no whole PNG file ({error})");
+        let decode_error = |error| format!("it is not a complete PNG file ({error})");
         let mut reader = Decoder::new(Cursor::new(bytes))
             .read_info()
             .map_err(decode_error)?;
@@ -53,6 +53,7 @@ impl MaskFile {
             let value_at = |index: usize| match bits {
                 8 => row[index].into(),
                 16 => u16::from_be_bytes([row[2 * index], row[2 * index + 1]]),
+                // Values of 1, 2 or 4 bits are packed into bytes, highest bits first.
                 _ => {
                     u16::from(row[index * bits / 8]) >> (8 - bits - index * bits % 8)
                         & ((1 << bits) - 1)
@@ -151,6 +152,7 @@ impl MaskFile {
 
 /// Whether the image is in a `VP8 ` chunk, not in `VP8L`.
 fn is_lossy_webp(bytes: &[u8]) -> bool {
+    // After the 12-byte RIFF header, each chunk has a tag, a length, and content of even size.
     let mut rest = bytes.get(12..).unwrap_or_default();
     while let Some((&[a, b, c, d, length @ ..], content)) = rest.split_first_chunk::<8>() {
         if &[a, b, c, d] == b"VP8 " {

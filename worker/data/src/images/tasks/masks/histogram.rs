@@ -33,7 +33,7 @@ pub struct MaskHistogram {
 impl MaskHistogram {
     pub fn new(files: impl Iterator<Item = MaskFile>) -> Self {
         let (mut histogram, mut pixels) = (Self::default(), 0);
-        let mut indexes = BTreeMap::<[u8; 4], BTreeSet<Option<u16>>>::new();
+        let mut indexes_by_colour = BTreeMap::<[u8; 4], BTreeSet<Option<u16>>>::new();
         for file in files {
             let mut file_indexes = BTreeMap::<[u8; 4], BTreeSet<Option<u16>>>::new();
             let mut remaining = file.pixels().peekable();
@@ -52,7 +52,7 @@ impl MaskHistogram {
             // If a file uses one colour for several indexes, its indexes must be the classes.
             if file_indexes.values().all(|numbers| numbers.len() == 1) {
                 for (colour, numbers) in file_indexes {
-                    indexes.entry(colour).or_default().extend(numbers);
+                    indexes_by_colour.entry(colour).or_default().extend(numbers);
                 }
             }
             histogram.is_lossy |= file.is_lossy;
@@ -62,10 +62,10 @@ impl MaskHistogram {
                 break;
             }
         }
-        let numbers = Vec::from_iter(indexes.values().flatten());
+        let numbers = Vec::from_iter(indexes_by_colour.values().flatten());
         let index_has_two_colours = BTreeSet::from_iter(&numbers).len() < numbers.len();
-        histogram.palettes_disagree = indexes.values().any(|numbers| numbers.len() > 1)
-            || (index_has_two_colours && indexes.len() <= MAX_SHARED_COLOURS);
+        histogram.palettes_disagree = indexes_by_colour.values().any(|numbers| numbers.len() > 1)
+            || (index_has_two_colours && indexes_by_colour.len() <= MAX_SHARED_COLOURS);
         histogram
     }
 }
