@@ -31,13 +31,14 @@ use crate::{box_format, stray_masks};
 const DOCUMENT: &str = "document";
 
 /// Maximum number of distinct reasons reported per noun.
-const MAX_LINES: usize = 8;
+const MAX_REASONS: usize = 8;
 /// Maximum number of examples per message.
 const MAX_EXAMPLES: usize = 3;
 
 /// A count, and the first examples.
 type Tally = (usize, Vec<String>);
 
+/// What the readers reported while a dataset was opened.
 #[derive(Debug, Default)]
 struct Record {
     /// Used files and their ancestor folders.
@@ -117,6 +118,7 @@ impl Auditor for Record {
     fn mark_used(&self, path: &Path) {
         let (mut used, path) = (locked(&self.used), key(path));
         for ancestor in path.ancestors() {
+            // If this path is marked already, so are its ancestors.
             if !used.insert(ancestor.to_path_buf()) {
                 break;
             }
@@ -202,23 +204,23 @@ fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps the `MAX_LINES` largest counts of each noun, and merges the rest into one.
+/// Keeps the `MAX_REASONS` largest counts of each noun, and merges the rest into one.
 fn merge_small_counts(
     counts: BTreeMap<(String, String), Tally>,
 ) -> BTreeMap<(String, String), Tally> {
     let mut counts = Vec::from_iter(counts);
     counts.sort_by_key(|(_, (count, _))| Reverse(*count));
-    let (mut shortened, mut lines) = (BTreeMap::<_, Tally>::new(), BTreeMap::<_, usize>::new());
+    let (mut merged, mut per_noun) = (BTreeMap::<_, Tally>::new(), BTreeMap::<_, usize>::new());
     for ((noun, mut reason), (count, examples)) in counts {
-        let line = lines.entry(noun.clone()).or_default();
-        *line += 1;
-        if *line > MAX_LINES {
+        let reason_count = per_noun.entry(noun.clone()).or_default();
+        *reason_count += 1;
+        if *reason_count > MAX_REASONS {
             reason = "elsewhere, likewise left out".to_owned();
         }
-        let tally = shortened.entry((noun, reason)).or_insert((0, examples));
+        let tally = merged.entry((noun, reason)).or_insert((0, examples));
         tally.0 += count;
     }
-    shortened
+    merged
 }
 
 fn key(path: &Path) -> PathBuf {

@@ -17,6 +17,11 @@ const TOLERANCE: f64 = 0.02;
 /// Another format must beat the default by this fraction of the boxes, since some boxes are wrong.
 const MARGIN: f64 = 0.1;
 
+/// Coordinates that are all below this are fractions of the image size. It exceeds 1 because boxes
+/// may reach beyond the image.
+pub(crate) const NORMALIZED_LIMIT: f64 = 1.1;
+
+/// A box as the dataset states it, in an unknown format.
 pub(crate) struct RawBox {
     pub(crate) numbers: [f64; 4],
     pub(crate) area: Option<f64>,
@@ -36,12 +41,13 @@ pub(crate) fn guess(boxes: &[RawBox]) -> BoxFormatGuess {
         && boxes
             .iter()
             .flat_map(|item| item.numbers)
-            .all(|value| value < 1.1);
+            .all(|value| value < NORMALIZED_LIMIT);
     let default_format = if is_normalized {
         BoxFormat::Cxcywh
     } else {
         BoxFormat::Xywh
     };
+    // A box scores one point for lying inside its image, and one for matching its area.
     let score = |format: &BoxFormat| -> usize {
         let score_box = |item: &RawBox| {
             let (width, height) = if is_normalized {
@@ -87,6 +93,7 @@ pub(crate) fn check_default(files: &Files, list: &SampleList) {
         let mut objects = objects
             .filter(|object| matches!(object.unit, CoordinateUnit::Pixels([0.0, 0.0])))
             .peekable();
+        // Read the image only if it has such boxes.
         let bytes = objects
             .peek()
             .and_then(|_| list.images.read(files, index).ok());

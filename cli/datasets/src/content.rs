@@ -70,7 +70,8 @@ pub struct ContentFindings {
     pub class_counts: Vec<u64>,
 }
 
-/// 64 bits suffice: with a million samples, one dataset in 30 million has a collision.
+/// Sorts by field order, so equal inputs become adjacent, training samples first. 64 bits suffice:
+/// with a million samples, one dataset in 30 million has a collision.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct SampleHashes {
     inputs: u64,

@@ -13,6 +13,8 @@ use convoy_data::images::tasks::masks::{MAX_LISTED, WHITE, colour_distance, form
 pub(crate) const MIN_GAP: u16 = 16;
 /// In blurred masks, colours within this squared distance count as the same.
 const SAME_COLOUR_DISTANCE: u32 = 40 * 40;
+/// Colours within this squared distance of black, about 8 per channel, count as black.
+const BLACK_DISTANCE: u32 = 3 * 8 * 8;
 /// The colour of the unlabelled object outlines in Pascal VOC masks.
 pub(crate) const VOC_VOID: [u8; 3] = [224, 224, 192];
 
@@ -92,6 +94,7 @@ impl MaskEncoding<'_> {
             .map(|((number, _), flat_count)| Some(((*number)?, *flat_count)));
         let numbers: Option<Vec<_>> = numbers.collect();
         let numbers = numbers.filter(|_| !self.histogram.is_lossy || colours.iter().all(is_grey));
+        // If the label map lists all colours, it decides the classes, not the pixel values.
         let all_listed =
             colours.len() > 1 && colours.iter().all(|colour| listed_colours.contains(colour));
         let numbers = numbers.filter(|_| !self.histogram.palettes_disagree && !all_listed);
@@ -106,11 +109,16 @@ impl MaskEncoding<'_> {
             .collect()
     }
 
+    /// Whether the pixels differ only in transparency.
     fn is_in_alpha(&self) -> bool {
         let numbers = BTreeSet::from_iter(self.histogram.shades.keys().map(|(number, _)| number));
         self.histogram.shades.len() > 1 && numbers.len() == 1 && self.colours().len() == 1
     }
 
+    /// Guesses how grey values map to classes, given each value's pixels in flat areas. In order:
+    /// 1. Class indexes, and 0 and 255 for two classes, need no settings.
+    /// 2. Blurred masks with two classes get a threshold.
+    /// 3. Values that are far apart (0, 128, 255) or count from 1 become the list of levels.
     fn guess_from_numbers(
         &self,
         counts: &BTreeMap<u16, usize>,
@@ -126,9 +134,12 @@ impl MaskEncoding<'_> {
         );
         let are_indexes = labelled.iter().all(|value| usize::from(*value) < classes);
         let is_black_and_white = classes == 2 && values == [0, WHITE];
-        if !self.histogram.is_lossy
-            && (is_black_and_white && ignore != Some(WHITE) || !is_black_and_white && are_indexes)
-        {
+        let fits_defaults = if is_black_and_white {
+            ignore != Some(WHITE)
+        } else {
+            are_indexes
+        };
+        if !self.histogram.is_lossy && fits_defaults {
             return None;
         }
         let is_blurred = self.histogram.is_lossy || values.len() > classes.max(MAX_LISTED) + 1;
@@ -144,10 +155,13 @@ impl MaskEncoding<'_> {
                 note.to_owned(),
             ));
         }
-        let levels = match () {
-            () if is_blurred => dominant_levels(counts),
-            () if values.len() == classes => values,
-            () => labelled,
+        let levels = if is_blurred {
+            dominant_levels(counts)
+        } else if values.len() == classes {
+            // Each value is needed for a class, even the one that would be ignored.
+            values
+        } else {
+            labelled
         };
         let is_spread = levels.windows(2).all(|pair| pair[1] - pair[0] >= MIN_GAP);
         let starts_at_one = levels
@@ -168,6 +182,8 @@ impl MaskEncoding<'_> {
         })
     }
 
+    /// Uses the label map's colours as the palette. A few unlisted colours are ignored; many are
+    /// taken to be blurred edges.
     fn guess_from_label_map(&self, listed_colours: &[[u8; 3]]) -> MasksGuess {
         let mut unlisted = Vec::from_iter(
             self.colours()
@@ -210,6 +226,7 @@ impl MaskEncoding<'_> {
         )
     }
 
+    /// Uses Pascal VOC's palette if it has all colours found, or else those colours themselves.
     fn guess_from_colours(&self, classes: usize) -> MasksGuess {
         let mut colours = Vec::from_iter(self.colours());
         let nearest = self.histogram.is_lossy || colours.len() > classes + MAX_LISTED;
@@ -226,10 +243,8 @@ impl MaskEncoding<'_> {
         } else {
             // Black is the background; then red comes before green and blue.
             colours.sort_by_key(|colour| {
-                (
-                    colour_distance(*colour, [0; 3]) > 3 * 8 * 8,
-                    Reverse(*colour),
-                )
+                let is_black = colour_distance(*colour, [0; 3]) <= BLACK_DISTANCE;
+                (!is_black, Reverse(*colour))
             });
         }
         let palette = Vec::from_iter(colours.into_iter().map(Colour::from));

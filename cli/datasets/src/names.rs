@@ -26,8 +26,8 @@ pub(crate) fn is_label_file_name(path: &Path) -> bool {
         || split_words(&name).iter().any(is_usual)
 }
 
-/// Compares two paths, ignoring split names. Returns 0 if they match, and a negative score
-/// otherwise.
+/// Minus the number of words and numbers that only one of the paths has, ignoring split names. The
+/// best score is 0, as for `labels/train` and `labels/val`.
 pub(crate) fn path_similarity(left: &Path, right: &Path) -> isize {
     let tokens = |path: &Path| {
         let text = path.to_string_lossy();
@@ -90,6 +90,7 @@ pub(crate) fn infer_pattern(paths: &[&Path]) -> Option<(PathBuf, Vec<String>)> {
             .map(|(offset, _)| offset)
             .chain([name.len()])
     };
+    // Find the longest common prefix, then the longest common suffix that doesn't overlap it.
     let end = boundaries()
         .take_while(|end| names().all(|other| other.starts_with(&name[..*end])))
         .last()?;

@@ -157,6 +157,7 @@ fn pack_split(
                     Ok::<_, Infallible>(prepare(index))
                 });
                 for (sample, image) in samples.iter().zip(prepared) {
+                    // The closure can only return an I/O error, so keep the real one aside.
                     let image = image.map_err(|error| {
                         failure = Some(error);
                         io::Error::other("an image can't be packed")

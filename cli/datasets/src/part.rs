@@ -49,7 +49,8 @@ pub(crate) enum TaskFit {
     Unusable(String),
 }
 
-/// What the images of a dataset are labelled with.
+/// What the images of a dataset are labelled with. If a table has several kinds, the one declared
+/// first wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LabelKind {
     Boxes,
@@ -119,6 +120,7 @@ impl AnnotationContent {
         let main =
             main_target(task).filter(|main| main.kind != FieldKind::View && provides(&main.kind));
         match main.filter(|_| !is_only_source || task.fields().all(|field| provides(&field.kind))) {
+            // An image's classes can be derived from its boxes, but tags are a better source.
             Some(main) if main.kind == FieldKind::Classes && !self.has_tags => TaskFit::Guessed,
             Some(_) => TaskFit::Named,
             None => TaskFit::OtherTask(match (self.has_boxes, self.has_masks) {
@@ -158,6 +160,7 @@ impl DatasetPart {
 
     /// The file or folder with the labels, as it would be passed to `--labels`.
     pub(crate) fn label_source(&self) -> PathBuf {
+        // A table is its own label source, even if it refers to a folder of masks.
         let is_paired = self.layout != DataLayout::Table;
         let folder = self
             .labels

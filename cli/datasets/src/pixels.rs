@@ -140,6 +140,8 @@ fn value_range(stats: &PixelStats) -> Option<[f64; 2]> {
         Depth::Unsigned(_) | Depth::Signed(_) => &[255.0, 1_023.0, 4_095.0, 16_383.0, 65_535.0],
         Depth::Float(_) => &[1.0, 255.0],
     };
+    // A standard range must contain the values, and they must reach a quarter of it. Values in a
+    // narrow band, such as 3000 to 3100, get their own range instead.
     let fits = |white: &&f64| low >= 0.0 && (**white / 4.0..=**white).contains(&high);
     let span = high - low;
     if let Some(white) = common_maxima

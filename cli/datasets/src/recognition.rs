@@ -106,7 +106,7 @@ pub fn recognise(
         return Ok(single_split(layout, "it holds images with their labels"));
     }
     files.check_archive(local)?;
-    let mut error = None;
+    let mut first_reason = None;
     for root in candidate_roots(files, local, is_remote(path)) {
         let named_path = local
             .strip_prefix(&root)
@@ -125,7 +125,9 @@ pub fn recognise(
             Err(ChoiceError::NotFound(reason)) => reason,
             Err(error) => return Err(error.into_error(path)),
         };
-        error.get_or_insert(reason);
+        first_reason.get_or_insert(reason);
+        // The dataset may begin higher up if the user named an annotation file with no images near
+        // it, or a folder such as `images` or `images/train`.
         let try_parent = match files.is_file(local) {
             true => survey.images.is_empty(),
             false => root.ancestors().take(2).any(is_image_folder),
@@ -139,7 +141,7 @@ pub fn recognise(
         let (layout, _) = implied_layout(files, "the data", local, task)?;
         return Ok(single_split(layout, "it lists images"));
     }
-    Err(ChoiceError::NotFound(error.unwrap_or_default()).into_error(path))
+    Err(ChoiceError::NotFound(first_reason.unwrap_or_default()).into_error(path))
 }
 
 /// Recognises a Parquet file with embedded images, or a pattern that matches several.
@@ -230,6 +232,7 @@ fn build_result(
 /// If there is no test split, the validation split is used as the test split.
 fn to_images_spec(interpretation: &Interpretation) -> ImagesSpec {
     let mut parts = Vec::from_iter(interpretation.parts());
+    // From here on, index 0 is the training split, 1 the test split and 2 the validation split.
     parts[1..].sort_by_key(|part| part.role != Some(SplitRole::Test));
     let path = |index: usize| parts.get(index).map(|part| path_or_dot(&part.path));
     let subset = |index: usize| parts.get(index).and_then(|part| part.subset.clone());

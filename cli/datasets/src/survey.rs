@@ -121,6 +121,7 @@ impl<'a> Survey<'a> {
                 .filter(|ancestor| ancestor.parent().is_some())
             {
                 let siblings = self.children.entry(parent(ancestor).into()).or_default();
+                // Files of one folder are adjacent, so this folder and its ancestors are known.
                 if siblings.last().is_some_and(|last| last == ancestor) {
                     break;
                 }
@@ -172,7 +173,8 @@ impl<'a> Survey<'a> {
         Some(splits.map(PathBuf::as_path).collect())
     }
 
-    /// The files with these extensions that may describe many images.
+    /// The files with these extensions that may describe many images. Omits predictions and the
+    /// label files of single images, unless the user named them.
     pub(crate) fn documents(&self, extensions: &[&str]) -> Vec<&Path> {
         let is_candidate = |file: &&PathBuf| {
             if !has_extension(file, extensions) {
@@ -197,6 +199,7 @@ impl<'a> Survey<'a> {
                 .filter(is_candidate)
                 .map(PathBuf::as_path),
         );
+        // First the file that the user named, then shallow files, then those named like splits.
         candidates.sort_by_key(|file| {
             (
                 self.named_path.as_deref() != Some(file),
@@ -249,7 +252,7 @@ impl<'a> Survey<'a> {
         document_dir: &Path,
         role: Option<SplitRole>,
     ) -> Option<LocatedFiles> {
-        self.locate_as(names, document_dir, role, false)
+        self.locate_files(names, document_dir, role, false)
     }
 
     /// Like [`Self::locate`], for masks.
@@ -258,7 +261,7 @@ impl<'a> Survey<'a> {
         names: &[String],
         document_dir: &Path,
     ) -> Option<LocatedFiles> {
-        self.locate_as(
+        self.locate_files(
             names,
             document_dir,
             SplitRole::from_path(document_dir),
@@ -266,7 +269,9 @@ impl<'a> Survey<'a> {
         )
     }
 
-    fn locate_as(
+    /// If most names are paths relative to the document, uses those. Otherwise each name votes for
+    /// the base folders where it matches, and takes the best ranked. A tenth must be found.
+    fn locate_files(
         &self,
         names: &[String],
         document_dir: &Path,
@@ -296,6 +301,7 @@ impl<'a> Survey<'a> {
             .flatten()
             .for_each(|candidate| *votes.entry(candidate.base()).or_default() += 1);
         let max_votes = votes.values().copied().max()?;
+        // Higher is better, and earlier criteria outweigh later ones.
         let rank = |(base, votes): (&&'_ Path, &usize)| {
             let matches_role = match (SplitRole::from_path(base), role) {
                 (Some(folder_role), Some(role)) => {
@@ -305,9 +311,10 @@ impl<'a> Survey<'a> {
                 (None, Some(_)) => None,
             };
             let is_right_kind = has_label_word(&file_name(base)) == are_labels;
+            let is_other_split = matches_role == Some(false);
             (
                 2 * votes > max_votes,
-                matches_role != Some(false),
+                !is_other_split,
                 is_right_kind,
                 matches_role.is_some(),
                 *votes,

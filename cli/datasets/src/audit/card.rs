@@ -33,6 +33,8 @@ pub(super) fn check(files: &Files, shard: &Path) {
 /// Returns one warning per mismatched split, or `None` if the card does not cover `shard`.
 fn differences(files: &Files, card: &Path, shard: &Path) -> Option<Vec<String>> {
     let declared = declared_rows(files, card, shard.strip_prefix(parent(card)).ok()?)?;
+    // A file belongs to the split named in its path, or else to one with the same role, as
+    // `val-0.parquet` does to `validation`.
     let split_of = |file: &Path| {
         let path = file.to_string_lossy();
         let by_name = path
@@ -45,10 +47,12 @@ fn differences(files: &Files, card: &Path, shard: &Path) -> Option<Vec<String>> 
             .map(|(name, _)| name)
             .or_else(|| declared.keys().find(has_role))
     };
+    // If each split has its own folder, go up one level to include the other splits.
     let mut folder = parent(shard);
     if declared.contains_key(&*file_name(folder)) {
         folder = parent(folder);
     }
+    // Give up if the shard belongs to no declared split.
     split_of(shard.strip_prefix(folder).ok()?)?;
     let mut tables = all_files(files, folder).ok()?;
     tables.retain(|file| has_extension(file, &["parquet"]));

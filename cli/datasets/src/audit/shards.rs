@@ -36,6 +36,7 @@ impl ShardName {
         let with_total = stem.rsplit_once("-of-").or(stem.rsplit_once("_of_"));
         let with_total = with_total.and_then(|(head, tail)| Some((head, leading_number(tail)?.0)));
         let head = with_total.map_or(&*stem, |(head, _)| head);
+        // The index is the number at the end, or else the first number.
         let start = match head.ends_with(is_digit) {
             true => head.trim_end_matches(is_digit).len(),
             false => head.find(is_digit)?,
@@ -76,10 +77,12 @@ pub(super) fn check(files: &Files, pattern: &Path, shards: &[PathBuf]) -> Result
         first_names.len(),
         format_names(&first_names)
     );
-    if first_shards
+    // `train-*-of-00002` beside `train-*-of-00003` is two versions of the same data. Other series
+    // may belong together, so they only get a warning.
+    let has_two_versions = first_shards
         .array_windows()
-        .any(|[a, b]| a.prefix == b.prefix && a.total.is_some())
-    {
+        .any(|[a, b]| a.prefix == b.prefix && a.total.is_some());
+    if has_two_versions {
         files.audit.reject_if_new_job(unusable(pattern, message))?;
     } else if first_names.len() > 1 && first_shards.iter().any(|shard| shard.index <= 1) {
         files.audit.warn(message);
@@ -111,12 +114,15 @@ fn missing_names(shards: &[ShardName]) -> Vec<String> {
     } = &shards[0];
     let present = BTreeSet::from_iter(shards.iter().map(|shard| shard.index));
     let [first, last] = [present.first(), present.last()].map(|end| end.copied().unwrap_or(0));
+    // Whether about half or more of the indexes from `start` are present.
     let is_dense = |start: u32| ((last - start) as usize) < 2 * present.len();
     let expected = match *total {
+        // `3-of-3` exists, so the series counts from 1.
         Some(total) if last == total => 1..total,
         Some(total) => 0..total,
         None if *digits >= ZERO_BASED_DIGITS && is_dense(0) => 0..last,
         None if first <= 1 || is_dense(first) => first..last,
+        // Sparse numbers are ids, not a series.
         None => 0..0,
     };
     let suffix = total.map_or(String::new(), |total| format!("-of-{total:0digits$}"));

@@ -15,7 +15,7 @@ use crate::names::{is_documentation, quote_path};
 /// A longer suffix is considered part of the name.
 const MAX_EXTENSION_BYTES: usize = 8;
 
-/// Must be called after all splits have been read.
+/// Records the unused files in the spec's folders. Call it after all splits have been read.
 pub(super) fn count(record: &Record, resolved: &ResolvedSpec) {
     let (files, mut spec) = (&resolved.files, resolved.spec.clone());
     let folders = spec
@@ -24,11 +24,12 @@ pub(super) fn count(record: &Record, resolved: &ResolvedSpec) {
         .filter(|path| files.is_dir(path));
     let folders = BTreeSet::from_iter(folders.map(|folder| folder.clone()));
     for folder in &folders {
-        if !folder
+        // A nested folder is covered by the outer one.
+        let is_nested = folder
             .ancestors()
             .skip(1)
-            .any(|ancestor| folders.contains(ancestor))
-        {
+            .any(|ancestor| folders.contains(ancestor));
+        if !is_nested {
             let name = resolved
                 .spec
                 .root
@@ -60,6 +61,7 @@ fn count_below(
             && !file_name(&file).ends_with(".parquet.tar")
             && files.is_dir(&path)
         {
+            // An archive that is read as a folder may have unused files inside.
             count_below(record, files, root, display_root, &file)?;
         }
     }

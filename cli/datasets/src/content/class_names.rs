@@ -41,6 +41,7 @@ pub fn similar_classes(names: &[String], counts: &[u64]) -> Vec<[usize; 2]> {
                 .find(|other| is_typo(&names[class], &names[*other]))
                 .map(|other| [class, other]),
         );
+        // Index only the classes that are frequent enough for another to be their typo.
         if is_rare(rarest, counts[class]) {
             for variant in variants {
                 by_variant.entry(variant).or_default().push(class);

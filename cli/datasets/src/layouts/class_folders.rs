@@ -14,6 +14,7 @@ use crate::names::quote_path;
 use crate::part::{DatasetPart, TaskFit};
 use crate::survey::Survey;
 
+/// Finds `train/cat/1.jpg`, `cat/train/1.jpg` or, without splits, `cat/1.jpg`.
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let has_class = survey
         .task
@@ -38,7 +39,8 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
 }
 
 /// Descends through the extra folders that an archive or download may have wrapped around the
-/// classes.
+/// classes. A wrapper has subfolders, is not one of the splits, and is the only folder, a copy of
+/// its siblings, or a folder such as `images` with most of the images.
 fn skip_wrapper_folders<'s>(survey: &'s Survey<'_>, mut folder: &'s Path) -> &'s Path {
     loop {
         let children = survey.children(folder);
@@ -97,11 +99,12 @@ fn without_split_folders(survey: &Survey<'_>, top: &Path) -> Vec<DatasetPart> {
         .iter()
         .all(|subfolder| names(subfolder) == names(&children[0]));
     let is_alternative = |child: &&PathBuf| {
-        let holds_majority = 10 * survey.images_below(child).len() >= 9 * whole.samples;
-        survey.children(child).len() > 1 && (have_same_subfolders || holds_majority)
+        let holds_nearly_all = 10 * survey.images_below(child).len() >= 9 * whole.samples;
+        survey.children(child).len() > 1 && (have_same_subfolders || holds_nearly_all)
     };
     let alternatives = children.iter().filter(is_alternative).take(3);
     let alternatives = alternatives.filter_map(|child| try_part(survey, child));
+    // Give each the full sample count, so that it isn't discarded for being smaller.
     let samples = whole.samples;
     let alternatives = alternatives.map(|alternative| DatasetPart {
         samples,

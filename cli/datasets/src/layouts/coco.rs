@@ -22,18 +22,23 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
             "\"licenses\"",
         ];
         let is_coco = head.starts_with('{') && keys.iter().any(|key| head.contains(key));
-        let outline = is_coco.then(|| outline(survey.files, &survey.root.join(path)))?;
+        if !is_coco {
+            return None;
+        }
+        let outline = outline(survey.files, &survey.root.join(path));
         let outline = survey.ok_or_record(path, outline)?;
         let content = AnnotationContent {
             has_boxes: outline.has_boxes,
             has_masks: outline.has_masks,
             has_tags: !outline.has_boxes,
         };
-        let is_other_task = ["keypoints", "stuff"]
+        // These files are usable, but must lose against `instances_*.json`.
+        let is_secondary = ["keypoints", "stuff"]
             .iter()
             .any(|word| stem(path).contains(word));
         let fit = content.fit(survey.task, true);
-        let fit = if is_other_task {
+        let fit = if is_secondary {
+            // `TaskFit` is ordered best first, so this is `Guessed` at best.
             fit.max(TaskFit::Guessed)
         } else {
             fit

@@ -44,6 +44,8 @@ fn parts(survey: &Survey<'_>, path: &Path) -> Vec<DatasetPart> {
     if survey.ok_or_record(path, result).is_none() {
         return Vec::new();
     }
+    // Subsets are splits only if there are several and one is named like a split. Otherwise merge
+    // them.
     if subsets.len() < 2
         || !subsets
             .keys()

@@ -25,10 +25,10 @@ pub(crate) fn is_export(files: &Files, path: &Path) -> bool {
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let part = |path: &Path| {
         let file = survey.root.join(path);
-        let tasks = survey.ok_or_record(
-            path,
-            is_export(survey.files, &file).then(|| read_tasks(survey.files, &file))?,
-        )?;
+        if !is_export(survey.files, &file) {
+            return None;
+        }
+        let tasks = survey.ok_or_record(path, read_tasks(survey.files, &file))?;
         let results = || {
             tasks
                 .iter()

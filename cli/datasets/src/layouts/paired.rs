@@ -41,6 +41,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
         );
         mirrored.entry(key).or_default().push(pair);
     }
+    // Parts with the same layout, split and name patterns may merge into one wildcard path.
     let mut similar: BTreeMap<_, Vec<DatasetPart>> = BTreeMap::new();
     for part in mirrored
         .values()
@@ -55,6 +56,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
             .or_default()
             .push(part);
     }
+    // If some parts are named like splits, the others are unrelated and stay separate.
     let has_roles = similar.keys().any(|(_, role, _)| role.is_some());
     let merge = |parts: Vec<DatasetPart>| match parts[0].role.is_none() && has_roles {
         true => parts,
@@ -80,6 +82,7 @@ fn strip_common_suffix<'p>(mut images: &'p Path, mut labels: &'p Path) -> [&'p P
     [images, labels]
 }
 
+/// Combines mirrored pairs into one part. Returns `None` if their label files have no known format.
 fn build_part(survey: &Survey<'_>, pairs: &[Pair<'_>]) -> Option<DatasetPart> {
     let images = common_folder(pairs.iter().map(|pair| pair.images));
     let labels = common_folder(pairs.iter().map(|pair| pair.labels));
@@ -148,18 +151,24 @@ fn are_class_names(texts: &[String]) -> bool {
         && yolo::detect_content(texts).is_none()
 }
 
-/// Decides whether the paired images really are masks. Matching names are not enough: class folders
-/// may have equal file names, and a class may be called "mask".
+/// Rates paired images as masks, or returns `None` if they are not. Equal file names are not
+/// enough: class folders may have them too, and a class may be called "mask". The evidence is:
+/// - Names: the label folder is named after the target, or its path has more label words than that
+///   of the images, as in `masks` beside `images`.
+/// - Content: the files have few colours. Unless the names agree, the images must have many colours
+///   and no label word in their path.
+///
+/// A task with masks accepts either. Any other task needs the content.
 fn with_masks(survey: &Survey<'_>, mut part: DatasetPart) -> Option<DatasetPart> {
     let labels = part.labels.as_deref()?;
-    let (label_folders, image_words) = (
+    let (label_folders, image_folders) = (
         unique_components(labels, &part.path),
         unique_components(&part.path, labels),
     );
     let pattern = part.labels_spec.label_name.clone().unwrap_or_default();
     let count_label_words =
         |names: &[String]| names.iter().filter(|name| has_label_word(name)).count();
-    let image_words = count_label_words(&image_words)
+    let image_words = count_label_words(&image_folders)
         + count_label_words(&[part.labels_spec.image_name.clone().unwrap_or_default()]);
     let target = main_target(survey.task).filter(|target| is_mask(&target.kind));
     let aliases = target.map_or(Vec::new(), |target| field_aliases(target, survey.task));
@@ -171,11 +180,13 @@ fn with_masks(survey: &Survey<'_>, mut part: DatasetPart) -> Option<DatasetPart>
         .chain([&pattern])
         .flat_map(|name| split_words(name))
         .any(|word| ["object", "instance", "instances"].contains(&&*word));
+    // Pascal VOC has both `SegmentationClass` and `SegmentationObject`; prefer the task's kind.
     let is_other_kind = target
         .is_some_and(|main| matches!(main.kind, FieldKind::Instances { .. }) != is_instance_mask);
     let is_named_as_mask = matches_alias
         || count_label_words(&label_folders) + count_label_words(std::slice::from_ref(&pattern))
             > image_words;
+    // Remove the masks from the example images.
     part.examples.retain(|file| {
         !file.starts_with(labels)
             || (part.path.starts_with(labels) && label_stem(&pattern, file).is_none())
@@ -203,6 +214,7 @@ fn merge_parts(parts: &[DatasetPart]) -> Option<DatasetPart> {
     let first = parts.first().filter(|_| parts.len() > 1)?;
     let images = Vec::from_iter(parts.iter().map(|part| part.path.as_path()));
     let labels = Vec::from_iter(parts.iter().filter_map(|part| part.labels.as_deref()));
+    // The labels must be in one folder, or vary in the same way as the images.
     let (path, wildcards) = infer_pattern(&images)?;
     let labels = match labels.iter().all(|folder| *folder == labels[0]) {
         true => labels[0].to_path_buf(),
@@ -291,6 +303,7 @@ fn labelme_content(texts: &[String]) -> Option<AnnotationContent> {
         .iter()
         .any(|text| text.contains("\"shapes\""))
         .then(|| AnnotationContent {
+            // If no file could be parsed, assume shapes, so that the reader reports the error.
             has_boxes: has_shapes || files.is_empty(),
             has_masks: has_shapes || files.is_empty(),
             has_tags: flags.any(|(_, is_set)| *is_set),

@@ -56,6 +56,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
         .collect()
 }
 
+/// Whether the text starts like `[{`.
 fn is_list_of_objects(json: &str) -> bool {
     let items = json.strip_prefix('[');
     items.is_some_and(|items| items.trim_start().starts_with('{'))
@@ -116,6 +117,7 @@ fn complete_part(
     };
     let rows = Vec::from_iter(table.rows.iter().filter(is_selected));
     let values = |column| rows.iter().filter_map(move |row| cell(row, column));
+    // Extrapolate from the sampled rows to the whole table.
     part.samples = table.total_rows.max(part.samples) * rows.len() / table.rows.len();
     let target = main_target(survey.task);
     let columns = target
@@ -149,8 +151,9 @@ fn complete_part(
     {
         guess_object_list_format(survey, &rows, column, &mut part);
     }
-    let is_by_folder = part.fit == TaskFit::Guessed && agrees_with_folders(&part, &rows, &columns);
-    if is_by_folder && is_class {
+    // A guessed class column is confirmed if it agrees with the images' folders.
+    let is_confirmed = part.fit == TaskFit::Guessed && agrees_with_folders(&part, &rows, &columns);
+    if is_confirmed && is_class {
         part.fit = TaskFit::Named;
     }
     part.evidence = describe_evidence(&part);
@@ -216,7 +219,8 @@ fn locate_files(
             None => Some(part),
         };
     }
-    // The images only need to be inspected for masks and boxes.
+    // The images are embedded. Unpack them only if the part is a likely candidate and the task has
+    // more than classes, since masks and boxes are checked against them.
     if part.fit < TaskFit::LastResort && !takes_only_classes(survey.task) {
         let unpack = |shard| {
             parquet::unpack(
@@ -286,6 +290,7 @@ pub(crate) fn embedded_parts(
         return Vec::new();
     };
     let parts = parts(survey, &table, template);
+    // `TaskFit` is ordered best first, so this means that no part is usable.
     if parts.iter().all(|part| part.fit > TaskFit::LastResort) {
         survey.notes.borrow_mut().push(format!(
             "the split {} has no labels, or the same in every row, and is left out; if that label is true, name the split in data.test in place of data.test_share, or in `convoy evaluate --data`",

@@ -17,14 +17,16 @@ use crate::survey::Survey;
 /// Returns the kinds of annotation in `texts`, or `None` if they are not YOLO label files.
 pub(crate) fn detect_content(texts: &[String]) -> Option<AnnotationContent> {
     let lines = texts.iter().flat_map(|text| non_empty_lines(text));
-    let numbers = |(_, line): (u64, &str)| {
+    // A line is a class, followed by 4 numbers for a box or at least 6 for a polygon. At least half
+    // of the lines must look like that. Files that are all empty fit both boxes and masks.
+    let count_numbers = |(_, line): (u64, &str)| {
         let numbers = line.split_whitespace().skip(1);
         let are_numbers = numbers
             .clone()
             .all(|word| word.replace(',', ".").parse::<f64>().is_ok());
         if are_numbers { numbers.count() } else { 0 }
     };
-    let counts = Vec::from_iter(lines.map(numbers));
+    let counts = Vec::from_iter(lines.map(count_numbers));
     let objects = counts.iter().filter(|count| **count >= 4).count();
     (!texts.is_empty() && 2 * objects >= counts.len()).then_some(AnnotationContent {
         has_boxes: true,
@@ -36,6 +38,7 @@ pub(crate) fn detect_content(texts: &[String]) -> Option<AnnotationContent> {
 /// If a YAML file defines splits, they replace the YOLO parts that were inferred from folders.
 pub(crate) fn apply_configs(survey: &Survey<'_>, mut parts: Vec<DatasetPart>) -> Vec<DatasetPart> {
     let yolo_parts = parts.iter().filter(|part| part.layout == DataLayout::Yolo);
+    // The YAML file's splits inherit the best fit, which is the smallest.
     let Some(template) = yolo_parts.min_by_key(|part| part.fit.clone()).cloned() else {
         return parts;
     };
@@ -62,6 +65,7 @@ fn config_parts(survey: &Survey<'_>, path: &Path, template: &DatasetPart) -> Vec
     };
     let spec = convoy_common::spec::ImagesSpec::new(file.clone(), None);
     let part = |key: &String| {
+        // The length limit excludes keys that only contain a split name, such as `train_labels`.
         let role = SplitRole::from_name(key).filter(|_| key.len() <= "validation".len())?;
         let duplicates_train = !role.is_training() && config.values(key).eq(config.values("train"));
         let request = SplitRequest {
@@ -96,6 +100,7 @@ fn config_parts(survey: &Survey<'_>, path: &Path, template: &DatasetPart) -> Vec
             samples: files.len(),
             examples: sample_evenly(&files, MAX_EXAMPLES).cloned().collect(),
             labels_spec: LabelsSpec {
+                // In a pose dataset, the numbers after the box are keypoints, not a polygon.
                 box_format: config
                     .keys
                     .contains_key("kpt_shape")

@@ -50,6 +50,8 @@ impl MaskEncoding<'_> {
         if self.histogram.is_lossy || has_soft_edges {
             return dominant_levels(flat_pixels).len();
         }
+        // Values that are far apart (0, 128, 255) are one class each, and white is then a class
+        // too. Close values are indexes, so the largest gives the count.
         let are_levels = values.windows(2).all(|pair| pair[1] - pair[0] >= MIN_GAP);
         match are_levels {
             true if ignore == Some(WHITE) => values.len(),
@@ -69,7 +71,8 @@ impl MaskEncoding<'_> {
         let indexes = colours.iter().filter(|rgb| **rgb != VOC_VOID).map(index);
         let indexes: Option<BTreeSet<u8>> = indexes.collect();
         let last = indexes.and_then(|indexes| indexes.last().copied());
-        // Other palettes may have some of its later colours by chance.
+        // In Pascal VOC's palette, the highest index gives the count. Reject an implausibly high
+        // one: another palette may contain that colour by chance.
         let voc = last
             .map(|last| usize::from(last) + 1)
             .filter(|count| *count <= VOC_CLASSES.max(2 * colours.len()));

@@ -49,6 +49,11 @@ impl ChoiceError {
     }
 }
 
+/// Picks the single best interpretation that agrees with the user's path and flags.
+///
+/// Almost any tree of images looks like class folders, so those are rejected if most images also
+/// have labels for another task, or label files of their own. A tie is an error, except when an
+/// exact split is read for a network that is not a classifier.
 pub(super) fn choose(
     survey: &Survey<'_>,
     parts: Vec<DatasetPart>,
@@ -59,25 +64,25 @@ pub(super) fn choose(
             .into_iter()
             .filter_map(|candidate| restrict_to_named_path(survey, candidate)),
     );
-    let chosen = Vec::from_iter(
+    let allowed = Vec::from_iter(
         candidates
             .iter()
             .filter(|interpretation| matches_choices(survey, interpretation)),
     );
-    let best = interpretations::best(&chosen);
+    let best = interpretations::best(&allowed);
     let choices = survey.choices;
     let has_user_choice = choices.layout.is_some() || choices.labels.is_some();
     if let Some(error) = label_file_error(survey, has_user_choice, best.is_empty()) {
         return Err(ChoiceError::Unreadable(error));
     }
-    let other = chosen
+    let other_task = allowed
         .iter()
         .filter(|candidate| matches!(candidate.train.fit, TaskFit::OtherTask(_)))
         .max_by_key(|candidate| candidate.samples());
-    match (&best[..], other) {
+    match (&best[..], other_task) {
         ([candidate], Some(other))
             if candidate.train.layout == DataLayout::ClassFolders
-                && labels_majority(other, candidate) =>
+                && labels_most_images(other, candidate) =>
         {
             let classes = format_names(&Vec::from_iter(candidate.train.classes.iter().cloned()));
             let folders = format!("; {CLASS_FOLDERS_HINT} ({classes}), add --layout class_folders");
@@ -187,11 +192,14 @@ fn check_label_files(
 
 /// Whether `other` labels at least half of the images in `folders`, whose count includes mask
 /// files.
-fn labels_majority(other: &Interpretation, folders: &Interpretation) -> bool {
-    2 * other.samples() * (1 + usize::from(!other.train.masks.is_empty())) >= folders.samples()
+fn labels_most_images(other: &Interpretation, folders: &Interpretation) -> bool {
+    let files_per_sample = 1 + usize::from(!other.train.masks.is_empty());
+    2 * other.samples() * files_per_sample >= folders.samples()
 }
 
-/// The error of an unreadable file that probably holds the labels.
+/// The error of an unreadable file that probably holds the labels: the file that the user named or,
+/// without flags, one named like a label file (any file, if nothing else was found). Text files
+/// count only if the user named them, since many are just notes.
 fn label_file_error(
     survey: &Survey<'_>,
     has_user_choice: bool,
@@ -221,6 +229,7 @@ fn exclude_masks(
         return interpretation;
     };
     let folder = file_name(&masks.path).into_owned();
+    // With `cat/images` beside `cat/masks`, read only the `images` folder of each class.
     let is_in_classes = masks.labels.as_ref() != Some(&masks.path)
         && masks.path.iter().count() > interpretation.train.path.iter().count() + 1;
     for part in [&mut interpretation.train]
@@ -235,7 +244,8 @@ fn exclude_masks(
     interpretation
 }
 
-/// Why the likeliest table or annotation file is unusable.
+/// Why the likeliest table or annotation file is unusable. That is the one that the user named, or
+/// else one named like a label file, or else the largest.
 fn unusable_reason(survey: &Survey<'_>, parts: &[DatasetPart]) -> Option<String> {
     let unusable = parts.iter().filter_map(|part| {
         let TaskFit::Unusable(reason) = &part.fit else {

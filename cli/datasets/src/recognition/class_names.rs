@@ -1,6 +1,7 @@
 //! Finds the file that lists a dataset's class names, as part of layout recognition.
 
-use std::path::PathBuf;
+use std::cmp::Reverse;
+use std::path::{Path, PathBuf};
 
 use convoy_common::spec::DataLayout;
 use convoy_data::images::class_list::{self, ClassList};
@@ -27,13 +28,15 @@ const CLASS_LIST_STEMS: [&str; 11] = [
     "obj",
 ];
 
-/// Returns the best class list and its path. Adds a note for each other list that disagrees.
+/// Returns the best class list and its path, for labels that may lack names: masks, YOLO and VOC
+/// files, and tables of class indexes. Adds a note for each other list that disagrees.
 pub(super) fn find(
     survey: &Survey<'_>,
     part: &DatasetPart,
     notes: &mut Vec<String>,
 ) -> Option<(PathBuf, ClassList)> {
     let has_masks = !part.masks.is_empty();
+    // A table needs a list only if its labels are indexes that count from 0.
     let indexes: Option<Vec<usize>> = part
         .classes
         .iter()
@@ -50,47 +53,52 @@ pub(super) fn find(
         .documents(&extensions)
         .into_iter()
         .filter_map(|path| {
-            let name = stem(path).to_lowercase().replace(['_', '-'], "");
-            let is_named = CLASS_LIST_STEMS.contains(&&*name)
-                || (name.starts_with("label") && name.ends_with("map"));
             let is_config = yolo::is_config(path) && is_box_layout;
-            let is_list = is_config
-                || is_named
-                || path
-                    .extension()
-                    .is_some_and(|extension| extension == "names");
-            let list =
-                is_list.then(|| class_list::read(survey.files, &survey.root.join(path)).ok())??;
+            if !is_config && !has_class_list_name(path) {
+                return None;
+            }
+            let list = class_list::read(survey.files, &survey.root.join(path)).ok()?;
             let covers_indexes = indexes
                 .iter()
                 .flatten()
                 .all(|index| *index < list.names.len());
             // A label map with colours is meant for masks: it starts with the background.
             let fits = covers_indexes && (has_masks || list.colours.is_empty());
-            let is_table = list
+            // A `labels.csv` may hold the label of each image instead of the class names.
+            let lists_image_files = list
                 .names
                 .iter()
                 .any(|name| !survey.index().matches(name).is_empty() && name.contains('.'));
-            let is_table = is_table || (path == part.path && !is_config);
-            (fits && !is_table && !list.names.is_empty()).then(|| (path.to_path_buf(), list))
+            let labels_images = lists_image_files || (path == part.path && !is_config);
+            (fits && !labels_images && !list.names.is_empty()).then(|| (path.to_path_buf(), list))
         });
     choose(lists.collect(), part, notes)
 }
 
+fn has_class_list_name(path: &Path) -> bool {
+    let name = stem(path).to_lowercase().replace(['_', '-'], "");
+    CLASS_LIST_STEMS.contains(&&*name)
+        || (name.starts_with("label") && name.ends_with("map"))
+        || path
+            .extension()
+            .is_some_and(|extension| extension == "names")
+}
+
+/// Picks the most trustworthy list. Returns `None` if there is none, or if the splits of a YOLO
+/// dataset number their classes differently.
 fn choose(
     mut lists: Vec<(PathBuf, ClassList)>,
     part: &DatasetPart,
     notes: &mut Vec<String>,
 ) -> Option<(PathBuf, ClassList)> {
-    let rank = |(path, list): &(PathBuf, ClassList)| {
-        (
-            *path != part.path,
-            !yolo::is_config(path),
-            list.colours.is_empty(),
-            !part.label_source().starts_with(parent(path)),
-        )
-    };
-    lists.sort_by_key(rank);
+    lists.sort_by_key(|(path, list)| {
+        let defines_part = *path == part.path;
+        let is_yolo_config = yolo::is_config(path);
+        let has_colours = !list.colours.is_empty();
+        let is_above_labels = part.label_source().starts_with(parent(path));
+        // Best first; an earlier criterion outweighs all later ones.
+        Reverse((defines_part, is_yolo_config, has_colours, is_above_labels))
+    });
     let mut lists = lists.into_iter();
     let (path, list) = lists.next()?;
     for (other, other_list) in lists.filter(|(_, other)| other.names != list.names) {

@@ -51,6 +51,7 @@ pub(super) fn suggest(
         let channels = Some(task.images[0]).filter(|channels| *channels > 0);
         *spec.pixels = suggest_pixels(&pixel_stats, channels.unwrap_or(3), notes);
     }
+    // The rest applies only to tasks with a mask.
     let ignore = task.fields().find_map(|field| {
         let FieldKind::Mask { ignore } = field.kind else {
             return None;

@@ -48,6 +48,8 @@ impl Interpretation {
 /// Builds one interpretation for each part that could be the training split.
 pub(super) fn from_parts(survey: &Survey<'_>, parts: Vec<DatasetPart>) -> Vec<Interpretation> {
     let parts = Vec::from_iter(parts.into_iter().flat_map(split_by_folders));
+    // A table that names images but has no labels may list a split. Text files are read again, as
+    // plain lists.
     let is_list = |part: &DatasetPart| matches!(part.fit, TaskFit::Unusable(_));
     let (mut lists, parts): (Vec<DatasetPart>, Vec<DatasetPart>) =
         parts.into_iter().partition(is_list);
@@ -61,6 +63,7 @@ pub(super) fn from_parts(survey: &Survey<'_>, parts: Vec<DatasetPart>) -> Vec<In
             .iter()
             .any(|other| is_alike(part, other) && predicate(other.role))
     };
+    // Another split is used for training only if no similar part is better suited to it.
     let can_be_train_split = |part: &&DatasetPart| match part.role {
         None | Some(SplitRole::Train) => true,
         Some(SplitRole::TrainVal) => !has_similar(part, |role| role == Some(SplitRole::Train)),
@@ -73,6 +76,7 @@ pub(super) fn from_parts(survey: &Survey<'_>, parts: Vec<DatasetPart>) -> Vec<In
             let candidates = parts
                 .iter()
                 .filter(|part| part.role == Some(role) && is_compatible(train, part));
+            // Prefer the same layout, then the most similar label path, then the most samples.
             candidates.max_by_key(|part| {
                 (
                     part.layout == train.layout,
@@ -118,6 +122,7 @@ fn remove_held_out(interpretations: &mut Vec<Interpretation>) {
     });
 }
 
+/// The splits that can accompany `train`. A `trainval` split already contains the validation data.
 pub(super) fn held_out_roles(train: &DatasetPart) -> &'static [SplitRole] {
     match train.role {
         None | Some(SplitRole::Train) => &[SplitRole::Validation, SplitRole::Test],
@@ -172,7 +177,9 @@ fn is_compatible(train: &DatasetPart, other: &DatasetPart) -> bool {
                     .is_some()
             }))
         && (train.subset.is_none() || train.path == other.path);
-    let has_table = (train.layout, other.layout) == (DataLayout::ClassFolders, DataLayout::Table)
+    // Class folders may be tested with a table of the same classes, as in Tiny ImageNet.
+    let is_table_of_same_classes = (train.layout, other.layout)
+        == (DataLayout::ClassFolders, DataLayout::Table)
         && !other.classes.is_empty()
         && other.classes.iter().all(|class| {
             train.classes.iter().any(|in_train| {
@@ -185,15 +192,23 @@ fn is_compatible(train: &DatasetPart, other: &DatasetPart) -> bool {
         && other.classes.len() < 2
         && other.classes.is_disjoint(&train.classes);
     let train_images = BTreeSet::from_iter(&train.examples);
+    // If the examples are only a sample of the images, compare by folder instead.
     let is_train_image = |file: &PathBuf| match train.samples <= train.examples.len() {
         true => train_images.contains(file),
         false => file.starts_with(train.image_folder()),
     };
     let overlaps = train.role.is_none() && other.examples.iter().any(is_train_image);
-    (has_same_format || has_table) && !is_unlabelled && !overlaps
+    (has_same_format || is_table_of_same_classes) && !is_unlabelled && !overlaps
 }
 
 /// Returns the interpretations tied for best. More than one means that the dataset is ambiguous.
+/// Candidates are eliminated in this order:
+/// 1. Those with under half of the samples of the largest, or under a quarter if their fit is
+///    `Named`. Last resorts count only if nothing else is usable.
+/// 2. Those with a worse fit than the best that remains.
+/// 3. Those with under half of the samples of the largest that remains.
+/// 4. A mask folder that a table refers to.
+/// 5. A file of all samples, such as `all.csv` beside `train.csv` and `test.csv`.
 pub(super) fn best<'r>(interpretations: &[&'r Interpretation]) -> Vec<&'r Interpretation> {
     let usable = Vec::from_iter(
         interpretations
@@ -206,7 +221,8 @@ pub(super) fn best<'r>(interpretations: &[&'r Interpretation]) -> Vec<&'r Interp
         .map(|candidate| candidate.samples())
         .max()
         .unwrap_or_default();
-    // Folder layouts also count unlabelled images, such as a competition's test set.
+    // `Named` gets more slack, because folder layouts inflate the maximum with unlabelled images,
+    // such as a competition's test set.
     let is_large = |candidate: &&Interpretation| match candidate.train.fit == TaskFit::Named {
         true => 4 * candidate.samples() >= max_samples,
         false => 2 * candidate.samples() >= max_samples,
@@ -219,11 +235,12 @@ pub(super) fn best<'r>(interpretations: &[&'r Interpretation]) -> Vec<&'r Interp
                 .filter(|candidate| candidate.train.fit == TaskFit::LastResort),
         );
     }
-    let fit = best
+    // `TaskFit` is ordered best first.
+    let best_fit = best
         .iter()
         .map(|candidate| candidate.train.fit.clone())
         .min();
-    best.retain(|candidate| Some(&candidate.train.fit) == fit.as_ref());
+    best.retain(|candidate| Some(&candidate.train.fit) == best_fit.as_ref());
     let max_samples = best
         .iter()
         .map(|candidate| candidate.samples())

@@ -63,7 +63,7 @@ pub fn recognise_task(
     ignore_index: Option<u16>,
     choices: &LayoutChoices,
 ) -> Result<(RecognisedDataset, Option<TaskStats>), RecognitionError> {
-    let read_for = |name| {
+    let recognise_as = |name| {
         let task = with_unknown_classes(name, ignore_index);
         let mut dataset = recognise(files, path, &task, choices)?;
         let stats = (!task.is_classifier).then(|| measure(files, &dataset, name, &task));
@@ -74,13 +74,15 @@ pub fn recognise_task(
         Ok((dataset, stats))
     };
     if let Some(name) = task {
-        return read_for(name);
+        return recognise_as(name);
     }
+    // Without a task, try classification first. If the labels are for another task, its error says
+    // which.
     let try_detection = || {
-        let read = read_for(TaskName::Detection).ok();
+        let read = recognise_as(TaskName::Detection).ok();
         read.filter(|(_, stats)| stats.as_ref().is_some_and(|stats| stats.max_boxes > 0))
     };
-    match read_for(TaskName::Classification) {
+    match recognise_as(TaskName::Classification) {
         Ok((mut dataset, _)) => {
             // A cell that lists an image's objects also parses as a class name, so try
             // detection too.
@@ -92,7 +94,7 @@ pub fn recognise_task(
                 return Ok(objects);
             }
             match label_form(files, path, &dataset, choices) {
-                LabelForm::Lists => return read_for(TaskName::MultiLabel),
+                LabelForm::Lists => return recognise_as(TaskName::MultiLabel),
                 LabelForm::Ambiguous => dataset.notes.push(AMBIGUOUS_LABELS_NOTE.to_owned()),
                 LabelForm::Names => {}
             }
@@ -103,7 +105,7 @@ pub fn recognise_task(
             reason,
             ..
         }) => {
-            let (mut dataset, stats) = read_for(labels.task())?;
+            let (mut dataset, stats) = recognise_as(labels.task())?;
             let folders_hint = reason
                 .find(CLASS_FOLDERS_HINT)
                 .map(|start| reason[start..].to_owned());
@@ -156,9 +158,11 @@ impl TaskStats {
     fn set_ignore_index(&mut self, requested: Option<u16>, dataset: &mut RecognisedDataset) {
         let masks = &mut dataset.images.masks;
         let has_ones = dataset.mask_count.is_some_and(|count| count.has_ones);
-        // By default, 255 is the second of two classes.
+        // By default, 255 is read as the second of two classes. If that class is 1, then 255 must
+        // mark unlabelled pixels.
         let has_two_indexes = self.classes == 2 && has_ones && **masks == MasksSpec::default();
         self.ignore_index = requested.or(has_two_indexes.then_some(u8::MAX.into()));
+        // A value that the user ignores must not also be a guessed class.
         if let Some(class) = masks
             .levels
             .iter()

@@ -31,6 +31,7 @@ pub(super) enum FileType {
     Json,
 }
 
+/// The files of one folder that have the same type and affix.
 struct Group<'s> {
     folder: &'s Path,
     file_type: FileType,
@@ -58,7 +59,7 @@ fn groups<'s>(survey: &'s Survey<'_>) -> Vec<Group<'s>> {
         .chunk_by(|a, b| stem(a) == stem(b) && parent(a) == parent(b));
     // `a.png` beside `a.jpg` may be its mask.
     let same_stem = same_stem.filter(|files| files.len() > 1);
-    let same_stem: HashSet<_> = same_stem
+    let mask_like: HashSet<_> = same_stem
         .filter_map(|files| files.iter().max_by_key(|file| format_rank(file)))
         .collect();
     for file in survey.images.iter().chain(&survey.other_files) {
@@ -70,7 +71,7 @@ fn groups<'s>(survey: &'s Survey<'_>) -> Vec<Group<'s>> {
             _ => continue,
         };
         let affix = (file_type == FileType::Image).then(|| label_affix(&stem(file)));
-        let by_extension = || Some(format!("*.{}", same_stem.get(file)?.extension()?.display()));
+        let by_extension = || Some(format!("*.{}", mask_like.get(file)?.extension()?.display()));
         let affix = affix.flatten().or_else(by_extension);
         let key = (parent(file), file_type, affix);
         groups.entry(key).or_default().push(file);
@@ -84,6 +85,7 @@ fn groups<'s>(survey: &'s Survey<'_>) -> Vec<Group<'s>> {
     groups.into_iter().map(group).collect()
 }
 
+/// The pattern that marks a file as a label: `*_mask` for `001_mask`, `mask_*` for `mask_001`.
 fn label_affix(stem: &str) -> Option<String> {
     let starts = stem.rmatch_indices(SEPARATORS).take(2);
     let suffixes = starts.map(|(start, _)| &stem[start..]);
@@ -114,6 +116,7 @@ impl Group<'_> {
         if self.files.len() == 1 && self.file_type != FileType::Image {
             return vec!["*".to_owned()];
         }
+        // A group that is defined by its extension (`*.png`) has no other pattern.
         if let Some(affix) = self.affix.as_ref().filter(|text| is_image(Path::new(text))) {
             return vec![affix.clone()];
         }
@@ -139,6 +142,8 @@ impl Group<'_> {
         patterns
     }
 
+    /// The part of the name that an image and its label have in common: `001` for `001_mask.png`
+    /// with the pattern `*_mask`.
     fn shared_name(pattern: &str, file: &Path) -> String {
         fold_name(&label_stem(pattern, file).unwrap_or_default())
     }
@@ -216,6 +221,7 @@ impl<'g, 's> ImageIndex<'g, 's> {
                             }),
                     )
                 });
+        // The closest group wins; ties go to the simplest patterns, which have the lowest indexes.
         let scored = candidates.filter_map(|(group_index, image_pattern, label_pattern)| {
             let closeness = closeness(self.groups[group_index as usize].0, labels)?;
             Some((
@@ -228,7 +234,12 @@ impl<'g, 's> ImageIndex<'g, 's> {
     }
 }
 
-/// A sort key that is larger the more likely `labels` belong to `images`. `None` if they cannot.
+/// A sort key that is larger the more likely `labels` belong to `images`. `None` if they are the
+/// same group or in different splits. In order of importance, the images should:
+/// 1. not be named like labels themselves,
+/// 2. be in the same folder as the labels,
+/// 3. have few path components that the labels lack,
+/// 4. be in a folder named like images (`im` matches `img` and `images`).
 fn closeness(images: &Group<'_>, labels: &Group<'_>) -> Option<(bool, bool, usize, bool)> {
     let roles = SplitRole::from_path(images.folder).zip(SplitRole::from_path(labels.folder));
     if std::ptr::eq(images, labels)
@@ -237,17 +248,17 @@ fn closeness(images: &Group<'_>, labels: &Group<'_>) -> Option<(bool, bool, usiz
         return None;
     }
     let distinct_names = unique_components(images.folder, labels.folder);
-    let is_label = images.affix.is_some()
+    let is_named_as_labels = images.affix.is_some()
         || distinct_names
             .iter()
             .any(|name| has_label_word(name) && !name.to_lowercase().contains("im"));
-    let is_named =
+    let is_named_as_images =
         images.folder.ancestors().any(is_image_folder) || file_name(images.folder).contains("im");
     Some((
-        !is_label,
+        !is_named_as_labels,
         images.folder == labels.folder,
         usize::MAX - distinct_names.len(),
-        is_named,
+        is_named_as_images,
     ))
 }
 
@@ -259,8 +270,9 @@ pub(super) fn pairs<'s>(survey: &'s Survey<'_>) -> Vec<Pair<'s>> {
         .count();
     let may_be_labels = |group: &&Group<'_>| match group.file_type {
         FileType::Image => {
-            let is_named = group.affix.is_some() || has_label_word(&group.folder.to_string_lossy());
-            is_named || image_groups <= MAX_UNNAMED_FOLDERS
+            let has_label_name =
+                group.affix.is_some() || has_label_word(&group.folder.to_string_lossy());
+            has_label_name || image_groups <= MAX_UNNAMED_FOLDERS
         }
         FileType::Text | FileType::Xml | FileType::Json => true,
     };
@@ -278,6 +290,7 @@ pub(super) fn pairs<'s>(survey: &'s Survey<'_>) -> Vec<Pair<'s>> {
         .collect()
 }
 
+/// Matches a sample of `labels` to images. Returns one pair per image group and patterns matched.
 fn pairs_of<'s>(
     index: &ImageIndex<'_, 's>,
     labels: &Group<'s>,

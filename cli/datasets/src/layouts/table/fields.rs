@@ -22,11 +22,14 @@ use crate::names::{is_label_file_name, quote_path};
 use crate::part::{LabelKind, TaskFit};
 use crate::survey::Survey;
 
+/// Limits the column assignments per table, which multiply with each ambiguous field.
+const MAX_CANDIDATES: usize = 8;
+
 /// Columns that may hold a field.
 pub(super) struct ColumnGuess {
     pub(super) columns: Vec<String>,
     /// Whether the columns' names or types clearly identify the field.
-    pub(super) is_named: bool,
+    pub(super) is_confident: bool,
 }
 
 /// Returns a spec for each way to assign columns to all fields. If there is none, returns one entry
@@ -38,6 +41,7 @@ pub(super) fn candidate_specs(
 ) -> Vec<(LabelsSpec, TaskFit)> {
     let task = survey.task;
     let is_chosen = !survey.choices.columns.is_empty();
+    // A column that the user chose overrides what the other columns' values suggest.
     let by_content = other_task_by_content(survey, table, labels_spec).filter(|_| !is_chosen);
     if let Some(label_kind) = other_task_by_type(survey, table, labels_spec).or(by_content) {
         return vec![(labels_spec.clone(), TaskFit::OtherTask(label_kind))];
@@ -53,7 +57,7 @@ pub(super) fn candidate_specs(
                     .insert(field.name.clone(), guess.columns);
                 (
                     labels_spec,
-                    if guess.is_named {
+                    if guess.is_confident {
                         fit.clone()
                     } else {
                         TaskFit::Guessed
@@ -69,7 +73,7 @@ pub(super) fn candidate_specs(
         candidates = candidates
             .iter()
             .flat_map(extend_with_field)
-            .take(8)
+            .take(MAX_CANDIDATES)
             .collect();
         if candidates.is_empty() {
             let reason = format!(
@@ -81,7 +85,9 @@ pub(super) fn candidate_specs(
             return vec![(labels_spec.clone(), TaskFit::Unusable(reason))];
         }
     }
-    // In a two-column file that is named like a label file, the other column must be the label.
+    // With a single candidate, the file name adjusts the fit. In a `labels.csv` with two columns,
+    // the second must be the label. A task without targets fits any table that names images, so
+    // there a file with another name is only a guess.
     if let [(_, fit)] = &mut candidates[..] {
         let has_targets = !task.targets.is_empty();
         match is_label_file_name(&table.path) {
@@ -93,13 +99,23 @@ pub(super) fn candidate_specs(
     candidates
 }
 
-/// Detects labels that a single-label classifier would misread: boxes, masks or several classes.
+fn predicts_one_class(survey: &Survey<'_>) -> bool {
+    main_target(survey.task).is_some_and(|target| target.kind == FieldKind::Class)
+}
+
+/// If the task has one class per image, returns the other kind of label that the cells show:
+/// 1. Boxes: there are box columns, and either no class column or several rows per image.
+/// 2. Masks: there are run lengths, or a column of mask files and no class column.
+/// 3. Several classes: there is no class column, and nearly all columns are 0/1 flags that are not
+///    one-hot, as in `file,cat,dog` with a row `a.jpg,1,1`.
 fn other_task_by_content(
     survey: &Survey<'_>,
     table: &TableProfile,
     labels_spec: &LabelsSpec,
 ) -> Option<LabelKind> {
-    main_target(survey.task).filter(|target| target.kind == FieldKind::Class)?;
+    if !predicts_one_class(survey) {
+        return None;
+    }
     let image_count = table.distinct(labels_spec.image_column.as_ref()?).len();
     let has_repeated_images = image_count < table.rows.len();
     // Without a header, the class is in the column after the file name, as in Tiny ImageNet.
@@ -128,8 +144,8 @@ fn other_task_by_content(
     {
         return Some(LabelKind::Masks);
     }
-    let is_wide = flag_columns.len() > 1 && flag_columns.len() + 2 >= table.header.len();
-    (is_wide && !has_label && !is_one_hot(table, &flag_columns))
+    let is_mostly_flags = flag_columns.len() > 1 && flag_columns.len() + 2 >= table.header.len();
+    (is_mostly_flags && !has_label && !is_one_hot(table, &flag_columns))
         .then_some(LabelKind::SeveralClasses)
 }
 
@@ -146,16 +162,24 @@ fn is_one_hot(table: &TableProfile, columns: &[&String]) -> bool {
     counts.iter().all(|count| *count <= 1) && 10 * counts.iter().sum::<usize>() >= 7 * counts.len()
 }
 
+/// Returns the alternatives for the columns of `field`. The first rule that applies decides:
+/// 1. The columns that the user chose, for the main target.
+/// 2. Box coordinates or run lengths, with their class column.
+/// 3. Columns of the field's type. With embedded images, masks are found in no later way.
+/// 4. The column named like the field or, without a header, the first of several free columns
+///    unless it is numeric.
+/// 5. A group of columns, such as one 0/1 flag per class.
+/// 6. Each free column whose values could be the field's.
 fn guess_columns(
     survey: &Survey<'_>,
     table: &TableProfile,
     field: &Field,
     labels_spec: &LabelsSpec,
 ) -> Vec<ColumnGuess> {
-    let named_guess = |columns| {
+    let confident_guess = |columns| {
         vec![ColumnGuess {
             columns,
-            is_named: true,
+            is_confident: true,
         }]
     };
     let is_main = main_target(survey.task).is_some_and(|main| main.name == field.name);
@@ -167,11 +191,11 @@ fn guess_columns(
             .map(|name| table.find(&[name]).cloned());
         return chosen
             .collect::<Option<_>>()
-            .map_or(Vec::new(), named_guess);
+            .map_or(Vec::new(), confident_guess);
     }
     let free = table.free_columns(&used_columns(labels_spec));
     if let Some(columns) = object_columns(table, field, &free) {
-        return named_guess(columns);
+        return confident_guess(columns);
     }
     let name_match = find_by_name(survey, table, field, is_main)
         .filter(|name_match| labels_spec.image_column.as_ref() != Some(name_match));
@@ -180,19 +204,21 @@ fn guess_columns(
     if !typed.is_empty() || needs_type {
         return typed;
     }
-    let second = free
+    let by_position = free
         .first()
         .copied()
         .filter(|_| !table.has_header && free.len() > 1);
-    if let Some(column) = name_match.or(second.filter(|candidate| !table.is_numeric(candidate))) {
-        return named_guess(vec![column.clone()]);
+    if let Some(column) =
+        name_match.or(by_position.filter(|candidate| !table.is_numeric(candidate)))
+    {
+        return confident_guess(vec![column.clone()]);
     }
     if let Some(columns) = find_column_group(table, &field.kind, &free) {
-        return named_guess(columns.into_iter().cloned().collect());
+        return confident_guess(columns.into_iter().cloned().collect());
     }
     let guess = |column: &String| ColumnGuess {
         columns: vec![column.clone()],
-        is_named: is_mask(&field.kind) && has_label_word(column),
+        is_confident: is_mask(&field.kind) && has_label_word(column),
     };
     let possible = free
         .into_iter()
@@ -246,6 +272,7 @@ fn object_columns(table: &TableProfile, field: &Field, free: &[&String]) -> Opti
     let text_columns = Vec::from_iter(text_columns.filter(|candidate| {
         column_name(candidate) != "source" && may_hold(table, candidate, &FieldKind::Class)
     }));
+    // The class is in the column with a usual name, or else in the only plausible text column.
     let class = table.label_column().or(table.find(&["name"]));
     let class = class.filter(|class| free.contains(class));
     let class = class.or(text_columns
@@ -255,6 +282,8 @@ fn object_columns(table: &TableProfile, field: &Field, free: &[&String]) -> Opti
     Some(class.cloned().into_iter().chain(geometry_columns).collect())
 }
 
+/// Finds several columns that together hold one field: a 0/1 flag per class (`cat,dog,bird`), or
+/// the components of a vector.
 fn find_column_group<'t>(
     table: &TableProfile,
     kind: &FieldKind,
@@ -290,6 +319,7 @@ fn find_column_group<'t>(
     columns.filter(|columns| columns.len() > 1)
 }
 
+/// Whether the column's values are plausible for a field of this kind.
 pub(super) fn may_hold(table: &TableProfile, column: &str, kind: &FieldKind) -> bool {
     let is_file = |extensions: &'static [&str]| {
         move |cell: &Value| {
@@ -306,6 +336,7 @@ pub(super) fn may_hold(table: &TableProfile, column: &str, kind: &FieldKind) -> 
     let (distinct_count, rows) = (table.distinct(column).len(), table.rows.len());
     let is_id = ["id", "idx"].contains(&&*column_name(column));
     match kind {
+        // Classes repeat: there are at least two, and at most three for every four rows.
         FieldKind::Class => (2..=(3 * rows / 4).max(2)).contains(&distinct_count) && !is_id,
         FieldKind::Classes => {
             distinct_count > 1

@@ -14,7 +14,7 @@ use convoy_data::images::sheet::column_name;
 use serde_json::Value;
 
 use super::profile::TableProfile;
-use crate::box_format::{self, MAX_IMAGES_MEASURED, RawBox};
+use crate::box_format::{self, MAX_IMAGES_MEASURED, NORMALIZED_LIMIT, RawBox};
 use crate::part::DatasetPart;
 use crate::sampling::sample_evenly;
 use crate::survey::Survey;
@@ -32,15 +32,19 @@ pub(super) fn guess_notation(
     };
     match field.kind {
         FieldKind::Boxes { .. } => {
-            let edges = &columns[usize::from(matches!(columns.len(), 2 | 5))..];
+            // A box takes one column or four. An extra first column holds the class.
+            let has_class_column = matches!(columns.len(), 2 | 5);
+            let edges = &columns[usize::from(has_class_column)..];
             if let Some(boxes) = table.boxes(edges).filter(|boxes| !boxes.is_empty()) {
                 let named = table
                     .box_columns()
                     .filter(|(box_columns, _)| box_columns == edges);
                 labels_spec.box_format =
                     named.map(|(_, format)| format).or(table.box_format(edges));
-                labels_spec.normalized_boxes =
-                    boxes.as_flattened().iter().all(|value| *value < 1.1);
+                labels_spec.normalized_boxes = boxes
+                    .as_flattened()
+                    .iter()
+                    .all(|value| *value < NORMALIZED_LIMIT);
             }
         }
         FieldKind::Mask { .. } | FieldKind::Instances { .. }
@@ -57,6 +61,7 @@ pub(super) fn guess_notation(
                     .iter()
                     .any(|text| table.cells(text).any(|cell| parse_number(cell) == Ok(mark)))
             };
+            // With flags of -1 and 1, -1 means absent. If 0 occurs too, -1 means unknown.
             labels_spec.minus_one_is_absent = has_value(-1.0) && !has_value(0.0);
         }
         FieldKind::Numbers { length: 1 } => {
@@ -65,6 +70,8 @@ pub(super) fn guess_notation(
                 .filter_map(Value::as_str)
                 .filter(|text| text.contains(','));
             let with_commas = Vec::from_iter(with_commas);
+            // Commas separate thousands only in a comma-separated file where all look like `1,234`.
+            // Otherwise they are decimal marks.
             let are_thousands = table.is_comma_separated
                 && with_commas
                     .iter()
@@ -140,6 +147,8 @@ pub(super) fn guess_object_list_format(
     }
 }
 
+/// Guesses how one column lists an image's classes: as flags (`0 1 1`), as words (`cat dog`), or
+/// with one row per class and a column that says whether it is present.
 fn guess_class_list_format(
     table: &TableProfile,
     column: &str,
@@ -180,12 +189,13 @@ fn guess_class_list_format(
 
 /// Returns a note for the user about each guessed option that the header does not confirm.
 pub(super) fn guess_notes(labels_spec: &LabelsSpec) -> Vec<String> {
-    let is_unnamed = labels_spec.no_header
+    // Only the names of four separate columns, such as `xmin`, reveal the box format.
+    let is_guess = labels_spec.no_header
         || labels_spec
             .columns
             .values()
             .any(|columns| columns.len() <= 2);
-    let boxes = labels_spec.box_format.filter(|_| is_unnamed).map(|format| {
+    let boxes = labels_spec.box_format.filter(|_| is_guess).map(|format| {
         format!(
             "boxes are taken as {} (data.labels.box_format)",
             serde_json::to_value(format).unwrap_or_default()

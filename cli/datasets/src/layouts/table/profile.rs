@@ -101,6 +101,7 @@ impl TableProfile {
             let is_id = !name.bytes().all(|byte| byte.is_ascii_alphabetic()) && name.len() > 2;
             is_image(Path::new(name)) || (is_id && !survey.index().matches(name).is_empty())
         };
+        // If the first line already names an image, it is data and not a header.
         let has_header = !sheet.header.iter().take(2).any(is_file);
         if !has_header {
             sheet = Sheet::open(survey.files, &file, false)?;
@@ -208,12 +209,13 @@ impl TableProfile {
             .or(self.find(&EXTRA_LABEL_COLUMNS))
     }
 
-    /// The columns that may hold something other than one class's flags.
+    /// The columns worth inspecting. In a very wide table, the rest are one flag per class.
     pub(super) fn leading_columns(&self) -> impl DoubleEndedIterator<Item = &String> {
         self.header.iter().take(MAX_COLUMNS_INSPECTED)
     }
 
-    /// The column that names the most images of the survey.
+    /// The column that names the images. Of those whose cells match files, the highest `score`
+    /// wins: its criteria are in order of importance. Ties go to the leftmost column.
     pub(super) fn image_column(&self, survey: &Survey<'_>) -> Option<&String> {
         if self.types.has_images() {
             return self.types.input_column(&survey.choices.columns);
@@ -227,37 +229,31 @@ impl TableProfile {
             let is_usual = FILE_COLUMNS.contains(&&*column_name(column));
             let has_extensions = names.iter().all(|name| is_image(Path::new(name)));
             let is_confident = (is_usual || has_extensions) && !has_label_word(column);
-            let usual_rank = FILE_COLUMNS
-                .iter()
-                .rev()
-                .position(|name| *name == column_name(column));
+            let mut usual_names = FILE_COLUMNS.iter().rev();
+            let usual_rank = usual_names.position(|name| *name == column_name(column));
             // If images are called 0.jpg, 1.jpg and so on, row numbers match them as well as
             // the real ids do.
             let has_prefix = |prefixes: &[&str]| {
-                split_words(column)
-                    .iter()
-                    .any(|word| prefixes.iter().any(|text| word.starts_with(text)))
+                let matches = |word: &String| prefixes.iter().any(|text| word.starts_with(text));
+                split_words(column).iter().any(matches)
             };
             let is_row_number =
                 column.is_empty() || has_prefix(&["unnamed", "index", "idx", "row"]);
-            let is_named = has_prefix(&["im", "file", "photo", "pic"]);
+            let has_image_word = has_prefix(&["im", "file", "photo", "pic"]);
             let distinct_quartile = (4 * distinct_count).div_ceil(names.len().max(1));
-            Some((
-                (
-                    is_confident,
-                    distinct_quartile,
-                    !is_row_number,
-                    is_named,
-                    usual_rank,
-                    has_prefix(&["id"]),
-                    distinct_count,
-                ),
-                column,
-            ))
+            let score = (
+                is_confident,
+                distinct_quartile,
+                !is_row_number,
+                has_image_word,
+                usual_rank,
+                has_prefix(&["id"]),
+                distinct_count,
+            );
+            Some((score, column))
         });
-        scored
-            .max_by_key(|(score, _)| *score)
-            .map(|(_, column)| column)
+        let (_, best) = scored.max_by_key(|(score, _)| *score)?;
+        Some(best)
     }
 
     /// Finds the column that assigns rows to splits, and the values that select each split.
@@ -267,6 +263,8 @@ impl TableProfile {
             if values.len() > MAX_SUBSETS || values.iter().any(|text| is_image(Path::new(text))) {
                 return None;
             }
+            // A 0/1 column such as `is_valid` marks one split. A plain `valid` in a wider table
+            // may be a class instead.
             let flag_role =
                 SplitRole::from_name(column).filter(|_| self.all_cells(column, is_binary_flag));
             let flag_role =
@@ -298,9 +296,9 @@ impl TableProfile {
     /// Columns that may hold a target, excluding `used_columns`.
     pub(super) fn free_columns(&self, used_columns: &[String]) -> Vec<&String> {
         let is_free = |column: &&String| {
-            let is_metadata = split_words(column)
-                .iter()
-                .any(|word| METADATA_WORDS.contains(&&**word));
+            let words = split_words(column);
+            let is_metadata = words.iter().any(|word| METADATA_WORDS.contains(&&**word));
+            // A column of 0/1 flags is a class even if it is called `date` or `license_plate`.
             let is_class_name =
                 self.all_cells(column, is_binary_flag) && !column_name(column).contains("fold");
             (!is_metadata || is_class_name)
@@ -315,21 +313,17 @@ impl TableProfile {
     pub(super) fn box_columns(&self) -> Option<(Vec<String>, BoxFormat)> {
         let normalise = |name: &str| {
             let name = column_name(name).replace(['_', '.'], "");
-            let candidate = ["bbox", "box", "roi"]
-                .iter()
-                .find_map(|word| name.strip_prefix(word));
-            let name = candidate
-                .unwrap_or(&name)
-                .replace("width", "w")
-                .replace("height", "h");
-            (name, candidate.is_some())
+            let prefixes = ["bbox", "box", "roi"];
+            let unprefixed = prefixes.iter().find_map(|word| name.strip_prefix(word));
+            let short = unprefixed.unwrap_or(&name).replace("width", "w");
+            (short.replace("height", "h"), unprefixed.is_some())
         };
         let find = |coordinate: &str| {
             let named = self
                 .header
                 .iter()
                 .filter(|candidate| normalise(candidate).0 == coordinate);
-            // If there is also a `w`, then `width` may be the image's width.
+            // Prefer `bbox_width`, then `w`, since a plain `width` may be the image's.
             let best = named.max_by_key(|candidate| {
                 (normalise(candidate).1, std::cmp::Reverse(candidate.len()))
             });
@@ -358,10 +352,8 @@ impl TableProfile {
 
     /// Guesses `Xyxy` or `Xywh` from the values. A small sample of boxes may fit both.
     pub(super) fn box_format(&self, columns: &[String]) -> Option<BoxFormat> {
-        let are_corners = self
-            .boxes(columns)?
-            .iter()
-            .all(|[x, y, a, b]| a > x && b > y);
+        let boxes = self.boxes(columns)?;
+        let are_corners = boxes.iter().all(|[x, y, a, b]| a > x && b > y);
         Some(if are_corners {
             BoxFormat::Xyxy
         } else {
@@ -386,9 +378,8 @@ impl TableProfile {
                 cell.as_str()
                     .is_some_and(|text| text.split(' ').count() > 4)
             };
-            let is_named = split_words(column)
-                .iter()
-                .any(|word| ["rle", "encoded"].contains(&&**word));
+            let is_rle_word = |word: &String| ["rle", "encoded"].contains(&&**word);
+            let is_named = split_words(column).iter().any(is_rle_word);
             self.all_cells(column, |cell| {
                 parse_run_lengths(cell, RunOrder::Columns).is_ok()
             }) && (is_named || self.cells(column).any(is_long))

@@ -21,6 +21,7 @@ pub(super) fn find_text_lists(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let list = |path: &Path| {
         let role = SplitRole::from_name(&stem(path))?;
         let text = sheet::read_text(survey.files, &survey.root.join(path)).ok()?;
+        // A line is a whole file name, which may have spaces, or a name followed by other fields.
         let name = |(_, line): (u64, &'_ str)| match survey.index().matches(line).is_empty() {
             true => first_word(line).to_owned(),
             false => line.to_owned(),
@@ -89,6 +90,12 @@ pub(super) fn split_by_lists(
 }
 
 /// Ranks a training list; higher is better. Pascal VOC has separate lists per task and per class.
+/// In order of importance, a list should:
+/// 1. be in the same folder as the file that the user named,
+/// 2. be under `Segmentation` exactly if the task has masks,
+/// 3. be in `Main`,
+/// 4. be `train` rather than `trainval`,
+/// 5. have no extra words in its name, unlike `cat_train.txt`.
 fn rank(survey: &Survey<'_>, list: &DatasetPart) -> impl Ord + use<> {
     let has_masks = main_target(survey.task).is_some_and(|main| is_mask(&main.kind));
     let (path, folder) = (

@@ -3,13 +3,12 @@
 
 use convoy_common::spec::LabelsSpec;
 use convoy_common::task::{Field, FieldKind};
-use convoy_data::images::layouts::main_target;
 use convoy_data::images::names::has_label_word;
 use convoy_data::images::samples::objects::CLASS_KEYS;
 use convoy_data::images::sheet::{LABEL_COLUMNS, column_name};
 use serde_json::Value;
 
-use super::{ColumnGuess, may_hold, used_columns};
+use super::{ColumnGuess, may_hold, predicts_one_class, used_columns};
 use crate::layouts::table::profile::TableProfile;
 use crate::part::LabelKind;
 use crate::survey::Survey;
@@ -30,40 +29,52 @@ fn typed_label_columns<'t>(
         .collect()
 }
 
-/// Detects a label type that a classifier would misread. Checks the column that the user chose, or
-/// else the likely label columns.
+/// If the task has one class per image, returns the other kind of label that the column types show.
+/// In order:
+/// 1. The column that the user chose with `--column` decides alone.
+/// 2. A column with a name such as `label` means `None`, unless its type is of another kind.
+/// 3. Otherwise any column may show another kind, such as `objects` with a list of boxes.
 pub(super) fn other_task_by_type(
     survey: &Survey<'_>,
     table: &TableProfile,
     labels_spec: &LabelsSpec,
 ) -> Option<LabelKind> {
-    main_target(survey.task).filter(|target| target.kind == FieldKind::Class)?;
-    let is_other = |kind: &LabelKind| *kind != LabelKind::Class;
+    if !predicts_one_class(survey) {
+        return None;
+    }
+    let is_other_kind = |kind: &LabelKind| *kind != LabelKind::Class;
     if let Some(chosen) = survey.choices.columns.last() {
-        let is_box = table
+        let is_box_coordinate = table
             .box_columns()
             .is_some_and(|(box_columns, _)| box_columns.contains(chosen));
         return table
             .label_kind(chosen)
-            .filter(is_other)
-            .or(is_box.then_some(LabelKind::Boxes));
+            .filter(is_other_kind)
+            .or(is_box_coordinate.then_some(LabelKind::Boxes));
     }
-    if let Some(label) = table.label_column() {
-        table.label_kind(label).filter(is_other)?;
+    if let Some(label) = table.label_column()
+        && matches!(table.label_kind(label), None | Some(LabelKind::Class))
+    {
+        return None;
     }
-    let is_confident = |(column, kind): &(&String, LabelKind)| match kind {
+    let shows_other_task = |(column, kind): &(&String, LabelKind)| match kind {
+        // A second image column may also be a thumbnail, so its name must suggest labels.
         LabelKind::Masks => has_label_word(column),
+        // Lists count only in Parquet files with embedded images.
         LabelKind::SeveralClasses => table.types.has_images(),
-        LabelKind::Boxes | LabelKind::BoxesAndMasks | LabelKind::Class => is_other(kind),
+        LabelKind::Boxes | LabelKind::BoxesAndMasks | LabelKind::Class => is_other_kind(kind),
     };
+    // The first in `LabelKind`'s order wins: boxes, then masks, then several classes.
     typed_label_columns(table, labels_spec)
         .into_iter()
-        .filter(is_confident)
+        .filter(shows_other_task)
         .map(|(_, kind)| kind)
         .min()
 }
 
-/// Returns the columns whose type matches the field, preferring `name_match` if it is among them.
+/// Returns a guess for each column whose type matches the field. `name_match` is the column that is
+/// named like the field, and is preferred if it is among them. An empty result leaves the choice to
+/// the caller's other rules.
 pub(super) fn guess_by_type(
     survey: &Survey<'_>,
     table: &TableProfile,
@@ -71,10 +82,14 @@ pub(super) fn guess_by_type(
     labels_spec: &LabelsSpec,
     name_match: Option<&String>,
 ) -> Vec<ColumnGuess> {
-    let is_untyped = name_match.is_some_and(|candidate| table.label_kind(candidate).is_none());
+    // A plain `label` column beats a typed class column with another name.
+    let has_untyped_match =
+        name_match.is_some_and(|candidate| table.label_kind(candidate).is_none());
     let expected_kind = match field.kind {
-        FieldKind::Class if !is_untyped => LabelKind::Class,
-        FieldKind::Classes if !is_untyped && table.types.has_images() => LabelKind::SeveralClasses,
+        FieldKind::Class if !has_untyped_match => LabelKind::Class,
+        FieldKind::Classes if !has_untyped_match && table.types.has_images() => {
+            LabelKind::SeveralClasses
+        }
         FieldKind::Boxes { .. } => LabelKind::Boxes,
         FieldKind::Mask { .. } | FieldKind::Instances { .. } => LabelKind::Masks,
         FieldKind::Class
@@ -86,6 +101,7 @@ pub(super) fn guess_by_type(
     };
     let mut columns = typed_label_columns(table, labels_spec);
     columns.retain(|(_, kind)| *kind == expected_kind);
+    // Narrows `columns`, unless none would remain. Earlier preferences take precedence.
     let mut prefer = |is_better: &dyn Fn(&String) -> bool| {
         if columns.iter().any(|(column, _)| is_better(column)) {
             columns.retain(|(column, _)| is_better(column));
@@ -104,13 +120,14 @@ pub(super) fn guess_by_type(
     });
     prefer(&|column| Some(column) == name_match);
     let guess = |(column, _): (&String, _)| {
+        // A cell such as `[[0, 0, 8, 8]]` has no classes, so they come from a second column.
         let is_bare_box_list = table.cells(column).any(|cell| {
             cell[0].is_array() || cell.as_str().is_some_and(|text| text.starts_with("[["))
         });
         let class = table.find(&CLASS_KEYS).filter(|_| is_bare_box_list);
         ColumnGuess {
             columns: class.into_iter().chain([column]).cloned().collect(),
-            is_named: expected_kind != LabelKind::Masks || has_label_word(column),
+            is_confident: expected_kind != LabelKind::Masks || has_label_word(column),
         }
     };
     columns.into_iter().map(guess).collect()
@@ -127,9 +144,11 @@ pub(crate) fn unused_label_columns(table: &TableProfile, labels_spec: &LabelsSpe
     };
     let is_unused_label = |column: &&String| {
         let name = column_name(column);
-        let is_named = has_label_word(column) || LABEL_COLUMNS.contains(&&*name) || name == "bbox";
+        let has_label_name =
+            has_label_word(column) || LABEL_COLUMNS.contains(&&*name) || name == "bbox";
+        // Names and values count only in Parquet files with embedded images.
         let is_label = table.label_kind(column).is_some()
-            || (table.types.has_images() && (is_named || has_class_names(column)));
+            || (table.types.has_images() && (has_label_name || has_class_names(column)));
         is_label && !used.contains(column)
     };
     table
