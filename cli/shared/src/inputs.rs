@@ -117,6 +117,7 @@ impl InputUploader<'_> {
 impl Submission<'_> {
     async fn prepare_network(&mut self, path: &Path, sha256: &str) -> anyhow::Result<()> {
         if !self.nodes.all_accept_uploads() {
+            // Without node stores, as in an older cluster, the coordinators hold the file.
             let result = upload_network(self.uploader.caller, path, sha256).await;
             return result.context("model.file could not be sent to the coordinators");
         }
@@ -170,11 +171,9 @@ impl Submission<'_> {
                 .await;
             let pinned = replies
                 .iter()
-                .map(|(_, reply)| WeightsSource::from(PathBuf::from(&reply.found)));
-            if let Some(pinned) = pinned
-                .into_iter()
-                .find(|found| matches!(found, WeightsSource::Hub(_)))
-            {
+                .map(|(_, reply)| WeightsSource::from(PathBuf::from(&reply.found)))
+                .find(|found| matches!(found, WeightsSource::Hub(_)));
+            if let Some(pinned) = pinned {
                 self.print_line(&format!("weights: a node downloads {pinned}"));
                 self.spec.model.init = Some(pinned);
                 return Ok(());
@@ -207,7 +206,8 @@ impl Submission<'_> {
         Ok(())
     }
 
-    /// Decides whether to upload an input. If not, prints whose files are used.
+    /// Decides whether to upload an input, preferring the nodes' own files. If not, prints whose
+    /// files are used. `missing_locally` is a path of the input that this machine lacks.
     async fn must_upload(
         &mut self,
         kind: InputKind,
@@ -233,7 +233,8 @@ impl Submission<'_> {
         };
         let is_same = |(_, reply): &(RemoteStore, v1::FindReply)| reply.identity == identity;
         let exists_locally = missing_locally.is_none();
-        let warning = match exists_locally && !replies.iter().any(is_same) {
+        let may_differ = exists_locally && !replies.iter().any(is_same);
+        let warning = match may_differ {
             true => self.difference_from(kind, node).await,
             false => None,
         };

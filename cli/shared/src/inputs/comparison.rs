@@ -13,7 +13,8 @@ use super::Submission;
 use crate::display::TransferBar;
 
 impl Submission<'_> {
-    /// Each side hashes only the files that it has not hashed before.
+    /// Returns the files that differ between this machine and `node`. Each side hashes only the
+    /// files that it has not hashed before.
     pub(super) async fn compare(
         &self,
         kind: InputKind,
@@ -36,6 +37,7 @@ impl Submission<'_> {
             }
             return Ok(file_mismatches);
         }
+        // Reuse the node's cached hashes (stamps), which also apply here on a shared file system.
         let stamps = node.read_stamps(remote.origin().key(), progress).await;
         let local = self
             .list_data(&Store::for_user(), stamps, progress)

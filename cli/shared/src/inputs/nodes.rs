@@ -49,9 +49,10 @@ impl<'a> UploadNodes<'a> {
         Ok(nodes)
     }
 
+    /// Whether waiting could help: some node is not ready, and none is known to be too old.
     fn may_become_ready(&self) -> bool {
-        let has_nodes = self.outdated.is_some() || !self.connect_errors.is_empty();
-        has_nodes && !self.has_old_agent && !self.all_accept_uploads()
+        let has_unready_node = self.outdated.is_some() || !self.connect_errors.is_empty();
+        has_unready_node && !self.has_old_agent && !self.all_accept_uploads()
     }
 
     async fn connect_once(caller: &'a Caller, key: Digest) -> anyhow::Result<Self> {
@@ -59,11 +60,14 @@ impl<'a> UploadNodes<'a> {
         let mut loads = nodes.iter().filter_map(|node| node.load.as_ref());
         let has_gpus = loads.any(|load| !load.devices.is_empty());
         nodes.retain(|node| node.lost.is_none());
-        // Skip nodes without a session: they were just killed, or are searching for a new leader.
+        // Ignore nodes without a session (`silent_ms` is `None`): they were just killed, or are
+        // searching for a new leader.
         let outdated = nodes
             .iter()
             .find(|node| node.silent_ms.is_some() && !node.takes_uploads);
         let outdated = outdated.map(|node| node.node_id.clone());
+        // Draining and withheld nodes come last. Hashing the dataset's key with the node id gives
+        // each dataset its own stable order (rendezvous hashing).
         nodes.sort_by_cached_key(|node| {
             let rank = digest_of(&[&key.0, node.node_id.as_bytes()].concat());
             (node.drains.is_some(), node.withheld.is_some(), rank)

@@ -69,7 +69,7 @@ pub(super) async fn upload(
         progress,
         sent_bytes: 0,
     };
-    let (mut progress_count, mut last_progress) = (0, Instant::now());
+    let (mut last_ticks, mut last_progress) = (0, Instant::now());
     loop {
         let attempt = match nodes.all_accept_uploads() {
             true => upload.attempt(nodes.stores()).await,
@@ -86,17 +86,17 @@ pub(super) async fn upload(
             Err(AttemptError::Permanent(reason)) => bail!(reason),
             Err(AttemptError::Transient(reason)) => reason,
         };
-        if std::mem::replace(&mut progress_count, progress.ticks()) != progress_count {
-            last_progress = Instant::now();
+        let ticks = progress.ticks();
+        if ticks != last_ticks {
+            (last_ticks, last_progress) = (ticks, Instant::now());
         }
-        let has_started = progress_count > 0 || nodes.all_accept_uploads();
-        if last_progress.elapsed()
-            > if has_started {
-                STALL_TIMEOUT
-            } else {
-                SETTLE_TIMEOUT
-            }
-        {
+        let has_started = last_ticks > 0 || nodes.all_accept_uploads();
+        let timeout = if has_started {
+            STALL_TIMEOUT
+        } else {
+            SETTLE_TIMEOUT
+        };
+        if last_progress.elapsed() > timeout {
             bail!("{reason}; the same command resumes the upload");
         }
         progress.start_stage(format!("trying again ({reason})"), 0);
@@ -112,6 +112,7 @@ impl Upload<'_> {
         for (store, missing) in targets {
             let sources = Vec::from_iter(holders.iter().map(|holder| holder.source().clone()));
             let id = self.files.list().id();
+            // Once a node holds the input, the others fetch it from there.
             let fetched = match sources.is_empty() || missing.is_empty() {
                 true => None,
                 false => Some(store.fetch(id, &sources, self.progress).await),
@@ -163,6 +164,7 @@ impl Upload<'_> {
         };
         let statuses = join_all(stores.iter().map(query)).await.into_iter();
         let mut statuses = statuses.collect::<Result<Vec<_>, _>>()?;
+        // Prefer nodes that have the whole input, then those with an interrupted upload of it.
         statuses.sort_by_key(|(_, status)| (!status.is_complete, !status.has_list));
         let copies = INPUT_COPIES.min(stores.len());
         let (mut holders, mut targets, mut rejections) = (Vec::new(), Vec::new(), Vec::new());
@@ -193,6 +195,7 @@ impl Upload<'_> {
                 "warning: only one node keeps the {kind} until another has room: {reason}"
             ));
         }
+        // This machine sends to the first target, so pick the one that lacks the least.
         targets.sort_by_cached_key(|(_, missing)| missing.bytes(self.files.list()));
         Ok((holders, targets))
     }
