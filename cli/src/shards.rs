@@ -73,9 +73,11 @@ impl TargetWorkers {
                 (2 * MIN_BATCH_NORM_SHARD, BASE_BATCH)
             }
         };
-        let available = samples / (MIN_STEPS * u64::from(self.count));
-        let available = u32::try_from(available).unwrap_or(u32::MAX);
-        let shard = (1 << available.max(1).ilog2()).clamp(min, preferred);
+        // A shard is the largest power of two that leaves `MIN_STEPS` steps per epoch, within the
+        // limits above.
+        let max_shard = samples / (MIN_STEPS * u64::from(self.count));
+        let max_shard = u32::try_from(max_shard).unwrap_or(u32::MAX);
+        let shard = (1 << max_shard.max(1).ilog2()).clamp(min, preferred);
         let batch = shard.max(smallest_batch.div_ceil(self.count)) * self.count;
         self.sufficient_batch(batch, Some(samples), cost)
     }

@@ -38,7 +38,7 @@ pub(super) fn check_images(spec: &JobSpec) -> anyhow::Result<()> {
     let broken = BrokenSamples::find(&Vec::from_iter(splits.named()), task, &data.files);
     broken.print(MAX_LISTED);
     let causes = broken.causes(on_broken);
-    if causes.is_empty() || on_broken == OnBroken::Skip && broken.can_be_skipped() {
+    if causes.is_empty() || (on_broken == OnBroken::Skip && broken.can_be_skipped()) {
         causes
             .iter()
             .for_each(|cause| eprint_line(format_args!("skipped: {cause}")));
@@ -140,11 +140,9 @@ impl BrokenSamples {
             };
             let (files, hint) = kinds.entry(kind).or_insert((0, String::new()));
             *files += paths.len() as u64;
-            // The last hint wins, which is that of the largest unknown class. Suggest skipping only
-            // if it would help.
-            if matches!(defect, Defect::UnknownClass { .. })
-                || on_broken == OnBroken::Fail && self.empty_split.is_none()
-            {
+            let skipping_would_help = on_broken == OnBroken::Fail && self.empty_split.is_none();
+            // Defects are sorted and the last hint wins, so it is for the largest unknown class.
+            if matches!(defect, Defect::UnknownClass { .. }) || skipping_would_help {
                 *hint = format!("; {}", defect.hint());
             } else if self.empty_split.is_some() {
                 "; repair or replace each such file".clone_into(hint);

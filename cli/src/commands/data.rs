@@ -30,10 +30,11 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
     }
     let data: DataSpec = images.into();
     let (splits, unused) = spec_file::inspect_data(&data, None, task.as_ref(), true)?;
-    unused
-        .iter()
-        .filter(|_| task.is_none())
-        .for_each(eprint_line);
+    // Only the fallback for unlabelled images has a task.
+    let has_labels = task.is_none();
+    if has_labels {
+        unused.iter().for_each(eprint_line);
+    }
     let names = splits.train.class_names().to_vec();
     let splits = Vec::from_iter(
         splits
@@ -44,7 +45,7 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
     let broken = BrokenSamples::find(&splits, task.clone(), &data.files);
     broken.print(usize::MAX);
     broken.causes(OnBroken::Fail).iter().for_each(eprint_line);
-    if task.is_none() {
+    if has_labels {
         print_line(class_list(&names));
     }
     print_line(format_args!(

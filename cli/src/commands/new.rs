@@ -57,6 +57,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         dataset.images.on_broken = OnBroken::Skip;
         dataset.images.labels.skip_missing = true;
     }
+    // Sizing needs the number of samples, so first open the data with an unsized draft.
     let mut text = render_spec(&name, &dataset.images, &network, None)?;
     let (draft_spec, workload) =
         parse_and_check(&text, &out).inspect_err(|_| print_guesses(&dataset))?;
@@ -131,37 +132,34 @@ fn detect_built_in_task(
     let result = spec_file::with_files(|files| {
         convoy_datasets::recognise_task(files, data, task, ignore_index, &choices)
     });
-    let (mut dataset, task) = match task {
+    let (mut dataset, stats) = match task {
         Some(name) => result.with_context(|| format!("the data can't be read for --task {name}; without that flag, their labels choose the task"))?,
         None => result?,
     };
-    let name = task
-        .as_ref()
-        .map(|dataset| dataset.task)
-        .unwrap_or_default();
+    let name = stats.as_ref().map(|stats| stats.task).unwrap_or_default();
     ensure!(
         ignore_index.is_none() || name == TaskName::Segmentation,
         "--ignore-index is for masks, and the task is {name}: leave it out"
     );
-    let Some(task) = task else {
+    let Some(stats) = stats else {
         return Ok((dataset, NetworkTemplate::classifier(arguments.all_layers)));
     };
-    check_enough_classes(&task, &dataset.images.masks, ignore_index)?;
+    check_enough_classes(&stats, &dataset.images.masks, ignore_index)?;
     let images = &dataset.images;
-    let network_template = NetworkTemplate::built_in(&task, arguments.all_layers, gpus)?;
+    let network_template = NetworkTemplate::built_in(&stats, arguments.all_layers, gpus)?;
     let has_numeric_masks =
-        task.has_mask_files && images.masks.palette.is_empty() && images.masks.threshold.is_none();
+        stats.has_mask_files && images.masks.palette.is_empty() && images.masks.threshold.is_none();
     ensure!(
         ignore_index.is_none() || has_numeric_masks,
         "--ignore-index is for mask files of indexes or grey levels, which these are not: leave it out; data.masks.ignore of the spec names unlabelled colours"
     );
-    let has_plain_masks = task.has_mask_files && *images.masks == MasksSpec::default();
+    let has_plain_masks = stats.has_mask_files && *images.masks == MasksSpec::default();
     if has_plain_masks
-        && task.classes > 2
+        && stats.classes > 2
         && ignore_index.is_none()
         && images.labels.class_names.is_none()
     {
-        let last = task.classes - 1;
+        let last = stats.classes - 1;
         dataset.notes.push(format!(
             "the values 0 to {last} of the masks are taken to be classes; if one marks unlabelled pixels, add it as in --ignore-index {last}"
         ));

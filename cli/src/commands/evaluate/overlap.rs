@@ -46,6 +46,7 @@ pub(super) fn count_training_samples(
     let train = splits.context("the job's data can't be opened here")?.train;
     let training_files = Vec::from_iter((0..train.len()).filter_map(|index| train.path(index)));
     let shared = count_shared(&evaluated, &training_files);
+    // A count of 0 is unreliable if copies were sought by name and one side is in an archive.
     let are_files = |paths: &[PathBuf]| paths.first().is_none_or(|path| path.is_file());
     ensure!(
         shared > 0
@@ -61,8 +62,11 @@ pub(super) fn count_training_samples(
 fn job_spec(arguments: &EvaluateArguments, file: &WeightsFile) -> anyhow::Result<Option<JobSpec>> {
     let EvaluateArguments { model, data, .. } = arguments;
     let local = local_run_spec(&model.locator, file)?;
-    let Some(job) = as_job_id(&model.model).filter(|_| local.is_none()) else {
+    if local.is_some() {
         return Ok(local);
+    }
+    let Some(job) = as_job_id(&model.model) else {
+        return Ok(None);
     };
     let fetch_spec = async |found: &LocatedJob| Ok(found.jobs.spec(&found.id).await?.spec_json);
     let mut spec = JobSpec::from_masked_json(&block_on(model.locator.with_job(&job, fetch_spec))?)?;

@@ -160,6 +160,7 @@ fn write_confusion_matrix(
     worst.sort_by_key(|(_, counts)| {
         std::cmp::Reverse(counts.truths + counts.predictions - 2 * counts.correct)
     });
+    // The classes with the most mistakes, in class order. The flag sorts `None` last.
     let shown_classes = BTreeSet::from_iter(
         worst
             .iter()

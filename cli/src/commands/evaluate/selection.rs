@@ -29,14 +29,13 @@ pub(in crate::commands) fn write_split(
         let read = || labelled_images(&implied.spec, implied.split, &trained.classes);
         match task.is_classifier && read().is_ok() {
             true => Ok(implied),
-            // As plain text, so that an invalid spec has the exit code of any other unusable data.
+            // Drop the error's type, so that an invalid spec exits like other unusable data.
             false => Err(anyhow!("{error:#}")),
         }
     })?;
     let SelectedSplit { spec, split } = &selected;
-    if !task.is_classifier
-        && ![&MasksSpec::default(), &trained.images.masks].contains(&&*spec.masks)
-    {
+    let overrides_masks = ![&MasksSpec::default(), &trained.images.masks].contains(&&*spec.masks);
+    if !task.is_classifier && overrides_masks {
         eprint_line(
             "note: masks are read by [data.masks] of this spec, which is not that of the model's training",
         );
@@ -86,22 +85,29 @@ fn select_split(
     };
     let mut dataset = convoy_datasets::recognise(&Files::default(), path, task, &choices)?;
     // Without a label map, a palette may number the classes differently from the model.
-    let is_named =
+    let has_label_map =
         dataset.images.labels.class_names.is_some() && !dataset.images.masks.palette.is_empty();
-    if !is_named && ![&model.images.masks, &MasksSpec::default()].contains(&&*dataset.images.masks)
+    if !has_label_map
+        && ![&model.images.masks, &MasksSpec::default()].contains(&&*dataset.images.masks)
     {
         eprint_line(
             "warning: these masks look unlike those of training, and are read as those were; a job spec in --data can have its own [data.masks]",
         );
     }
-    if !is_named {
+    if !has_label_map {
         *dataset.images.masks = MasksSpec::default();
     }
     if requested == Split::Train {
         return Ok(SelectedSplit::new(dataset.images, requested));
     }
-    let is_unused = |note: &&String| note.contains("data.masks.") || note.contains("data.pixels.");
-    for note in dataset.notes.iter().filter(|note| !is_unused(note)) {
+    // Pixels and masks are converted as in training, so notes on those guesses don't apply.
+    let is_about_conversion =
+        |note: &&String| note.contains("data.masks.") || note.contains("data.pixels.");
+    for note in dataset
+        .notes
+        .iter()
+        .filter(|note| !is_about_conversion(note))
+    {
         eprint_line(format_args!("note: {note}"));
     }
     test_split(path, dataset)

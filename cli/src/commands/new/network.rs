@@ -148,7 +148,8 @@ impl NetworkTemplate {
     }
 }
 
-/// Returns the freeze settings and the recipe for a pretrained classifier.
+/// Returns the freeze settings and the recipe for a pretrained classifier. `all_layers` is the
+/// recipe for training all layers, or `None` to train only the last.
 fn pretrained(all_layers: Option<Recipe>) -> (String, Recipe) {
     let Some(recipe) = all_layers else {
         return (FREEZE_BACKBONE.to_owned(), Recipe::LastLayer);
@@ -188,6 +189,7 @@ fn input_size(data: &TaskStats, on_gpus: bool) -> [u32; 2] {
             MULTI_LABEL_SIDE_PX.min(2.0 * median_side)
         }
     };
+    // `side` is the longer side. Shorten each axis as far as 75 % of the images allow.
     [0, 1].map(|axis| {
         let fraction = quantile(sides().map(|sides| sides[axis] / longer(sides)), 0.75);
         ((side * fraction.unwrap_or(1.0)).round() as u32).max(MIN_INPUT_SIDE_PX)

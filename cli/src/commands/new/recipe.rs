@@ -126,6 +126,7 @@ impl Recipe {
         }
     }
 
+    /// The metric that picks the best checkpoint, if it is not the default.
     fn best_by(self) -> Option<&'static str> {
         match self {
             Self::LastLayer
@@ -188,7 +189,7 @@ impl Recipe {
         };
         // Square-root scaling: runs are short, and the linear rule needs a long warm-up.
         let factor = (f64::from(batch) / f64::from(base)).sqrt();
-        let scaled = |rate: f64, unit: f64| (rate * factor * unit).round() / unit;
+        let scaled = |rate: f64, precision: f64| (rate * factor * precision).round() / precision;
         let Some([pretrained, head]) = self.adamw_rates() else {
             let mut rates = format!("{:?}", scaled(SGD_RATE, 1e3));
             if self == Self::AllLayers {

@@ -32,6 +32,7 @@ pub(super) fn compose(title: &str, tiles: &[Tile], legend: &[(String, [u8; 3])])
             .iter()
             .map(|tile| wrap_lines(&tile.lines, chars_per_line)),
     );
+    // One extra line shows the sample's source.
     let lines = texts.iter().map(Vec::len).max().unwrap_or(0) as u32 + 1;
     let (column_width, row_height) = (tile_width + GAP_PX, image_height + lines * LINE_PX + GAP_PX);
     let count = tiles.len() as u32;
@@ -77,6 +78,7 @@ fn text_width(text: &str) -> u32 {
 
 /// Returns the top-left corner of each legend entry, and the y coordinate at which the tiles start.
 fn legend_corners(legend: &[(String, [u8; 3])], width: u32) -> (Vec<(u32, u32)>, u32) {
+    // Start at the right edge, so that the first entry wraps to the line below the title.
     let (mut left, mut top) = (width, GAP_PX);
     let corner = |(name, _): &(String, _)| {
         let entry_width = text_width(name) + GAP_PX;

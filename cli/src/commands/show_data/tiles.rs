@@ -132,6 +132,7 @@ impl<'a> TilePainter<'a> {
         }
         drawing.overlay(values, self.dataset.shape().width, |value| match value {
             MISSING => Some(IGNORED_PIXEL_COLOUR),
+            // In an instance mask, 0 is the background.
             0.0 if !is_class_mask => None,
             _ => Some(Drawing::colour(value as usize)),
         });
@@ -141,6 +142,7 @@ impl<'a> TilePainter<'a> {
     fn draw_boxes(&mut self, values: &[f32], drawing: &mut Drawing) -> usize {
         let scale = f64::from(drawing.size().0) / self.dataset.shape().width as f64;
         let (rows, _) = values.as_chunks::<BOX_VALUES>();
+        // `row[4]` is the class, which padding rows lack.
         let rows = rows.iter().filter(|row| row[4] != MISSING);
         for &[edges @ .., class, _] in rows.clone() {
             let (edges, class) = (edges.map(|edge| f64::from(edge) * scale), class as usize);
