@@ -196,7 +196,7 @@ impl<'a> Predictor<'a> {
             .standard_metrics
             .map_or(Vec::new(), |accumulator| accumulator.results());
         for mut metric in self.custom_metrics.iter().flat_map(MetricSums::results) {
-            // A classifier may have its own `f1`.
+            // Rename a custom metric that has a standard name, such as a classifier's own `f1`.
             if metrics.iter().any(|standard| standard.name == metric.name) {
                 metric.name.insert_str(0, "custom.");
             }
@@ -223,6 +223,7 @@ impl<'a> Predictor<'a> {
         let Inference { rows, not_finite } = self.infer(&readable)?;
         let not_finite = Vec::from_iter(not_finite.into_iter().map(|row| readable[row].0));
         if let Some(index) = not_finite.first() {
+            // If noise overflows too, the model has diverged. Otherwise this sample is at fault.
             self.check_on_noise()?;
             ensure!(
                 !self.arguments.evaluate,

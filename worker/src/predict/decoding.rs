@@ -26,6 +26,7 @@ impl Predictor<'_> {
         let (task, file) = (&self.model.task, source.path(index));
         for (prediction, range) in task.prediction_ranges() {
             let (name, kind, values) = (&prediction.name, task.kind_of(prediction), &row[range]);
+            // Boxes and masks are spatial: they must be mapped back to the original image.
             let (mut value, drawing) = match source.table().filter(|_| task.is_spatial(prediction))
             {
                 None => self.decode_non_spatial(kind, values)?,

@@ -37,6 +37,7 @@ impl Predictor<'_> {
         random: &mut SplitMix64,
     ) -> (Vec<f32>, Vec<Vec<f32>>) {
         let task = &self.model.task;
+        // Integers are 0 or 1, and valid classes. Other values are in [-1, 1).
         let mut values = |count: usize, is_integer: bool| -> Vec<f32> {
             let value = |_| match random.draw() {
                 draw if is_integer => {

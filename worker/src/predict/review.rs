@@ -25,6 +25,7 @@ pub(super) struct Reviewer {
     field: usize,
     shape: [usize; 3],
     model: TrainedModel,
+    /// The confusion matrix of all samples so far.
     cells: Confusions,
     /// Sorted by descending severity.
     worst: Vec<Candidate>,
@@ -44,7 +45,7 @@ impl Reviewer {
     pub(super) fn new(task: &Task, model: &TrainedModel) -> Option<Self> {
         task.prediction_ranges().find_map(|(prediction, range)| {
             let kind = task.kind_of(prediction)?.clone();
-            // `None` for a kind without classes.
+            // Skip this prediction if its kind has no classes: `confusions` then returns `None`.
             confusions(&kind, &[], &[], 0)?;
             Some(Self {
                 kind,
@@ -86,7 +87,9 @@ impl Reviewer {
         }
     }
 
-    /// The severity and a summary of a sample's mistakes, or `None` if it has none.
+    /// The severity and a summary of a sample's mistakes, or `None` if it has none. The severity is
+    /// the cross-entropy for a class, the share of wrong pixels for a mask, and otherwise the
+    /// number of mistakes.
     fn score_mistakes(&self, cells: &Confusions, predicted: &[f32]) -> Option<(f64, String)> {
         let wrong = || {
             cells
@@ -143,21 +146,17 @@ impl Reviewer {
                 images: paths,
             });
         }
-        let units = [
-            (
-                ReviewUnit::Boxes,
-                matches!(self.kind, FieldKind::Boxes { .. }),
-            ),
-            (
-                ReviewUnit::Pixels,
-                matches!(self.kind, FieldKind::Mask { .. }),
-            ),
-            (ReviewUnit::Labels, self.kind == FieldKind::Classes),
-        ];
-        let unit = units
-            .iter()
-            .find(|(_, applies)| *applies)
-            .map_or(ReviewUnit::Images, |(unit, _)| *unit);
+        let unit = match self.kind {
+            FieldKind::Boxes { .. } => ReviewUnit::Boxes,
+            FieldKind::Mask { .. } => ReviewUnit::Pixels,
+            FieldKind::Classes => ReviewUnit::Labels,
+            FieldKind::Class
+            | FieldKind::Instances { .. }
+            | FieldKind::Text { .. }
+            | FieldKind::Numbers { .. }
+            | FieldKind::Image
+            | FieldKind::View => ReviewUnit::Images,
+        };
         let confusions = self
             .cells
             .iter()

@@ -29,7 +29,7 @@ pub(super) struct Sample {
 pub(super) enum Samples {
     /// Files for a classifier, in an evaluation with their labels.
     Images(Box<ImageReader>, Vec<(PathBuf, Option<u32>)>),
-    /// A table with the fields that a network declares.
+    /// A dataset, in any layout, with the fields that a network declares.
     Table(Box<TaskDataset>),
 }
 
