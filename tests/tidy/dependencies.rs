@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::tree::{self, Finding};
 
 /// Each workspace crate, with the workspace crates that it may depend on directly.
-const ALLOWED: [(&str, &[&str]); 42] = [
+const ALLOWED: &[(&str, &[&str])] = &[
     ("convoy-common", &[]),
     ("convoy-proto", &[]),
     ("convoy-files", &[]),

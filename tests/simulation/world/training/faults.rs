@@ -96,6 +96,10 @@ impl World {
             return Ok(());
         };
         self.trace(|| format!("fault: {fault:?}"));
+        self.apply_fault(fault)
+    }
+
+    fn apply_fault(&mut self, fault: Fault) -> CheckResult {
         match fault {
             Fault::KillWorker => self.kill_workers(1),
             Fault::KillSeveral => {

@@ -215,26 +215,26 @@ impl World {
         let Some(session) = self.sessions.get_mut(&id) else {
             return Ok(());
         };
-        let (coordinator, incarnation) = (session.coordinator, session.incarnation);
+        let coordinator = session.coordinator;
         let is_cut = self.cut_coordinators.contains(&(session.node, coordinator))
             || self.coordinators.is_paused(coordinator, self.now_us);
         if let Some(until_us) = defer_until(&mut session.blocked_until_us.0, is_cut, self.now_us) {
-            self.queue.push(
-                until_us,
-                Event::ReportArrives {
-                    session: id,
-                    message,
-                },
-            );
+            let session = id;
+            let deferred = Event::ReportArrives { session, message };
+            self.queue.push(until_us, deferred);
             return Ok(());
         }
+        self.deliver_report(id, message)
+    }
+
+    /// Hands a report to the coordinator of the open session `id`.
+    fn deliver_report(&mut self, id: u64, message: ToCoordinator) -> CheckResult {
+        let session = self.sessions.get_mut(&id).expect("the session is open");
+        let (coordinator, incarnation) = (session.coordinator, session.incarnation);
         let now_us = self.now_us;
         self.recorder.trace(now_us, || {
-            let process = session.process;
-            format!(
-                "process {process} -> coordinator {coordinator}: {}",
-                message.summarize()
-            )
+            let (process, summary) = (session.process, message.summarize());
+            format!("process {process} -> coordinator {coordinator}: {summary}")
         });
         let Some((server, now)) = self.coordinators.running(coordinator, incarnation, now_us)
         else {
