@@ -19,13 +19,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, anyhow, bail};
-use convoy_cli::Interrupts;
+use convoy_cli::{Interrupts, block_on};
 use convoy_client::Caller;
 use convoy_output::eprint_line;
 use convoy_process::{SiblingError, sibling_binary};
 
 use self::arguments::{BenchCommand, ClusterArguments};
-use crate::{block_on, child_process};
+use crate::child_process;
 
 /// Runs a benchmark on this machine.
 pub fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {

@@ -53,7 +53,6 @@ use self::idle_jobs::IdleJobs;
 use self::local_cluster::LocalCluster;
 use self::record::ChaosRecord;
 use self::report::ChaosReport;
-use crate::block_on;
 use crate::submission::Submission;
 
 pub use self::arguments::ChaosArguments;
@@ -66,7 +65,7 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
         }
     }
     let scenario = scenario::read_scenario(arguments)?;
-    block_on(async {
+    convoy_cli::block_on(async {
         // Install signal handlers first, so that Ctrl-C always triggers cleanup.
         let mut interrupts = Interrupts::listen()?;
         let mut run = ChaosRun::default();

@@ -23,17 +23,6 @@ mod submission;
 mod svg;
 pub mod timeline;
 
-use anyhow::Context;
-
 pub use bench::arguments::{BenchCommand, ClusterArguments};
 pub use bench::{bench, bench_on_cluster};
 pub use chaos::{ChaosArguments, chaos};
-
-/// Runs `future` to completion on a single-threaded runtime.
-fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the runtime")?;
-    runtime.block_on(future)
-}
