@@ -18,7 +18,7 @@ use crate::numerics::NumericsClass;
 use crate::scheduler::has_replacement_slot;
 use crate::version::ClusterVersion;
 
-/// The hardware that a job has run on. Recorded from cluster version 5.
+/// The hardware that a job has run on. Recorded from [`ClusterVersion::PORTABLE`] on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardwareHistory {
     /// Set when a stalled job is resumed; cleared once it trains.
@@ -42,6 +42,7 @@ impl Job {
         // Two generations ran on the same kind if equally many moves precede them.
         let moves_before = |number| moves.partition_point(|first| *first <= number);
         let history = self.history().map(|part| part.generation);
+        // Skip the empty generations that only mark a rollback.
         let mut history: Vec<_> = history
             .filter(|generation| generation.restored.is_none())
             .collect();
@@ -218,6 +219,7 @@ fn is_trying_a_node(cluster: &Cluster, job: &Job, reported: usize) -> bool {
 fn foreign_holder_kinds<'a>(cluster: &Cluster, job: &'a Job) -> Vec<&'a NumericsClass> {
     let holders = job.restore_nodes().into_iter();
     let available = holders.filter(|id| cluster.node(id).is_some_and(Node::accepts_workers));
+    // This is `None` if any of the nodes is not excluded.
     let exclusions: Option<Vec<_>> = available.map(|id| job.exclusion(id)).collect();
     let exclusions = exclusions.into_iter().flatten();
     exclusions

@@ -135,14 +135,12 @@ impl Job {
             .iter()
             .find(|lost| lost.checkpoint.id() == id)
         {
-            let holders = vec![holder];
-            self.insert_checkpoint(
-                Checkpoint {
-                    holders,
-                    ..lost.checkpoint.clone()
-                },
-                true,
-            );
+            let restored = Checkpoint {
+                holders: vec![holder],
+                ..lost.checkpoint.clone()
+            };
+            let keeps_best = true;
+            self.insert_checkpoint(restored, keeps_best);
         } else {
             return false;
         }

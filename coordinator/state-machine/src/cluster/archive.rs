@@ -16,24 +16,29 @@ impl Cluster {
     #[must_use]
     pub fn archive(mut runs: Vec<Self>) -> Self {
         runs.sort_by_key(|run| run.jobs().next().map(|job| job.times.submitted));
-        let mut archive = Self::for_single_run(1);
+        let first_job = 1;
+        let mut archive = Self::for_single_run(first_job);
         for mut run in runs {
-            let holders = run.slot_holders().map(|(_, _, worker)| worker.clone());
-            for worker in holders.collect::<Vec<WorkerRef>>() {
+            // Workers that still hold a slot never reported their exit.
+            let workers = run.slot_holders().map(|(_, _, worker)| worker.clone());
+            for worker in workers.collect::<Vec<WorkerRef>>() {
                 run.mark_exited(&worker, "ended with its run".to_owned());
             }
+            // A run does not record when it ended, so use the time of its last event.
             let mut ended_unix_ms = None;
             for (_, event) in run.events.after(0) {
                 ended_unix_ms = Some(event.unix_ms);
                 archive.events.add(event.clone());
             }
-            run.jobs()
-                .for_each(|job| archive.add_archived(job.clone(), ended_unix_ms));
+            for job in run.jobs() {
+                archive.add_archived_job(job.clone(), ended_unix_ms);
+            }
         }
         archive
     }
 
-    fn add_archived(&mut self, mut job: Job, ended_unix_ms: Option<u64>) {
+    /// Adds `job` under the next job number, unless its id is already in the archive.
+    fn add_archived_job(&mut self, mut job: Job, ended_unix_ms: Option<u64>) {
         if self.jobs.get(&job.id).is_some() {
             return;
         }
@@ -42,7 +47,9 @@ impl Cluster {
         if !job.phase.is_over() {
             job.paused = Some(RUN_ENDED.to_owned());
             // A job that had started and was not yet paused counts as paused since its run ended.
-            job.times.paused = job.times.paused.or(job.times.started.and(ended_unix_ms));
+            if job.times.started.is_some() && job.times.paused.is_none() {
+                job.times.paused = ended_unix_ms;
+            }
         }
         self.jobs.insert(job);
     }

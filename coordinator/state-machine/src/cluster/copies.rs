@@ -1,5 +1,8 @@
 //! Commands that track which nodes (*holders*) have a copy of a checkpoint, for nodes without a
 //! shared folder.
+//!
+//! A checkpoint without holders is taken to be in a folder that all nodes share. Rules that depend
+//! on the [`ClusterVersion`] keep their old form too, so that old log entries replay unchanged.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +18,8 @@ use crate::text::truncate_path;
 use crate::version::ClusterVersion;
 
 impl Cluster {
+    /// Commits a checkpoint that workers on several nodes each wrote in full to their own disk.
+    /// The copies must be identical. Each node becomes a holder, whose manifest is written later.
     pub(super) fn commit_copies(
         &mut self,
         worker: WorkerRef,
@@ -23,12 +28,15 @@ impl Cluster {
     ) -> CommandResult {
         let fence = key.fence(worker);
         let (job, generation) = self.check_fence(&fence)?;
-        check_step_in_generation(job, generation, key.step, true)?;
-        let first = check_copies(key.step, &copies)?.report.clone();
-        let holders = copies
+        // Only elastic clusters accept this command, and they allow a checkpoint at the start step.
+        let allow_start_step = true;
+        check_step_in_generation(job, generation, key.step, allow_start_step)?;
+        let report = check_copies(key.step, &copies)?.report.clone();
+        let holders: Vec<Holder> = copies
             .into_iter()
-            .map(|copy| Holder::pending(copy.node, copy.folder));
-        let holders: Vec<Holder> = holders.collect();
+            .map(|copy| Holder::pending(copy.node, copy.folder))
+            .collect();
+        // Each copy has its own folder, but the key has room for only one.
         if let Some(first) = holders.first() {
             key.folder.clone_from(&first.folder);
         }
@@ -36,8 +44,8 @@ impl Cluster {
             &fence.worker.job,
             Checkpoint {
                 key,
-                slices: vec![first.slice],
-                weights_sha256: first.weights_sha256,
+                slices: vec![report.slice],
+                weights_sha256: report.weights_sha256,
                 manifest_written: false,
                 holders,
             },
@@ -59,12 +67,15 @@ impl Cluster {
             .checkpoints
             .iter()
             .find(|checkpoint| checkpoint.id() == (generation, step));
-        // A checkpoint without holders is in a shared folder, and is tracked only once a node
-        // reports it as shared. Older cluster versions never track it, and also ignore reports from
-        // a known holder whose manifest is missing.
-        let is_ignored = |checkpoint: &Checkpoint| match self.version >= ClusterVersion::DURABLE {
-            true => checkpoint.holders.is_empty() && !is_shared,
-            false => checkpoint.holders.is_empty() || checkpoint.holder(&agent.node).is_some(),
+        let is_ignored = |checkpoint: &Checkpoint| {
+            let has_no_holders = checkpoint.holders.is_empty();
+            if self.version >= ClusterVersion::DURABLE {
+                // The first holder must have found the checkpoint in the shared folder.
+                has_no_holders && !is_shared
+            } else {
+                // Earlier versions accept neither a first holder nor a known holder's report.
+                has_no_holders || checkpoint.holder(&agent.node).is_some()
+            }
         };
         if checkpoint.is_some_and(is_ignored) {
             return Ok(Outcome::Unchanged);
@@ -73,14 +84,14 @@ impl Cluster {
             is_shared,
             ..Holder::complete(agent.node, truncate_path(folder))
         };
-        Ok(
-            match self.job_mut(id)?.add_copy((generation, step), holder) {
-                true => Outcome::Done,
-                false => Outcome::Unchanged,
-            },
-        )
+        if self.job_mut(id)?.add_copy((generation, step), holder) {
+            Ok(Outcome::Done)
+        } else {
+            Ok(Outcome::Unchanged)
+        }
     }
 
+    /// Records that a node's copy is missing or damaged. Does nothing if no such copy is known.
     pub(super) fn on_copy_lost(&mut self, loss: &CopyLoss) -> CommandResult {
         let is_target = |checkpoint: &Checkpoint| {
             checkpoint.id() == (loss.generation, loss.step) && checkpoint.is_readable_on(&loss.node)
@@ -98,9 +109,9 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Before cluster version 4, a checkpoint on one node's disk had no holder, like one in a
-    /// shared folder. Adds the holders for ended jobs, so that their checkpoints are replicated
-    /// too.
+    /// Before [`ClusterVersion::RESUMABLE`], a checkpoint on one node's disk was recorded without a
+    /// holder, like one in a shared folder. Adds that holder for ended jobs, so that their
+    /// checkpoints are replicated too.
     pub(super) fn backfill_checkpoint_holders(&mut self) {
         let mut new_holders = Vec::new();
         for job in self.jobs_from(0).filter(|job| job.phase.is_over()) {
@@ -115,7 +126,8 @@ impl Cluster {
                     .flat_map(|writers| &writers.members);
                 let nodes = BTreeSet::from_iter(members.map(|member| job.node_of(&member.worker)));
                 // Only if all writers ran on one node, and that node is still known.
-                if let [Some(node)] = Vec::from_iter(nodes)[..]
+                if nodes.len() == 1
+                    && let Some(&Some(node)) = nodes.first()
                     && self.nodes.contains_key(node)
                 {
                     let holder = Holder::complete(node.clone(), checkpoint.key.folder.clone());
@@ -130,25 +142,28 @@ impl Cluster {
         }
     }
 
-    /// The holder of a checkpoint whose writers all run on one node. Empty if they run on several
-    /// nodes (which then share a folder), or if the agent is too old to copy checkpoints.
-    pub(super) fn sole_holder(&self, job: &Job, members: &[Member], folder: &str) -> Vec<Holder> {
+    /// The holder of a checkpoint whose writers all run on one node. `None` if they run on several
+    /// nodes (which then share a folder), or if the cluster or the node's agent is too old to copy
+    /// checkpoints.
+    pub(super) fn sole_holder(
+        &self,
+        job: &Job,
+        members: &[Member],
+        folder: &str,
+    ) -> Option<Holder> {
         if self.version < ClusterVersion::RESUMABLE {
-            return Vec::new();
+            return None;
         }
         let nodes = members
             .iter()
             .filter_map(|member| job.node_of(&member.worker));
         let nodes: BTreeSet<&NodeId> = nodes.collect();
-        let can_copy = |id: &&NodeId| {
-            let node = self.nodes.get(id);
-            node.is_some_and(|node| !node.offer.copies_address.is_empty())
-        };
-        let sole = nodes.first().copied().filter(|_| nodes.len() == 1);
-        let sole = sole
-            .filter(can_copy)
-            .map(|node| Holder::pending(node.clone(), folder.to_owned()));
-        sole.into_iter().collect()
+        if nodes.len() != 1 {
+            return None;
+        }
+        let node: &NodeId = nodes.first().copied()?;
+        let can_copy = !self.nodes.get(node)?.offer.copies_address.is_empty();
+        can_copy.then(|| Holder::pending(node.clone(), folder.to_owned()))
     }
 }
 

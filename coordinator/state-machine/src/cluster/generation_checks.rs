@@ -26,6 +26,8 @@ impl Cluster {
         check_shards(job.spec.bounds().data_shards, &formation.members)
     }
 
+    /// Checks that the number of members fits the job, and that they are distinct, current workers
+    /// of the job that have not exited, listed in rank order.
     pub(super) fn check_members(&self, job: &Job, members: &[Member]) -> Result<(), Rejection> {
         let (given, wanted) = (members.len(), job.max_workers);
         let min_members = match self.is_elastic() {
@@ -81,6 +83,7 @@ pub(super) fn check_current(job: &Job, given: Generation) -> Result<(), Rejectio
     Ok(())
 }
 
+/// Checks that the attempt is newer than all that the job has recorded.
 pub(super) fn check_attempt(job: &Job, given: Attempt) -> Result<(), Rejection> {
     let newest = job.newest_attempt();
     if given <= newest {

@@ -14,6 +14,7 @@ use crate::records::GenerationRecord;
 use crate::text::truncate_reason;
 
 impl Cluster {
+    /// Commits a new generation, replacing any planned one, and marks the job as training.
     pub(super) fn form_generation(&mut self, formation: Formation) -> CommandResult {
         self.check_formation(&formation)?;
         let Formation {
@@ -83,6 +84,7 @@ impl Cluster {
         Ok(Outcome::Formed(number))
     }
 
+    /// Records a failed attempt to form a generation, and the workers suspected of causing it.
     pub(super) fn on_attempt_failed(
         &mut self,
         id: &JobId,

@@ -98,6 +98,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
+    /// Marks a job as finished. The arguments must name its newest started generation, its last
+    /// evaluation and its final checkpoint, whose manifest must be written.
     pub(super) fn finish_job(
         &mut self,
         id: &JobId,
@@ -114,16 +116,16 @@ impl Cluster {
                 current: current.unwrap_or_default(),
             });
         }
-        let last = job.final_checkpoint();
-        if last.is_none_or(|last| last.key.step != checkpoint) {
-            let last = last.map(|last| last.key.step);
+        let final_checkpoint = job.final_checkpoint();
+        let final_step = final_checkpoint.map(|last| last.key.step);
+        if final_step != Some(checkpoint) {
             return Err(Rejection::NotTheLastCheckpoint {
                 job: id.clone(),
                 given: checkpoint,
-                last,
+                last: final_step,
             });
         }
-        if last.is_some_and(|last| !last.manifest_written) {
+        if final_checkpoint.is_some_and(|last| !last.manifest_written) {
             return Err(Rejection::ManifestMissing {
                 job: id.clone(),
                 step: checkpoint,

@@ -58,6 +58,7 @@ impl Cluster {
         })
     }
 
+    /// Adds a node, or reconnects or replaces its agent. A replaced agent can't register again.
     pub(super) fn register_node(&mut self, agent: AgentRef, mut offer: NodeOffer) -> CommandResult {
         if self.version < ClusterVersion::RESUMABLE {
             // Older builds drop these fields, and replicas must not diverge.
@@ -206,6 +207,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
+    /// Drains the node, or ends its drain if `reason` is `None`.
     pub(super) fn drain_node(&mut self, id: NodeId, reason: Option<String>) -> CommandResult {
         let existing = self.require_node(&id)?;
         let reason = reason.map(truncate_reason);

@@ -1,5 +1,5 @@
 //! Records what users see of an applied command: events, job timestamps and training curves. Active
-//! from cluster version 3.
+//! from [`ClusterVersion::OBSERVED`] on.
 
 use convoy_common::accounts::Actor;
 use convoy_common::ids::JobId;
@@ -63,8 +63,8 @@ impl Cluster {
         result
     }
 
-    /// Timestamps only the transitions made by this command. For a job that predates cluster
-    /// version 3, the earlier times stay unknown.
+    /// Timestamps only the transitions made by this command. For a job that predates
+    /// [`ClusterVersion::OBSERVED`], the earlier times stay unknown.
     fn record_times(&mut self, id: &JobId, unix_ms: u64, before: JobStage, is_progress: bool) {
         let after = JobStage::from_job(self.jobs.get(id));
         if after == before && !is_progress {

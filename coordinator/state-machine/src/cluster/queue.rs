@@ -1,5 +1,5 @@
 //! Scheduling commands: quotas, priorities, and shrinking, growing and requeueing jobs. Available
-//! from cluster version 5.
+//! from [`ClusterVersion::PORTABLE`] on.
 
 use std::collections::BTreeSet;
 
@@ -106,6 +106,7 @@ impl Cluster {
         }
     }
 
+    /// Releases these workers. A job that has not trained yet releases all and is queued again.
     fn shrink_job(&mut self, id: &JobId, workers: &[WorkerId], reason: &str) -> CommandResult {
         let job = self.open_job(id)?;
         let is_current = |worker: &WorkerId| {
@@ -128,6 +129,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
+    /// Queues a job again before it has trained, and temporarily excludes the nodes to avoid.
     pub(super) fn requeue_job(&mut self, requeue: Requeue) -> CommandResult {
         let job = self.open_job(&requeue.job)?;
         let is_within_limit = job.excluded_nodes.len() + requeue.avoid.len() <= MAX_EXCLUDED_NODES;
@@ -170,7 +172,8 @@ impl Cluster {
         self.job_mut(id)?.remember_nodes();
         let mut placed = Vec::new();
         for (worker, node, slot) in placements {
-            placed.push(self.assign(id, *worker, node, *slot, 0));
+            let failed_starts = 0;
+            placed.push(self.assign(id, *worker, node, *slot, failed_starts));
         }
         Ok(Outcome::Placed(placed))
     }
@@ -191,7 +194,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// The job's size, or `None` if it is paused or has ended, or before cluster version 5.
+    /// The job's size, or `None` if it is paused or has ended, or before
+    /// [`ClusterVersion::PORTABLE`].
     pub(super) fn scheduled_size(&self, id: &JobId) -> Option<u32> {
         let job = self
             .jobs
@@ -221,10 +225,9 @@ impl Cluster {
             (Some(0), _) => {
                 let since = scheduling.since_unix_ms.replace(unix_ms);
                 scheduling.waited_ms = since.map_or(0, |since| unix_ms.saturating_sub(since));
-                (scheduling.turn_unix_ms, scheduling.resized_unix_ms) = (
-                    Some(job.turn_unix_ms(self.served_unix_ms(job.owner_name()))),
-                    None,
-                );
+                let served_unix_ms = self.served_unix_ms(job.owner_name());
+                scheduling.turn_unix_ms = Some(job.turn_unix_ms(served_unix_ms));
+                scheduling.resized_unix_ms = None;
             }
             // The job was preempted.
             (Some(_), Some(0)) => {

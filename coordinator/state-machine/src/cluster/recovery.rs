@@ -77,12 +77,10 @@ impl Cluster {
         for job in jobs {
             self.recover_job(&job, recovery.epoch);
         }
-        let (unix_ms, first_job) = (
-            self.events.advance_clock(Some(unix_ms)),
-            self.newest_job.saturating_add(1),
-        );
+        let event_unix_ms = self.events.advance_clock(Some(unix_ms));
+        let first_job = self.newest_job.saturating_add(1);
         let fact = Fact::ClusterRecovered { first_job };
-        let event = Event::new(self.version, unix_ms, fact, EventSubject::default());
+        let event = Event::new(self.version, event_unix_ms, fact, EventSubject::default());
         self.events.add(event);
         recovery
     }
@@ -112,6 +110,7 @@ impl Cluster {
         }
     }
 
+    /// Keeps an unfinished job from reusing generation numbers or folders of the lost cluster.
     fn recover_job(&mut self, id: &JobId, epoch: ClusterEpoch) {
         let job = self.jobs.get_mut(id);
         let Some(job) = job.filter(|job| !matches!(job.phase, JobPhase::Finished { .. })) else {
@@ -149,7 +148,9 @@ impl Cluster {
         let folder = truncate_path(std::mem::take(&mut found.key.folder));
         let newest = job.restorable_checkpoint(None);
         if newest.is_some_and(|newest| newest.key.step >= step) {
-            return self.on_copy_stored(agent, id, (generation, step), folder, false);
+            // Nothing newer was found, but it may be another copy of a known checkpoint.
+            let is_shared = false;
+            return self.on_copy_stored(agent, id, (generation, step), folder, is_shared);
         }
         if !job.may_descend_from(generation, step) {
             return Ok(Outcome::Unchanged);
@@ -204,6 +205,7 @@ impl Job {
         is_valid_number && !started_later && !self.released.iter().any(is_target)
     }
 
+    /// Records a checkpoint found on disk, replacing any other at the same step.
     fn add_adopted(&mut self, found: Checkpoint) {
         let (number, step) = (found.key.generation, found.key.step);
         if self.generation(number).is_none() {
@@ -230,6 +232,7 @@ impl Job {
         self.skip_generations_after(number);
         self.checkpoints
             .retain(|existing| existing.key.step != step);
-        self.insert_checkpoint(found, true);
+        let keeps_best = true;
+        self.insert_checkpoint(found, keeps_best);
     }
 }

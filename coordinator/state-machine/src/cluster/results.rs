@@ -35,6 +35,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
+    /// Inserts an evaluation in step order. A repeated report must match the recorded one.
     pub(super) fn record_evaluation(
         &mut self,
         fence: &Fence,
@@ -91,6 +92,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
+    /// Commits a checkpoint of which each member wrote one slice.
+    ///
     /// A checkpoint after k steps belongs to the generation that ran step k-1. That need not be the
     /// current one, or slow checkpoints would never commit under churn.
     pub(super) fn commit_checkpoint(
@@ -101,11 +104,12 @@ impl Cluster {
     ) -> CommandResult {
         let fence = key.fence(worker);
         let (job, generation) = self.check_fence(&fence)?;
-        check_step_in_generation(job, generation, key.step, self.is_elastic())?;
+        let allow_start_step = self.is_elastic();
+        check_step_in_generation(job, generation, key.step, allow_start_step)?;
         let weights_sha256 = check_slices(&key, &slices, generation.members.len())?;
         let mut slices: Vec<_> = slices.into_iter().map(|report| report.slice).collect();
         slices.sort_by_key(|slice| slice.rank);
-        let holders = self.sole_holder(job, &generation.members, &key.folder);
+        let holders = Vec::from_iter(self.sole_holder(job, &generation.members, &key.folder));
         let committed = Checkpoint {
             key,
             slices,
@@ -140,6 +144,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
+    /// Marks a checkpoint as complete, and also the copy on the reporter's node if there is one.
     pub(super) fn on_manifest_written(&mut self, fence: &Fence, step: StepIndex) -> CommandResult {
         // The checkpoint's writers may be gone, so any worker may write the manifest.
         let (job, generation) = if self.is_elastic() {
@@ -181,10 +186,14 @@ impl Job {
         self.checkpoints.push(new);
         self.checkpoints.sort_by_key(|existing| existing.key.step);
         if self.checkpoints.len() > MAX_CHECKPOINTS {
-            let count = self.spec.retention().and_then(|rule| rule.best);
-            let count = if keeps_best { count.unwrap_or(1) } else { 0 };
+            let configured = self.spec.retention().and_then(|rule| rule.best);
+            let best_count = if keeps_best {
+                configured.unwrap_or(1)
+            } else {
+                0
+            };
             let keys = Vec::from_iter(self.checkpoints.iter().map(|existing| &existing.key));
-            let best = Vec::from_iter(best_steps(&keys, &self.evaluations, count));
+            let best = Vec::from_iter(best_steps(&keys, &self.evaluations, best_count));
             let oldest = keys.iter().position(|key| !best.contains(&key.step));
             self.checkpoints.remove(oldest.unwrap_or(0));
         }

@@ -24,6 +24,7 @@ impl Cluster {
         self.is_elastic() && job.phase == JobPhase::Training
     }
 
+    /// Starts a waiting job: worker `i` gets `slots[i]`.
     pub(super) fn place_workers(
         &mut self,
         id: &JobId,
@@ -36,7 +37,8 @@ impl Cluster {
             .release(is_surplus, "the job started again with fewer workers");
         let mut placed = Vec::with_capacity(slots.len());
         for (worker, (node, slot)) in (0..).map(WorkerId).zip(slots) {
-            placed.push(self.assign(id, worker, node, *slot, 0));
+            let failed_starts = 0;
+            placed.push(self.assign(id, worker, node, *slot, failed_starts));
         }
         self.jobs.set_phase(id, JobPhase::Forming);
         Ok(Outcome::Placed(placed))
@@ -242,6 +244,7 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
+    /// Frees the worker's slot, and counts an unplanned exit towards the job's failure limits.
     pub(super) fn on_worker_exited(
         &mut self,
         agent: &AgentRef,

@@ -98,8 +98,8 @@ impl SwitchAttempt {
         let (receivers, joiners) = joiners
             .map(|member| (member.rank, member.worker.clone()))
             .unzip();
-        let next = members.iter().map(|member| &member.worker);
-        let participants = running.iter().copied().chain(next);
+        let next_members = members.iter().map(|member| &member.worker);
+        let participants = running.iter().copied().chain(next_members);
         Self {
             attempt,
             job: job.id.clone(),
@@ -162,7 +162,8 @@ impl SwitchAttempt {
                 stage: "is prepared beside the running generation",
             });
         };
-        let was_ready = std::mem::replace(is_ready, true);
+        let was_ready = *is_ready;
+        *is_ready = true;
         if was_ready || !self.is_complete() {
             return Ok(None);
         }

@@ -132,6 +132,7 @@ impl HistorySummary {
             .is_some_and(|checkpoint| checkpoint.id() > (position.generation, position.step))
     }
 
+    /// Continues from `position`. The first worker that holds it sends the state to those without.
     fn start_from_workers(
         &self,
         position: Position,

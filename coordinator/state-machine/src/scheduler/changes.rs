@@ -26,6 +26,8 @@ struct CommandBuilder<'c, 'a> {
     context: SchedulerContext<'c>,
 }
 
+/// The commands that move jobs towards their grants: first those that free slots, then those that
+/// take them. `order` has the indexes of `claims` in the order they were served.
 pub(super) fn commands<'a>(
     cluster: &Cluster,
     claims: &[Claim<'a>],
@@ -136,7 +138,11 @@ impl CommandBuilder<'_, '_> {
         let may_change = self.cooldown_elapsed(last_change)
             && !is_ending
             && (is_training || claim.target() == 0);
-        let recipient = urgent.or(may_change.then_some(first_recipient))?;
+        let recipient = match urgent {
+            Some(urgent) => urgent,
+            None if may_change => first_recipient,
+            None => return None,
+        };
         let quota_note = match recipient.is_guaranteed {
             true => ", within its owner's quota",
             false => "",
@@ -206,8 +212,11 @@ impl CommandBuilder<'_, '_> {
             });
         }
         if claim.is_queued {
-            return readmit(job, count)
-                .filter(|_| !self.could_take_reserved_slots(claim, count, &available));
+            let command = readmit(job, count)?;
+            if self.could_take_reserved_slots(claim, count, &available) {
+                return None;
+            }
+            return Some(command);
         }
         let all_live = job.current_workers().all(|(_, worker)| worker.is_live());
         let is_settled = job.phase == JobPhase::Training && all_live && !job.has_leaving_workers();
@@ -254,6 +263,7 @@ impl CommandBuilder<'_, '_> {
         })
     }
 
+    /// Picks free slots for `count` workers, preferring nodes with the job's workers or inputs.
     fn take_slots(
         &mut self,
         job: &Job,

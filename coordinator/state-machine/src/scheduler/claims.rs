@@ -72,6 +72,7 @@ impl Claim<'_> {
         self.granted.values().sum()
     }
 
+    /// The job's size once its grant takes effect.
     pub(super) fn target(&self) -> u32 {
         self.outside_pools + self.granted_total()
     }
@@ -204,10 +205,12 @@ fn new_claim(job: &Job, owner: Owner, constraint: usize, now_unix_ms: u64) -> Cl
 /// than it asked for if the cluster has shrunk meanwhile.
 fn needed_to_start(job: &Job, capacity: u32) -> u32 {
     let min_workers = job.worker_range().min_workers();
-    match job.phase == JobPhase::Training && capacity >= job.min_members() {
-        true => min_workers.min(capacity),
-        false if min_workers <= capacity => min_workers,
-        false => 0,
+    if job.phase == JobPhase::Training && capacity >= job.min_members() {
+        min_workers.min(capacity)
+    } else if min_workers <= capacity {
+        min_workers
+    } else {
+        0
     }
 }
 

@@ -99,20 +99,22 @@ fn place_restarts<'a>(
         let assigned = &job.workers[id];
         let previous_slot = free.get(&(&assigned.node, assigned.slot)).copied();
         // After a failed start, the slot's device may be faulty.
-        let elsewhere = (job.failed_starts_after(*id) > 0).then(|| {
+        let elsewhere = if job.failed_starts_after(*id) > 0 {
             let mut others = free
                 .iter()
                 .filter(|node_slot| Some(**node_slot) != previous_slot);
             let untried = others.clone().find(|(node, _)| !is_tried(node));
-            untried.or_else(|| others.next())
-        });
+            untried.or_else(|| others.next()).copied()
+        } else {
+            None
+        };
         let near_other_workers = || {
             free.iter()
                 .find(|(node, _)| in_use.contains(node))
                 .or(free.first())
                 .copied()
         };
-        let node_slot = restore_slot.take().or_else(|| elsewhere.flatten().copied());
+        let node_slot = restore_slot.take().or(elsewhere);
         let Some(node_slot) = node_slot.or(previous_slot).or_else(near_other_workers) else {
             break;
         };
@@ -134,6 +136,7 @@ pub(super) fn replacement_slots<'a>(
     slots.into_iter().collect()
 }
 
+/// Whether a lost worker of the job could be given a slot now.
 pub(crate) fn has_replacement_slot(cluster: &Cluster, job: &Job) -> bool {
     let reservations = Reservations::new(cluster);
     !reservations.is_starved(job) && !replacement_slots(cluster, job, &reservations).is_empty()

@@ -58,10 +58,11 @@ impl Reservations {
         jobs.sort_by_key(|job| !job.can_resume_in_place());
         // First each job gets what it needs to continue, then slots for all its missing workers.
         for job in &mut jobs {
-            let max = job.needed.max(match job.can_resume_in_place() {
-                true => job.reclaimable.len(),
-                false => 0,
-            });
+            let max = if job.can_resume_in_place() {
+                job.needed.max(job.reclaimable.len())
+            } else {
+                job.needed
+            };
             if !reservations.reserve(job, max, &free) {
                 reservations.starved.insert(job.job.id.clone());
             }
@@ -197,6 +198,7 @@ struct RecoveringJob<'a> {
 }
 
 impl<'a> RecoveringJob<'a> {
+    /// `None` if the job needs no new slot, or its lost workers are not replaced.
     fn new(cluster: &'a Cluster, job: &'a Job, draining: &BTreeSet<&NodeId>) -> Option<Self> {
         if !cluster.survives_worker_loss(job) || job.paused.is_some() {
             return None;
@@ -237,6 +239,7 @@ impl<'a> RecoveringJob<'a> {
             missing,
             reserved: 0,
             likely_to_start,
+            // Even a job with enough workers needs one more if none is on a restore node.
             needed: needed.max(usize::from(!restore_nodes.is_empty())),
             restore_nodes,
             previous_slots,
@@ -244,6 +247,7 @@ impl<'a> RecoveringJob<'a> {
         })
     }
 
+    /// Whether the job's reclaimable slots alone are enough for it to continue.
     fn can_resume_in_place(&self) -> bool {
         let is_on_restore_node =
             |node_slot: &NodeSlot<'a>| self.restore_nodes.contains(&node_slot.0);

@@ -50,9 +50,11 @@ pub fn blocked_restore_nodes<'j>(cluster: &Cluster, job: &'j Job) -> Vec<&'j Nod
     let free = replacement_slots(cluster, job, &Reservations::new(cluster));
     let all_live = job.current_workers().all(|(_, worker)| worker.is_live());
     let has_free_slot = free.iter().any(|(node, _)| restore_nodes.contains(node));
-    match !all_live && has_free_slot {
-        true => Vec::new(),
-        false => restore_nodes,
+    let can_start_there = !all_live && has_free_slot;
+    if can_start_there {
+        Vec::new()
+    } else {
+        restore_nodes
     }
 }
 
@@ -64,7 +66,9 @@ pub fn worker_to_relocate(cluster: &Cluster, job: &Job) -> Option<WorkerRef> {
     let all_live = job.current_workers().all(|(_, worker)| worker.is_live());
     let free = replacement_slots(cluster, job, &Reservations::new(cluster));
     let has_free_slot = free.iter().any(|(node, _)| restore_nodes.contains(node));
-    job.live_workers()
-        .next()
-        .filter(|_| all_live && has_free_slot)
+    if all_live && has_free_slot {
+        job.live_workers().next()
+    } else {
+        None
+    }
 }

@@ -35,6 +35,7 @@ pub(super) enum Level {
 #[derive(Debug, Default)]
 struct User {
     quota: u32,
+    /// The slots granted so far, plus those of workers outside all pools.
     used: u32,
     /// Claim indexes, ordered by priority and then by due time.
     claims: Vec<usize>,
@@ -103,6 +104,7 @@ pub(super) fn allocate<'a>(
     }
 }
 
+/// Groups the claims by user. The result is indexed by [`Claim::owner`].
 fn users(cluster: &Cluster, claims: &[Claim<'_>]) -> Vec<User> {
     let mut users: Vec<User> = Vec::new();
     for (index, claim) in claims.iter().enumerate() {
@@ -151,6 +153,7 @@ impl Allocator<'_, '_> {
         }
     }
 
+    /// Makes all grants at one level. Each turn goes to the user whose next grant ranks lowest.
     fn serve(&mut self, users: &mut [User], level: Level) {
         let mut turns = BinaryHeap::new();
         for (number, user) in users.iter_mut().enumerate() {
@@ -259,6 +262,9 @@ impl Allocator<'_, '_> {
 
 /// The number of workers that an admitted claim needs to reach its next size.
 fn growth(claim: &Claim<'_>) -> Option<u32> {
-    let size = Some(claim.target()).filter(|size| *size > 0)?;
+    let size = claim.target();
+    if size == 0 {
+        return None;
+    }
     Some(claim.next_size(size)? - size)
 }

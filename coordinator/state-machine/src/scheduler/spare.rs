@@ -151,6 +151,7 @@ impl SpareSlots {
         let groups = pools.allowed(claim.constraint).iter();
         let has_grant =
             |group: &&Vec<usize>| group.iter().any(|pool| claim.granted.contains_key(pool));
+        // A claim that already has a grant must stay on that kind.
         let groups = groups.filter(|group| claim.granted.is_empty() || has_grant(group));
         let with_cost = groups.filter_map(|group| {
             let slots_at_cost = |cost| {
@@ -188,6 +189,7 @@ impl SpareSlots {
             .collect()
     }
 
+    /// Grants up to `count` workers from `held`, and returns the number granted.
     fn take_held(
         &mut self,
         claim: &mut Claim<'_>,
