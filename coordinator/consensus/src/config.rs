@@ -77,12 +77,12 @@ impl ReplicaConfig {
     pub(crate) fn check(&self) -> Result<(), ReplicaError> {
         let limits = &self.limits;
         let problem = if self.id.0 == 0 {
-            "a replica's id is a positive number".to_owned()
+            "a replica's id must be a positive number".to_owned()
         } else if self.heartbeat_ticks == 0 {
             "heartbeat_ticks is 0, and a leader must send heartbeats".to_owned()
         } else if self.election_ticks <= self.heartbeat_ticks {
             format!(
-                "election_ticks is {} and heartbeat_ticks {}: a follower would give its leader up between two heartbeats",
+                "election_ticks is {} and heartbeat_ticks {}: a follower would time out between two heartbeats",
                 self.election_ticks, self.heartbeat_ticks
             )
         } else if limits.max_inflight_messages == 0 {

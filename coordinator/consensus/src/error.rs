@@ -46,7 +46,7 @@ pub enum ReplicaError {
     #[error("replica {id} is not among the voters of the new cluster: {voters:?}")]
     NotAmongVoters { id: ReplicaId, voters: Vec<u64> },
     /// raft-rs rejected the recovered state.
-    #[error("raft-rs cannot begin with what is on the disk: {0}")]
+    #[error("raft-rs cannot start from the stored state: {0}")]
     Raft(raft::Error),
 }
 
@@ -120,14 +120,14 @@ pub enum MessageError {
     UnknownSender { from: ReplicaId },
     /// A vote was requested, but this replica's log is empty. That happens only to a voter that
     /// lost its disk.
-    #[error("replica {from} asks for a vote, and nothing was ever logged here")]
+    #[error("replica {from} asks for a vote, but this replica's log is empty")]
     EmptyLog { from: ReplicaId },
     /// The message has data to store, and the disk is nearly full. Votes and a new leader's empty
     /// entry are still accepted.
-    #[error("a message of replica {from} is not taken: {reason}")]
+    #[error("a message of replica {from} was rejected: {reason}")]
     DiskFull { from: ReplicaId, reason: String },
     /// The message violates the protocol.
-    #[error("a message of replica {from} makes no sense: {reason}")]
+    #[error("a message of replica {from} is malformed: {reason}")]
     Malformed { from: ReplicaId, reason: String },
     /// This replica has stopped.
     #[error("this replica has stopped after an earlier failure")]
@@ -152,7 +152,9 @@ pub enum ProposalError {
     #[error("the command has {bytes} bytes, {limit_bytes} are allowed")]
     TooLarge { bytes: u64, limit_bytes: u64 },
     /// The proposal queue is full.
-    #[error("commands of {waiting_bytes} bytes are waiting already, {limit_bytes} are allowed")]
+    #[error(
+        "commands of {waiting_bytes} bytes are already waiting, and the limit is {limit_bytes}"
+    )]
     Busy {
         waiting_bytes: u64,
         limit_bytes: u64,
@@ -203,9 +205,5 @@ fn not_leader_message(leader: Option<ReplicaId>) -> String {
 }
 
 fn inactive_note(is_active: bool) -> &'static str {
-    if is_active {
-        ""
-    } else {
-        " and has sent nothing lately"
-    }
+    if is_active { "" } else { " and is inactive" }
 }

@@ -123,12 +123,12 @@ impl MembershipChange {
             && !members.learners.contains(&id)
         {
             return invalid(format!(
-                "replica {id} is no learner (learners: {:?}): a new replica is added as a learner first",
+                "replica {id} is not a learner (learners: {:?}): a new replica is added as a learner first",
                 raw_ids(&members.learners)
             ));
         }
         match self {
-            Self::AddLearner(id) if id.0 == 0 => invalid("0 is no replica's id".to_owned()),
+            Self::AddLearner(id) if id.0 == 0 => invalid("0 is not a valid replica id".to_owned()),
             Self::AddLearner(id) if members.contains(id) => {
                 invalid(format!("replica {id} belongs to the cluster already"))
             }

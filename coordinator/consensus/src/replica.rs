@@ -342,7 +342,7 @@ impl<D: Disk> Replica<D> {
             Ok(space) if space.is_enough() => self.low_space_reason = None,
             Ok(space) => self.low_space_reason = Some(space.to_string()),
             Err(error) => {
-                tracing::warn!(%error, "the file system does not say how much room there is")
+                tracing::warn!(%error, "cannot determine the free disk space")
             }
         }
     }

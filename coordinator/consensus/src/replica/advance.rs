@@ -244,7 +244,8 @@ impl<D: Disk> Replica<D> {
                 commit: self.hard_state.commit.min(last),
                 ..self.hard_state
             };
-            self.journal.append(Some(hard_state), &rest, false)?;
+            let sync = false;
+            self.journal.append(Some(hard_state), &rest, sync)?;
             rest = later;
         }
         let sync = !self.is_mutated(Mutation::AcknowledgeBeforeSync);
@@ -270,6 +271,7 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
+    /// Passes the commands of a committed entry to `out`, or applies its membership change.
     fn deliver_entry(&mut self, entry: Entry, out: &mut Output) -> Result<(), FatalError> {
         let position = Position {
             index: entry.index,

@@ -47,6 +47,8 @@ impl<D: Disk> Replica<D> {
         }
     }
 
+    /// Checks the cluster, recipient and sender. A sender whose storage id has changed is also sent
+    /// a rejection.
     fn check_envelope(&mut self, message: &v1::RaftMessage) -> Result<(), MessageError> {
         let own = self.config.id;
         let from = ReplicaId(message.from);
@@ -64,7 +66,7 @@ impl<D: Disk> Replica<D> {
             return Err(MessageError::OwnId { own });
         }
         if from.0 == 0 {
-            let reason = "its sender is 0, which is no replica's id".to_owned();
+            let reason = "its sender is 0, which is not a valid replica id".to_owned();
             return Err(MessageError::Malformed { from, reason });
         }
         match self.storage_ids.get(from.0) {
@@ -104,7 +106,7 @@ impl<D: Disk> Replica<D> {
             Ok(()) => Ok(()),
             Err(error) if storage_ids::is_full(&error) => Err(MessageError::DiskFull {
                 from: ReplicaId(replica),
-                reason: format!("its folder cannot be written down: {error}"),
+                reason: format!("its storage id cannot be saved: {error}"),
             }),
             Err(error) => {
                 self.pending_fatal =
@@ -124,7 +126,7 @@ impl<D: Disk> Replica<D> {
             return;
         }
         if has_leader_entries {
-            tracing::error!(%by, known = rejection.known_birth, own = self.storage_id, "refused: it knows another folder");
+            tracing::error!(%by, known = rejection.known_birth, own = self.storage_id, "rejected by a peer that knows another storage id for this replica");
             return;
         }
         self.pending_fatal = Some(FatalError::ReplicaIdReused {

@@ -116,10 +116,10 @@ fn invalid_changes_are_rejected_with_the_reason() {
         AddLearner(ReplicaId(2)),
         "replica 2 belongs to the cluster already",
     );
-    check(AddLearner(ReplicaId(0)), "0 is no replica's id");
+    check(AddLearner(ReplicaId(0)), "0 is not a valid replica id");
     check(
         Promote(ReplicaId(2)),
-        "replica 2 is no learner (learners: [4])",
+        "replica 2 is not a learner (learners: [4])",
     );
     check(
         Promote(ReplicaId(9)),

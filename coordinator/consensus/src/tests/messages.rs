@@ -66,12 +66,12 @@ fn malformed_messages_are_refused_and_change_nothing() {
             append(4, 2, &[2, 3]),
             "entry 6 has term 3 after one of term 2, in a message of term 2",
         ),
-        (2, append(u64::MAX, 2, &[]), "it has the index or term"),
+        (2, append(u64::MAX, 2, &[]), "index or term too large"),
         (2, append(9, 0, &[2]), "entry 9 before its own has term 0"),
         (2, append(9, 0, &[]), "entry 9 before its own has term 0"),
-        (2, snapshot(&[], &[2]), "its snapshot cannot be"),
-        (2, snapshot(&[1, 2], &[2]), "its snapshot cannot be"),
-        (2, snapshot(&[0, 1], &[2]), "its snapshot cannot be"),
+        (2, snapshot(&[], &[2]), "its snapshot is invalid"),
+        (2, snapshot(&[1, 2], &[2]), "its snapshot is invalid"),
+        (2, snapshot(&[0, 1], &[2]), "its snapshot is invalid"),
         (
             2,
             Body::ReadIndex(v1::ReadIndex { read: Bytes::new() }),
@@ -97,7 +97,7 @@ fn malformed_messages_are_refused_and_change_nothing() {
                 commit: u64::MAX,
                 read: Bytes::new(),
             }),
-            "it has the index or term",
+            "index or term too large",
         ),
     ];
     for (term, body, expected) in cases {

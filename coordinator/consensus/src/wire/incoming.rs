@@ -179,7 +179,7 @@ impl MessageHeader {
 /// Checks that an index or term is at most `MAX_INDEX`.
 fn checked_index(value: u64) -> Result<u64, String> {
     if value > MAX_INDEX {
-        return Err(format!("it has the index or term {value}"));
+        return Err(format!("index or term too large: {value}"));
     }
     Ok(value)
 }
@@ -226,7 +226,7 @@ fn checked_meta(install: v1::InstallSnapshot) -> Result<SnapshotMeta, String> {
             .iter()
             .all(|ids| !ids.contains(&0));
     if !is_consistent {
-        return Err(format!("its snapshot cannot be: {meta:?}"));
+        return Err(format!("its snapshot is invalid: {meta:?}"));
     }
     Ok(meta)
 }
