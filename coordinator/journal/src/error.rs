@@ -155,7 +155,7 @@ pub enum JournalError {
     },
     /// The call would have violated the log's invariants, which is a bug in the caller. Nothing was
     /// changed.
-    #[error("{file}: {reason}; this is an error in the program, nothing was written")]
+    #[error("{file}: {reason}; this is a bug, and nothing was written")]
     Misuse { file: String, reason: String },
 }
 

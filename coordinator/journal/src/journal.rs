@@ -279,13 +279,13 @@ impl<D: Disk> Journal<D> {
         if first.index <= committed {
             let index = first.index;
             return reject(format!(
-                "entry {index} is committed ({committed} are) and stays"
+                "entry {index} is committed ({committed} are) and cannot be replaced"
             ));
         }
         for pair in entries.windows(2) {
             if pair[1].index != pair[0].index + 1 || pair[1].term < pair[0].term {
                 let (previous, next) = (position(&pair[0]), position(&pair[1]));
-                return reject(format!("{next:?} cannot follow on {previous:?}"));
+                return reject(format!("{next:?} cannot follow {previous:?}"));
             }
         }
         let max_bytes = self.limits.max_entry_bytes();

@@ -123,6 +123,7 @@ fn plan_recovery(
 ) -> Result<RecoveryPlan, JournalError> {
     let (start, last) = (state.log_index.start(), state.log_index.last());
     let commit = state.hard_state.commit;
+    // A snapshot is usable only if it leaves no gap before the first entry of the log.
     let covers_log_start = |meta: &SnapshotMeta| start.index <= meta.index;
     let mut quarantined = Vec::new();
     for (name, error) in scan.corrupt {

@@ -113,7 +113,10 @@ pub(super) fn replay<D: Disk>(
         });
     }
     // Reached only if `sequences` is empty: the last iteration always returns.
-    Err(JournalError::misuse("the log", "no segment was to be read"))
+    Err(JournalError::misuse(
+        "the log",
+        "there is no segment to read",
+    ))
 }
 
 impl<F: DiskFile> LoadedSegment<F> {
@@ -175,35 +178,16 @@ impl Replayer {
     fn replay_records<F>(&mut self, loaded: &LoadedSegment<F>) -> Result<SegmentEnd, JournalError> {
         let mut offset = segment::HEADER_BYTES;
         let mut chain = loaded.seed;
-        loop {
+        let reason = loop {
             let decoded = match record::parse(&loaded.bytes, offset, loaded.seed) {
                 ParseOutcome::Valid(decoded) if decoded.chain == chain => decoded,
                 ParseOutcome::Valid(_) => {
-                    let reason = EndReason::NoRecord(
-                        "a record follows on another one than the one before it",
-                    );
-                    return Ok(SegmentEnd {
-                        offset,
-                        chain,
-                        reason,
-                    });
+                    break EndReason::NoRecord("a record does not link to the previous record");
                 }
                 ParseOutcome::Zero => {
-                    let reason = EndReason::NoRecord("zeroes stand where a record should be");
-                    return Ok(SegmentEnd {
-                        offset,
-                        chain,
-                        reason,
-                    });
+                    break EndReason::NoRecord("found zeroes instead of a record");
                 }
-                ParseOutcome::Invalid(reason) => {
-                    let reason = EndReason::NoRecord(reason);
-                    return Ok(SegmentEnd {
-                        offset,
-                        chain,
-                        reason,
-                    });
-                }
+                ParseOutcome::Invalid(reason) => break EndReason::NoRecord(reason),
             };
             self.apply(&decoded.record)
                 .map_err(|message| JournalError::corrupt(&loaded.name, offset as u64, message))?;
@@ -211,14 +195,14 @@ impl Replayer {
             chain = decoded.checksum;
             self.state.segments.set_used_bytes(offset as u64);
             if matches!(decoded.record, Record::Seal { .. }) {
-                let reason = EndReason::Sealed;
-                return Ok(SegmentEnd {
-                    offset,
-                    chain,
-                    reason,
-                });
+                break EndReason::Sealed;
             }
-        }
+        };
+        Ok(SegmentEnd {
+            offset,
+            chain,
+            reason,
+        })
     }
 
     fn apply(&mut self, record: &Record<'_>) -> Result<(), String> {

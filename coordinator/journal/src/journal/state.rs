@@ -34,13 +34,13 @@ impl LogState {
         chain: u32,
     ) -> Result<(), (u64, &'static str)> {
         if self.identity != Some(header.identity) {
-            return Err((32, "it belongs to another replica than the segment before"));
+            return Err((
+                32,
+                "it belongs to a different replica than the previous segment",
+            ));
         }
         if header.chain != chain {
-            return Err((
-                104,
-                "it does not follow on the segment before as that one ends",
-            ));
+            return Err((104, "it does not link to the end of the previous segment"));
         }
         if header.restarts {
             return Ok(());
@@ -48,11 +48,14 @@ impl LogState {
         if header.hard_state != self.hard_state {
             return Err((
                 48,
-                "its hard state is not the one that the segment before ends with",
+                "its hard state differs from that at the end of the previous segment",
             ));
         }
         if (header.start, header.last) != (self.log_index.start(), self.log_index.last()) {
-            return Err((72, "it does not continue the entries of the segment before"));
+            return Err((
+                72,
+                "it does not continue the entries of the previous segment",
+            ));
         }
         Ok(())
     }

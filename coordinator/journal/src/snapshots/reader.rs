@@ -103,9 +103,8 @@ impl<D: Disk> SnapshotReader<D> {
             return if self.progress == self.trailer {
                 Ok(false)
             } else {
-                Err(self.corruption_error(
-                    "its chunks hold another number of bytes than its trailer says",
-                ))
+                Err(self
+                    .corruption_error("the total size of its chunks does not match its trailer"))
             };
         }
         let read_error = |source| JournalError::io("read", &self.name, source);

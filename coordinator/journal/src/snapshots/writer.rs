@@ -105,7 +105,7 @@ impl<D: Disk> SnapshotWriter<D> {
 
     /// Fails if any earlier write or sync failed.
     fn check_not_failed(&self) -> Result<(), JournalError> {
-        let earlier_failure = || io::Error::other("an earlier write of it failed");
+        let earlier_failure = || io::Error::other("an earlier write to it failed");
         match self.state {
             WriterState::Open | WriterState::Renamed => Ok(()),
             WriterState::WriteFailed => {
