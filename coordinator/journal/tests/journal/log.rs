@@ -311,16 +311,17 @@ fn invalid_calls_are_rejected_and_change_nothing() {
             "does not follow the log, which takes entries 1 to 6",
             |log| log.append(None, &[entry(7, 3)], true),
         ),
-        ("entry 3 is committed (3 are) and stays", |log| {
-            log.append(None, &[entry(3, 3)], true)
-        }),
+        (
+            "entry 3 is committed (3 are) and cannot be replaced",
+            |log| log.append(None, &[entry(3, 3)], true),
+        ),
         ("entry 6 has term 1, below its predecessor's 2", |log| {
             log.append(None, &[entry(6, 1)], true)
         }),
-        ("cannot follow on", |log| {
+        ("cannot follow", |log| {
             log.append(None, &[entry(6, 3), entry(8, 3)], true)
         }),
-        ("cannot follow on", |log| {
+        ("cannot follow", |log| {
             log.append(None, &[entry(6, 4), entry(7, 3)], true)
         }),
         ("in a log that ends with 5", |log| {

@@ -97,7 +97,7 @@ pub(super) const CASES: &[Case] = &[
     case(
         "a record was zeroed after a later one was synced",
         || zero_range(standard_log(), &segment_file(3), 128, 368),
-        "log-00000000000000000003.wal is damaged at byte 128: zeroes stand where a record should be, and what comes after it \
+        "log-00000000000000000003.wal is damaged at byte 128: found zeroes instead of a record, and what comes after it \
          shows that it was durable, entries 7 to 8 are lost with it",
     ),
     case(
@@ -109,7 +109,7 @@ pub(super) const CASES: &[Case] = &[
     case(
         "the last entry of a middle segment and its seal were zeroed",
         || zero_range(standard_log(), &segment_file(2), 608, 1024),
-        "log-00000000000000000002.wal is damaged at byte 608: zeroes stand where a record should be, and what comes after it \
+        "log-00000000000000000002.wal is damaged at byte 608: found zeroes instead of a record, and what comes after it \
          shows that it was durable, entry 6 is lost with it",
     ),
     case(
@@ -220,12 +220,12 @@ pub(super) const CASES: &[Case] = &[
     case(
         "a segment was swapped with another replica's",
         || with_file_from(standard_log(), &other_replica_log(), &segment_file(2)),
-        "log-00000000000000000002.wal is damaged at byte 32: it belongs to another replica than the segment before",
+        "log-00000000000000000002.wal is damaged at byte 32: it belongs to a different replica than the previous segment",
     ),
     case(
         "a segment was put back from an older copy",
         || with_file_from(standard_log(), &mid_rollover(), &segment_file(2)),
-        "log-00000000000000000002.wal is damaged at byte 848: zeroes stand where a record should be, and what comes after it \
+        "log-00000000000000000002.wal is damaged at byte 848: found zeroes instead of a record, and what comes after it \
          shows that it was durable",
     ),
     case(
@@ -238,7 +238,7 @@ pub(super) const CASES: &[Case] = &[
             append_range(&mut log, 2, 8, 1);
             with_file_from(standard_log(), &other, &segment_file(1))
         },
-        "log-00000000000000000002.wal is damaged at byte 104: it does not follow on the segment before as that one ends",
+        "log-00000000000000000002.wal is damaged at byte 104: it does not link to the end of the previous segment",
     ),
     case(
         "files of others lie in the folder",

@@ -49,7 +49,7 @@ pub(super) const CASES: &[Case] = &[
     case(
         "a segment has no seal and the next has a record",
         || zero_range(standard_log(), &segment_file(2), 848, 1024),
-        "log-00000000000000000002.wal is damaged at byte 848: zeroes stand where a record should be, and what comes after it \
+        "log-00000000000000000002.wal is damaged at byte 848: found zeroes instead of a record, and what comes after it \
          shows that it was durable",
     ),
     case(
