@@ -82,7 +82,7 @@ impl Coordinator {
             .name("coordinator".to_owned())
             .spawn(move || run(settings, started, shutdown_rx))
             .map_err(StartError::Thread)?;
-        let thread_exited = |_| StartError::Thread(io::Error::other("it ended while it started"));
+        let thread_exited = |_| StartError::Thread(io::Error::other("it exited during startup"));
         let address = start_result.await.map_err(thread_exited)??;
         Ok(Self {
             address,

@@ -28,7 +28,7 @@ mod members;
 mod peers;
 mod planner;
 mod proposals;
-mod queue;
+mod scheduler;
 mod sessions;
 mod views;
 
@@ -75,7 +75,7 @@ use jobs::LiveJob;
 pub(crate) use jobs::{Activity, ShardDigestReport, StateDigestReport, SwitchReport};
 use leadership::Leadership;
 use proposals::Proposals;
-use queue::Queue;
+use scheduler::SchedulerState;
 use sessions::Sessions;
 pub(crate) use sessions::{DirectiveReceiver, DirectiveSender, SessionId, SessionItem, channel};
 pub(crate) use views::NumberedView;
@@ -95,8 +95,8 @@ pub(crate) struct Leader<L> {
     sessions: Sessions,
     /// The volatile state of each job.
     jobs: BTreeMap<JobId, LiveJob>,
-    /// The scheduler's latest plan.
-    queue: Queue,
+    /// The scheduler's latest plan, and the progress of the next one.
+    scheduler: SchedulerState,
     /// The replication of checkpoints between nodes.
     copies: Copies,
     /// The search for checkpoints on agents after a cluster recovery.
@@ -153,10 +153,10 @@ pub(crate) async fn run<L: Log>(
     let started_at = Instant::now();
     let mut ticks = tokio::time::interval(leader.timings.tick);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut planner = JoinSet::new();
+    let mut plan_tasks = JoinSet::new();
     loop {
-        if let Some(task) = leader.queue.task.take() {
-            planner.spawn_blocking(|| Box::new(task.run()));
+        if let Some(task) = leader.scheduler.pending_task.take() {
+            plan_tasks.spawn_blocking(|| Box::new(task.run()));
         }
         let event = tokio::select! {
             biased;
@@ -166,7 +166,7 @@ pub(crate) async fn run<L: Log>(
                 Some(events) => Event::Log(events),
             },
             _ = ticks.tick() => Event::Tick,
-            Some(plan_result) = planner.join_next() => match plan_result.map_err(JoinError::try_into_panic) {
+            Some(joined) = plan_tasks.join_next() => match joined.map_err(JoinError::try_into_panic) {
                 Ok(plan_result) => Event::Planned(plan_result),
                 Err(Ok(panic)) => std::panic::resume_unwind(panic),
                 // The runtime is shutting down.
@@ -202,7 +202,7 @@ impl<L: Log> Leader<L> {
             coordinators: Coordinators::new(params.introduction),
             sessions: Sessions::new(ms(timings.heartbeat_timeout), params.shutdown_stops_agents),
             jobs: BTreeMap::new(),
-            queue: Queue::default(),
+            scheduler: SchedulerState::default(),
             copies: Copies::default(),
             searches: CheckpointSearches::default(),
             inputs: Inputs::default(),

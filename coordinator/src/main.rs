@@ -58,7 +58,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     convoy_process::check_timeouts()?;
     // Every agent and worker of the cluster holds a connection.
     if let Err(error) = convoy_process::raise_open_files() {
-        tracing::warn!(%error, "the limit of open files stays as it is");
+        tracing::warn!(%error, "failed to raise the limit of open files");
     }
     let mut config: CoordinatorConfig = convoy_documents::read(&arguments.config)?;
     config.allow_chaos |= arguments.allow_chaos;

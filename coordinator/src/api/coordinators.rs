@@ -79,7 +79,7 @@ impl Coordinators for Api {
         } = request.into_inner();
         let (old, new) = (replica_id(old_id)?, replica_id(new_id)?);
         if old == new {
-            let reason = format!("{old} cannot take its own place: an id is not used again");
+            let reason = format!("{old} cannot replace itself: ids are never reused");
             return Err(Status::invalid_argument(reason));
         }
         let address = host_and_port(&address)?;

@@ -120,7 +120,7 @@ async fn next_part(
     parts: &mut Streaming<v1::NetworkPart>,
 ) -> Result<Option<v1::NetworkPart>, Status> {
     let part = timeout(PART_TIMEOUT, parts.message()).await;
-    part.map_err(|_| Status::deadline_exceeded("the next part did not come"))?
+    part.map_err(|_| Status::deadline_exceeded("timed out waiting for the next part"))?
 }
 
 /// Writes the received parts to `path`, provided that they match `sha256`.
@@ -183,8 +183,9 @@ async fn send_file(mut file: File, parts: mpsc::Sender<Result<v1::NetworkPart, S
             }),
             Err(error) => Err(Status::internal(error.to_string())),
         };
-        let is_last = part.is_err();
-        if !matches!(timeout(PART_TIMEOUT, parts.send(part)).await, Ok(Ok(()))) || is_last {
+        let is_error = part.is_err();
+        let is_sent = matches!(timeout(PART_TIMEOUT, parts.send(part)).await, Ok(Ok(())));
+        if !is_sent || is_error {
             return;
         }
     }

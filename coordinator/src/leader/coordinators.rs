@@ -34,7 +34,9 @@ pub(super) struct Coordinators {
     replacements: BTreeMap<ReplicaId, ReplicaId>,
     /// The `HOST:PORT` under which each joining coordinator was added.
     requested_addresses: BTreeMap<ReplicaId, String>,
+    /// Whether a promotion is in flight.
     is_promoting: bool,
+    /// Counts up to [`PROMOTION_TICKS`], when the next promotion is attempted.
     ticks: u32,
 }
 
@@ -102,6 +104,7 @@ impl Coordinators {
         Ok(())
     }
 
+    /// Proposes the first step of adding a coordinator: [`CoordinatorStep::RecordAddress`].
     fn start_adding(
         &mut self,
         replica: ReplicaId,
@@ -137,7 +140,9 @@ impl Coordinators {
                 proposals.propose(Command::RemoveCoordinator { replica }, waiter);
             }
             CoordinatorStep::Promote { replaced } => {
-                (self.is_promoting, self.ticks) = (false, PROMOTION_TICKS);
+                self.is_promoting = false;
+                // Try to promote any other learner at the next tick.
+                self.ticks = PROMOTION_TICKS;
                 if let Some(replica) = replaced {
                     proposals.propose(Command::RemoveCoordinator { replica }, Waiter::Nobody);
                 }

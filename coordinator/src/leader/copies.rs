@@ -85,6 +85,7 @@ pub(super) struct Copies {
     untracked: Vec<(NodeId, CheckpointRef)>,
 }
 
+/// An order to create or delete a copy, which an agent is carrying out.
 #[derive(Debug)]
 struct CopyOrder {
     session: SessionId,
@@ -171,7 +172,7 @@ impl Copies {
             return;
         };
         let target = checkpoint_ref(job, shortfall.checkpoint, node);
-        let from = shortfall.sources().filter_map(|holder| {
+        let sources = shortfall.sources().filter_map(|holder| {
             let offer = &cluster.node(&holder.node)?.offer;
             Some(CopySource {
                 node: holder.node.clone(),
@@ -179,13 +180,13 @@ impl Copies {
                 folder: holder.folder.clone(),
             })
         });
-        let from: Vec<CopySource> = from.collect();
-        let sources = from.iter().map(|source| source.node.clone()).collect();
+        let sources: Vec<CopySource> = sources.collect();
+        let source_nodes = sources.iter().map(|source| source.node.clone()).collect();
         let directive = AgentDirective::KeepCopy {
             target: target.clone(),
-            sources: from,
+            sources,
         };
-        self.send_order(node, target, sources, directive, sessions);
+        self.send_order(node, target, source_nodes, directive, sessions);
     }
 
     /// Whether an agent is creating or deleting a copy for this job.
@@ -231,7 +232,7 @@ impl Copies {
         let Some(agent) = sessions.agent(node) else {
             return;
         };
-        tracing::info!(job = %target.job, step = %target.key.step, %node, from = ?sources, "asks for a copy, or for its deletion");
+        tracing::info!(job = %target.job, step = %target.key.step, %node, from = ?sources, "ordering a copy or its deletion");
         // A slow or disconnected agent is detected by its session.
         if agent.outbound.send(directive).is_ok() {
             let subject = (target.job.clone(), target.key.step);

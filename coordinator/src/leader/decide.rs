@@ -26,9 +26,10 @@ pub(super) enum RoundTask {
 }
 
 impl<L: Log> Leader<L> {
+    /// Proposes the scheduler's plan if there is a new one, and queues the tasks of a round.
     pub(super) fn start_round(&mut self) {
         self.replan();
-        if self.queue.is_current {
+        if self.scheduler.is_plan_current {
             self.propose_plan();
         }
         self.copies.collect_garbage(&self.cluster, &self.sessions);
@@ -37,7 +38,7 @@ impl<L: Log> Leader<L> {
         let workers = self.sessions.workers().cloned();
         self.round.extend(workers.map(RoundTask::SendToWorker));
         // This scans all open jobs, so it runs only as often as the scheduler.
-        if self.queue.is_current {
+        if self.scheduler.is_plan_current {
             self.round.push_back(RoundTask::OrderInputs);
         }
         let mut in_use = Vec::from_iter(self.cluster.slot_holders().map(|(node, _, _)| node));
@@ -100,7 +101,7 @@ impl<L: Log> Leader<L> {
         if agent.desired.as_ref() == Some(&desired) && is_unchanged {
             return;
         }
-        tracing::info!(%node, workers = desired.len(), departing = departing.len(), "tells which workers should run");
+        tracing::info!(%node, workers = desired.len(), departing = departing.len(), "sending the desired workers");
         let sent = agent.outbound.send(AgentDirective::Desired {
             workers: desired.clone(),
             departing: departing.clone(),

@@ -75,7 +75,7 @@ pub(crate) enum Event {
     },
     Tick,
     /// A scheduler plan that was computed on another thread.
-    Planned(Box<super::queue::PlanResult>),
+    Planned(Box<super::scheduler::PlanResult>),
     /// Continues an unfinished round while no other event is pending.
     Idle,
     Shutdown,

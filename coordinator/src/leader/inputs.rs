@@ -188,6 +188,7 @@ impl Inputs {
 }
 
 impl<L: Log> Leader<L> {
+    /// Stores an agent's report, records its progress, and proposes the pins that it offers.
     pub(super) fn on_input_report(
         &mut self,
         node: &NodeId,

@@ -124,8 +124,9 @@ impl<L: Log> Leader<L> {
             }
             Role::Follower { leader, .. } => {
                 self.step_down();
-                let other = leader.filter(|leader| *leader != self.directory.own_id());
-                if let Some(leader) = other {
+                if let Some(leader) = leader
+                    && leader != self.directory.own_id()
+                {
                     let leader = self.directory.address_of(leader);
                     self.sessions
                         .close_stale(&LeaderError::NotLeader { leader });
@@ -186,7 +187,7 @@ impl<L: Log> Leader<L> {
         self.coordinators.end_term();
         self.needs_round = false;
         self.round.clear();
-        self.queue.end_term();
+        self.scheduler.end_term();
         let leader = self.directory.remote_leader_address();
         let error = LeaderError::not_leader(&self.directory);
         for event in std::mem::take(&mut self.leadership.deferred) {

@@ -17,7 +17,7 @@ struct CommandEffects {
     job: Option<JobId>,
     node: Option<NodeId>,
     impact: CommandImpact,
-    changes_members: bool,
+    changes_coordinators: bool,
     changes_accounts: bool,
     is_upgrade: bool,
     lost_node: Option<NodeId>,
@@ -50,7 +50,7 @@ impl CommandEffects {
             job: command.job().cloned(),
             node: command.node().cloned(),
             impact: command.impact(),
-            changes_members: matches!(
+            changes_coordinators: matches!(
                 command,
                 Command::SetCoordinator { .. } | Command::RemoveCoordinator { .. }
             ),
@@ -104,6 +104,7 @@ impl<L: Log> Leader<L> {
         }
     }
 
+    /// Applies a committed command, on followers too, and passes the result to its waiter.
     fn apply(&mut self, proposal: Option<ProposalId>, envelope: Envelope) {
         let command = &envelope.command;
         if let Err(too_old) = self.cluster.check_build(command) {
@@ -114,16 +115,18 @@ impl<L: Log> Leader<L> {
         tracing::debug!(?command, "applies");
         let effects = CommandEffects::new(command, &self.cluster);
         let is_leader = self.leadership.is_leader();
-        if let Some(node) = effects.node.as_ref().filter(|_| is_leader) {
+        if is_leader && let Some(node) = &effects.node {
             self.mark_node(node);
         }
-        let members = effects.changes_members.then(|| self.member_addresses());
+        let previous_addresses = effects
+            .changes_coordinators
+            .then(|| self.member_addresses());
         let result = self.cluster.apply(envelope);
         if effects.changes_accounts {
             self.accounts.send_replace(self.cluster.accounts().clone());
         }
-        if let Some(before) = members {
-            self.announce_members(&before);
+        if let Some(previous_addresses) = previous_addresses {
+            self.announce_members(&previous_addresses);
             self.proposals.log.publish_addresses(&self.cluster);
         }
         if let Some(node) = &effects.lost_node {
@@ -164,17 +167,18 @@ impl<L: Log> Leader<L> {
                 self.copies.inventory.verify_partners(node);
             }
         }
-        let job = effects
-            .job
-            .as_ref()
-            .filter(|_| effects.impact == CommandImpact::Decisions);
-        let Some(id) = job else {
+        if effects.impact != CommandImpact::Decisions {
+            return;
+        }
+        let Some(id) = &effects.job else {
             return;
         };
         if let Some(job) = self.cluster.job(id) {
             self.copies.on_job_changed(job);
         }
-        if let Some(live) = self.jobs.get_mut(id).filter(|_| effects.is_copy_loss) {
+        if effects.is_copy_loss
+            && let Some(live) = self.jobs.get_mut(id)
+        {
             live.on_copy_lost();
         }
         if let Some((node, step)) = &effects.completed_copy {
@@ -215,7 +219,9 @@ impl<L: Log> Leader<L> {
                     .for_each(LiveJob::clear_rejection),
                 None => self.jobs.values_mut().for_each(LiveJob::clear_rejection),
             }
-            if let Some(job) = job.filter(|_| effects.revives_job) {
+            if effects.revives_job
+                && let Some(job) = job
+            {
                 // The job's volatile state describes its previous run.
                 self.jobs.remove(job);
             }
@@ -258,6 +264,7 @@ impl<L: Log> Leader<L> {
         }
     }
 
+    /// The log rejected a proposal: reports that to its waiter, or arranges for a retry.
     fn on_rejected(&mut self, proposal: ProposalId, log_error: ProposalError) {
         let Some(PendingProposal { waiter, command }) = self.proposals.take(proposal) else {
             return;

@@ -21,6 +21,8 @@ use super::{
 use crate::command_log::Log;
 
 impl<L: Log> Leader<L> {
+    /// Registers an agent, unless its protocol version differs, it has seen a newer cluster epoch,
+    /// or another agent may own its node id.
     pub(super) fn on_agent_attach(&mut self, attach: AgentAttach) {
         let AgentHello { agent, offer, .. } = &attach.hello;
         if offer.protocol_version != PROTOCOL_VERSION {
@@ -57,6 +59,7 @@ impl<L: Log> Leader<L> {
         self.proposals.propose(command, waiter);
     }
 
+    /// Opens the agent's session, or rejects it, according to the result of its registration.
     pub(super) fn on_registered(&mut self, attach: AgentAttach, result: CommandResult) {
         let AgentAttach {
             hello,
@@ -120,7 +123,7 @@ impl<L: Log> Leader<L> {
         | AgentReport::Exited { worker, token, .. } = &report
             && (!self.is_placed_on(worker, node) || self.belongs_to_other_job(worker, *token, node))
         {
-            return tracing::info!(%node, %worker, "report about a worker that has no slot here is not used");
+            return tracing::info!(%node, %worker, "ignored a report about a worker that has no slot here");
         }
         match report {
             AgentReport::Heartbeat { load, withheld } => {
@@ -180,6 +183,7 @@ impl<L: Log> Leader<L> {
             return self.on_copies_verified(&agent.node, vec![problem]);
         }
         if let CopyOutcome::Stored { is_shared, .. } = &mut copy_report.outcome {
+            // Older cluster versions can't record that a copy is shared.
             *is_shared &= self.cluster.version() >= ClusterVersion::PORTABLE;
         }
         self.views.mark_changed(&copy_report.job);

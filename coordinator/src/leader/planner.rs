@@ -28,6 +28,7 @@ pub(super) struct Planner<S, O> {
     streaks: BTreeMap<NodeId, (u32, String)>,
 }
 
+/// One node's failures to copy one subject.
 #[derive(Debug)]
 struct Failure {
     count: u64,
@@ -47,6 +48,7 @@ impl<S, O> Default for Planner<S, O> {
 
 impl<S: Clone + Ord, O> Planner<S, O> {
     /// The idle candidate with the fewest failures, and of those the one with the highest rank.
+    /// Skips nodes that are backing off. `None` if the subject is already being copied.
     pub(super) fn choose<'a>(
         &self,
         subject: &S,
@@ -114,7 +116,7 @@ impl<S: Clone + Ord, O> Planner<S, O> {
         };
         let count = self
             .failure(&subject, node)
-            .map_or(0, |before| before.count)
+            .map_or(0, |previous| previous.count)
             + 1;
         // Prune the failures that weren't retried long after they were due.
         self.failures

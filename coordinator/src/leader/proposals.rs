@@ -93,6 +93,7 @@ impl<L: Log + ?Sized> Proposals<L> {
         let mut envelope = envelope.into();
         // A retried command keeps its original time.
         envelope.unix_ms.get_or_insert(self.unix_ms);
+        // A lost command of any other waiter is resent by its peer, or decided again by the leader.
         let must_retry = matches!(waiter, Waiter::Report(_) | Waiter::Nobody);
         if must_retry && !self.deferred.is_empty() {
             return self.defer(envelope, waiter);

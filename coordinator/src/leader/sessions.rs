@@ -90,7 +90,8 @@ impl AgentSession {
             slowdown,
         });
         // A `Welcome` resets the agent's permission to leave.
-        (self.may_leave, self.slowdown) = (false, slowdown);
+        self.may_leave = false;
+        self.slowdown = slowdown;
     }
 }
 
@@ -330,10 +331,9 @@ impl Sessions {
         directive: WorkerDirective,
     ) -> Result<(), LeaderError> {
         let session = self.workers.get(worker);
+        let sent = session.map(|session| session.outbound.send(directive));
         // A disconnect is not handled here: the session reports it separately.
-        if session.map(|session| session.outbound.send(directive))
-            != Some(Err(DirectiveSendError::Full))
-        {
+        if sent != Some(Err(DirectiveSendError::Full)) {
             return Ok(());
         }
         let error = LeaderError::Slow {

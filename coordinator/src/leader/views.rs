@@ -31,6 +31,7 @@ pub(super) struct Views {
     newest: BTreeMap<JobId, watch::Sender<NumberedView>>,
     /// Jobs that changed while unwatched, so their published view is stale.
     outdated: BTreeSet<JobId>,
+    /// Jobs that changed since the last [`Leader::publish_changed`].
     changed: BTreeSet<JobId>,
     /// Jobs with per-step changes, which are published only once per tick.
     deferred: BTreeSet<JobId>,
@@ -68,14 +69,12 @@ impl Views {
 
     fn publish(&mut self, view: JobView) {
         let Some(newest) = self.newest.get(&view.id) else {
-            let (id, first) = (
-                view.id.clone(),
-                NumberedView {
-                    term: self.term,
-                    revision: 1,
-                    view: Arc::new(view),
-                },
-            );
+            let id = view.id.clone();
+            let first = NumberedView {
+                term: self.term,
+                revision: 1,
+                view: Arc::new(view),
+            };
             self.newest.insert(id, watch::Sender::new(first));
             return;
         };
@@ -187,7 +186,7 @@ impl<L: Log> Leader<L> {
             job,
             &self.sessions,
             &self.inputs,
-            &self.queue.plan,
+            &self.scheduler.plan,
             |live| {
                 let progress = live.progress.or(committed_progress);
                 read(LiveState {

@@ -25,6 +25,7 @@ const SNAPSHOT_RETRY_TICKS: u32 = 100;
 pub(crate) struct ReplicaAdapter<D: Disk> {
     replica: Replica<D>,
     snapshot: SnapshotState,
+    /// The last index reported in a [`LogEvent::Applied`], or the replica's at the start.
     applied: u64,
     /// The last reason for rejecting each peer's messages, kept to log only changes.
     last_errors: BTreeMap<u64, String>,
@@ -119,6 +120,7 @@ impl<D: Disk> ReplicaAdapter<D> {
         Ok(())
     }
 
+    /// Passes a peer's message to the replica, and logs a rejection unless it repeats the last one.
     pub(crate) fn receive(&mut self, message: v1::RaftMessage) -> Result<(), MessageError> {
         let from = message.from;
         let result = self.replica.receive(message);
@@ -129,7 +131,7 @@ impl<D: Disk> ReplicaAdapter<D> {
             Err(error) => {
                 let reason = error.to_string();
                 if self.last_errors.get(&from) != Some(&reason) {
-                    tracing::warn!(from, reason, "message of a coordinator refused");
+                    tracing::warn!(from, reason, "rejected a message from a coordinator");
                     self.last_errors.insert(from, reason);
                 }
             }
@@ -150,10 +152,12 @@ impl<D: Disk> ReplicaAdapter<D> {
             .peers
             .iter()
             .filter(|peer| peer.is_active && status.members.voters.contains(&peer.id));
-        let best = voters.max_by_key(|peer| peer.matched).map(|peer| peer.id);
-        let to = to.or(best).ok_or_else(|| ProposalError::InvalidChange {
-            reason: "no other coordinator that votes was heard of lately".to_owned(),
-        })?;
+        let most_up_to_date = voters.max_by_key(|peer| peer.matched).map(|peer| peer.id);
+        let to = to
+            .or(most_up_to_date)
+            .ok_or_else(|| ProposalError::InvalidChange {
+                reason: "no other voter is active".to_owned(),
+            })?;
         self.replica.transfer_leadership(to)?;
         Ok(to)
     }
@@ -167,7 +171,7 @@ impl<D: Disk> ReplicaAdapter<D> {
             Ok(meta) => meta,
             Err(error) => {
                 let reason = error.into_recoverable()?;
-                tracing::warn!(reason, "no snapshot was written; it is tried again");
+                tracing::warn!(reason, "failed to write a snapshot; will retry");
                 self.snapshot = SnapshotState::Backoff {
                     ticks: SNAPSHOT_RETRY_TICKS,
                 };
@@ -175,7 +179,7 @@ impl<D: Disk> ReplicaAdapter<D> {
             }
         };
         self.snapshot = SnapshotState::Idle;
-        tracing::info!(index = meta.index, "snapshot of the state written");
+        tracing::info!(index = meta.index, "wrote a snapshot");
         self.replica.snapshot_written(meta)
     }
 
@@ -229,6 +233,7 @@ fn log_role(role: Role) {
     tracing::info!(?role, "role");
 }
 
+/// Decodes a committed command. Failing to is fatal: skipping it would make the replicas diverge.
 fn committed_event(committed: &CommittedCommand) -> Result<LogEvent, StopReason> {
     let index = committed.index;
     match codec::decode_command(&committed.data) {

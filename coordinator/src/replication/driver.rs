@@ -65,6 +65,7 @@ impl Driver {
                     false
                 }
             };
+            // Take the other waiting requests too, so that they share one fsync.
             for _ in 0..MAX_BATCH_REQUESTS {
                 let Ok(request) = self.requests.try_recv() else {
                     break;

@@ -34,7 +34,7 @@ impl FatalErrorHandler {
         tokio::spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
                 fatal_error_handler.fail(&format!(
-                    "its {task_name} panicked, which is an error in Convoy"
+                    "its {task_name} panicked, which is a bug in Convoy"
                 ));
             }
         })

@@ -31,6 +31,7 @@ pub(super) struct Outbox {
     transport: TransportContext,
     queues: BTreeMap<ReplicaId, mpsc::Sender<v1::RaftMessage>>,
     unreachable: BTreeSet<ReplicaId>,
+    /// Whether a message was queued since the last [`Self::yield_to_senders`].
     is_any_queued: bool,
     /// For chaos tests: all traffic to and from peers is dropped until this time.
     isolated_until: Option<Instant>,

@@ -69,7 +69,7 @@ impl PeerSender {
                 StreamEnd::Broken(reason) => {
                     let address = address.map_or_else(String::new, |address| address.to_string());
                     if self.last_error.as_ref() != Some(&reason) {
-                        tracing::warn!(to = %self.to, address, reason, "nothing gets through to a coordinator");
+                        tracing::warn!(to = %self.to, address, reason, "a coordinator is unreachable");
                         self.last_error = Some(reason);
                     }
                     self.back_off().await;
@@ -94,6 +94,7 @@ impl PeerSender {
         while self.queue.try_recv().is_ok() {}
     }
 
+    /// Opens a stream that begins with the introduction and `first`, and sends until it ends.
     async fn deliver(&mut self, first: v1::RaftMessage, address: &CoordinatorAddress) -> StreamEnd {
         let (batches, receiver) = mpsc::channel(MAX_BUFFERED_BATCHES);
         let hello = v1::Delivery {
@@ -118,6 +119,7 @@ impl PeerSender {
         }
     }
 
+    /// Moves queued messages to `batches`. Any response from the peer ends the stream.
     async fn forward_messages(
         &mut self,
         mut responses: Streaming<v1::Delivered>,

@@ -86,7 +86,9 @@ impl Raft for RaftService {
         call: Call<Streaming<v1::SnapshotPiece>>,
     ) -> Result<Response<v1::Installed>, Status> {
         let Ok(_permit) = self.installing.try_acquire() else {
-            return Err(Status::resource_exhausted("another snapshot is coming in"));
+            return Err(Status::resource_exhausted(
+                "another snapshot is being received",
+            ));
         };
         let mut pieces = call.into_inner();
         let (meta, message) = self.parse_snapshot_header(pieces.message().await?)?;
@@ -163,11 +165,11 @@ impl RaftService {
     /// election timeout. Broken connections alone prove nothing: a live leader redials or times
     /// out. The probe uses the leader's known address, so an impostor that disconnects has no
     /// effect.
-    async fn on_connection_lost(&self, StreamId { from, .. }: StreamId) {
+    async fn on_connection_lost(&self, stream: StreamId) {
         let SenderId {
             replica: from,
             storage_id,
-        } = from;
+        } = stream.from;
         if *self.stopping.borrow() || self.directory.leader() != Some(from) {
             return;
         }

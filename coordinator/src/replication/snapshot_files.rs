@@ -23,7 +23,7 @@ pub(crate) enum SnapshotError {
     Content { index: u64, source: io::Error },
     #[error("the snapshot of entry {index} broke off")]
     Truncated { index: u64 },
-    #[error("there is no thread to write a snapshot: {0}")]
+    #[error("can't start a thread to write a snapshot: {0}")]
     NoThread(io::Error),
 }
 

@@ -268,7 +268,10 @@ fn load_state(
 ) -> Result<Cluster, ReplicationError> {
     if start.torn_bytes > 0 {
         let bytes = start.torn_bytes;
-        tracing::warn!(bytes, "the log's torn end was cut; nobody was promised it");
+        tracing::warn!(
+            bytes,
+            "the log's torn end was cut; it was never acknowledged"
+        );
     }
     for file in &start.quarantined {
         tracing::warn!(

@@ -163,7 +163,7 @@ impl Exporter {
             self.is_failing = result.is_err();
             if let Err(error) = result {
                 if !was_failing {
-                    tracing::warn!(why = %error, "the collector takes no spans");
+                    tracing::warn!(why = %error, "failed to export spans to the collector");
                 }
                 // Move this batch to the back, in case it caused the failure.
                 self.pending.rotate_left(batch);

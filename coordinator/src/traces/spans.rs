@@ -218,6 +218,7 @@ fn phase_span(root: &SpanData, name: &'static str, number: u64, time: SystemTime
     span(context.trace_id(), number, context.span_id(), name, time)
 }
 
+/// A span whose id is derived from the trace id and `number`, an event's number or 0 for the root.
 fn span(
     trace: TraceId,
     number: u64,

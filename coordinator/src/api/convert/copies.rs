@@ -45,7 +45,7 @@ pub(super) fn parse_copied(copied: v1::Copied) -> Result<CopyReport, Status> {
         },
         Some(Outcome::Deleted(_)) => CopyOutcome::Deleted,
         Some(Outcome::Failure(reason)) => CopyOutcome::Failed { reason },
-        None => return Err(Status::invalid_argument("no outcome of a copy")),
+        None => return Err(Status::invalid_argument("the copy's outcome is missing")),
     };
     Ok(CopyReport {
         job: job_id(&copied.job_id)?,

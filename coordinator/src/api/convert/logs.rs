@@ -16,7 +16,7 @@ pub(in crate::api) fn parse_query(request: v1::ReadLogRequest) -> Result<LogQuer
         Some(WireFrom::LastLines(lines)) if lines <= MAX_TAIL_LINES => LogStart::LastLines(lines),
         Some(WireFrom::LastLines(lines)) => {
             return Err(Status::invalid_argument(format!(
-                "the last {lines} lines of a log are wanted: at most {MAX_TAIL_LINES} are looked for"
+                "the last {lines} lines of a log were requested, but the limit is {MAX_TAIL_LINES}"
             )));
         }
     };

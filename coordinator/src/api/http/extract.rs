@@ -55,7 +55,7 @@ impl<S: Send + Sync> FromRequest<S> for RawBody {
         let bytes = Bytes::from_request(request, state).await;
         let bytes = bytes.map_err(|error| match error.into_response().status() {
             StatusCode::PAYLOAD_TOO_LARGE => ApiError::payload_too_large(MAX_BODY_BYTES),
-            _ => ApiError::invalid("the body did not arrive as a whole"),
+            _ => ApiError::invalid("the body is incomplete"),
         })?;
         Ok(Self { media_type, bytes })
     }
@@ -81,11 +81,11 @@ impl RawBody {
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
         if self.media_type != "application/json" {
             let media_type = &self.media_type;
-            let detail = format!("the body is to be application/json, not {media_type:?}");
+            let detail = format!("the body must be application/json, not {media_type:?}");
             return Err(ApiError::unsupported_media_type(detail));
         }
         serde_json::from_slice(&self.bytes)
-            .map_err(|error| ApiError::invalid(format!("the body makes no sense: {error}")))
+            .map_err(|error| ApiError::invalid(format!("the body is invalid: {error}")))
     }
 }
 

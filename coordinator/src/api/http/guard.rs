@@ -151,6 +151,7 @@ impl AccessGuard {
     }
 }
 
+/// Middleware that admits a request, and cuts off its response if the caller's access is revoked.
 pub(super) async fn guard(
     State(access_guard): State<AccessGuard>,
     request: Request,

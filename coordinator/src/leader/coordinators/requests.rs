@@ -81,7 +81,7 @@ impl Coordinators {
         }
         if replica == directory.own_id() {
             if self.members.voters.len() == 1 {
-                let reason = format!("{replica} is the last coordinator that votes");
+                let reason = format!("{replica} is the last voter");
                 return reply.send(Err(LeaderError::MembershipChange(reason)));
             }
             // A leader can't remove itself. The client retries at the next leader.

@@ -109,7 +109,7 @@ impl Inventory {
     pub(in crate::leader) fn verify_again(&mut self, nodes: &[NodeId]) {
         for node in nodes {
             if let Some(entry) = self.nodes.get_mut(node) {
-                (entry.is_verified, entry.cursor) = (false, 0);
+                entry.restart_pass();
             }
         }
     }
@@ -146,7 +146,7 @@ impl Inventory {
             if entry.session != Some(agent.id) {
                 // A new session restarts the pass. Rehashes that got no response are repeated.
                 entry.session = Some(agent.id);
-                (entry.is_verified, entry.cursor) = (false, 0);
+                entry.restart_pass();
                 entry.suspects.extend(
                     entry
                         .pending
@@ -214,6 +214,11 @@ impl Inventory {
 }
 
 impl NodeInventory {
+    fn restart_pass(&mut self) {
+        self.is_verified = false;
+        self.cursor = 0;
+    }
+
     /// Sends the next request, or ends the pass.
     fn continue_pass(
         &mut self,
@@ -241,7 +246,8 @@ impl NodeInventory {
                 .extend(copies.into_iter().filter(is_verifiable));
         }
         if self.pending.is_empty() {
-            (self.is_verified, self.cursor) = (true, 0);
+            self.is_verified = true;
+            self.cursor = 0;
             self.next_pass = now.plus_ms(PERIOD_MS + PERIOD_PER_JOB_MS * self.jobs.len() as u64);
             return;
         }
@@ -259,10 +265,12 @@ impl NodeInventory {
     }
 }
 
+/// Whether the agent can verify copies, if only in the older way described above.
 fn can_verify(agent: &AgentSession) -> bool {
     agent.verifies_copies || !agent.offer.copies_address.is_empty()
 }
 
+/// The job's copies that `node` is to verify: first the lost ones, then the retained ones.
 fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> {
     // Workers that are exiting wouldn't rewrite their last checkpoint, so it is verified only after
     // they exit.

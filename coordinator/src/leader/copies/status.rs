@@ -41,6 +41,7 @@ impl<L: Log> Leader<L> {
         Some(format!("{subject} {copies}: {explanation}"))
     }
 
+    /// Warns of the node's checkpoints that no other node has, or else of those that only one has.
     pub(in crate::leader) fn node_copy_warning(&self, node: &NodeId) -> Option<String> {
         let (mut only_here, mut once_elsewhere) =
             (CheckpointList::default(), CheckpointList::default());
@@ -48,9 +49,10 @@ impl<L: Log> Leader<L> {
             .shortfalls_on(node)
             .filter(|(job, shortfall)| self.is_at_risk(job, shortfall));
         for (job, shortfall) in at_risk.take(MAX_COUNTED_CHECKPOINTS) {
-            match shortfall.holders().any(|holder| holder.node != *node) {
-                true => once_elsewhere.push(&job.id, shortfall.checkpoint),
-                false => only_here.push(&job.id, shortfall.checkpoint),
+            if shortfall.holders().any(|holder| holder.node != *node) {
+                once_elsewhere.push(&job.id, shortfall.checkpoint);
+            } else {
+                only_here.push(&job.id, shortfall.checkpoint);
             }
         }
         match (only_here.is_empty(), once_elsewhere.is_empty()) {
@@ -75,11 +77,10 @@ impl<L: Log> Leader<L> {
         if !pending.is_empty() {
             return Some(format!("waits for copies of {pending}"));
         }
-        let inputs = self
-            .inputs
-            .must_stay(node)
-            .then(|| "waits for copies of its inputs".to_owned());
-        inputs.or_else(|| self.pending_verification(node))
+        if self.inputs.must_stay(node) {
+            return Some("waits for copies of its inputs".to_owned());
+        }
+        self.pending_verification(node)
     }
 
     /// Describes the checkpoints and inputs of `node` that no remaining node has or can receive.
@@ -164,6 +165,7 @@ impl<L: Log> Leader<L> {
     fn is_at_risk(&self, job: &Job, shortfall: &Shortfall<'_>) -> bool {
         let is_routine = || {
             let mut lost = job.lost_copies.iter().map(|lost| lost.checkpoint.id());
+            // New means that it has never lost a copy, and all its holders still count.
             let is_new = shortfall.copies == shortfall.checkpoint.holders.len()
                 && !lost.any(|id| id == shortfall.checkpoint.id());
             is_new && !job.busy_nodes().is_empty() && self.obstacle(job, shortfall).is_none()

@@ -48,10 +48,11 @@ impl Inputs {
             if sent == Err(DirectiveSendError::Full) {
                 sessions.drop_slow_agent(&node);
             }
-            match orders == InputOrders::default() {
-                true => self.sent_orders.remove(&node),
-                false => self.sent_orders.insert(node, Some(orders)),
-            };
+            if orders == InputOrders::default() {
+                self.sent_orders.remove(&node);
+            } else {
+                self.sent_orders.insert(node, Some(orders));
+            }
         }
     }
 

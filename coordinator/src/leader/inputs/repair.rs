@@ -95,7 +95,7 @@ impl Inputs {
         sessions: &Sessions,
         now: MonotonicTime,
     ) {
-        let before = std::mem::take(&mut self.unreported.since);
+        let previous = std::mem::take(&mut self.unreported.since);
         let is_safe = |id| {
             self.holders_of(&id)
                 .any(|node| self.is_staying(node, cluster, sessions))
@@ -105,7 +105,7 @@ impl Inputs {
             let nodes = cluster
                 .nodes()
                 .filter(|(id, node)| node.is_alive() && !self.has_store(id));
-            let since = nodes.map(|(id, _)| (id.clone(), before.get(id).copied().unwrap_or(now)));
+            let since = nodes.map(|(id, _)| (id.clone(), previous.get(id).copied().unwrap_or(now)));
             self.unreported.since = since.collect();
         }
         let mut since = self.unreported.since.values();
@@ -215,18 +215,18 @@ impl Inputs {
         if let Some(node) = planner.choose(&subject, candidates(), now) {
             let sources = holders().filter_map(|holder| source(holder, sessions));
             let sources = sources.take(MAX_INPUT_SOURCES).collect();
-            tracing::info!(%node, ?subject, "asks for a copy of an input");
+            tracing::info!(%node, ?subject, "ordering a copy of an input");
             let subject = subject.clone();
             planner.start(node, subject.clone(), Repair { subject, sources });
         }
         if !holders().any(&is_staying) {
             // Only leaving nodes have it. They must stay, unless no copy can be made anyway.
-            match planner
-                .obstacle(&subject, candidates())
-                .filter(|_| !planner.is_running(&subject))
+            if let Some(obstacle) = planner.obstacle(&subject, candidates())
+                && !planner.is_running(&subject)
             {
-                Some(obstacle) => drop(repairs.obstacles.insert(subject, obstacle)),
-                None => repairs.needed_nodes.extend(holders().cloned()),
+                repairs.obstacles.insert(subject, obstacle);
+            } else {
+                repairs.needed_nodes.extend(holders().cloned());
             }
         }
     }

@@ -75,6 +75,7 @@ impl Observation {
 }
 
 impl ActivityTracker {
+    /// Stores the worker's latest activity. Its stall continues if it has made no progress.
     pub(super) fn record(&mut self, worker: &WorkerRef, activity: Activity, now: MonotonicTime) {
         let progress_key = |activity: &Activity| {
             (
@@ -130,6 +131,7 @@ impl ActivityTracker {
                 observed.worker == *member && observed.activity.position.generation >= generation
             })
         });
+        // Nothing can be concluded until every member has reported.
         let observed: Vec<&Observation> = observed.collect::<Option<_>>()?;
         // A reduction completes only after all have contributed, so a worker still inside one that
         // another has completed isn't waiting for anyone.

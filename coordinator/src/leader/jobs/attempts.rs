@@ -74,6 +74,7 @@ impl Attempts {
         self.placed_at.get_or_insert(now);
     }
 
+    /// Why the current attempt is overdue, if it is.
     pub(super) fn timeout_reason(&self, cx: &JobContext<'_>) -> Option<String> {
         let formation_attempt = self.current.as_ref()?;
         let overdue = formation_attempt.overdue(ms(cx.timings.forming_timeout), cx.now)?;
@@ -90,6 +91,7 @@ impl Attempts {
 }
 
 impl LiveJob {
+    /// Starts forming a generation of `workers`, by sending each of them `Stop`.
     pub(super) fn start_attempt(&mut self, cx: &mut JobContext<'_>, workers: &[WorkerRef]) {
         let attempt = cx.leadership.next_attempt();
         let input = formation_input(cx.job, self.candidates(cx, workers));

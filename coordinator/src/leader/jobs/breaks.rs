@@ -26,7 +26,9 @@ const MAX_REASONS: usize = 3;
 
 /// The breaks since the job last made progress or its workers changed.
 #[derive(Debug, Default)]
-pub(super) struct BreakTracker(Option<Streak>);
+pub(super) struct BreakTracker {
+    streak: Option<Streak>,
+}
 
 #[derive(Debug)]
 struct Streak {
@@ -73,8 +75,9 @@ impl BreakTracker {
         reason: &str,
         now: MonotonicTime,
     ) -> Option<String> {
-        self.0.take_if(|streak| streak.group_state != group_state);
-        let streak = self.0.get_or_insert(Streak {
+        self.streak
+            .take_if(|streak| streak.group_state != group_state);
+        let streak = self.streak.get_or_insert(Streak {
             group_state,
             count: 1,
             first_at: now,
@@ -86,19 +89,22 @@ impl BreakTracker {
         // Several workers report the same break, so each attempt counts once.
         let is_new_break = attempt > streak.attempt;
         if is_new_break {
-            (streak.count, streak.last_at, streak.attempt) = (streak.count + 1, now, attempt);
+            streak.count += 1;
+            streak.last_at = now;
+            streak.attempt = attempt;
             streak.previous_reasons = std::mem::take(&mut streak.reasons);
         }
         let reasons = &mut streak.reasons;
         if reasons.len() < MAX_REASONS && reasons.iter().all(|existing| existing != reason) {
             reasons.push(reason.to_owned());
         }
-        let ms = now.ms_since(streak.first_at);
-        (is_new_break && streak.count >= MAX_BREAKS && ms >= MIN_STALL_MS).then(|| {
+        let elapsed_ms = now.ms_since(streak.first_at);
+        let is_persistent = streak.count >= MAX_BREAKS && elapsed_ms >= MIN_STALL_MS;
+        (is_new_break && is_persistent).then(|| {
             format!(
                 "{}; that went on for {}, and no worker was lost: check the workers' logs and the network between their nodes (`convoy doctor`), then resume the job",
                 streak.describe(),
-                Seconds { ms }
+                Seconds { ms: elapsed_ms }
             )
         })
     }
@@ -124,8 +130,9 @@ impl BreakTracker {
         self.repeated(group_state).map(Streak::describe)
     }
 
+    /// The streak, if it is long enough for backoff and the group hasn't changed since.
     fn repeated(&self, group_state: impl FnOnce() -> GroupState) -> Option<&Streak> {
-        let streak = self.0.as_ref();
+        let streak = self.streak.as_ref();
         streak.filter(|streak| {
             streak.count > BREAKS_WITHOUT_BACKOFF && streak.group_state == group_state()
         })

@@ -49,7 +49,7 @@ impl LiveJob {
         } else if generation != Generation::default()
             && self.switch.has_entered(worker, job.current_generation())
         {
-            tracing::info!(%worker, %attempt, reason, "a collective that was to follow broke");
+            tracing::info!(%worker, %attempt, reason, "the next generation's collective broke");
         } else {
             self.on_unknown_attempt(cx, worker, attempt);
         }
@@ -120,7 +120,7 @@ impl LiveJob {
         worker: &WorkerRef,
         attempt: Attempt,
     ) {
-        tracing::info!(%worker, %attempt, "no such attempt is going on");
+        tracing::info!(%worker, %attempt, "no such attempt is in progress");
         let mut members = cx.job.last_members();
         let has_left =
             attempt > cx.job.newest_attempt() && members.any(|member| member.worker == *worker);

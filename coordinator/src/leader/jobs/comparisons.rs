@@ -99,23 +99,23 @@ impl Comparisons {
 /// members' numerics are the reference.
 pub(super) fn exclude_incompatible(cx: &JobContext<'_>) -> Option<Command> {
     let job = cx.job;
-    let class = |worker: &WorkerRef| cx.sessions.worker(worker)?.numerics.as_ref();
+    let numerics_of = |worker: &WorkerRef| cx.sessions.worker(worker)?.numerics.as_ref();
     let mut members = job.members();
-    let members_class = || members.find_map(|member| class(&member.worker));
-    let pinned = job.numerics.as_ref().or_else(members_class)?;
+    let members_numerics = || members.find_map(|member| numerics_of(&member.worker));
+    let pinned = job.numerics.as_ref().or_else(members_numerics)?;
     job.live_workers().find_map(|worker| {
-        let reported = class(&worker).filter(|reported| !reported.matches(pinned))?;
+        let reported = numerics_of(&worker).filter(|reported| !reported.matches(pinned))?;
         let reason = FormationError::OtherNumerics {
             job: job.id.clone(),
             worker: cx.locate(&worker)?,
             given: reported.clone(),
             pinned: pinned.clone(),
         };
-        let records_kinds = cx.cluster.version() >= ClusterVersion::PORTABLE;
+        let can_record_numerics = cx.cluster.version() >= ClusterVersion::PORTABLE;
         Some(Command::ExcludeNode {
             worker,
             reason: reason.to_string(),
-            numerics: records_kinds.then(|| reported.clone()),
+            numerics: can_record_numerics.then(|| reported.clone()),
         })
     })
 }

@@ -50,7 +50,10 @@ impl<L: Log> Leader<L> {
             job: self.cluster.job(id)?,
             cluster: &self.cluster,
             timings: &self.timings,
-            plan: self.queue.is_current.then_some(&self.queue.plan),
+            plan: self
+                .scheduler
+                .is_plan_current
+                .then_some(&self.scheduler.plan),
             now: self.clock.now(),
             is_ephemeral: self.is_ephemeral,
             sessions: &mut self.sessions,
@@ -111,7 +114,7 @@ impl<'a> JobContext<'a> {
                 self.proposals.propose(command(by), waiter);
             }
             None => {
-                tracing::info!(%worker, %generation, "report about an unknown generation is not used");
+                tracing::info!(%worker, %generation, "ignored a report about an unknown generation");
             }
         }
     }

@@ -108,7 +108,7 @@ impl LiveJob {
         position: Position,
     ) {
         if !cx.is_member_of(worker, generation) {
-            tracing::info!(%worker, %generation, step = %position.step, "end of another generation is not used");
+            tracing::info!(%worker, %generation, step = %position.step, "ignored the end of another generation");
             return;
         }
         cx.ensure_started(worker, generation);

@@ -12,7 +12,9 @@ pub(super) const MIN_STALL_MS: u64 = 60_000;
 
 /// The job's current period without progress, as this leader has observed it.
 #[derive(Debug, Default)]
-pub(super) struct LossTracker(Option<Stall>);
+pub(super) struct LossTracker {
+    stall: Option<Stall>,
+}
 
 #[derive(Debug)]
 struct Stall {
@@ -28,20 +30,25 @@ impl LossTracker {
     /// the moment of a new loss, because between losses it may still be catching up.
     pub(super) fn failure(&mut self, cx: &JobContext<'_>) -> Option<String> {
         let Some(losses) = cx.job.losses_without_progress() else {
-            self.0 = None;
+            self.stall = None;
             return None;
         };
         let progress = (losses.furthest, losses.checkpoint);
-        self.0.take_if(|stall| stall.progress != progress);
-        let stall = self.0.get_or_insert(Stall {
+        // Any progress ends the stall, and a new one starts now.
+        self.stall.take_if(|stall| stall.progress != progress);
+        let stall = self.stall.get_or_insert(Stall {
             progress,
             since: cx.now,
             count: losses.count,
         });
-        let is_new = losses.count > stall.count;
+        let is_new_loss = losses.count > stall.count;
         stall.count = losses.count;
         let is_lasting = cx.now.ms_since(stall.since) >= MIN_STALL_MS;
-        let other_failure = || losses.failure(&cx.job.id).filter(|_| is_new && is_lasting);
+        let other_failure = || {
+            losses
+                .failure(&cx.job.id)
+                .filter(|_| is_new_loss && is_lasting)
+        };
         losses.memory_failure(cx.job).or_else(other_failure)
     }
 }

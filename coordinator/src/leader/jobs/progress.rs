@@ -33,6 +33,7 @@ impl LiveProgress {
         &self.curve
     }
 
+    /// Keeps a member's report if it is the furthest so far, and adds it to the curve.
     pub(super) fn on_report(
         &mut self,
         cx: &mut JobContext<'_>,
@@ -41,7 +42,7 @@ impl LiveProgress {
     ) {
         let generation = progress.position.generation;
         if !cx.is_member_of(worker, generation) {
-            tracing::debug!(%worker, %generation, "progress of another generation is not used");
+            tracing::debug!(%worker, %generation, "ignored progress from another generation");
             return;
         }
         cx.ensure_started(worker, generation);

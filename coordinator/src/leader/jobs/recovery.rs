@@ -127,6 +127,7 @@ impl Recovery {
         self.tried_nodes.contains(node)
     }
 
+    /// Updates when each worker last changed or was present. Timeouts and backoffs count from then.
     fn update_incarnations(&mut self, cx: &JobContext<'_>) {
         let job = cx.job;
         self.update_tried_nodes(job);
@@ -152,10 +153,8 @@ impl Recovery {
 
     /// Evicts a worker that no heartbeat timeout covers: it never attached, or its node is lost.
     fn evict_absent(&self, cx: &JobContext<'_>) -> Option<Command> {
-        let (heartbeat_timeout_ms, attach_timeout_ms) = (
-            ms(cx.timings.heartbeat_timeout),
-            ms(cx.timings.attach_timeout),
-        );
+        let heartbeat_timeout_ms = ms(cx.timings.heartbeat_timeout);
+        let attach_timeout_ms = ms(cx.timings.attach_timeout);
         cx.job.live_workers().find_map(|worker| {
             if cx.sessions.is_present(&worker) {
                 return None;
@@ -286,10 +285,10 @@ impl LiveJob {
             return false;
         };
         let is_intact = worker_set.lost.is_empty() && recovery.broken.is_none();
-        let is_needed = !is_intact || newest.members.is_empty();
+        let needs_generation = !is_intact || newest.members.is_empty();
         let is_saving = is_intact && job.is_vacant() && !job.is_saved();
         // An absent worker may hold the state, so wait until it reconnects or is evicted.
-        if !is_needed || is_saving || !worker_set.absent.is_empty() {
+        if !needs_generation || is_saving || !worker_set.absent.is_empty() {
             return false;
         }
         if worker_set.holds_state() {

@@ -58,12 +58,13 @@ impl LiveJob {
         else {
             return self.attempts.end();
         };
-        let is_durable = cx.cluster.version() >= ClusterVersion::DURABLE;
-        let can_verify = is_durable && !cx.is_ephemeral;
+        let tracks_copies = cx.cluster.version() >= ClusterVersion::DURABLE;
+        let can_verify = tracks_copies && !cx.is_ephemeral;
         let has_holders = !checkpoint.holders.is_empty();
         if can_verify && !has_holders && track_shared(cx, worker) {
             return self.attempts.end();
         }
+        // An earlier attempt failed on the same checkpoint, which triggered a verification.
         let is_verified = self
             .failed_restore
             .is_some_and(|previous| previous.step == step && previous.attempt < attempt);
@@ -81,7 +82,7 @@ impl LiveJob {
         let older = older.map(|retained| retained.key.step);
         let fallback = match older {
             Some(older) => format!("the checkpoint of step {older}"),
-            None if is_durable && step > StepIndex(0) => {
+            None if tracks_copies && step > StepIndex(0) => {
                 return self.on_last_checkpoint_unreadable(cx, worker, checkpoint, failure);
             }
             None => "the job's beginning, as there is no older one".to_owned(),

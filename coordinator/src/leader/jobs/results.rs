@@ -54,6 +54,7 @@ impl PendingResults {
         mut evaluation: Evaluation,
     ) {
         cx.ensure_started(worker, generation);
+        // Omit what the current cluster version doesn't support.
         if cx.cluster.version() < ClusterVersion::RESUMABLE {
             evaluation.validation = None;
             evaluation.metrics.clear();
@@ -68,7 +69,7 @@ impl PendingResults {
             return;
         }
         if rank_of(cx, worker, generation).is_none() {
-            tracing::info!(%worker, %generation, "evaluation is not used: no such member of this generation is known");
+            tracing::info!(%worker, %generation, "ignored an evaluation from an unknown member of this generation");
             return;
         }
         let entry = (worker.clone(), generation, evaluation);
@@ -85,8 +86,8 @@ impl PendingResults {
             .retain(|(_, _, evaluation)| !is_recorded(cx.job, evaluation));
         let steps = self.evaluations.iter();
         let steps = steps.map(|(_, _, evaluation)| evaluation.step);
-        if let Some((first, _)) = steps.enumerate().min_by_key(|(_, step)| *step) {
-            let (worker, generation, evaluation) = self.evaluations.remove(first);
+        if let Some((earliest, _)) = steps.enumerate().min_by_key(|(_, step)| *step) {
+            let (worker, generation, evaluation) = self.evaluations.remove(earliest);
             record_evaluation(cx, &worker, generation, evaluation);
         }
     }
@@ -161,7 +162,7 @@ impl LiveJob {
         let SliceWritten { key, report } = written;
         let step = key.step;
         let Some(rank) = rank_of(cx, worker, key.generation) else {
-            tracing::info!(%worker, generation = %key.generation, "slice is not used: no such member of this generation is known");
+            tracing::info!(%worker, generation = %key.generation, "ignored a slice from an unknown member of this generation");
             return;
         };
         let reported_rank = report.slice.rank;
@@ -207,7 +208,7 @@ impl LiveJob {
         let rank = rank_of(cx, worker, key.generation);
         let is_holder = rank.is_some_and(|rank| holders.contains(&rank));
         let Some(assigned) = assigned.filter(|_| is_holder) else {
-            tracing::info!(%worker, generation = %key.generation, "copy of a checkpoint that this worker does not keep is not used");
+            tracing::info!(%worker, generation = %key.generation, "ignored a copy of a checkpoint that this worker does not keep");
             return;
         };
         cx.ensure_started(worker, key.generation);

@@ -101,11 +101,10 @@ impl LiveJob {
         if let Some(command) = avoid_bad_nodes(cx, &stuck, reason) {
             return Some(command);
         }
-        let start_count = |assigned: &&AssignedWorker| assigned.failed_starts + 1;
-        if stuck
-            .values()
-            .any(|assigned| start_count(assigned) >= MAX_FAILED_STARTS)
-        {
+        // The current start has failed too.
+        let is_out_of_starts =
+            |assigned: &&AssignedWorker| assigned.failed_starts + 1 >= MAX_FAILED_STARTS;
+        if stuck.values().any(is_out_of_starts) {
             return None;
         }
         let is_tried = |node: &NodeId| {
@@ -184,6 +183,7 @@ fn avoid_bad_nodes(
     }
     let mut nodes = BTreeSet::from_iter(stuck.values().map(|worker| worker.node.clone()));
     nodes.retain(|node| cx.cluster.node(node).is_some_and(Node::accepts_workers));
+    // Nodes that no longer accept workers needn't be excluded, so this is empty if none does.
     let avoid = Vec::from_iter(nodes);
     let can_avoid = DISK_ERRORS.iter().any(|error| reason.contains(error))
         && cx.job.excluded_nodes.len() + avoid.len() <= MAX_EXCLUDED_NODES

@@ -19,6 +19,7 @@ const SLOW_SAMPLE_SCORE: u32 = 2;
 /// The warning starts at this score, which takes at least ten slow samples, and ends at 0.
 const WARNING_SCORE: u32 = 20;
 
+/// Scores one suspect at a time. Another worker can become the suspect once the score is back at 0.
 #[derive(Debug, Default)]
 pub(super) struct StragglerDetector {
     next_sample: MonotonicTime,
@@ -53,6 +54,7 @@ impl StragglerDetector {
 }
 
 impl LiveJob {
+    /// Records a worker's activity report, and looks for a straggler once per sample period.
     pub(super) fn on_activity(
         &mut self,
         cx: &mut JobContext<'_>,

@@ -169,6 +169,7 @@ impl Switch {
         is_joiner.then_some(Command::EvictWorker { worker, reason })
     }
 
+    /// Abandons the plan, backs off, and counts the failure against `suspects`.
     fn fail(&mut self, suspects: &[WorkerRef], now: MonotonicTime) {
         self.planning = None;
         self.failed_plans += 1;
@@ -181,7 +182,7 @@ impl Switch {
     /// A worker has built its part of the next collective, or has no part in it.
     fn on_next_ready(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef, attempt: Attempt) {
         let Some(switch_attempt) = &mut self.planning else {
-            return tracing::info!(%worker, %attempt, "NextReady not used: nothing is prepared");
+            return tracing::info!(%worker, %attempt, "ignored NextReady: nothing is prepared");
         };
         match switch_attempt.on_ready(worker, attempt) {
             Ok(None) => {}
@@ -191,10 +192,11 @@ impl Switch {
         cx.invalidate_view();
     }
 
+    /// Records that a worker trains in the generation of `fence`.
     fn on_entered(&mut self, cx: &mut JobContext<'_>, fence: Fence, start: StepIndex) {
         let membership = cx.job.membership(fence.generation);
         if membership.is_none_or(|(attempt, _)| attempt != fence.attempt) {
-            return tracing::info!(worker = %fence.worker, generation = %fence.generation, "begin of an unknown generation is not used");
+            return tracing::info!(worker = %fence.worker, generation = %fence.generation, "ignored the start of an unknown generation");
         }
         let entered = (fence.worker.incarnation, fence.generation);
         self.entered.insert(fence.worker.worker, entered);
@@ -308,12 +310,12 @@ impl LiveJob {
         reason: &str,
         unreachable: &[Rank],
     ) -> bool {
-        let switch_attempt = self.switch.planning.as_ref();
-        let Some(switch_attempt) =
-            switch_attempt.filter(|switch_attempt| switch_attempt.attempt() == attempt)
-        else {
+        let Some(switch_attempt) = &self.switch.planning else {
             return false;
         };
+        if switch_attempt.attempt() != attempt {
+            return false;
+        }
         // The plan is already proposed and may commit. Its members then can't switch and must be
         // stopped.
         if switch_attempt.is_complete() {

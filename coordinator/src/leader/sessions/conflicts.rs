@@ -69,9 +69,10 @@ impl Sessions {
         let mut since = now;
         if let Some(previous) = self.conflicts.waiting.remove(&agent.node) {
             if previous.attach.hello.agent == *agent {
+                // The same agent is retrying, so its wait continues.
                 since = previous.since;
             } else {
-                let reason = format!("another agent wants to be node {} too", agent.node);
+                let reason = format!("another agent is also registering as node {}", agent.node);
                 previous
                     .attach
                     .reply
@@ -94,6 +95,7 @@ impl Sessions {
             .collect()
     }
 
+    /// Returns the request if the node id is free, queues it if that is unknown, or rejects it.
     fn resolve_registration(
         &mut self,
         registration: PendingRegistration,
@@ -150,10 +152,10 @@ impl Sessions {
                 && node.is_alive()
                 && node.leaving.is_none()
                 && now.ms_since(self.conflicts.term_start) < RECONNECT_MS;
-            return match may_reconnect && session.is_none() {
-                true => NodeOwner::Unknown,
-                false => NodeOwner::None,
-            };
+            if may_reconnect && session.is_none() {
+                return NodeOwner::Unknown;
+            }
+            return NodeOwner::None;
         };
         let silent_ms = self.silent_ms(&agent.node, now);
         let waited_ms = now.ms_since(registration.since);

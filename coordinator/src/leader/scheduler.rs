@@ -27,17 +27,24 @@ const ITEMS_PER_MS: usize = 50;
 const MIN_BACKGROUND_ITEMS: usize = 256;
 
 /// The scheduler's latest plan, and the progress of the next one.
+///
+/// A background plan goes through these states, and only one exists at a time:
+/// 1. Requested: `replan` sets `pending_task` and `is_planning`.
+/// 2. Running: the leader loop has taken `pending_task` to another thread.
+/// 3. Finished: `on_plan_ready` clears `is_planning`, and stores `plan` and `planned_from`.
+/// 4. Adopted: the next `replan` takes `planned_from` and drops the stale commands.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct SchedulerState {
     pub(super) plan: Plan,
-    /// Whether the plan was made for the current round, so that its commands may be proposed.
-    pub(super) is_current: bool,
+    /// Whether `plan` was made or adopted in this round, so that its commands may be proposed.
+    pub(super) is_plan_current: bool,
     next_plan_at: MonotonicTime,
     /// Waiting to be started on another thread.
-    pub(super) task: Option<PlanTask>,
+    pub(super) pending_task: Option<PlanTask>,
+    /// Whether a background plan is requested or running.
     is_planning: bool,
-    /// The state that a background plan was computed from, until that plan is proposed.
-    snapshot: Option<Cluster>,
+    /// The snapshot that a finished background plan was computed from, until that plan is adopted.
+    planned_from: Option<Cluster>,
 }
 
 /// The inputs of one scheduler run.
@@ -45,10 +52,11 @@ pub(super) struct Queue {
 pub(crate) struct PlanTask {
     cluster: Cluster,
     now_unix_ms: u64,
-    resize_ms: u64,
-    holders: BTreeMap<Digest, BTreeSet<NodeId>>,
+    resize_cooldown_ms: u64,
+    input_holders: BTreeMap<Digest, BTreeSet<NodeId>>,
 }
 
+/// A plan, and the snapshot that it was computed from.
 #[derive(Debug)]
 pub(crate) struct PlanResult {
     plan: Plan,
@@ -59,8 +67,8 @@ impl PlanTask {
     pub(super) fn run(self) -> PlanResult {
         let scheduler_context = SchedulerContext {
             now_unix_ms: self.now_unix_ms,
-            resize_ms: self.resize_ms,
-            holders: &self.holders,
+            resize_ms: self.resize_cooldown_ms,
+            holders: &self.input_holders,
         };
         PlanResult {
             plan: schedule(&self.cluster, scheduler_context),
@@ -69,9 +77,10 @@ impl PlanTask {
     }
 }
 
-impl Queue {
+impl SchedulerState {
+    /// Call on losing leadership, so that a plan of this term is not adopted later.
     pub(super) fn end_term(&mut self) {
-        self.snapshot = None;
+        self.planned_from = None;
     }
 }
 
@@ -79,44 +88,49 @@ impl<L: Log> Leader<L> {
     /// Adopts a finished background plan if there is one. Otherwise computes a new plan, or in a
     /// large cluster starts one in the background, at a limited rate.
     pub(super) fn replan(&mut self) {
-        let (now, queue) = (self.clock.now(), &mut self.queue);
-        queue.is_current = queue.snapshot.is_some();
-        if let Some(snapshot) = queue.snapshot.take() {
+        let now = self.clock.now();
+        let scheduler = &mut self.scheduler;
+        if let Some(snapshot) = scheduler.planned_from.take() {
             // Keep only the commands for jobs that haven't changed since the snapshot. Jobs are
             // copy-on-write, so an equal pointer means that the job is unchanged.
-            queue.plan.commands.retain(|command| {
+            scheduler.plan.commands.retain(|command| {
                 let job = command
                     .job()
                     .and_then(|id| snapshot.job(id).zip(self.cluster.job(id)));
-                job.is_some_and(|(before, now)| std::ptr::eq(before, now))
+                job.is_some_and(|(before, after)| std::ptr::eq(before, after))
             });
+            scheduler.is_plan_current = true;
             return;
         }
-        if queue.is_planning || now < queue.next_plan_at {
+        scheduler.is_plan_current = false;
+        if scheduler.is_planning || now < scheduler.next_plan_at {
             return;
         }
         let items = self.cluster.open_job_count() + self.cluster.node_count();
-        queue.next_plan_at = now.plus_ms((items / ITEMS_PER_MS) as u64);
+        scheduler.next_plan_at = now.plus_ms((items / ITEMS_PER_MS) as u64);
         let offers = self.sessions.agents();
         let offers = offers.map(|(node, agent)| (node, &agent.offer));
         let task = PlanTask {
             cluster: self.cluster.with_current_offers(offers),
             now_unix_ms: self.proposals.unix_ms(),
-            resize_ms: ms(self.timings.resize_cooldown),
-            holders: self.inputs.holders().clone(),
+            resize_cooldown_ms: ms(self.timings.resize_cooldown),
+            input_holders: self.inputs.holders().clone(),
         };
         if items >= MIN_BACKGROUND_ITEMS {
-            (queue.task, queue.is_planning) = (Some(task), true);
+            scheduler.pending_task = Some(task);
+            scheduler.is_planning = true;
         } else {
-            (queue.plan, queue.is_current) = (task.run().plan, true);
+            scheduler.plan = task.run().plan;
+            scheduler.is_plan_current = true;
             self.views.mark_queued(&self.cluster);
         }
     }
 
+    /// Stores a finished background plan for the next round to adopt, if this is still the leader.
     pub(super) fn on_plan_ready(&mut self, result: PlanResult) {
-        self.queue.is_planning = false;
-        self.queue.plan = result.plan;
-        self.queue.snapshot = Some(result.snapshot).filter(|_| self.leadership.is_leader());
+        self.scheduler.is_planning = false;
+        self.scheduler.plan = result.plan;
+        self.scheduler.planned_from = self.leadership.is_leader().then_some(result.snapshot);
         self.views.mark_queued(&self.cluster);
         self.needs_round = true;
     }
@@ -124,7 +138,7 @@ impl<L: Log> Leader<L> {
     /// Proposes the plan's commands, except for jobs that have a decision in flight or can't grow
     /// now. A skipped command reappears in the next plan if it is still due.
     pub(super) fn propose_plan(&mut self) {
-        for command in self.queue.plan.commands.clone() {
+        for command in self.scheduler.plan.commands.clone() {
             let Some(job) = command.job().cloned() else {
                 continue;
             };
@@ -135,8 +149,8 @@ impl<L: Log> Leader<L> {
                     ..
                 }
             );
-            let is_busy = grows && !self.jobs.get(&job).is_none_or(LiveJob::is_steady);
-            if !is_busy && !self.proposals.is_deciding(&job) {
+            let can_grow = || self.jobs.get(&job).is_none_or(LiveJob::is_steady);
+            if (!grows || can_grow()) && !self.proposals.is_deciding(&job) {
                 self.proposals.propose(command, Waiter::Decision(job));
             }
         }
