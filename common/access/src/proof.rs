@@ -27,7 +27,7 @@ impl Nonce {
         let mut bytes = [0; NONCE_BYTES];
         let filled = getrandom(&mut bytes[..], GetRandomFlags::empty())?;
         if filled != NONCE_BYTES {
-            return Err(io::Error::other("the system gave too little randomness"));
+            return Err(io::Error::other("the system returned too few random bytes"));
         }
         Ok(Self(bytes))
     }

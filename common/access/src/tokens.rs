@@ -60,7 +60,7 @@ pub enum KeyTokenError {
     #[error("the token expired {ago_s} s ago: `convoy token` prints a new one")]
     Expired { ago_s: u64 },
     #[error(
-        "the token is for looking only: `convoy token` without --read-only prints one that may change things"
+        "the token is read-only: `convoy token` without --read-only prints one that allows changes"
     )]
     ReadOnly,
 }

@@ -25,7 +25,7 @@ pub enum AccessDenied {
     KeyToken(#[from] KeyTokenError),
     #[error(transparent)]
     Malformed(#[from] InvalidToken),
-    #[error("the token came without TLS, so others may have read it: use https://")]
+    #[error("the token was sent without TLS, so others may have read it: use https://")]
     Plaintext,
     #[error(
         "the token belongs to another cluster, or is incomplete: ask the admin of this one for a token"

@@ -206,7 +206,7 @@ fn certified_key(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {
     let certified = CertifiedKey::from_der(chain, key, &PROVIDER);
     certified.map(Arc::new).map_err(|error| {
         match matches!(error, rustls::Error::InconsistentKeys(_)) {
-            true => "the key is not that of the first certificate".to_owned(),
+            true => "the key does not match the first certificate".to_owned(),
             false => format!("{error}; keys may be RSA, ECDSA P-256 or P-384, or Ed25519"),
         }
     })

@@ -25,8 +25,8 @@ static SYSTEM_VERIFIER: LazyLock<Option<Arc<WebPkiServerVerifier>>> = LazyLock::
     builder.build().ok()
 });
 
-/// Verifies a server against the pinned authority. Failures are [`Error::General`] with a
-/// user-facing message.
+/// Verifies a server against the cluster's certificate authority, which is pinned by its
+/// fingerprint. Failures are [`Error::General`] with a user-facing message.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     pub(super) fingerprint: Option<Fingerprint>,
@@ -58,13 +58,18 @@ impl ServerVerifier {
             return "its certificate is not valid at this time: check the clocks of both hosts"
                 .to_owned();
         }
-        format!("its certificate is not one for {}: {error}", self.role_name)
+        format!(
+            "its certificate is not valid for {}: {error}",
+            self.role_name
+        )
     }
 
-    fn explain_unknown(&self, system_error: Option<Error>) -> String {
+    /// Explains a chain without the pinned authority. `system_error` is why the system's root
+    /// certificates rejected it too, if they were tried.
+    fn explain_untrusted(&self, system_error: Option<Error>) -> String {
         let message = match self.fingerprint {
             Some(Fingerprint(digest)) => format!(
-                "it belongs to another cluster than these credentials (authority {}): check the address, or ask its admin for a token",
+                "it belongs to another cluster, not the one of these credentials (authority {}): check the address, or ask its admin for a token",
                 digest.short()
             ),
             None => "its certificate is not trusted: run `convoy login ADDRESS`".to_owned(),
@@ -72,7 +77,7 @@ impl ServerVerifier {
         match system_error {
             Some(error) => {
                 format!(
-                    "{message}. If it is a proxy: {error}; SSL_CERT_FILE names other authorities"
+                    "{message}. If it is a proxy: {error}; set SSL_CERT_FILE to trust other authorities"
                 )
             }
             None => message,
@@ -99,16 +104,14 @@ impl ServerCertVerifier for ServerVerifier {
             };
         }
         // The chain lacks the pinned authority, so only a reverse proxy can still be accepted.
-        let system = match self.trusts_system {
-            true => SYSTEM_VERIFIER.as_ref(),
-            false => None,
-        };
-        match system.map(|system| system.verify_server_cert(leaf, intermediates, name, ocsp, now)) {
-            Some(Ok(verified)) => Ok(verified),
-            failure => Err(Error::General(
-                self.explain_unknown(failure.and_then(Result::err)),
-            )),
+        if self.trusts_system
+            && let Some(system) = SYSTEM_VERIFIER.as_ref()
+        {
+            return system
+                .verify_server_cert(leaf, intermediates, name, ocsp, now)
+                .map_err(|error| Error::General(self.explain_untrusted(Some(error))));
         }
+        Err(Error::General(self.explain_untrusted(None)))
     }
 
     fn verify_tls12_signature(
