@@ -30,11 +30,11 @@ pub(crate) fn retry_delay(failures: u32, electing: bool, random: u64) -> Duratio
 }
 
 /// A random extra delay before a broken session is reopened, which spreads the reconnections of a
-/// large cluster. `slowdown` is 1 for up to a thousand nodes and grows with the cluster. A
+/// large cluster. `multiplier` is 1 for up to a thousand nodes and grows with the cluster. A
 /// coordinator handles a thousand TLS handshakes in under a second, but ten thousand at once would
 /// all time out and restart.
-pub(crate) fn stagger(slowdown: u32, random: u64) -> Duration {
-    let window_ms = u64::from(slowdown.saturating_sub(1)) * STAGGER_MS;
+pub(crate) fn stagger(multiplier: u32, random: u64) -> Duration {
+    let window_ms = u64::from(multiplier.saturating_sub(1)) * STAGGER_MS;
     Duration::from_millis(random % (window_ms + 1))
 }
 
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn only_agents_of_large_clusters_stagger_their_reconnection() {
-        let max_delay = |slowdown| (0..20_000).map(|random| stagger(slowdown, random)).max();
+        let max_delay = |multiplier| (0..20_000).map(|random| stagger(multiplier, random)).max();
         assert_eq!(max_delay(1), Some(Duration::ZERO));
         assert_eq!(max_delay(10), Some(Duration::from_secs(18)));
     }

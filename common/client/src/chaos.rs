@@ -81,7 +81,7 @@ impl ChaosClient {
                 AttemptError::NotListening { message }
                 | AttemptError::ConnectionLost { message, .. } => connection_lost(message),
                 AttemptError::Fatal(error) => error,
-                AttemptError::Follower { .. } => connection_lost("it does not lead".to_owned()),
+                AttemptError::Follower { .. } => connection_lost("it is not the leader".to_owned()),
             })?;
             let response = Stub::new(connection).disturb_coordinator(request).await;
             response

@@ -42,8 +42,8 @@ pub(crate) async fn dial(
     let endpoint = Endpoint::from_shared(address.socket_url())
         .map_err(|error| classify_error(address, error.into()))?
         .connect_timeout(HANDSHAKE_TIMEOUT)
-        .http2_keep_alive_interval(PING_PERIOD * endpoints.slowdown())
-        .keep_alive_timeout(PING_TIMEOUT * endpoints.slowdown())
+        .http2_keep_alive_interval(PING_PERIOD * endpoints.timeout_multiplier())
+        .keep_alive_timeout(PING_TIMEOUT * endpoints.timeout_multiplier())
         .keep_alive_while_idle(true);
     let target = Target::Coordinator(address);
     let connect = |opener: Opener| {

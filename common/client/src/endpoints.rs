@@ -13,9 +13,9 @@ use convoy_common::address::{CoordinatorAddress, InvalidAddress};
 use convoy_common::ids::ClusterEpoch;
 use convoy_common::limits::MAX_COORDINATORS;
 
-/// Caps the *slowdown*, the factor by which a leader stretches heartbeat periods and timeouts in a
-/// large cluster. Leaders send at most 20, at the limit of 20,000 nodes.
-const MAX_SLOWDOWN: u32 = 60;
+/// Caps the factor by which a leader stretches heartbeat periods and timeouts in a large cluster.
+/// Leaders send at most 20, at the limit of 20,000 nodes.
+const MAX_TIMEOUT_MULTIPLIER: u32 = 60;
 
 /// The addresses of a cluster's coordinators and the client's credentials. Clones share the
 /// discovered state.
@@ -23,8 +23,10 @@ const MAX_SLOWDOWN: u32 = 60;
 pub struct Endpoints {
     list: Arc<[CoordinatorAddress]>,
     credentials: Credentials,
-    /// True while followers are asked to forward calls to the leader; `None` if forwarding is
-    /// disabled.
+    /// Whether followers are asked to forward calls to the leader, instead of redirecting:
+    /// - `None`: never.
+    /// - `Some(false)`: not yet. The flag is set once a discovered address proves unreachable.
+    /// - `Some(true)`: yes.
     forwarding: Option<Arc<AtomicBool>>,
     relay: Option<SocketAddr>,
     fail_fast: bool,
@@ -45,8 +47,8 @@ struct DiscoveryState {
     members: Vec<CoordinatorAddress>,
     /// The highest cluster epoch seen.
     epoch: ClusterEpoch,
-    /// The latest timeout multiplier from a leader; initially 0.
-    slowdown: u32,
+    /// The latest value from a leader (`slowdown` in the protocol); initially 0.
+    timeout_multiplier: u32,
 }
 
 /// A list of coordinator addresses is invalid.
@@ -55,7 +57,7 @@ pub enum InvalidEndpoints {
     #[error(transparent)]
     Address(#[from] InvalidAddress),
     #[error(
-        "no coordinator is named: give one address or several, http://HOST:PORT,http://HOST:PORT"
+        "no coordinator address is given: give one or more, as in http://HOST:PORT,http://HOST:PORT"
     )]
     None,
     #[error("{count} coordinator addresses exceed the limit of {MAX_COORDINATORS}")]
@@ -209,12 +211,14 @@ impl Endpoints {
     }
 
     /// The multiplier for heartbeat periods and session timeouts; 1 except in large clusters.
-    pub(crate) fn slowdown(&self) -> u32 {
-        self.state().slowdown.clamp(1, MAX_SLOWDOWN)
+    pub(crate) fn timeout_multiplier(&self) -> u32 {
+        self.state()
+            .timeout_multiplier
+            .clamp(1, MAX_TIMEOUT_MULTIPLIER)
     }
 
-    pub(crate) fn set_slowdown(&self, slowdown: u32) {
-        self.state().slowdown = slowdown;
+    pub(crate) fn set_timeout_multiplier(&self, timeout_multiplier: u32) {
+        self.state().timeout_multiplier = timeout_multiplier;
     }
 
     pub(crate) fn forwarding(&self) -> Option<&Arc<AtomicBool>> {
@@ -354,7 +358,7 @@ mod tests {
 
     #[test]
     fn parse_errors_name_the_problem() {
-        assert!(parse_error("").contains("no coordinator is named"));
+        assert!(parse_error("").contains("no coordinator address is given"));
         assert!(parse_error("http://a:7700,").contains("\"\" is no coordinator address"));
         assert!(parse_error("http://a:7700,b:7700").contains("\"b:7700\""));
         let many: Vec<String> = (1..=17).map(|port| format!("http://a:{port}")).collect();

@@ -71,7 +71,7 @@ impl fmt::Display for EndpointFailures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.address)?;
         if self.failures.is_empty() {
-            return f.write_str("not asked in that time");
+            return f.write_str("not tried before the timeout");
         }
         for (index, (text, count)) in self.failures.iter().enumerate() {
             let comma = if index == 0 { "" } else { ", " };
@@ -108,7 +108,7 @@ mod tests {
             render(failures),
             [
                 "http://a:7700: connection refused (2 times), it shuts down (once)",
-                "http://b:7700: not asked in that time",
+                "http://b:7700: not tried before the timeout",
                 "http://c:7700: no answer in time (once)",
             ]
         );

@@ -59,8 +59,8 @@ impl Operation {
 /// Why one attempt at one coordinator failed.
 #[derive(Debug)]
 pub(crate) enum AttemptError {
-    /// The coordinator is not the leader. `sent` is set if it still was when the request arrived,
-    /// so that its successor may apply the request.
+    /// The coordinator is not the leader. `sent` is set if it was still the leader when the request
+    /// arrived, in which case its successor may apply the request.
     Follower {
         leader: Option<CoordinatorAddress>,
         sent: bool,
@@ -132,7 +132,8 @@ where
                 address,
                 timeout: attempt_timeout,
             } => {
-                let attempt_timeout = attempt_timeout.map(|time| time * endpoints.slowdown());
+                let multiplier = endpoints.timeout_multiplier();
+                let attempt_timeout = attempt_timeout.map(|time| time * multiplier);
                 let attempt_deadline =
                     attempt_timeout.map_or(deadline, |time| deadline.min(Instant::now() + time));
                 let (retry_reason, sent) =
@@ -145,13 +146,13 @@ where
                             Ok(retry) => retry,
                             Err(error) => {
                                 endpoints.mark_responded();
-                                let may_have_run = operation.mutates && may_have_arrived;
-                                return Err(match may_have_run {
-                                    true => error.after_lost_attempt(),
-                                    false => error,
-                                });
+                                if operation.mutates && may_have_arrived {
+                                    return Err(error.after_lost_attempt());
+                                }
+                                return Err(error);
                             }
                         },
+                        // The request may have arrived before the timeout.
                         Err(_) => (RetryReason::TimedOut, true),
                     };
                 let retry_reason = detect_forwarded_port(endpoints, &address, retry_reason);

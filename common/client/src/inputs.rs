@@ -340,7 +340,9 @@ impl RemoteStore {
                     progress.advance(0)?;
                 }
             }
-            Err(TransferError::Unreachable("its agent has ended".to_owned()))
+            Err(TransferError::Unreachable(
+                "its agent has stopped".to_owned(),
+            ))
         };
         tokio::select! {
             id = completion => id,

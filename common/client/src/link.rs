@@ -157,7 +157,7 @@ impl<S: Side> LinkTask<S> {
             // A broken session usually means that a new leader is being elected.
             let electing = true;
             let wait = retry_delay(failures, electing, random_u64())
-                + stagger(self.endpoints.slowdown(), random_u64());
+                + stagger(self.endpoints.timeout_multiplier(), random_u64());
             tokio::select! {
                 biased;
                 _ = &mut self.closing => return,
@@ -179,7 +179,7 @@ impl<S: Side> LinkTask<S> {
                 Ok(Some(directive)) => {
                     received_any = true;
                     if let Some(welcome) = S::welcome(&directive) {
-                        self.endpoints.set_slowdown(welcome.slowdown);
+                        self.endpoints.set_timeout_multiplier(welcome.slowdown);
                         let members = welcome.coordinators.iter();
                         self.endpoints
                             .set_members(members.filter_map(|text| text.parse().ok()));

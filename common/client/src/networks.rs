@@ -34,7 +34,7 @@ pub enum NetworkTransferError {
     #[error(transparent)]
     Coordinators(#[from] crate::ClientError),
     /// Fewer than a majority of the coordinators stored the file.
-    #[error("{stored} of {total} coordinators took the network, which tolerates no failure: {}", failures.join("; "))]
+    #[error("only {stored} of {total} coordinators stored the network, but a majority must: {}", failures.join("; "))]
     NoQuorum {
         stored: usize,
         total: usize,
@@ -112,7 +112,7 @@ async fn send(
         stub.keep(parts),
     )
     .await;
-    let result = result.map_err(|_| "it took too long".to_owned())?;
+    let result = result.map_err(|_| "it timed out".to_owned())?;
     result
         .map(drop)
         .map_err(|status| status.message().to_owned())
@@ -181,7 +181,7 @@ async fn connect(
             message
         }
         AttemptError::Fatal(error) => error.to_string(),
-        AttemptError::Follower { .. } => "it does not lead".to_owned(),
+        AttemptError::Follower { .. } => "it is not the leader".to_owned(),
     })?;
     Ok(Stub::new(connection))
 }

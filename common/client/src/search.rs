@@ -65,10 +65,11 @@ pub(crate) struct LeaderSearch {
     rounds: u32,
     /// A follower responded in this round, so an election may be in progress.
     electing: bool,
-    /// An attempt in this round failed with something other than a refused connection.
-    any_not_refused: bool,
+    /// Every failure in this round so far was a refused connection.
+    all_refused: bool,
     /// Consecutive rounds in which every connection was refused.
     refused_rounds: u32,
+    /// A follower responded in any round.
     has_follower: bool,
     failures: FailureLog,
 }
@@ -81,7 +82,7 @@ impl LeaderSearch {
             tried: Vec::new(),
             rounds: 0,
             electing: false,
-            any_not_refused: false,
+            all_refused: true,
             refused_rounds: 0,
             has_follower: false,
             failures: FailureLog::new(list),
@@ -110,10 +111,12 @@ impl LeaderSearch {
                 self.rounds = self.rounds.saturating_add(1);
                 self.tried.clear();
                 let electing = std::mem::take(&mut self.electing);
-                self.refused_rounds = match std::mem::take(&mut self.any_not_refused) {
-                    true => 0,
-                    false => self.refused_rounds.saturating_add(1),
-                };
+                if self.all_refused {
+                    self.refused_rounds = self.refused_rounds.saturating_add(1);
+                } else {
+                    self.refused_rounds = 0;
+                }
+                self.all_refused = true;
                 Step::Wait(retry_delay(self.rounds, electing, random))
             }
         }
@@ -121,14 +124,14 @@ impl LeaderSearch {
 
     /// `None` if there is no other coordinator to try.
     fn attempt_timeout(&self, address: &CoordinatorAddress) -> Option<Duration> {
-        let others = self.list.iter().chain(&self.tried).chain(&self.leader_hint);
-        let is_only_candidate = others.into_iter().all(|other| other == address);
+        let mut candidates = self.list.iter().chain(&self.tried).chain(&self.leader_hint);
+        let is_only_candidate = candidates.all(|candidate| candidate == address);
         let doubled = INITIAL_ATTEMPT_TIMEOUT * (1 << self.rounds.min(4));
         (!is_only_candidate).then_some(doubled.min(MAX_ATTEMPT_TIMEOUT))
     }
 
     pub(crate) fn on_failure(&mut self, address: &CoordinatorAddress, reason: RetryReason) {
-        self.any_not_refused |= !matches!(reason, RetryReason::NotListening { .. });
+        self.all_refused &= matches!(reason, RetryReason::NotListening { .. });
         self.leader_hint.take_if(|hint| hint == address);
         let text = match reason {
             RetryReason::Follower { leader } => {

@@ -316,7 +316,7 @@ async fn send_heartbeats<S: Side>(queue: mpsc::WeakSender<S::Report>, endpoints:
         .upgrade()
         .is_some_and(|queue| try_enqueue(&queue, S::heartbeat()).is_ok())
     {
-        sleep(HEARTBEAT_PERIOD * endpoints.slowdown()).await;
+        sleep(HEARTBEAT_PERIOD * endpoints.timeout_multiplier()).await;
     }
 }
 
@@ -352,12 +352,12 @@ impl<S: Side> Stream for ReportStream<S> {
             self.queued.close();
             self.queued_large.close();
         }
-        let (large_report, is_main_queue_closed) = match self.queued.poll_recv(context) {
+        let is_main_queue_closed = match self.queued.poll_recv(context) {
             Poll::Ready(Some(report)) => return Poll::Ready(Some(S::wrap(report))),
-            Poll::Ready(None) => (self.queued_large.poll_recv(context), true),
-            Poll::Pending => (self.queued_large.poll_recv(context), false),
+            Poll::Ready(None) => true,
+            Poll::Pending => false,
         };
-        match large_report {
+        match self.queued_large.poll_recv(context) {
             Poll::Ready(Some(report)) => Poll::Ready(Some(S::wrap(report))),
             Poll::Ready(None) if is_main_queue_closed => Poll::Ready(None),
             Poll::Ready(None) | Poll::Pending => Poll::Pending,

@@ -126,9 +126,11 @@ impl Watcher {
             }
             tracing::debug!(job = self.job, %broken, "reopening the watch");
             self.caller.endpoints().mark_unreachable(&stream.0);
+            // A broken stream usually means that a new leader is being elected.
+            let electing = true;
             tokio::select! {
                 () = views.closed() => return,
-                () = sleep(retry_delay(failures, true, random_u64())) => {}
+                () = sleep(retry_delay(failures, electing, random_u64())) => {}
             }
             let opened = tokio::select! {
                 () = views.closed() => return,
