@@ -15,12 +15,13 @@ pub fn evict_lru(folder: &Path, max_bytes: u64) {
             Some((metadata.modified().ok()?, metadata.len(), entry.path()))
         })
         .collect();
+    // Oldest first.
     files.sort();
-    let mut bytes: u64 = files.iter().map(|(_, bytes, _)| bytes).sum();
-    for (_, length, path) in files {
+    let mut total_bytes: u64 = files.iter().map(|(_, bytes, _)| bytes).sum();
+    for (_, bytes, path) in files {
         // Skip files that can't be deleted.
-        if bytes > max_bytes && fs::remove_file(&path).is_ok() {
-            bytes -= length;
+        if total_bytes > max_bytes && fs::remove_file(&path).is_ok() {
+            total_bytes -= bytes;
         }
     }
 }
