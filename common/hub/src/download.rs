@@ -74,10 +74,12 @@ fn copy_verified(
     for byte in sink.hasher.finalize() {
         let _ = write!(sha256, "{byte:02x}");
     }
-    let reason = match (bytes == metadata.bytes, sha256 == metadata.sha256) {
-        (true, true) => return Ok(()),
-        (false, _) => format!("received {bytes} bytes instead of {}", metadata.bytes),
-        (true, false) => format!("its SHA-256 is {sha256} instead of {}", metadata.sha256),
+    let reason = if bytes != metadata.bytes {
+        format!("received {bytes} bytes instead of {}", metadata.bytes)
+    } else if sha256 != metadata.sha256 {
+        format!("its SHA-256 is {sha256} instead of {}", metadata.sha256)
+    } else {
+        return Ok(());
     };
     let url = redacted(&metadata.url);
     Err(HubError::InvalidResponse { url, reason })
