@@ -185,6 +185,7 @@ impl ObjectWriter<'_> {
             }
             progress.advance(batch.data.len() as u64)
         });
+        // Finish even after an error, to keep what arrived. The first error is returned.
         let finished = self.finish();
         received.and(finished)
     }

@@ -54,6 +54,7 @@ impl Lease {
             let renewal = path.metadata().and_then(|file| file.modified()).ok();
             // A holder on this host is known to be dead as soon as its process is gone.
             let has_exited = |pid| !Path::new("/proc").join(pid).exists();
+            // A renewal restarts the wait. Otherwise break the lease if it expired or is orphaned.
             if renewal != last_renewal {
                 (last_renewal, polls) = (renewal, 0);
                 progress.advance(0)?;

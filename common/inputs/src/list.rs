@@ -190,18 +190,19 @@ impl FileList {
         let malformed = || InputError::Malformed("not a file list of version 1");
         let mut rest = Cursor(bytes.strip_prefix(MAGIC).ok_or_else(malformed)?);
         let origin = rest.origin().ok_or_else(malformed)?;
-        let (mut offsets, mut previous) = (Vec::new(), None);
+        let mut offsets = Vec::new();
+        let mut previous: Option<&OsStr> = None;
         while !rest.0.is_empty() {
             if offsets.len() >= MAX_FILES {
                 return Err(InputError::TooManyFiles);
             }
             let offset = u32::try_from(bytes.len() - rest.0.len());
             offsets.push(offset.map_err(|_| InputError::TooManyFiles)?);
-            let name = Some(rest.entry().ok_or_else(malformed)?.name.as_os_str());
-            if name <= previous {
+            let name = rest.entry().ok_or_else(malformed)?.name.as_os_str();
+            if previous.is_some_and(|previous| name <= previous) {
                 return Err(InputError::Malformed("a file list is not sorted"));
             }
-            previous = name;
+            previous = Some(name);
         }
         Ok(Self {
             id: digest_of(&bytes),

@@ -211,8 +211,10 @@ impl PinnedFiles {
     /// Prefers the object in the store. If that is missing, uses the external path, if any.
     pub(crate) fn path_of(&self, entry: Entry<'_>, content: ContentId) -> PathBuf {
         let object = self.store.object_path(&content.digest);
-        let fallback = self.external_path(entry);
-        fallback.filter(|_| !object.exists()).unwrap_or(object)
+        match self.external_path(entry) {
+            Some(external) if !object.exists() => external,
+            Some(_) | None => object,
+        }
     }
 
     /// Where the file may be found outside the store.

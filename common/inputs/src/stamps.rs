@@ -147,6 +147,7 @@ impl Stamps {
         progress.start_stage(description, 0);
         // Per file: `Ok(Ok(content))` for a hit, `Ok(Err(length))` for a miss, or an I/O error.
         let lookups = parallel_map(THREADS, count, |index| {
+            // Advancing by 0 signals activity and checks for cancellation.
             progress.advance(0)?;
             let path = path(index);
             let file = regular_file_metadata(&path);
@@ -161,14 +162,15 @@ impl Stamps {
         let misses: Vec<usize> = (0..count)
             .filter(|position| uncached_bytes(&lookups[*position]).is_some())
             .collect();
-        let read = parallel_map(THREADS, misses.len(), |position| {
+        let computed = parallel_map(THREADS, misses.len(), |position| {
             let content = self.hash_uncached(&path(misses[position]), progress);
             progress.advance(0).map(|()| content)
         })?;
-        let mut read = read.into_iter();
+        // Merge the hits with the computed digests, which are in the order of the misses.
+        let mut computed = computed.into_iter();
         let hashes = lookups.into_iter().filter_map(|file| match file {
             Ok(Ok(content)) => Some(Ok(content)),
-            Ok(Err(_)) => read.next(),
+            Ok(Err(_)) => computed.next(),
             Err(error) => Some(Err(error)),
         });
         Ok(hashes.collect())
@@ -196,15 +198,17 @@ impl Stamps {
     /// has no local files, but its download keeps records in the same cache file.
     pub fn finish(self) {
         let Records { used, unwritten } = std::mem::take(&mut *self.records());
-        let Some(path) = self.path.as_ref().filter(|_| !used.is_empty()) else {
+        let Some(path) = &self.path else { return };
+        if used.is_empty() {
             return;
-        };
+        }
         let file_bytes = fs::metadata(path).map_or(0, |file| file.len());
         if !unwritten.is_empty() || file_bytes != used.len() as u64 {
             rewrite(path, &used);
         }
     }
 
+    /// Reads and hashes a file, and caches the result unless the file was modified very recently.
     fn hash_uncached(&self, path: &Path, progress: &Progress) -> io::Result<ContentId> {
         let started = SystemTime::now();
         let mut file = File::open(path)?;

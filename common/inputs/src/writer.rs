@@ -176,8 +176,11 @@ impl<'a> ObjectWriter<'a> {
         let file = options.open(&path).map_err(to_error)?;
         let bytes = resume_offset(file.metadata().map_err(to_error)?.len());
         let mut hasher = Box::<blake3::Hasher>::default();
-        let (mut prefix, mut hashing) =
-            ((&file).take(bytes), ProgressHasher(&mut hasher, progress));
+        let mut prefix = (&file).take(bytes);
+        let mut hashing = ProgressHasher {
+            hasher: &mut hasher,
+            progress,
+        };
         copy(&mut prefix, bytes, &mut hashing, &Progress::default()).map_err(to_error)?;
         Ok(PartialObject { path, file, hasher })
     }
@@ -244,7 +247,8 @@ impl<'a> ObjectWriter<'a> {
         group.bytes = 0;
         let objects = std::mem::take(&mut group.objects);
         let (store, folder) = (self.store().clone(), self.folder.clone());
-        let thread = thread::Builder::new().spawn(move || publish(&store, &folder, &objects));
+        let thread =
+            thread::Builder::new().spawn(move || publish_objects(&store, &folder, &objects));
         group.publishing =
             Some(thread.map_err(|error| FileError::new("sync", &self.folder, error))?);
         Ok(())
@@ -276,12 +280,15 @@ impl SyncGroup {
 }
 
 /// Hashes data while ticking the progress, without counting the bytes as transferred.
-struct ProgressHasher<'a>(&'a mut blake3::Hasher, &'a Progress);
+struct ProgressHasher<'a> {
+    hasher: &'a mut blake3::Hasher,
+    progress: &'a Progress,
+}
 
 impl Write for ProgressHasher<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.1.advance(0).map_err(io::Error::other)?;
-        self.0.write(bytes)
+        self.progress.advance(0).map_err(io::Error::other)?;
+        self.hasher.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -290,7 +297,7 @@ impl Write for ProgressHasher<'_> {
 }
 
 /// Syncs the objects, renames them to their final paths, and syncs the folders.
-fn publish(
+fn publish_objects(
     store: &Store,
     folder: &Path,
     objects: &[(PathBuf, ContentId)],
@@ -314,14 +321,15 @@ fn publish(
             let reason = io::Error::other("another process wrote to it; try again");
             return Err(FileError::new("store", path, reason));
         }
-        let name = store.object_path(&content.digest);
-        let parent = name.parent().unwrap_or(folder).to_path_buf();
+        let target = store.object_path(&content.digest);
+        let parent = target.parent().unwrap_or(folder).to_path_buf();
         if !folders.contains(&parent) {
             fs::create_dir_all(&parent)
                 .map_err(|error| FileError::new("create", &parent, error))?;
             folders.insert(parent);
         }
-        rename_no_replace(path, &name).map_err(|source| FileError::new("rename", path, source))?;
+        rename_no_replace(path, &target)
+            .map_err(|source| FileError::new("rename", path, source))?;
     }
     // The `objects` folder may have gained subfolders, so sync it too.
     let objects_folder = folders
@@ -331,6 +339,7 @@ fn publish(
     sync(folder, folders.into_iter().chain(objects_folder).collect())
 }
 
+/// Syncs `paths` one by one or, if there are many, the whole file system that holds `folder`.
 fn sync(folder: &Path, paths: Vec<PathBuf>) -> Result<(), FileError> {
     if paths.len() > MAX_INDIVIDUAL_SYNCS {
         let synced = File::open(folder).and_then(|handle| Ok(rustix::fs::syncfs(handle)?));

@@ -195,6 +195,7 @@ impl Store {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
+        // While the set of pinned inputs is unknown, any input may be pinned.
         let Some(pinned) = pinned else {
             return Vec::new();
         };
