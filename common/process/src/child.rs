@@ -181,7 +181,7 @@ impl Child {
             Ok(status) => ExitDescription::from(status),
             Err(error) => ExitDescription {
                 success: false,
-                message: format!("ended, but how is unknown: {error}"),
+                message: format!("ended with an unknown status: {error}"),
                 status: None,
             },
         };

@@ -7,7 +7,7 @@ use rustix::process::{Signal, getpid, kill_process};
 
 /// The watchdog thread could not be started.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot start the thread that bounds the shutdown: {source}")]
+#[error("cannot start the thread that enforces the shutdown timeout: {source}")]
 pub struct ForcedExitError {
     source: std::io::Error,
 }

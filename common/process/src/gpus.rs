@@ -65,12 +65,13 @@ fn slices(nvml: &Nvml, gpu: &Gpu) -> Option<Vec<Gpu>> {
     let device = nvml.device_by_index(gpu.index?).ok()?;
     let uuid = |index| device.mig_device_by_index(index).ok()?.uuid().ok();
     let uuids = (0..device.mig_device_count().ok()?).filter_map(uuid);
-    Some(Vec::from_iter(uuids.map(Gpu::slice))).filter(|slices| !slices.is_empty())
+    let slices = Vec::from_iter(uuids.map(Gpu::slice));
+    (!slices.is_empty()).then_some(slices)
 }
 
-/// Entries are indexes or UUID prefixes, and the list ends at the first invalid one (CUDA
-/// Programming Guide, "CUDA Environment Variables"). Indexes are NVML's, regardless of
-/// `CUDA_DEVICE_ORDER`.
+/// Applies `visible`, a value of `CUDA_VISIBLE_DEVICES`. Entries are indexes or UUID prefixes, and
+/// the list ends at the first invalid one (CUDA Programming Guide, "CUDA Environment Variables").
+/// Indexes are NVML's, regardless of `CUDA_DEVICE_ORDER`.
 fn select(all: &[Gpu], visible: Option<&str>) -> Vec<Gpu> {
     let Some(visible) = visible else {
         return all.to_vec();
