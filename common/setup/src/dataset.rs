@@ -127,7 +127,7 @@ fn from_debian(staging: &Staging) -> Result<PathBuf> {
     });
     result.map_err(|error| {
         if commands::is_missing_program(&error) {
-            error.context("there is no apt-get here")
+            error.context("apt-get is not available")
         } else {
             error
         }

@@ -30,7 +30,7 @@ pub fn find_mismatch(folder: &Path, identity: &str) -> Option<String> {
         return Some(format!("{MANIFEST_FILE} is not valid JSON"));
     };
     if manifest["identity"] != identity {
-        return Some("another version is there".to_owned());
+        return Some("another version is installed".to_owned());
     }
     let Some(files) = manifest["files"].as_object() else {
         return Some(format!("{MANIFEST_FILE} lists no files"));
@@ -94,7 +94,7 @@ mod tests {
         let folder = installed_folder();
         assert_eq!(
             find_mismatch(folder.path(), "two").unwrap(),
-            "another version is there"
+            "another version is installed"
         );
         fs::write(folder.path().join(MANIFEST_FILE), "{").unwrap();
         assert!(
