@@ -44,12 +44,14 @@ impl Location {
                 return Ok(Self::Web(url));
             }
             Some(_) | None => {
-                return Err(invalid("it begins with s3://, gs://, https:// or http://"));
+                return Err(invalid(
+                    "it must begin with s3://, gs://, https:// or http://",
+                ));
             }
         };
         if rest.contains('?') {
             return Err(invalid(
-                "a bucket takes no query; write a ? of a name as %3F",
+                "a bucket takes no query; write a ? in a name as %3F",
             ));
         }
         let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));

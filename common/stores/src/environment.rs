@@ -56,7 +56,7 @@ impl Environment {
         self.variables.get(name).map(String::as_str)
     }
 
-    /// Whether a variable is `1`, `on`, `yes` or `true`.
+    /// Whether a variable is `1`, `on`, `y`, `yes` or `true`, ignoring case.
     #[must_use]
     pub fn is_enabled(&self, name: &str) -> bool {
         let value = self.get(name).unwrap_or_default().trim().to_lowercase();

@@ -14,7 +14,7 @@ pub enum StoreError {
     Settings { address: String, reason: String },
     /// Web servers have no listings.
     #[error(
-        "{address}: a web server does not list its files; name a manifest, or shards as train-{{0000..0127}}.tar"
+        "{address}: a web server does not list its files; give a manifest, or a shard pattern such as train-{{0000..0127}}.tar"
     )]
     NotListable { address: String },
     /// The file or the bucket does not exist.
@@ -41,7 +41,7 @@ pub enum StoreError {
     #[error("cannot store {address}: {source}")]
     Sink { address: String, source: io::Error },
     /// A file name escapes its folder.
-    #[error("{name:?} is no name of a file below its manifest")]
+    #[error("{name:?} is not a relative path inside the manifest's folder")]
     Name { name: String },
 }
 

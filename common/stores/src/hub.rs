@@ -60,8 +60,8 @@ impl HubToken {
     }
 
     pub(crate) fn authorization(&self, url: &Url) -> Option<String> {
-        let (token, _) = self.token.as_ref().filter(|_| self.is_hub(url))?;
-        Some(format!("Bearer {token}"))
+        let (token, _) = self.token.as_ref()?;
+        self.is_hub(url).then(|| format!("Bearer {token}"))
     }
 
     pub(crate) fn access_denied_hint(&self, headers: &HeaderMap) -> String {

@@ -124,9 +124,9 @@ pub fn requested_wait(
         })
     });
     // The Hub sends this header with every response, even far below the limit.
-    let limit =
+    let rate_limit =
         header_text(headers, "ratelimit").filter(|_| status == StatusCode::TOO_MANY_REQUESTS);
-    let window = limit.and_then(|text| {
+    let window = rate_limit.and_then(|text| {
         let mut parameters = text.split([';', ',']);
         parameters.find_map(|parameter| seconds(parameter.trim().strip_prefix("t=")?))
     });

@@ -46,7 +46,7 @@ pub struct ResponseHead {
     start: Option<u64>,
     /// The size of the whole file.
     bytes: Option<u64>,
-    /// The ETag, then the modification time, if present.
+    /// The headers that identify the file's version, if present: the ETag, then `Last-Modified`.
     versions: Vec<String>,
     /// Google decompresses an object that is stored with `Content-Encoding: gzip`. Its listed size
     /// is the compressed one.
@@ -172,6 +172,8 @@ struct Transfer {
 }
 
 impl Transfer {
+    /// Sends one request and delivers the rest of the file. Without a version, the request starts
+    /// over, so that the delivered bytes can be compared.
     fn attempt(&mut self, get: GetFn<'_>, sink: &mut dyn Write) -> Result<(), AttemptError> {
         let from = match self.delivered_hash {
             Some(_) => self.start_offset,
@@ -202,7 +204,7 @@ impl Transfer {
             })?;
             if rehash.finish().as_ref() != delivered.clone().finish().as_ref() {
                 return Err(AttemptError::Changed(
-                    "its first bytes differ now".to_owned(),
+                    "its first bytes have changed".to_owned(),
                 ));
             }
         }
@@ -211,6 +213,7 @@ impl Transfer {
 
     /// Checks a response against the known size and version, and records them if they were unknown.
     fn check(&mut self, head: &ResponseHead) -> Result<(), AttemptError> {
+        // The listed size of a transcoded file is the compressed one, so it does not apply.
         if head.is_transcoded {
             self.bytes = None;
         }

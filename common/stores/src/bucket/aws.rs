@@ -103,13 +103,14 @@ impl Aws {
 
     /// The bucket's URL, without a trailing slash.
     pub(super) fn url(&self, bucket: &str, region: &str) -> String {
-        let china = if region.starts_with("cn-") { ".cn" } else { "" };
-        let host = format!("s3.{region}.amazonaws.com{china}");
+        let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
+        let host = format!("s3.{region}.amazonaws.com{suffix}");
         match (&self.endpoint, self.is_virtual_hosted) {
             (Some(endpoint), true) => endpoint.clone(),
-            (Some(endpoint), false) => virtual_host(endpoint, bucket)
-                .filter(|_| self.prepends_bucket)
-                .unwrap_or_else(|| format!("{endpoint}/{bucket}")),
+            (Some(endpoint), false) => match virtual_host(endpoint, bucket) {
+                Some(url) if self.prepends_bucket => url,
+                Some(_) | None => format!("{endpoint}/{bucket}"),
+            },
             (None, true) => format!("https://{bucket}.{host}"),
             (None, false) => format!("https://{host}/{bucket}"),
         }
@@ -219,6 +220,7 @@ impl BucketUrl {
         } else if url.scheme() != "https" {
             return None;
         } else if host.ends_with(".r2.cloudflarestorage.com") {
+            // R2 has no regions, and expects this name in signatures.
             (origin, Some("auto"), path_style)
         } else {
             let service = host.strip_suffix(".amazonaws.com")?;

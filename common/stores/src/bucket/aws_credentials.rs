@@ -122,6 +122,8 @@ impl CredentialChain<'_> {
         )
     }
 
+    /// Assumes the `role` of profile `name`, using a web identity token if the profile has one, and
+    /// otherwise the credentials of its `source_profile` or `credential_source`.
     fn assume_role(
         &self,
         name: &str,
@@ -143,14 +145,14 @@ impl CredentialChain<'_> {
         if let Some(file) = get("web_identity_token_file") {
             return self.web_identity(role, file, session, source);
         }
-        let caller = match (get("source_profile"), get("credential_source")) {
+        let caller_identity = match (get("source_profile"), get("credential_source")) {
             (Some(profile), None) => self.profile(profile, depth + 1)?,
             (None, Some("Environment")) => self.variables()?,
             (None, Some("EcsContainer")) => self.container()?,
             (None, Some("Ec2InstanceMetadata")) => self.instance(),
             _ => None,
         };
-        let Some(Identity { credential, .. }) = caller else {
+        let Some(Identity { credential, .. }) = caller_identity else {
             return Err(format!(
                 "{source} has a role_arn, and needs either a source_profile or a credential_source that has credentials"
             ));
@@ -188,6 +190,7 @@ impl CredentialChain<'_> {
         )
     }
 
+    /// Asks the EC2 metadata service. A failure is not an error, since this may not be EC2 at all.
     fn instance(&self) -> Option<Identity<Credential>> {
         if self.environment.is_enabled("AWS_EC2_METADATA_DISABLED") {
             return None;

@@ -132,7 +132,7 @@ fn run(program: &str, arguments: &[&str], timeout: Duration) -> io::Result<Comma
         read_in_background(child.stdout.take()),
         read_in_background(child.stderr.take()),
     );
-    let timed_out = || io::Error::other(format!("it did not end within {timeout:?}"));
+    let timed_out = || io::Error::other(format!("it did not finish within {timeout:?}"));
     let status = loop {
         if let Some(status) = child.try_wait()? {
             break status;
@@ -219,6 +219,6 @@ mod tests {
     #[test]
     fn credential_process_that_never_ends_is_stopped() {
         let error = run("tail", &["-f", "/dev/null"], Duration::ZERO).unwrap_err();
-        assert!(error.to_string().contains("did not end"), "{error}");
+        assert!(error.to_string().contains("did not finish"), "{error}");
     }
 }
