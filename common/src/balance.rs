@@ -52,11 +52,11 @@ impl ShardAssignment {
     #[must_use]
     pub fn equal(data_shards: u32, shard_us: &[u64]) -> Self {
         let world_size = shard_us.len() as u64;
-        let share = |rank| {
-            let share = part(u64::from(data_shards), world_size, rank);
-            u32::try_from(share.end - share.start).unwrap_or(data_shards)
+        let shard_count = |rank| {
+            let range = part(u64::from(data_shards), world_size, rank);
+            u32::try_from(range.end - range.start).unwrap_or(data_shards)
         };
-        Self::new((0..world_size).map(share).collect(), shard_us)
+        Self::new((0..world_size).map(shard_count).collect(), shard_us)
     }
 
     /// The fastest assignment that gives every member a shard. Falls back to an even split if that

@@ -63,9 +63,12 @@ impl RankingMetric {
     /// predictions.
     #[must_use]
     pub fn score(&self, metrics: &[Metric]) -> Option<u64> {
+        if self.metric == ACCURACY {
+            return None;
+        }
         let ranked = metrics.iter().find(|metric| metric.name == self.metric);
         let value = ranked.map_or(f64::NAN, |metric| metric.validation.unwrap_or(metric.value));
-        (self.metric != ACCURACY).then_some(to_ordered_bits(match self.direction {
+        Some(to_ordered_bits(match self.direction {
             BestIs::Highest => value,
             BestIs::Lowest => -value,
         }))

@@ -143,7 +143,8 @@ impl Audit {
     /// cluster.
     #[must_use]
     pub fn has_violations(&self) -> bool {
-        self.findings.len() > usize::from(self.lost_epochs > 0)
+        let recovery_findings = usize::from(self.lost_epochs > 0);
+        self.findings.len() > recovery_findings
     }
 }
 
@@ -209,6 +210,7 @@ impl Ledger {
         std::iter::successors(self.generations.last(), parent_of).collect()
     }
 
+    /// The generations that are not in `chain`.
     fn abandoned(&self, chain: &[&LedgerGeneration]) -> Vec<Generation> {
         let all = self.generations.iter();
         let others = all.filter(|generation| {
@@ -241,8 +243,7 @@ impl Ledger {
             end = start;
         }
         audit.history.reverse();
-        let oldest = chain.last();
-        let Some(oldest) = oldest else {
+        let Some(oldest) = chain.last() else {
             if self.reached > StepIndex(0) {
                 let reached = self.reached;
                 audit.findings.push(format!(
@@ -315,6 +316,7 @@ impl Ledger {
         audit.findings.extend(recovery::describe_lost_epochs(&lost));
     }
 
+    /// Describes the first mismatch in an epoch's record: its step, sample count or hash sum.
     fn epoch_finding(&self, end: &LedgerEpoch, steps_per_epoch: u64) -> Option<String> {
         let EpochSums {
             epoch,

@@ -6,9 +6,9 @@ use std::f64::consts::PI;
 use crate::spec::{JobSpec, ScheduleName};
 
 /// Defaults of PyTorch's `OneCycleLR`: `pct_start`, `div_factor` and `final_div_factor`.
-const ONE_CYCLE_RISE: f64 = 0.3;
-const ONE_CYCLE_FIRST_DIVISOR: f64 = 25.0;
-const ONE_CYCLE_LAST_DIVISOR: f64 = 1e4;
+const ONE_CYCLE_RISE_FRACTION: f64 = 0.3;
+const ONE_CYCLE_INITIAL_DIVISOR: f64 = 25.0;
+const ONE_CYCLE_FINAL_DIVISOR: f64 = 1e4;
 
 /// The learning rate of each step of a job.
 #[derive(Clone, Debug, PartialEq)]
@@ -109,17 +109,17 @@ impl Schedule {
 
 /// The two phases of `OneCycleLR`. Their boundary may fall between two steps.
 fn one_cycle(peak: f64, total_steps: u64, step: u64) -> f64 {
-    let first = peak / ONE_CYCLE_FIRST_DIVISOR;
-    let last = first / ONE_CYCLE_LAST_DIVISOR;
-    let rise_end = ONE_CYCLE_RISE * total_steps as f64 - 1.0;
+    let initial_rate = peak / ONE_CYCLE_INITIAL_DIVISOR;
+    let final_rate = initial_rate / ONE_CYCLE_FINAL_DIVISOR;
+    let rise_end = ONE_CYCLE_RISE_FRACTION * total_steps as f64 - 1.0;
     let fall_end = total_steps as f64 - 1.0;
     let clamped_step = (step as f64).min(fall_end);
     if clamped_step <= rise_end {
-        cosine_anneal(first, peak, clamped_step / rise_end)
+        cosine_anneal(initial_rate, peak, clamped_step / rise_end)
     } else {
         cosine_anneal(
             peak,
-            last,
+            final_rate,
             (clamped_step - rise_end) / (fall_end - rise_end),
         )
     }

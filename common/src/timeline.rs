@@ -31,16 +31,12 @@ pub struct BestEvaluation {
 impl BestEvaluation {
     /// Records the score of a new evaluation.
     pub fn record(&mut self, score: u64) {
-        *self = match score > self.score {
-            true => Self {
-                score,
-                evaluations_since: 0,
-            },
-            false => Self {
-                evaluations_since: self.evaluations_since + 1,
-                ..*self
-            },
-        };
+        if score > self.score {
+            self.score = score;
+            self.evaluations_since = 0;
+        } else {
+            self.evaluations_since += 1;
+        }
     }
 }
 
@@ -69,17 +65,18 @@ impl JobTimeline {
     /// The next phase after an evaluation, which `best` must already include.
     #[must_use]
     pub fn phase_after_evaluation(&self, step: StepIndex, best: BestEvaluation) -> Phase {
-        let has_run_out =
-            |patience: NonZeroU32| best.evaluations_since >= u64::from(patience.get());
-        if step.0 < self.total_steps() && !self.patience.is_some_and(has_run_out) {
-            Phase::Train
-        } else {
+        let stops_early = self
+            .patience
+            .is_some_and(|patience| best.evaluations_since >= u64::from(patience.get()));
+        if step.0 >= self.total_steps() || stops_early {
             Phase::Finish
+        } else {
+            Phase::Train
         }
     }
 
-    /// The next phase after restoring a checkpoint. An evaluation resets `epoch_samples`, so 0 at
-    /// the end of an epoch means that it was already evaluated.
+    /// The next phase after restoring a checkpoint. `epoch_samples` counts the samples trained on
+    /// in the epoch. An evaluation resets it, so 0 at an epoch's end means "already evaluated".
     #[must_use]
     pub fn phase_after_restore(
         &self,
@@ -106,7 +103,8 @@ impl JobTimeline {
         self.patience.is_some()
     }
 
-    /// Whether a checkpoint is due after `step` steps.
+    /// Whether a checkpoint is due after `step` steps. At the end of an epoch only the epoch
+    /// interval applies, and the last epoch is always saved. Elsewhere the step interval applies.
     #[must_use]
     pub fn is_checkpoint_due(&self, step: StepIndex) -> bool {
         match self.completed_epoch(step) {

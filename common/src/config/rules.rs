@@ -253,7 +253,7 @@ pub(super) fn check_peers(config: &CoordinatorConfig) -> Vec<Finding> {
     let count = config.peers.len();
     if count > 0 && !ids.contains(&config.id) {
         let reason = format!(
-            "peers has no entry of this coordinator, whose id is {}",
+            "peers has no entry for this coordinator, whose id is {}",
             config.id
         );
         findings.push(

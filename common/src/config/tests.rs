@@ -351,7 +351,7 @@ fn inconsistent_peers_are_reported() {
     check_coordinator(
         "id = 2\n",
         "id = 7\n",
-        &["5:9 peers: peers has no entry of this coordinator, whose id is 7"],
+        &["5:9 peers: peers has no entry for this coordinator, whose id is 7"],
     );
     check_coordinator(
         "{ id = 3, address = \"http://10.0.0.3:7700\" }",

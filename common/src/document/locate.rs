@@ -8,8 +8,9 @@ use toml::de::{DeTable, DeValue};
 use super::finding::{Finding, Focus};
 use super::key_path::{KeyPath, Segment};
 
-/// Returns the byte range to underline for `finding` and the key path to print. A missing key maps
-/// to its parent table, and the root table to an empty range.
+/// Returns the byte range to underline for `finding` and the key path to print. Uses the first of
+/// its paths that exists in the document. If none does, uses the deepest existing parent of the
+/// first path; the root table has an empty range.
 pub(super) fn locate<'f>(
     document: &DeTable<'_>,
     finding: &'f Finding,

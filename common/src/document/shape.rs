@@ -148,12 +148,8 @@ impl Shape {
                 .into_iter()
                 .map(move |path| format!("{name}.{path}"))
         });
-        fields
-            .contains_key(key)
-            .then(|| key.to_owned())
-            .into_iter()
-            .chain(nested)
-            .collect()
+        let direct = fields.contains_key(key).then(|| key.to_owned());
+        direct.into_iter().chain(nested).collect()
     }
 }
 
@@ -229,12 +225,11 @@ fn key_condition(key: &str, cases: &[Case<'_>]) -> Option<KeyCondition> {
 /// The type, without the "null" of an optional value.
 fn type_name(schema: &Value) -> Option<&str> {
     let declared = schema.get("type")?;
-    let names = strings(Some(declared)).into_iter();
-    declared
-        .as_str()
-        .into_iter()
-        .chain(names)
-        .find(|name| *name != "null")
+    let names = match declared.as_str() {
+        Some(name) => vec![name],
+        None => strings(Some(declared)),
+    };
+    names.into_iter().find(|name| *name != "null")
 }
 
 /// An enum's values. schemars emits `oneOf` constants for documented variants, and `enum`

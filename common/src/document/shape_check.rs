@@ -29,6 +29,7 @@ struct ShapeCheck<'a> {
 }
 
 impl ShapeCheck<'_> {
+    /// Checks the keys that are present, then reports the required ones that are missing.
     fn check_table(
         &mut self,
         path: &KeyPath,

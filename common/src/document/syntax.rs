@@ -28,7 +28,9 @@ pub(super) fn syntax_errors(
         {
             Some(cause) => {
                 let is_first_on_line = explained_lines.insert(location.line);
-                problems.extend(is_first_on_line.then_some(cause));
+                if is_first_on_line {
+                    problems.push(cause);
+                }
             }
             None => problems.push(Problem {
                 path: String::new(),
