@@ -227,7 +227,7 @@ fn errors_name_the_address_without_its_query() {
         ),
         (
             "web:listed/outside.csv",
-            "no name of a file below its manifest",
+            "not a relative path inside the manifest's folder",
         ),
     ] {
         let error = server.find(address).unwrap_err().to_string();
