@@ -77,11 +77,10 @@ impl Gate {
         let is_key_token = presented.is_some_and(KeyTokens::is_key_token);
         match (self.access.identity(), self.access.key()) {
             (None, None) => Ok(Principal::Unrestricted),
-            (Some(_), None) if is_key_token => Err(AccessDenied::KeyNotAccepted),
             (Some(identity), _) if !is_key_token => {
                 self.authenticate_token(identity, authorization, peer).await
             }
-            (Some(_), None) => Err(AccessDenied::Missing),
+            (Some(_), None) => Err(AccessDenied::KeyNotAccepted),
             (_, Some(key)) => Ok(
                 match KeyTokens::new(key).check(authorization, unix_seconds())? {
                     Scope::Read => Principal::Anonymous(Role::Viewer),

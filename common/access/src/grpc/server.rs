@@ -141,6 +141,7 @@ async fn admit(
         request.headers.remove(AUTH_HEADER),
         request.headers.remove(AUTHORIZATION),
     );
+    // A header that is not ASCII counts as present but empty, so it is rejected as malformed.
     let [proof, authorization] =
         [&proof, &authorization].map(|value| Some(value.as_ref()?.to_str().unwrap_or("")));
     let path = request.uri.path();

@@ -18,7 +18,7 @@ const PROOF_BYTES: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum KeyProofError {
     #[error(
-        "no proof of the cluster key came with the call: start what makes it with the --cluster-key FILE of this cluster"
+        "no proof of the cluster key came with the call: start the caller with the --cluster-key FILE of this cluster"
     )]
     Missing,
     #[error(

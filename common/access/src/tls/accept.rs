@@ -155,8 +155,8 @@ impl TlsServer {
             .with_client_cert_verifier(Arc::new(KeyPossessionVerifier));
         let browser_config = builder.with_no_client_auth();
         let runtime = Builder::new_current_thread().enable_time().build()?;
-        let (handshake_runtime, (shutdown, dropped)) =
-            (runtime.handle().clone(), oneshot::channel());
+        let handshake_runtime = runtime.handle().clone();
+        let (shutdown, dropped) = oneshot::channel();
         std::thread::Builder::new()
             .name("handshakes".to_owned())
             .spawn(move || runtime.block_on(dropped))?;
@@ -193,6 +193,7 @@ impl TlsServer {
             .await?
     }
 
+    /// Only Convoy's own clients are asked for a certificate; ALPN tells them from browsers.
     async fn handshake(&self, start: StartHandshake<TcpStream>) -> io::Result<AcceptedConnection> {
         let config = match offers(&start, CONVOY_ALPN) {
             true => &self.convoy_config,

@@ -170,6 +170,7 @@ impl Credentials {
         ))
     }
 
+    /// Wraps `inner` in TLS that verifies the server as `target`.
     fn tls_opener(
         &self,
         inner: Opener,

@@ -226,12 +226,9 @@ impl ResolvesServerCert for Identity {
 impl ResolvesServerCert for BrowserCertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let wants_cluster_certificate = hello.server_name() == Some(COORDINATOR_NAME);
-        Some(self.0.read(|certificates| {
-            let site = certificates
-                .site
-                .as_ref()
-                .filter(|_| !wants_cluster_certificate);
-            Arc::clone(site.unwrap_or(&certificates.cluster))
+        Some(self.0.read(|certificates| match &certificates.site {
+            Some(site) if !wants_cluster_certificate => Arc::clone(site),
+            Some(_) | None => Arc::clone(&certificates.cluster),
         }))
     }
 }
