@@ -359,7 +359,7 @@ mod tests {
     #[test]
     fn parse_errors_name_the_problem() {
         assert!(parse_error("").contains("no coordinator address is given"));
-        assert!(parse_error("http://a:7700,").contains("\"\" is no coordinator address"));
+        assert!(parse_error("http://a:7700,").contains("\"\" is not a valid coordinator address"));
         assert!(parse_error("http://a:7700,b:7700").contains("\"b:7700\""));
         let many: Vec<String> = (1..=17).map(|port| format!("http://a:{port}")).collect();
         assert!(

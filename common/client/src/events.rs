@@ -105,7 +105,8 @@ impl EventReader {
     fn advance(&mut self, reply: v1::EventsReply) -> EventBatch {
         let old_cursor = self.cursor;
         // Starting at the newest or the oldest retained events misses nothing.
-        let has_no_cursor = self.newest.take().is_some() || old_cursor == 0;
+        let has_no_cursor = self.newest.is_some() || old_cursor == 0;
+        self.newest = None;
         let missed = match has_no_cursor {
             true => 0,
             false => reply.oldest.saturating_sub(old_cursor + 1),
