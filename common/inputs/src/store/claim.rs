@@ -129,8 +129,8 @@ impl Claim {
             .into_iter()
             .map(|object| object.digest)
             .collect();
-        let (mut missing, mut added, mut seen) =
-            (MissingFiles::default(), Vec::new(), HashSet::new());
+        let mut missing = MissingFiles::default();
+        let (mut added, mut seen) = (Vec::new(), HashSet::new());
         for index in indexes {
             let content = list.get(*index).and_then(|entry| entry.kind.content());
             // Files with the same content share one object, which is reserved and sent once.
@@ -157,6 +157,7 @@ impl Claim {
             self.append(&added)?;
         }
         drop(lock);
+        // An input that has lost a stored file is no longer complete.
         let is_missing = |index: &u32| missing.offset(*index).is_some();
         if list.stored_indexes().iter().any(is_missing) {
             let _ = fs::remove_file(self.store.path(COMPLETE, &self.id));
@@ -206,7 +207,8 @@ impl Claim {
     pub fn release(self) -> Result<(), InputError> {
         let Self { store, id, file } = self;
         drop(file);
-        store.free(&[id], false).map(drop)
+        let dry_run = false;
+        store.free(&[id], dry_run).map(drop)
     }
 
     /// Creates a folder of symlinks to the stored files of `list` under `prefix`, named relative to
