@@ -185,10 +185,10 @@ impl Bucket {
         version: Option<String>,
     ) {
         // Skip the folder markers that web consoles create: keys that end with a slash.
-        let Some(raw_name) = key
-            .strip_prefix(&self.prefix)
-            .filter(|_| !key.ends_with('/'))
-        else {
+        if key.ends_with('/') {
+            return;
+        }
+        let Some(raw_name) = key.strip_prefix(&self.prefix) else {
             return;
         };
         let Ok(name) = relative_name(raw_name.trim_start_matches('/')) else {
