@@ -34,7 +34,9 @@ pub struct CoordinatorAddress {
 
 /// A string that is not a valid coordinator address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no coordinator address ({reason}); it must look like http://127.0.0.1:7700")]
+#[error(
+    "{text:?} is not a valid coordinator address ({reason}); it must look like http://127.0.0.1:7700"
+)]
 pub struct InvalidAddress {
     pub text: String,
     pub reason: &'static str,

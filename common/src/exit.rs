@@ -68,7 +68,7 @@ impl MemoryLimit {
     #[must_use]
     pub fn from_exit_code(code: i32) -> Option<Self> {
         let mut known = EXIT_CODES.into_iter();
-        known.find_map(|(known, limit)| (i32::from(known) == code).then_some(limit))
+        known.find_map(|(candidate, limit)| (i32::from(candidate) == code).then_some(limit))
     }
 
     /// The exit code for this limit; `None` if the limit kills the worker.

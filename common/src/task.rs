@@ -285,11 +285,11 @@ impl Task {
                 "it has {count} inputs and targets; {MAX_FIELDS} are possible"
             ));
         }
-        let (distinct_names, classes) =
-            (BTreeSet::from_iter(&self.class_names).len(), self.classes);
+        let distinct_names = BTreeSet::from_iter(&self.class_names).len();
+        let classes = self.classes;
         let has_one_name_per_class =
             distinct_names == classes as usize && self.class_names.len() == distinct_names;
-        if distinct_names != 0 && !has_one_name_per_class {
+        if !self.class_names.is_empty() && !has_one_name_per_class {
             return Err(format!(
                 "it has {distinct_names} different names for {classes} classes"
             ));

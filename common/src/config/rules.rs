@@ -114,7 +114,7 @@ pub(super) fn check_interface(interface: Option<&str>, listen: Option<IpAddr>) -
     Some(
         Finding::value(
             path("listen"),
-            format!("{listen} does not go with interface = {name:?}, whose address is taken"),
+            format!("{listen} conflicts with interface = {name:?}, which already sets the address"),
         )
         .note("remove one of the two"),
     )

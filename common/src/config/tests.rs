@@ -298,7 +298,9 @@ fn conflicting_settings_are_reported() {
     check_agent(
         "slots = 2",
         "slots = 2\nlisten = \"10.0.0.9\"",
-        &["4:10 listen: 10.0.0.9 does not go with interface = \"eth1\", whose address is taken"],
+        &[
+            "4:10 listen: 10.0.0.9 conflicts with interface = \"eth1\", which already sets the address",
+        ],
     );
     check_agent(
         "interface = \"eth1\"",
