@@ -298,7 +298,9 @@ fn conflicting_settings_are_reported() {
     check_agent(
         "slots = 2",
         "slots = 2\nlisten = \"10.0.0.9\"",
-        &["4:10 listen: 10.0.0.9 does not go with interface = \"eth1\", whose address is taken"],
+        &[
+            "4:10 listen: 10.0.0.9 conflicts with interface = \"eth1\", which already sets the address",
+        ],
     );
     check_agent(
         "interface = \"eth1\"",
@@ -351,7 +353,7 @@ fn inconsistent_peers_are_reported() {
     check_coordinator(
         "id = 2\n",
         "id = 7\n",
-        &["5:9 peers: peers has no entry of this coordinator, whose id is 7"],
+        &["5:9 peers: peers has no entry for this coordinator, whose id is 7"],
     );
     check_coordinator(
         "{ id = 3, address = \"http://10.0.0.3:7700\" }",

@@ -206,7 +206,7 @@ fn certified_key(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {
     let certified = CertifiedKey::from_der(chain, key, &PROVIDER);
     certified.map(Arc::new).map_err(|error| {
         match matches!(error, rustls::Error::InconsistentKeys(_)) {
-            true => "the key is not that of the first certificate".to_owned(),
+            true => "the key does not match the first certificate".to_owned(),
             false => format!("{error}; keys may be RSA, ECDSA P-256 or P-384, or Ed25519"),
         }
     })
@@ -226,12 +226,9 @@ impl ResolvesServerCert for Identity {
 impl ResolvesServerCert for BrowserCertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let wants_cluster_certificate = hello.server_name() == Some(COORDINATOR_NAME);
-        Some(self.0.read(|certificates| {
-            let site = certificates
-                .site
-                .as_ref()
-                .filter(|_| !wants_cluster_certificate);
-            Arc::clone(site.unwrap_or(&certificates.cluster))
+        Some(self.0.read(|certificates| match &certificates.site {
+            Some(site) if !wants_cluster_certificate => Arc::clone(site),
+            Some(_) | None => Arc::clone(&certificates.cluster),
         }))
     }
 }
