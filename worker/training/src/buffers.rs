@@ -25,7 +25,7 @@ use crate::state::move_into;
 const FRACTION_BITS: i32 = 40;
 
 /// The limit of a sum: half the range of an i64, which leaves a margin for rounding. Each shard's
-/// term is clamped to its share of this. That happens only if a value grows by a factor of four
+/// term is clamped to its fraction of this. That happens only if a value grows by a factor of four
 /// million in one step.
 const MAX_SUM: f64 = (1u64 << 62) as f64;
 
@@ -119,21 +119,21 @@ impl ModelBuffers {
         copy(&self.start, &self.live)
     }
 
-    /// Adds the current values to the sum, weighted by the shard's `share` of the step's samples.
+    /// Adds `weight` (the shard's fraction of the step's samples) times the values to the sum.
     /// Returns whether all of them are finite.
-    pub(crate) fn accumulate(&mut self, share: f64) -> bool {
+    pub(crate) fn accumulate(&mut self, weight: f64) -> bool {
         let Self {
             live, start, sum, ..
         } = self;
-        let limit = share * MAX_SUM;
+        let limit = weight * MAX_SUM;
         let mut finite = true;
         live.with_f32(|live| {
             start.with_f32(|start| {
                 sum.with_i64(|sum| {
                     for ((sum, live), start) in sum.iter_mut().zip(live).zip(start) {
                         finite &= live.is_finite();
-                        let units = f64::from(*live) * share * fixed_point_scale(*start);
-                        *sum += units.clamp(-limit, limit).round_ties_even() as i64;
+                        let scaled = f64::from(*live) * weight * fixed_point_scale(*start);
+                        *sum += scaled.clamp(-limit, limit).round_ties_even() as i64;
                     }
                 });
             });
@@ -143,7 +143,7 @@ impl ModelBuffers {
 
     /// Like [`ModelBuffers::accumulate`], but on a GPU and without synchronizing. Returns the
     /// largest absolute value, if there are buffers.
-    pub(crate) fn accumulate_on_gpu(&mut self, share: f64) -> Result<Option<Tensor>, TchError> {
+    pub(crate) fn accumulate_on_gpu(&mut self, weight: f64) -> Result<Option<Tensor>, TchError> {
         if self.live.is_empty() {
             return Ok(None);
         }
@@ -151,8 +151,10 @@ impl ModelBuffers {
             return Ok(None);
         };
         sum.add(
-            [&self.start, &self.live, &self.sum].map(FlatBuffer::tensor),
-            share,
+            self.start.tensor(),
+            self.live.tensor(),
+            self.sum.tensor(),
+            weight,
         )?;
         let live = self.live.tensor();
         live.f_norm_scalaropt_dim(f64::INFINITY, [0], false)
@@ -208,14 +210,14 @@ mod tests {
         buffers
     }
 
-    /// The buffer values after a step whose shards are given as `(share, values)`.
+    /// The buffer values after a step whose shards are given as `(weight, values)`.
     fn mean(start: &[f32], shards: &[(f64, Vec<f32>)]) -> Vec<f32> {
         let [on_cpu, on_gpu] = DEVICE_TYPES.map(|device_type| {
             let mut buffers = buffers(start, device_type);
-            for (share, values) in shards {
+            for (weight, values) in shards {
                 buffers.restore().unwrap();
                 buffers.live.with_f32(|live| live.copy_from_slice(values));
-                assert!(accumulate(&mut buffers, *share));
+                assert!(accumulate(&mut buffers, *weight));
             }
             buffers.apply_sum().unwrap();
             buffers.live.with_f32(|live| live.to_vec())
@@ -225,10 +227,10 @@ mod tests {
     }
 
     /// Accumulates on either device type, and returns whether all values are finite.
-    fn accumulate(buffers: &mut ModelBuffers, share: f64) -> bool {
-        match buffers.accumulate_on_gpu(share).unwrap() {
+    fn accumulate(buffers: &mut ModelBuffers, weight: f64) -> bool {
+        match buffers.accumulate_on_gpu(weight).unwrap() {
             Some(largest) => largest.double_value(&[]).is_finite(),
-            None => buffers.accumulate(share),
+            None => buffers.accumulate(weight),
         }
     }
 
@@ -247,7 +249,7 @@ mod tests {
             .map(|i| {
                 shards
                     .iter()
-                    .map(|(share, values)| share * f64::from(values[i]))
+                    .map(|(weight, values)| weight * f64::from(values[i]))
                     .sum::<f64>() as f32
             })
             .collect();

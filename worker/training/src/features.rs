@@ -32,7 +32,7 @@ pub(crate) struct FeatureCache {
     shape: Vec<i64>,
     /// True if training images are not augmented. Test images never are.
     caches_train_split: bool,
-    /// 0 until the GPU has passed the batch-invariance probe.
+    /// The batch size at which the GPU passed the batch-invariance probe; 0 until then.
     gpu_batch_size: usize,
     max_values: usize,
 }
@@ -95,8 +95,7 @@ impl FeatureCache {
     ) -> Result<Tensor, TchError> {
         let (mut values, mut shape) = (Vec::new(), self.shape.clone());
         for (index, sample) in (0..).zip(&batch.samples) {
-            let sample = (batch.request.split, *sample);
-            if let Some(cached) = self.entries.get(&sample) {
+            if let Some(cached) = self.entries.get(&(batch.request.split, *sample)) {
                 values.extend_from_slice(cached);
                 continue;
             }
@@ -105,7 +104,7 @@ impl FeatureCache {
             let features = features.f_to_kind(Kind::Float)?.f_flatten(0, -1)?;
             let features = Vec::<f32>::try_from(features)?;
             values.extend_from_slice(&features);
-            self.store(sample.0, &[sample.1], &features);
+            self.store(batch.request.split, &[*sample], &features);
         }
         // All images have the same feature shape.
         shape[0] = batch.samples.len() as i64;
@@ -159,8 +158,8 @@ impl Trainer {
         let strides = image_strides(self.parameters.format, shape);
         self.buffers.before_pass()?;
         // Two batches start at images 0 and 1. Compare the images that both contain.
-        let features = |first: usize, overlap_start: i64| {
-            let pixels = &pixels[first * image.values()..][..samples * image.values()];
+        let features = |first_image: usize, overlap_start: i64| {
+            let pixels = &pixels[first_image * image.values()..][..samples * image.values()];
             let images = upload(self.device_type, pixels).f_as_strided(shape, strides, 0)?;
             let features = self.model.backbone(&images, Pass::Evaluation)?;
             features.f_narrow(0, overlap_start, shape[0] - 1)
@@ -183,6 +182,7 @@ impl Trainer {
         images: &Tensor,
         pass: Pass,
     ) -> Option<Result<Tensor, TchError>> {
+        // Return `None` unless the batch uses the cache, then borrow the cache mutably.
         self.feature_cache_for(batch)?;
         let (features, model) = (self.features.as_mut()?, &self.model);
         let compute = |images: &Tensor| model.backbone(images, pass);

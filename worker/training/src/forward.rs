@@ -20,7 +20,7 @@ pub(crate) struct ForwardInputs {
     pub(crate) images: Tensor,
     pub(crate) labels: Tensor,
     fields: Fields,
-    mixed: Option<MixRatio>,
+    mix_ratio: Option<MixRatio>,
 }
 
 impl ForwardInputs {
@@ -89,10 +89,10 @@ impl Trainer {
             images: tensors.images,
             labels: tensors.labels,
             fields: Fields::from_flat(self.task(), tensors.fields).map_err(torch_error)?,
-            mixed: None,
+            mix_ratio: None,
         };
         if pass.is_training() && inputs.images.defined() {
-            inputs.mixed = self
+            inputs.mix_ratio = self
                 .mixing
                 .apply(&batch.request, &inputs.images)
                 .map_err(torch_error)?;
@@ -126,7 +126,7 @@ impl Trainer {
                 evaluation_loss(&outputs, &inputs.labels)
             }
             Pass::Evaluation | Pass::Training { .. } => {
-                let (targets, mix_ratio) = (inputs.targets(), inputs.mixed);
+                let (targets, mix_ratio) = (inputs.targets(), inputs.mix_ratio);
                 self.loss.total(Some(model), &outputs, targets, mix_ratio)
             }
         };
@@ -164,9 +164,10 @@ impl Trainer {
         inputs.images = inputs.images.detach().set_requires_grad(true);
         let ForwardOutput { loss, .. } = self.forward(batch, inputs, pass)?;
         // Without the loss scale, small gradients of images become 0 in f16.
-        let loss = match self.precision == Precision::F16 {
-            true => loss.f_div_scalar(divisor).map_err(torch_error)?,
-            false => loss,
+        let loss = if self.precision == Precision::F16 {
+            loss.f_div_scalar(divisor).map_err(torch_error)?
+        } else {
+            loss
         };
         if let Some(adversary) = &self.adversary {
             let _generator = self.model.lock_generator();

@@ -15,6 +15,7 @@ use crate::model::NamedTensor;
 use crate::reduce::{ReduceError, ReduceTag, Reducer, Reduction};
 
 pub(crate) struct BucketGate {
+    /// The bucket of each parameter.
     bucket_of: Vec<usize>,
     parameters_per_bucket: Vec<u32>,
     reductions: Vec<Reduction>,
@@ -163,20 +164,20 @@ impl BucketGate {
     }
 
     /// Submits a reduction that is not a gradient bucket.
-    pub(crate) fn submit(&self, region: usize) {
+    pub(crate) fn submit(&self, index: usize) {
         self.submission()
-            .send(region, &self.reductions[region].region);
+            .send(index, &self.reductions[index].region);
     }
 
     /// Waits for all submitted reductions and takes their regions back, even if the group broke.
     pub(crate) fn finish(&self) -> Result<(), ReduceError> {
         let mut submission = self.submission();
         let mut failure = submission.failure.take();
-        for region in &submission.pending {
-            if let Err(error) = submission.reducer.wait(*region) {
+        for index in &submission.pending {
+            if let Err(error) = submission.reducer.wait(*index) {
                 failure.get_or_insert(error);
             }
-            self.reductions[*region].region.take_back();
+            self.reductions[*index].region.take_back();
         }
         submission.pending.clear();
         failure.map_or(Ok(()), Err)
@@ -206,6 +207,8 @@ impl BucketGate {
 }
 
 impl Submission {
+    /// Lends the region to the reducer and starts its reduction. A backward hook can't return an
+    /// error, so a failure is kept for [`BucketGate::finish`], and nothing more is sent.
     fn send(&mut self, index: usize, region: &Region) {
         if self.failure.is_some() {
             return;

@@ -89,7 +89,10 @@ impl Trainer {
         } = counts;
         self.updates = updates;
         self.accounting = accounting;
-        self.best = self.best.map(|_| best);
+        // Only a job with early stopping tracks its best evaluation.
+        if self.best.is_some() {
+            self.best = Some(best);
+        }
         self.loss_scale.restore(loss_scale);
         self.invalidate_caches()
     }

@@ -95,13 +95,13 @@ impl Loss {
             loss.unwrap_or_else(|| self.sum(outputs, &targets[0]))
         };
         let loss = sum(targets)?;
-        let Some(MixRatio { lambda: share }) = mix_ratio else {
+        let Some(MixRatio { lambda }) = mix_ratio else {
             return Ok(loss);
         };
         // Each image was mixed with its counterpart in the reversed batch.
         let partner_loss = sum(&[targets[0].f_flip([0])?])?;
-        loss.f_mul_scalar(share)?
-            .f_add(&partner_loss.f_mul_scalar(1.0 - share)?)
+        loss.f_mul_scalar(lambda)?
+            .f_add(&partner_loss.f_mul_scalar(1.0 - lambda)?)
     }
 
     fn sum(&self, logits: &Tensor, labels: &Tensor) -> Result<Tensor, TchError> {

@@ -75,14 +75,11 @@ pub fn estimate_memory(spec: &TrainerSpec) -> Result<MemoryEstimate, TrainingErr
     let (shortage, devices) = match profile.plan(spec.memory) {
         Ok(MemoryPlan { devices, .. }) => (profile.shortage(&devices), devices),
         Err(TrainingError::Memory(message)) => {
-            let is_certain = true;
-            (
-                Some(MemoryShortage {
-                    is_certain,
-                    message,
-                }),
-                Vec::new(),
-            )
+            let shortage = MemoryShortage {
+                is_certain: true,
+                message,
+            };
+            (Some(shortage), Vec::new())
         }
         Err(error) => return Err(error),
     };
@@ -163,6 +160,8 @@ impl<'s> MemoryProfile<'s> {
         })
     }
 
+    /// Chooses the stage boundaries, then the segments to recompute within each stage, and adds up
+    /// the memory of each device.
     fn plan(&self, memory: MemorySpec) -> Result<MemoryPlan, TrainingError> {
         let batch_scale = memory.shard_samples as f64 / TRACED_SAMPLES as f64;
         // The trace is in f32, and autocast halves the activations.
@@ -172,7 +171,7 @@ impl<'s> MemoryProfile<'s> {
             batch_scale
         };
         let mut activations = Activations::new(&self.pass.network, scale);
-        let loss = match &self.pass.loss {
+        let loss_bytes = match &self.pass.loss {
             Some(loss) => Activations::new(loss, batch_scale).peak_without_recompute(),
             // Cross-entropy needs the log-probabilities and two gradients.
             None => (3.0 * batch_scale * self.pass.output_bytes as f64) as u64,
@@ -180,8 +179,8 @@ impl<'s> MemoryProfile<'s> {
         // The batch is on the first device, and so is the loss of a network with several stages.
         let mut first_device_bytes = (batch_scale * self.batch_bytes as f64) as u64;
         match memory.stages {
-            1 => activations.add_to_end(loss),
-            _ => first_device_bytes += loss,
+            1 => activations.add_to_end(loss_bytes),
+            _ => first_device_bytes += loss_bytes,
         }
         let boundaries = self.weights.boundaries(&activations, memory, self.spec)?;
         let mut devices = self.weights.memory_by_stage(&boundaries, self.spec);

@@ -71,8 +71,8 @@ impl Mixing {
             (true, false) => mix_up(images, beta(mixup, &mut rng))?,
             (true, true) if prefers_mixup => mix_up(images, beta(mixup, &mut rng))?,
             (_, true) => {
-                let share = beta(cutmix, &mut rng);
-                cut_mix(images, share, &mut rng)?
+                let lambda = beta(cutmix, &mut rng);
+                cut_mix(images, lambda, &mut rng)?
             }
         };
         Ok(Some(MixRatio { lambda }))
@@ -108,11 +108,9 @@ impl Mixing {
                 .f_ge_tensor(&bound(first))?
                 .f_logical_and(&coordinates.f_lt_tensor(&bound(first + 1))?)
         };
-        let erased = axis_mask(height, [1, 1, -1, 1], 0)?.f_logical_and(&axis_mask(
-            width,
-            [1, 1, 1, -1],
-            2,
-        )?)?;
+        let erased_rows = axis_mask(height, [1, 1, -1, 1], 0)?;
+        let erased_columns = axis_mask(width, [1, 1, 1, -1], 2)?;
+        let erased = erased_rows.f_logical_and(&erased_columns)?;
         // Zero is the mean colour.
         let _ = images.shallow_clone().f_masked_fill_(&erased, 0.0)?;
         Ok(())
@@ -131,11 +129,11 @@ fn mix_up(images: &Tensor, lambda: f64) -> Result<f64, TchError> {
 /// (Yun et al., "CutMix: Regularization Strategy to Train Strong Classifiers", 2019).
 fn cut_mix(images: &Tensor, lambda: f64, rng: &mut SplitMix64) -> Result<f64, TchError> {
     let (height, width) = image_size(images);
-    let side = libm::sqrt(1.0 - lambda);
+    let side_fraction = libm::sqrt(1.0 - lambda);
     let mut random_span = |length: i64| {
         let (middle, half) = (
             random_below(length, rng),
-            (length as f64 * side / 2.0) as i64,
+            (length as f64 * side_fraction / 2.0) as i64,
         );
         (middle - half).max(0)..(middle + half).min(length)
     };

@@ -96,7 +96,8 @@ impl PredictionCounts {
             return;
         }
         let rows = logits.chunks_exact(self.classes).zip(&batch.fields[0]);
-        for (index, (logits, label)) in rows.enumerate().filter(|(_, pair)| *pair.1 >= 0.0) {
+        let labelled = rows.enumerate().filter(|(_, (_, label))| **label >= 0.0);
+        for (index, (logits, label)) in labelled {
             let cell = *label as usize * self.classes + argmax(logits).unwrap_or(0);
             match (&mut self.cells, batch.samples.get(index)) {
                 (None, _) => self.confusions[cell] += 1,

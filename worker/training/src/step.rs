@@ -150,6 +150,7 @@ impl Trainer {
                 .then(|| self.device_type.synchronize(self.stages()));
             let reduced = self.gate.finish();
             stopwatch.lap(|times| &mut times.reduction);
+            // Report errors only now, when no reduction is using the buffers any more.
             computed?;
             synchronized.transpose()?;
             reduced?;
@@ -301,8 +302,8 @@ impl Trainer {
         backward.map_err(step_error)?;
         self.gradients.check()?;
         counts.hash_sum = counts.hash_sum.wrapping_add(batch.sample_hash_sum);
-        let share = batch.len() as f64 / batch_samples as f64;
-        let accumulated = self.accumulate_buffers(share, counts);
+        let weight = batch.len() as f64 / batch_samples as f64;
+        let accumulated = self.accumulate_buffers(weight, counts);
         let counted = accumulated.and_then(|()| self.count_batch(batch, &outputs, &loss, counts));
         stopwatch.lap(|times| &mut times.backward);
         counted.map_err(step_error)?;

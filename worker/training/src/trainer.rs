@@ -34,6 +34,9 @@ use crate::state::{Accounting, FlatParameters};
 use crate::times::{ShardClock, StepTimes};
 use crate::trainer_spec::TrainerSpec;
 
+/// The unfreezing step of a backbone that stays frozen for the whole job.
+const NEVER: StepIndex = StepIndex(u64::MAX);
+
 /// The result of a step, summed over all members.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct StepReport {
@@ -221,7 +224,7 @@ impl Trainer {
             _hooks: hooks,
         };
         if spec.model.freeze == Freeze::Backbone {
-            trainer.unfreeze_at(StepIndex(u64::MAX));
+            trainer.unfreeze_at(NEVER);
         }
         Ok(trainer)
     }
@@ -234,11 +237,10 @@ impl Trainer {
 
     /// A step that trains every parameter that the job ever trains.
     pub(crate) fn representative_step(&self) -> StepIndex {
-        match self.frozen_until {
-            // The backbone stays frozen for the whole job.
-            StepIndex(u64::MAX) => StepIndex(0),
-            unfrozen => unfrozen,
+        if self.frozen_until == NEVER {
+            return StepIndex(0);
         }
+        self.frozen_until
     }
 
     /// Freezes or unfreezes the backbone for `step`.
@@ -313,8 +315,8 @@ impl Trainer {
     /// Sets this member's term of a cross-check in the next step. Unless all members' terms sum to
     /// 0 (modulo 2^64), no member applies the step, and it fails with
     /// [`TrainingError::ResultMismatch`].
-    pub fn set_comparison(&mut self, part: u64) {
-        self.comparison = part;
+    pub fn set_comparison(&mut self, term: u64) {
+        self.comparison = term;
     }
 
     /// Sets the generation that this member is ready to switch to; 0 for none. Step reports carry

@@ -1,4 +1,7 @@
 //! Crops, flips and normalises raw 8-bit images on the GPU, in a few operations per micro-batch.
+//!
+//! A random crop keeps the image's size: it shifts the image and pads it with black. Shifts and
+//! flips are done by gathering rows and columns, and normalisation by a table lookup per pixel.
 
 use std::sync::Arc;
 
@@ -10,11 +13,14 @@ use tch::{Kind, TchError, Tensor};
 use super::to_i64;
 use crate::memory_format::image_strides;
 
-const BYTE_VALUES: usize = 256;
+/// The length of one channel's table: an entry for each value of a byte.
+const TABLE_LEN: usize = 256;
 
 /// Per-channel tables on the GPU that map each byte to its normalised float.
 pub(super) struct LookupTables {
-    source: Arc<[f32]>,
+    /// The tables that were uploaded, to detect a batch that needs different ones.
+    host_tables: Arc<[f32]>,
+    /// The tables of all channels, concatenated.
     values: Tensor,
     /// Where the table of each channel begins.
     offsets: Tensor,
@@ -22,17 +28,17 @@ pub(super) struct LookupTables {
 
 impl LookupTables {
     pub(super) fn new(stored: &StoredImages) -> Self {
-        let offsets = (0..stored.tables.len()).step_by(BYTE_VALUES);
+        let offsets = (0..stored.tables.len()).step_by(TABLE_LEN);
         let offsets: Vec<i32> = offsets.map(|offset| offset as i32).collect();
         Self {
-            source: Arc::clone(&stored.tables),
+            host_tables: Arc::clone(&stored.tables),
             values: upload(DeviceType::Gpu, &stored.tables),
             offsets: upload(DeviceType::Gpu, &offsets),
         }
     }
 
     pub(super) fn matches(&self, stored: &StoredImages) -> bool {
-        self.source == stored.tables
+        self.host_tables == stored.tables
     }
 
     /// Returns the cropped and normalised images as `[n, channels, height, width]`.
@@ -48,33 +54,45 @@ impl LookupTables {
         let offsets = self.offsets.f_view([-1, 1, 1])?;
         // Each pixel's index in the tables is its channel's offset plus its byte. Pixels that a
         // crop takes from outside the image count as byte 0, black.
-        let entries = Tensor::f_empty_strided(shape, strides, (Kind::Int, pixels.device()))?;
-        let entries = if let Some(crop_indexes) = crop_indexes {
+        let table_indexes = Tensor::f_empty_strided(shape, strides, (Kind::Int, pixels.device()))?;
+        // The `_out` functions write to their first argument, which fixes the type and strides.
+        let table_indexes = if let Some(crop_indexes) = crop_indexes {
             let (cropped, is_inside) = crop_and_flip(&pixels, crop_indexes, shape)?;
-            offsets.f_addcmul_out(&entries, &cropped, &is_inside)?
+            // offsets + cropped * is_inside
+            offsets.f_addcmul_out(&table_indexes, &cropped, &is_inside)?
         } else {
-            offsets.f_add_out(&entries, &pixels)?
+            offsets.f_add_out(&table_indexes, &pixels)?
         };
-        let entries = entries.f_as_strided([to_i64(entries.numel())], [1], 0)?;
-        let values = self.values.f_index_select(0, &entries)?;
+        // Look the pixels up in memory order, so that the result has the same strides.
+        let table_indexes = table_indexes.f_as_strided([to_i64(table_indexes.numel())], [1], 0)?;
+        let values = self.values.f_index_select(0, &table_indexes)?;
         values.f_as_strided(shape, strides, 0)
     }
 }
 
-/// Builds gather indexes for the crops and flips. The first half holds, per image, the source index
-/// of each row and column; the second half flags whether that source is inside the image. `None` if
-/// no image is shifted or flipped.
+/// Builds the gather indexes for the crops and flips, or `None` if no image is shifted or flipped.
+///
+/// The result is a flattened `[2, images, height + width]` array, so that one upload suffices:
+/// - `[0, image]`: the source row of each output row, then the source column of each output column,
+///   clamped to the image.
+/// - `[1, image]`: for the same rows and columns, 1 if the source is inside the image, 0 if it is
+///   padding.
 pub(super) fn crop_indexes(stored: &StoredImages, image: ImageShape) -> Option<Vec<i64>> {
-    if stored.placements.iter().all(|number| *number == 0) {
+    // Each image has three placement values: row shift, column shift and a flip flag (0 or 1).
+    if stored.placements.iter().all(|value| *value == 0) {
         return None;
     }
     let [height, width] = [image.height, image.width].map(to_i64);
     let (mut sources, mut inside) = (Vec::new(), Vec::new());
-    for &[down, right, mirrored] in stored.placements.as_chunks().0 {
-        let rows = (0..height).map(|row| (row + down, height));
-        let columns = (0..width).map(|column| match mirrored {
-            0 => (column + right, width),
-            _ => (width - 1 - column + right, width),
+    for &[row_shift, column_shift, flip] in stored.placements.as_chunks().0 {
+        let rows = (0..height).map(|row| (row + row_shift, height));
+        let columns = (0..width).map(|column| {
+            let unflipped = if flip == 0 {
+                column
+            } else {
+                width - 1 - column
+            };
+            (unflipped + column_shift, width)
         });
         for (source, length) in rows.chain(columns) {
             sources.push(source.clamp(0, length - 1));
@@ -92,14 +110,17 @@ fn crop_and_flip(
     shape: [i64; 4],
 ) -> Result<(Tensor, Tensor), TchError> {
     let [batch_size, _, height, width] = shape;
-    // In the first dimension, 0 selects the source indexes and 1 the flags; see `crop_indexes`.
-    let lines = crop_indexes.f_view([2, batch_size, 1, 1, height + width])?;
-    let rows = lines.f_narrow(4, 0, height)?.f_transpose(3, 4)?;
-    let columns = lines.f_narrow(4, height, width)?;
+    // Shape the row indexes as `[2, n, 1, height, 1]` and the column indexes as
+    // `[2, n, 1, 1, width]`, so that both broadcast to the shape of the images.
+    let indexes = crop_indexes.f_view([2, batch_size, 1, 1, height + width])?;
+    let rows = indexes.f_narrow(4, 0, height)?.f_transpose(3, 4)?;
+    let columns = indexes.f_narrow(4, height, width)?;
+    let (source_rows, is_row_inside) = (rows.f_get(0)?, rows.f_get(1)?);
+    let (source_columns, is_column_inside) = (columns.f_get(0)?, columns.f_get(1)?);
     let cropped = pixels
-        .f_gather(2, &rows.f_get(0)?.f_expand(shape, false)?, false)?
-        .f_gather(3, &columns.f_get(0)?.f_expand(shape, false)?, false)?;
-    Ok((cropped, rows.f_get(1)?.f_logical_and(&columns.f_get(1)?)?))
+        .f_gather(2, &source_rows.f_expand(shape, false)?, false)?
+        .f_gather(3, &source_columns.f_expand(shape, false)?, false)?;
+    Ok((cropped, is_row_inside.f_logical_and(&is_column_inside)?))
 }
 
 #[cfg(test)]

@@ -148,7 +148,11 @@ impl Activations {
     /// Plans the `calls` of one stage, which has a device to itself.
     pub(super) fn plan(&self, calls: Range<usize>, recompute: bool) -> RecomputePlan {
         // Without recomputation there are no inner cuts, so the stage is a single segment.
-        let inner = Vec::from_iter(calls.clone().skip(1).filter(|_| recompute));
+        let inner = if recompute {
+            Vec::from_iter(calls.start + 1..calls.end)
+        } else {
+            Vec::new()
+        };
         let inner = subsample(&inner, MAX_CUTS, |call| self.bytes_before(call));
         let costs = self.segment_costs([vec![calls.start], inner, vec![calls.end]].concat());
         let uncut = RecomputePlan {

@@ -14,15 +14,21 @@ impl MemoryProfile<'_> {
     /// Returns `None` if the estimates in `devices` fit, or the device capacity is unknown.
     pub(super) fn shortage(&self, devices: &[DeviceMemory]) -> Option<MemoryShortage> {
         let capacity = self.spec.memory.device_bytes?;
-        let total = peak(devices).filter(|total| *total > capacity)?;
-        let state = devices
+        let total = peak(devices)?;
+        if total <= capacity {
+            return None;
+        }
+        let state_bytes = devices
             .iter()
             .map(|device| device.weights + device.optimizer)
             .max()?;
         // The size of the state is exact, whereas the rest is estimated.
-        let is_certain = state > capacity;
+        let is_certain = state_bytes > capacity;
         let needed = match is_certain {
-            true => format!("weights and optimizer state alone take {}", size(state)),
+            true => format!(
+                "weights and optimizer state alone take {}",
+                size(state_bytes)
+            ),
             false => format!("a step takes about {}", size(total)),
         };
         let hint = self.hint(capacity);

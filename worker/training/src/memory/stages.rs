@@ -2,7 +2,8 @@
 //!
 //! The network's graph is a list of operator *calls*. A stage starts at a call that is the first to
 //! read some parameter. Each tensor is placed on the stage of the first call that reads it, along
-//! with all tensors that are ever read together with it.
+//! with all tensors that are ever read together with it. The *boundaries* are the indexes of
+//! the calls at which the second and later stages start.
 
 use std::collections::BTreeMap;
 
@@ -79,7 +80,7 @@ impl Weights {
         spec: &TrainerSpec,
     ) -> Vec<DeviceMemory> {
         let mut devices = vec![DeviceMemory::default(); boundaries.len() + 1];
-        let bucket = spec
+        let bucket_bytes = spec
             .parameter_memory((RING_BUCKET_ELEMENTS * size_of::<f32>()) as u64)
             .activations;
         for weight in self.0.values() {
@@ -87,16 +88,15 @@ impl Weights {
             device.weights += usage.weights;
             device.optimizer += usage.optimizer;
             device.gradients += usage.gradients;
-            device.activations = match boundaries {
-                [] => device.activations + usage.activations,
+            if boundaries.is_empty() {
+                // With one stage, all gradients are pending at the end of the backward pass.
+                device.activations += usage.activations;
+            } else if weight.role == TensorRole::Parameter {
                 // With several stages, gradients are added to the sums one bucket at a time. A
                 // bucket ends with the parameter that fills it, so at most a full bucket plus the
                 // largest parameter is pending.
-                _ if weight.role == TensorRole::Parameter => {
-                    device.activations.max(usage.activations + bucket)
-                }
-                _ => device.activations,
-            };
+                device.activations = device.activations.max(usage.activations + bucket_bytes);
+            }
             if weight.role == TensorRole::Buffer {
                 devices[0].gradients += (BUFFER_COPIES - 1) * weight.bytes;
             }
@@ -115,11 +115,11 @@ impl Weights {
             .0
             .values()
             .filter(|weight| weight.role == TensorRole::Parameter);
-        let mut layers = Vec::from_iter(parameters.map(|weight| weight.first_call));
-        layers.sort_unstable();
-        layers.dedup();
+        let mut layer_starts = Vec::from_iter(parameters.map(|weight| weight.first_call));
+        layer_starts.sort_unstable();
+        layer_starts.dedup();
         // The first layer starts stage 0. A boundary must not separate tensors that share memory.
-        let later = layers.into_iter().skip(1);
+        let later = layer_starts.into_iter().skip(1);
         let candidates =
             Vec::from_iter(later.filter(|call| !activations.has_aliases_before(*call)));
         let candidates = subsample(&candidates, MAX_BOUNDARIES, |call| {
@@ -175,11 +175,11 @@ impl Weight {
 /// together.
 fn first_calls(model: &Model) -> BTreeMap<&str, usize> {
     let graphs = model.weights_by_call();
-    let mut firsts = BTreeMap::new();
+    let mut first_call_by_name = BTreeMap::new();
     // Start from the first read in the training graph, which is `graphs[0]`.
     for (call, names) in graphs.iter().take(1).flatten().enumerate() {
         for name in names {
-            firsts.entry(*name).or_insert(call);
+            first_call_by_name.entry(*name).or_insert(call);
         }
     }
     // Tensors that one call reads must share a GPU, in every graph. Repeat until that holds.
@@ -188,18 +188,18 @@ fn first_calls(model: &Model) -> BTreeMap<&str, usize> {
         for names in graphs.iter().flatten() {
             let Some(first) = names
                 .iter()
-                .filter_map(|name| firsts.get(name).copied())
+                .filter_map(|name| first_call_by_name.get(name).copied())
                 .min()
             else {
                 continue;
             };
             for name in names {
-                let previous = firsts.insert(*name, first);
+                let previous = first_call_by_name.insert(*name, first);
                 has_changed |= previous != Some(first);
             }
         }
         if !has_changed {
-            return firsts;
+            return first_call_by_name;
         }
     }
 }

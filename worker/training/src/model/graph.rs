@@ -92,12 +92,12 @@ impl Graph {
             Vec::from_iter(std::iter::repeat_n(0, inputs).chain(0..computation.calls.len()));
         let mut reads_batch = Vec::from_iter(computation.inputs.iter().map(Option::is_none));
         for (index, call) in computation.calls.iter().enumerate() {
-            let mut reads = false;
+            let mut depends_on_batch = false;
             call.for_each_ref(|value_index| {
                 last_reads[value_index] = index;
-                reads |= reads_batch[value_index];
+                depends_on_batch |= reads_batch[value_index];
             });
-            reads_batch.push(reads);
+            reads_batch.push(depends_on_batch);
         }
         last_reads[computation.output] = computation.calls.len();
         let trace = Trace {
@@ -168,6 +168,7 @@ impl Graph {
         run()
     }
 
+    /// Runs `calls` with `tensor` as the value at index `input`. Returns the value at `output`.
     fn run_range(
         &self,
         calls: Range<usize>,

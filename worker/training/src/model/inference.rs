@@ -86,8 +86,10 @@ impl Model {
     /// The flattened prediction rows, on the device of `outputs`.
     pub(crate) fn predictions(&self, outputs: &Tensor) -> Result<Tensor, TchError> {
         let width: usize = self.task.predictions.iter().map(|field| field.values).sum();
+        if width == 0 {
+            return outputs.f_new_empty([0], (Kind::Float, outputs.device()));
+        }
         let rows = match &self.prediction {
-            _ if width == 0 => return outputs.f_new_empty([0], (Kind::Float, outputs.device())),
             Some(prediction) => prediction.run(outputs, &[])?,
             None => outputs.shallow_clone(),
         };

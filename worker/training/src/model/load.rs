@@ -156,6 +156,7 @@ impl Model {
             return Ok(());
         };
         let rows = to_i64(self.metrics.iter().map(|metric| metric.rows).sum());
+        // Run the metrics on two dummy samples. Each row must be a numerator and a denominator.
         let shape = [2, i64::from(self.task.classes)];
         let logits = Tensor::f_zeros(shape, (Kind::Float, Device::Cpu))?;
         let result = sums.run(&logits, &[Tensor::f_from_slice(&[0_i64, 1])?]);

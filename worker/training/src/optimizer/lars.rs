@@ -69,8 +69,9 @@ pub(super) fn update_on_gpus(
     settings_for: impl Fn(&Segment) -> GroupSettings,
     buffers: [&FlatBuffer; 3],
 ) -> Result<(), TchError> {
+    let [parameters, _, _] = buffers;
     let count_before = |end| segments.partition_point(|other| other.range.start < end);
-    for piece in buffers[0].ranges() {
+    for piece in parameters.ranges() {
         let on_device = &segments[count_before(piece.start)..count_before(piece.end)];
         update_on_gpu(step, on_device, &settings_for, buffers)?;
     }
@@ -103,6 +104,7 @@ fn update_on_gpu(
         let group = settings_for(segment);
         settings.extend([group.weight_decay, step.learning_rate * group.rate_factor]);
     }
+    // Both lists hold a pair per segment. Split them into vectors with one value per segment.
     let columns = |pairs: Tensor| {
         let pairs = pairs.f_view([-1, 2])?;
         Ok::<_, TchError>((pairs.f_select(1, 0)?, pairs.f_select(1, 1)?))

@@ -40,13 +40,13 @@ pub(super) fn global_norm(gradients: &FlatBuffer, segments: &[Segment]) -> f64 {
     })
 }
 
-/// Divides the gradients by the loss scale `factor`, or by more if their norm would still exceed
+/// Divides the gradients by `loss_scale`, or by more if their norm would still exceed
 /// `limit`, without synchronizing. Uses libtorch's norm, which is bitwise equal on GPUs of the same
 /// kind.
 pub(super) fn clip_on_gpu(
     gradients: &FlatBuffer,
     segments: &[Segment],
-    factor: f64,
+    loss_scale: f64,
     limit: f64,
 ) -> Result<(), TchError> {
     let (Some(first), Some(last)) = (segments.first(), segments.last()) else {
@@ -64,9 +64,9 @@ pub(super) fn clip_on_gpu(
         several => l2_norm(&Tensor::f_stack(several, 0)?)?,
     };
     let divisor = norm
-        .f_add_scalar_(CLIP_EPSILON * factor)?
+        .f_add_scalar_(CLIP_EPSILON * loss_scale)?
         .f_div_scalar_(limit)?
-        .f_clamp_min_(factor)?;
+        .f_clamp_min_(loss_scale)?;
     for mut part in parts {
         let divisor = divisor.f_to_device(part.device())?;
         let _ = part.f_div_(&divisor)?;

@@ -32,6 +32,13 @@ const GRADIENTS_SEED: u64 = 0xa409_3822_299f_31d0;
 /// The width of the fixed weights' range, centred on 0. Small enough that no network overflows.
 const WEIGHT_RANGE: f32 = 0.2;
 
+/// Which gradient magnitudes the fixed-point scales are derived from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ScaleSource {
+    State,
+    PreviousRun,
+}
+
 impl Trainer {
     /// Digests the result of a micro-batch of `samples` fixed images with fixed weights. Workers
     /// that compute bitwise equal results get the same digest. Leaves the state unchanged, and
@@ -58,7 +65,7 @@ impl Trainer {
     pub fn optimizer_canary(&mut self, samples: usize) -> Result<StateDigest, TrainingError> {
         self.with_fixed_weights(|trainer| {
             let (tag, batch) = (trainer.canary_tag(), trainer.fixed_batch(samples));
-            trainer.compute_digest(tag, &batch, batch.len() as u64, false)?;
+            trainer.compute_digest(tag, &batch, batch.len() as u64, ScaleSource::State)?;
             let backup = Backup::new(&trainer.optimizer_buffers());
             let digest = trainer.update_from_fixed_gradients(tag.step);
             backup.restore(&trainer.optimizer_buffers())?;
@@ -109,7 +116,7 @@ impl Trainer {
         batch: &Batch,
         batch_samples: u64,
     ) -> Result<StateDigest, TrainingError> {
-        self.compute_digest(tag, batch, batch_samples, false)
+        self.compute_digest(tag, batch, batch_samples, ScaleSource::State)
     }
 
     fn canary_tag(&self) -> ReduceTag {
@@ -161,22 +168,27 @@ impl Trainer {
         // Fixed-point scales come from earlier gradients, so first measure them on the smallest
         // possible batch.
         let small_batch = self.fixed_batch(MIN_SHARD_SAMPLES as usize);
-        self.compute_digest(tag, &small_batch, small_batch.len() as u64, false)?;
+        self.compute_digest(
+            tag,
+            &small_batch,
+            small_batch.len() as u64,
+            ScaleSource::State,
+        )?;
         let batch = self.fixed_batch(samples);
-        self.compute_digest(tag, &batch, batch.len() as u64, true)
+        self.compute_digest(tag, &batch, batch.len() as u64, ScaleSource::PreviousRun)
     }
 
-    /// Computes one shard and digests its local sums. With `is_retry`, the fixed-point scales come
-    /// from the previous computation instead of the training state.
+    /// Computes one shard and digests its local sums.
     fn compute_digest(
         &mut self,
         tag: ReduceTag,
         batch: &Batch,
         batch_samples: u64,
-        is_retry: bool,
+        scale_source: ScaleSource,
     ) -> Result<StateDigest, TrainingError> {
         self.enter_step(tag.step);
         let scale = self.loss_scale;
+        let is_retry = scale_source == ScaleSource::PreviousRun;
         self.begin_run(is_retry, scale).map_err(step_error)?;
         let work = StepWork {
             tag,
@@ -194,12 +206,12 @@ impl Trainer {
         self.gradients
             .read(&self.parameters.gradients, |sums| hasher.write(sums));
         let buffers = &self.buffers.sum;
-        let summed = if self.sums_head_only() {
+        let summed_len = if self.sums_head_only() {
             0
         } else {
             buffers.len()
         };
-        buffers.read(0..summed, |sums: &[i64]| {
+        buffers.read(0..summed_len, |sums: &[i64]| {
             hasher.write(bytemuck::cast_slice(sums));
         });
         Ok(StateDigest(hasher.finish_128().to_be_bytes()))

@@ -32,13 +32,13 @@ impl Trainer {
     /// Adds the shard's BatchNorm statistics to the step's weighted sum.
     pub(super) fn accumulate_buffers(
         &mut self,
-        share: f64,
+        weight: f64,
         counts: &mut Counts,
     ) -> Result<(), TchError> {
         if !self.device_type.is_gpu() {
-            counts.not_finite += u64::from(!self.buffers.accumulate(share));
+            counts.not_finite += u64::from(!self.buffers.accumulate(weight));
         } else if !self.sums_head_only()
-            && let Some(largest) = self.buffers.accumulate_on_gpu(share)?
+            && let Some(largest) = self.buffers.accumulate_on_gpu(weight)?
         {
             self.readback
                 .push(ReadbackKind::BufferMagnitude, &largest)?;
