@@ -188,7 +188,7 @@ impl FlatBuffer {
         let (piece, tensor) = self.piece_at(range.start);
         assert!(
             range.start <= range.end && range.end <= piece.end,
-            "{range:?} of the elements {piece:?}"
+            "{range:?} is not within the piece {piece:?}"
         );
         Arc::new(Region::new(
             tensor,
@@ -357,11 +357,11 @@ impl FlatBuffer {
     /// Each device's part of `range`, as `(offset within the range, view)`.
     fn parts(&self, range: &Range<usize>) -> impl Iterator<Item = (i64, Tensor)> {
         self.lent.assert_none();
-        let (first, last) = (range.start, range.end);
+        let (from, to) = (range.start, range.end);
         self.pieces.iter().filter_map(move |(piece, tensor)| {
-            let (start, end) = (piece.start.max(first), piece.end.min(last));
+            let (start, end) = (piece.start.max(from), piece.end.min(to));
             let part = || tensor.narrow(0, to_i64(start - piece.start), to_i64(end - start));
-            (start < end).then(|| (to_i64(start - first), part()))
+            (start < end).then(|| (to_i64(start - from), part()))
         })
     }
 

@@ -53,7 +53,7 @@ const HINTS: [(&str, &str); 3] = [
     ),
     (
         "busy or unavailable",
-        "end the process that has it to itself, or let processes share it with `nvidia-smi -c DEFAULT`",
+        "end the process that uses it exclusively, or let processes share it with `nvidia-smi -c DEFAULT`",
     ),
 ];
 const REINSTALL_HINT: &str = "install torch and NVIDIA's libraries again with `pip install --force-reinstall torch==2.11.0`; `convoy doctor` names the build for an older driver";

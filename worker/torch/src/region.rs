@@ -193,7 +193,7 @@ impl Region {
         );
         assert!(
             self.ordinal.is_none(),
-            "a region of a GPU was used on the host"
+            "a GPU region was accessed on the host"
         );
         // SAFETY: `self._memory` keeps the memory alive, and the borrower has exclusive access
         // while it is lent.
