@@ -52,7 +52,7 @@ pub enum ReadyEvent {
 
 /// A handle to a submitted operation, valid only for the collective that issued it.
 #[derive(Debug, PartialEq, Eq)]
-#[must_use = "the buffer stays lent until the ticket was waited for"]
+#[must_use = "the buffer stays in use until `wait` returns for this ticket"]
 pub struct Ticket(pub(crate) u64);
 
 /// One rank's view of an all-reduce group.

@@ -145,7 +145,7 @@ pub enum Failure {
     #[error("invalid ring: {reason}")]
     InvalidRing { reason: String },
     /// The queue of operations is full. The collective stays usable.
-    #[error("{limit} operations are in flight already: wait for some of them first")]
+    #[error("{limit} operations are already in flight: wait for some of them first")]
     TooManyInFlight { limit: usize },
     /// The ticket was not issued by this collective, which stays usable.
     #[error("ticket {ticket} is not from this collective, which has issued {submitted}")]

@@ -59,10 +59,10 @@ impl Header {
         buffer.with_elements(&mut |elements| {
             let (dtype, len) = (elements.dtype(), elements.len());
             outcome.get_or_insert_with(|| {
-                match (dtype, len as u64) == (self.dtype, self.elements) {
-                    true => work(elements),
-                    false => invalid(format!("turned out to hold {len} {dtype}")),
+                if dtype != self.dtype || len as u64 != self.elements {
+                    return invalid(format!("turned out to hold {len} {dtype}"));
                 }
+                work(elements)
             });
         });
         outcome.unwrap_or_else(|| invalid("provided no elements".to_owned()))

@@ -1,11 +1,11 @@
-//! The caller's side of an NCCL communicator: submits operations to its background thread and waits
+//! The caller's side of an NCCL communicator: submits operations to its progress thread and waits
 //! for them.
 
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use super::driver::{Device, Event, EventPool};
-use super::pump::DeviceRequest;
+use super::progress_thread::DeviceRequest;
 use crate::buffer::{HostBuffer, SharedBuffer};
 use crate::collective::{Collective, OpTag, ReadyEvent, Ticket};
 use crate::element::ReduceOp;

@@ -4,7 +4,7 @@
 //! NCCL has no timeouts and notices a dead process late or never. The ring therefore stays
 //! connected: it authenticates members, distributes NCCL's unique id, and detects exited processes
 //! immediately. Each GPU forms a communicator with the same-numbered GPU of the other members. One
-//! thread (`pump`) owns each communicator and its stream, and polls for completion, errors,
+//! progress thread owns each communicator and its stream, and polls for completion, errors,
 //! timeouts and aborts.
 //!
 //! **Invariant:** a buffer is returned only once the device no longer accesses it. If the driver
@@ -14,7 +14,7 @@ mod bounce;
 mod driver;
 mod handle;
 mod nccl;
-mod pump;
+mod progress_thread;
 mod shrink;
 mod verify;
 mod watchdog;
@@ -43,7 +43,7 @@ pub use driver::check_driver;
 use driver::{Device, EventPool, Stream};
 use handle::{CommunicatorHandle, ON_DEVICE, ORDINAL_SHIFT};
 use nccl::{Communicator, Nccl, Progress, UniqueId};
-use pump::{Pump, check_timeout};
+use progress_thread::{ProgressThread, check_timeout};
 use watchdog::Watchdog;
 pub use worker_gpus::WorkerGpus;
 
@@ -140,7 +140,7 @@ impl DeviceGroup {
             CollectiveError::system("create an eventfd for the GPU group", source)
         })?;
         let event_pool = Arc::new(EventPool::new(Arc::clone(&device)));
-        let pump = Pump {
+        let state = ProgressThread {
             device: Arc::clone(&device),
             communicator,
             revoked_slot,
@@ -153,10 +153,10 @@ impl DeviceGroup {
             launching: None,
             ring_broken_since: None,
         };
-        let pump_queue = Arc::clone(&queue);
+        let thread_queue = Arc::clone(&queue);
         let thread = std::thread::Builder::new()
             .name("gpu-group".to_owned())
-            .spawn(move || pump::run(pump, &pump_queue))
+            .spawn(move || progress_thread::run(state, &thread_queue))
             .map_err(|source| CollectiveError::system("start the GPU group's thread", source))?;
         Ok(CommunicatorHandle {
             ordinal,
@@ -194,7 +194,7 @@ impl DeviceGroup {
         let (rank0_version, own_version) = (nccl::Version(received[0]), nccl.version());
         if rank0_version != own_version {
             let message = format!(
-                "rank 0 has NCCL {rank0_version}, this one {own_version}: all need the same"
+                "rank 0 has NCCL {rank0_version}, but this rank has {own_version}: the versions must match"
             );
             return Err(CollectiveError::device("join an NCCL group", message));
         }
@@ -294,7 +294,8 @@ impl Collective for DeviceGroup {
     ) -> Result<Ticket, CollectiveError> {
         // A small host buffer goes through the first GPU's bounce buffer.
         let first = self.communicators.get().and_then(|handles| handles.first());
-        let bounce_handle = first.filter(|_| buffer.len() <= bounce::MAX_ELEMENTS);
+        let fits_bounce_buffer = buffer.len() <= bounce::MAX_ELEMENTS;
+        let bounce_handle = first.filter(|_| fits_bounce_buffer);
         match self.handle_for(&*buffer)?.or(bounce_handle) {
             Some(handle) if self.needs_confirmation() => {
                 handle.enqueue(&self.ring, buffer, Request::Reduce(op), tag)

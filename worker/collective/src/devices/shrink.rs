@@ -11,15 +11,15 @@ use convoy_common::order::mix;
 
 use super::driver::Device;
 use super::nccl::{Communicator, Progress};
-use super::pump::check_timeout;
+use super::progress_thread::check_timeout;
 use super::watchdog::Watchdog;
 use super::{GpuTimeouts, JOIN_POLL_PERIOD, ring_sum};
 use crate::collective::Collective;
 use crate::error::CollectiveError;
 use crate::ring::{Identity, TcpRing};
 
-/// A shrink gets this fraction of [`GpuTimeouts::connect`], which leaves time for a new
-/// communicator.
+/// A shrink times out after [`GpuTimeouts::connect`] divided by this, which leaves time to create a
+/// new communicator.
 const TIMEOUT_DIVISOR: u32 = 10;
 
 /// Where a broken group leaves the communicator of one GPU for the next group.
@@ -55,7 +55,7 @@ pub(super) fn try_shrink(
     loop {
         let progress = status.and_then(|()| parent.progress());
         if let Err(error) = &progress {
-            tracing::warn!(%error, "the communicator can't be shrunk, so a new one is made");
+            tracing::warn!(%error, "the communicator can't be shrunk, so a new one is created");
         }
         // A member that failed must not leave the others waiting for it inside NCCL.
         let local_flags = [progress.is_err(), matches!(progress, Ok(Progress::Pending))];
@@ -98,10 +98,10 @@ fn excluded_ranks(
     });
     let is_gone = |rank: &i32| {
         table
-            .binary_search_by_key(&i64::from(*rank), |[_, rank]| *rank)
+            .binary_search_by_key(&i64::from(*rank), |[_, old_rank]| *old_rank)
             .is_err()
     };
-    let world = parent.map_or(0, |parent| parent.identity.world.cast_signed());
-    let excluded = Vec::from_iter((0..world).filter(is_gone));
+    let old_world_size = parent.map_or(0, |parent| parent.identity.world.cast_signed());
+    let excluded = Vec::from_iter((0..old_world_size).filter(is_gone));
     Ok((is_shrinkable && !excluded.is_empty()).then_some(excluded))
 }

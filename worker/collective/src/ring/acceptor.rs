@@ -306,7 +306,7 @@ impl<'a> Acceptor<'a> {
             |field: &str, actual: &dyn std::fmt::Display, expected: &dyn std::fmt::Display| {
                 let (actual, expected) = (actual.to_string(), expected.to_string());
                 if actual != expected {
-                    differences.push(format!("{field} {actual} came, {expected} expected"));
+                    differences.push(format!("got {field} {actual}, expected {expected}"));
                 }
             };
         compare("job", &actual.job, &identity.job);

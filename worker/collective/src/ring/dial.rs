@@ -120,9 +120,11 @@ impl Dialer {
                 | Stage::Sending { .. }
                 | Stage::Established { .. },
                 last_error,
-            ) => last_error.as_deref().unwrap_or("it was not tried"),
+            ) => last_error
+                .as_deref()
+                .unwrap_or("no connection was attempted"),
         };
-        format!("next rank {rank} at {address} is not reached ({last_error})")
+        format!("next rank {rank} at {address} is unreachable ({last_error})")
     }
 
     /// The socket and events to poll.

@@ -1,17 +1,17 @@
 //! Runs one ring operation as two concurrent byte streams: one to the next rank, one from the
-//! previous rank. `layout` defines which bytes move in each turn (ring step).
+//! previous rank. `schedule` defines which bytes move in each ring step.
 //!
-//! **Invariant:** a byte is sent only once it is final for its turn. In an all-reduce, it was
-//! received in the previous turn or is in this rank's first segment. In a copy, this rank already
-//! holds it.
+//! **Invariant:** a byte is sent only once it is final for its step. In an all-reduce, it was
+//! received in the previous step or is in this rank's first segment. In a broadcast, this rank
+//! already holds it.
 
 use crate::element::{Elements, Reducer, reducer};
 use crate::error::{CollectiveError, Failure};
 use crate::operation::{Header, Request};
 
-use super::layout::{CopyLayout, Cursor, Layout, ReduceLayout};
 use super::link::Link;
 use super::member::Identity;
+use super::schedule::{AllReduceSchedule, BroadcastSchedule, Cursor, Schedule};
 use super::wire::{self, HEADER_BYTES};
 
 /// The receive size for reductions: small enough to stay in the L2 cache, large enough to amortise
@@ -32,14 +32,14 @@ pub(super) fn new_scratch() -> Scratch {
 /// The state of one operation in progress.
 pub(super) struct Exchange<'a> {
     header: Header,
-    layout: Layout,
-    /// Combines received values with local ones. `None` for a copy, which overwrites them.
+    schedule: Schedule,
+    /// Combines received values with local ones. `None` for a broadcast, which overwrites them.
     reduce: Option<Reducer>,
     element_bytes: usize,
     buffer: &'a mut [u8],
     scratch: &'a mut [u8],
     /// The length of an incomplete element at the start of `scratch`.
-    partial: usize,
+    partial_bytes: usize,
     sent_header: HeaderTransfer,
     received_header: HeaderTransfer,
     sending: Cursor,
@@ -61,29 +61,30 @@ impl<'a> Exchange<'a> {
         scratch: &'a mut [u64],
     ) -> Self {
         let (dtype, length) = (elements.dtype(), elements.len());
-        let (layout, reduce) = match request {
+        let (schedule, reduce) = match request {
             Request::Reduce(op) => {
-                let segments = ReduceLayout::new(identity.rank, identity.world, length, dtype);
-                (Layout::Reduce(segments), Some(reducer(dtype, *op)))
+                let all_reduce =
+                    AllReduceSchedule::new(identity.rank, identity.world, length, dtype);
+                (Schedule::AllReduce(all_reduce), Some(reducer(dtype, *op)))
             }
             Request::Copy(holders) => {
-                let copy = CopyLayout::new(
+                let broadcast = BroadcastSchedule::new(
                     identity.rank,
                     identity.world,
                     holders,
                     length * dtype.bytes(),
                 );
-                (Layout::Copy(copy), None)
+                (Schedule::Broadcast(broadcast), None)
             }
         };
         Self {
             header,
-            layout,
+            schedule,
             reduce,
             element_bytes: dtype.bytes(),
             buffer: elements.into_bytes(),
             scratch: bytemuck::cast_slice_mut(scratch),
-            partial: 0,
+            partial_bytes: 0,
             sent_header: HeaderTransfer {
                 bytes: wire::encode(&header),
                 done: 0,
@@ -117,7 +118,7 @@ impl<'a> Exchange<'a> {
         let header = self.header;
         let peer_lost = |cause| next.peer_lost(cause, format_args!("in {header}"));
         if self.sent_header.done < HEADER_BYTES {
-            let data_follows = !self.layout.outgoing(0).is_empty();
+            let data_follows = !self.schedule.outgoing(0).is_empty();
             let sent = next
                 .send(
                     &self.sent_header.bytes[self.sent_header.done..],
@@ -155,11 +156,9 @@ impl<'a> Exchange<'a> {
         let header = self.header;
         let peer_lost = |cause| previous.peer_lost(cause, format_args!("in {header}"));
         // Only the first half of an all-reduce (the reduce-scatter) combines values. In all other
-        // turns, received bytes go straight into the buffer.
-        let Some(reduce) = self
-            .reduce
-            .filter(|_| self.layout.reduces(self.receiving.turn()))
-        else {
+        // steps, received bytes go straight into the buffer.
+        let is_reduce_scatter = self.schedule.reduces(self.receiving.step());
+        let Some(reduce) = self.reduce.filter(|_| is_reduce_scatter) else {
             let received = previous
                 .receive(&mut self.buffer[unreceived])
                 .map_err(peer_lost)?;
@@ -168,20 +167,20 @@ impl<'a> Exchange<'a> {
         };
         let end = unreceived.len().min(self.scratch.len());
         let Some(received) = previous
-            .receive(&mut self.scratch[self.partial..end])
+            .receive(&mut self.scratch[self.partial_bytes..end])
             .map_err(peer_lost)?
         else {
             return Ok(false);
         };
         // TCP may split an element. Reduce the complete ones, and keep the rest for the next call.
-        let filled = self.partial + received;
+        let filled = self.partial_bytes + received;
         let complete_bytes = filled - filled % self.element_bytes;
         reduce(
             &mut self.buffer[unreceived.start..unreceived.start + complete_bytes],
             &self.scratch[..complete_bytes],
         );
         self.scratch.copy_within(complete_bytes..filled, 0);
-        self.partial = filled - complete_bytes;
+        self.partial_bytes = filled - complete_bytes;
         self.receiving.advance(complete_bytes);
         Ok(true)
     }
@@ -248,21 +247,21 @@ impl<'a> Exchange<'a> {
     }
 
     fn unsent(&mut self) -> std::ops::Range<usize> {
-        let layout = self.layout;
+        let schedule = self.schedule;
         self.sending
-            .remaining(layout.turns(), |turn| layout.outgoing(turn))
+            .remaining(schedule.steps(), |step| schedule.outgoing(step))
     }
 
     fn unreceived(&mut self) -> std::ops::Range<usize> {
-        let layout = self.layout;
+        let schedule = self.schedule;
         self.receiving
-            .remaining(layout.turns(), |turn| layout.incoming(turn))
+            .remaining(schedule.steps(), |step| schedule.incoming(step))
     }
 
-    /// Bytes of the current turn that may be sent.
+    /// Bytes of the current step that may be sent.
     fn sendable(&mut self) -> usize {
         let unsent = self.unsent().len();
-        let send_limit = self.layout.head_start(self.sending.turn()) + self.receiving.total();
+        let send_limit = self.schedule.head_start(self.sending.step()) + self.receiving.total();
         // Saturate, because the head start can shrink: a large buffer is reduced in pieces, and the
         // last piece may have smaller segments than those before it.
         unsent.min(send_limit.saturating_sub(self.sending.total()))

@@ -85,10 +85,10 @@ pub(super) enum FrameError {
     #[error("it does not speak Convoy's ring protocol")]
     BadMagic,
     #[error(
-        "ring protocol version {peer_version} came, {PROTOCOL_VERSION} expected: run the same build everywhere"
+        "got ring protocol version {peer_version}, expected {PROTOCOL_VERSION}: run the same build everywhere"
     )]
     Version { peer_version: u16 },
-    #[error("its handshake message has {bytes} bytes, at most {MAX_BODY_BYTES} are allowed")]
+    #[error("its handshake message of {bytes} bytes exceeds the limit of {MAX_BODY_BYTES}")]
     TooLong { bytes: usize },
     #[error("its handshake message of kind {kind} is malformed")]
     Malformed { kind: u8 },

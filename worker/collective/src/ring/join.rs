@@ -13,7 +13,7 @@ use super::acceptor::Acceptor;
 use super::dial::Dialer;
 use super::link::Link;
 use super::member::{Identity, Peer, RingListener};
-use super::pump::Links;
+use super::progress_thread::Links;
 
 /// One member's progress in connecting to its neighbours.
 pub(super) struct Join<'a> {

@@ -1,7 +1,7 @@
 //! The ring over TCP: each rank sends to the next one and receives from the previous one.
 //!
 //! [`TcpRing::connect`] runs the handshakes with both neighbours on the caller's thread (see
-//! `join`). After that, a background thread (`pump`) owns both sockets and runs the queued
+//! `join`). After that, a background progress thread owns both sockets and runs the queued
 //! operations (`exchange`).
 
 mod acceptor;
@@ -11,10 +11,10 @@ mod exchange;
 mod frame;
 pub mod fuzzing;
 mod join;
-mod layout;
 mod link;
 mod member;
-mod pump;
+mod progress_thread;
+mod schedule;
 mod wire;
 
 use std::fmt;
@@ -34,7 +34,7 @@ use crate::operation::Request;
 use crate::queue::Queue;
 
 use join::Join;
-use pump::Links;
+use progress_thread::Links;
 
 pub use member::{Identity, Peer, RingKey, RingListener};
 
@@ -184,7 +184,7 @@ fn spawn(
     queue: Arc<Queue<Request>>,
 ) -> Result<JoinHandle<()>, CollectiveError> {
     let name = format!("ring-{}", identity.attempt);
-    let run = move || pump::run(identity, links, queue);
+    let run = move || progress_thread::run(identity, links, queue);
     std::thread::Builder::new()
         .name(name)
         .spawn(run)
@@ -199,7 +199,9 @@ fn check_neighbours(
     let Identity { rank, world, .. } = *identity;
     let invalid = |reason: String| Err(Failure::InvalidRing { reason }.into());
     if rank.0 >= world {
-        return invalid(format!("rank {rank} is not below the world of {world}"));
+        return invalid(format!(
+            "rank {rank} is out of range for a world size of {world}"
+        ));
     }
     let expected = (
         Rank((rank.0 + 1) % world),

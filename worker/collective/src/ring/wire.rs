@@ -67,7 +67,7 @@ pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, String> {
             bucket: u32::from_le_bytes(read_array(bytes, BUCKET_AT)),
         },
         dtype: dtype
-            .ok_or_else(|| format!("an operation of unknown number type {}", bytes[DTYPE_AT]))?,
+            .ok_or_else(|| format!("an operation of unknown element type {}", bytes[DTYPE_AT]))?,
         op: op.ok_or_else(|| format!("an unknown operation {}", bytes[OP_AT]))?,
         elements: u64::from_le_bytes(read_array(bytes, ELEMENTS_AT)),
     })
@@ -135,7 +135,7 @@ mod tests {
             decode(&bytes).unwrap_err()
         };
         assert!(corrupt_and_decode(MAGIC_AT).contains("begin with"));
-        assert!(corrupt_and_decode(DTYPE_AT).contains("number type 238"));
+        assert!(corrupt_and_decode(DTYPE_AT).contains("element type 238"));
         assert!(corrupt_and_decode(OP_AT).contains("unknown operation 238"));
     }
 }

@@ -266,7 +266,7 @@ fn full_queue_rejects_an_operation_without_breaking_the_ring() {
         let error = submit(&rings[0], 1, 4_096).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "4096 operations are in flight already: wait for some of them first"
+            "4096 operations are already in flight: wait for some of them first"
         );
         for step in 0..4_096 {
             reduce(&rings[1], 1, step).unwrap();
@@ -346,7 +346,7 @@ fn connect_timeout_names_the_missing_neighbours() {
     .to_string();
     assert!(
         error.contains(&format!(
-            "next rank 1 at {unused_address} is not reached (Connection refused"
+            "next rank 1 at {unused_address} is unreachable (Connection refused"
         )),
         "{error}"
     );

@@ -55,14 +55,14 @@ fn rejection_for(change: impl FnOnce(&mut Identity, &mut Peer) + Send + 'static)
 fn older_attempt_is_rejected() {
     let error = rejection_for(|me, _| me.attempt = attempt(4));
     assert!(error.contains("rank 0 at 127.0.0.1"), "{error}");
-    assert!(error.contains("attempt 3.4 came, 3.5 expected"), "{error}");
+    assert!(error.contains("got attempt 3.4, expected 3.5"), "{error}");
 }
 
 #[test]
 fn another_job_is_rejected() {
     let error = rejection_for(|me, _| me.job = JobId::try_from("cifar-7".to_owned()).unwrap());
     assert!(
-        error.contains("job cifar-7 came, fashion-1 expected"),
+        error.contains("got job cifar-7, expected fashion-1"),
         "{error}"
     );
 }
@@ -70,17 +70,14 @@ fn another_job_is_rejected() {
 #[test]
 fn stale_sender_incarnation_is_rejected() {
     let error = rejection_for(|me, _| me.incarnation = Incarnation(7));
-    assert!(
-        error.contains("incarnation 7 came, 101 expected"),
-        "{error}"
-    );
+    assert!(error.contains("got incarnation 7, expected 101"), "{error}");
 }
 
 #[test]
 fn stale_target_incarnation_is_rejected() {
     let error = rejection_for(|_, next| next.incarnation = Incarnation(8));
     assert!(
-        error.contains("a connection to incarnation 8 came, 100 expected"),
+        error.contains("got a connection to incarnation 8, expected 100"),
         "{error}"
     );
 }
@@ -92,9 +89,9 @@ fn different_world_size_is_rejected() {
         me.world = 3;
         next.rank = convoy_common::ids::Rank(2);
     });
-    assert!(error.contains("world 3 came, 2 expected"), "{error}");
+    assert!(error.contains("got world 3, expected 2"), "{error}");
     assert!(
-        error.contains("a connection to rank 2 came, 0 expected"),
+        error.contains("got a connection to rank 2, expected 0"),
         "{error}"
     );
 }
@@ -113,7 +110,7 @@ fn connect_timeout_names_the_last_rejected_peer() {
             );
             assert!(error.to_string().contains("previous rank 1"), "{error}");
             assert!(
-                error.to_string().contains("attempt 3.4 came, 3.5 expected"),
+                error.to_string().contains("got attempt 3.4, expected 3.5"),
                 "{error}"
             );
         });
@@ -132,7 +129,7 @@ fn neighbour_in_an_older_attempt_is_retried_until_it_catches_up() {
             // This rank is rejected while it is in the old attempt, then moves to the new one.
             let error = behind.connect(TIMEOUT).unwrap_err();
             assert!(
-                error.to_string().contains("attempt 3.5 came, 3.6 expected"),
+                error.to_string().contains("got attempt 3.5, expected 3.6"),
                 "{error}"
             );
             behind.identity.attempt = attempt(6);
@@ -173,7 +170,7 @@ fn invalid_clients_do_not_block_the_real_neighbour() {
         clients[3].read_to_end(&mut response).unwrap();
         let response = String::from_utf8_lossy(&response);
         assert!(
-            response.contains("ring protocol version 9 came, 2 expected"),
+            response.contains("got ring protocol version 9, expected 2"),
             "{response}"
         );
     });
@@ -265,7 +262,7 @@ fn inconsistent_ranks_are_rejected_before_connecting() {
     };
     let error = connect(3, 3, (0, 1)).to_string();
     assert!(
-        error.contains("rank 3 is not below the world of 3"),
+        error.contains("rank 3 is out of range for a world size of 3"),
         "{error}"
     );
     let error = connect(0, 3, (1, 0)).to_string();

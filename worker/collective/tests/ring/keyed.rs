@@ -113,7 +113,7 @@ fn mismatch_is_explained_after_authentication() {
             scope.spawn(|| setups[0].connect(Duration::from_secs(1)).unwrap_err());
             let error = stale.connect(TIMEOUT).unwrap_err();
             assert!(
-                error.to_string().contains("attempt 3.4 came, 3.5 expected"),
+                error.to_string().contains("got attempt 3.4, expected 3.5"),
                 "{error}"
             );
         });

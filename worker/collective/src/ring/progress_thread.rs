@@ -1,4 +1,4 @@
-//! The communication thread of a TCP ring. It owns both sockets and runs the queued operations one
+//! The progress thread of a TCP ring. It owns both sockets and runs the queued operations one
 //! at a time.
 
 use std::sync::Arc;
@@ -30,27 +30,27 @@ pub(super) fn run(identity: Identity, links: Links, queue: Arc<Queue<Request>>) 
         queue: &queue,
         error: None,
     };
-    let mut pump = Pump {
+    let mut thread = ProgressThread {
         identity,
         links,
         queue: &queue,
         scratch: new_scratch(),
     };
-    let error = pump.run();
-    tracing::debug!(rank = %pump.identity.rank, attempt = %pump.identity.attempt, reason = %error, "ring ended");
+    let error = thread.run();
+    tracing::debug!(rank = %thread.identity.rank, attempt = %thread.identity.attempt, reason = %error, "ring ended");
     // Close the sockets first, so that neighbours notice the failure while local callers wake up.
-    drop(pump);
+    drop(thread);
     guard.error = Some(error);
 }
 
-struct Pump<'a> {
+struct ProgressThread<'a> {
     identity: Identity,
     links: Links,
     queue: &'a Queue<Request>,
     scratch: Scratch,
 }
 
-impl Pump<'_> {
+impl ProgressThread<'_> {
     fn run(&mut self) -> CollectiveError {
         loop {
             let result = match self.queue.next() {
@@ -103,6 +103,7 @@ impl Pump<'_> {
         Ok(())
     }
 
+    /// Sends and receives until the operation is complete, sleeping while both sockets would block.
     fn exchange(
         &mut self,
         header: Header,

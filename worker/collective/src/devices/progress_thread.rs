@@ -1,5 +1,7 @@
-//! The background thread that owns one NCCL communicator. It launches queued operations on the GPU
+//! The progress thread that owns one NCCL communicator. It launches queued operations on the GPU
 //! and polls for completion, errors, timeouts and aborts.
+//!
+//! The TCP ring carries none of these operations. It is watched only to detect lost peers.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -42,19 +44,22 @@ pub(super) struct DeviceRequest {
 pub(super) struct InFlightOp {
     header: Header,
     started: Instant,
+    /// Signals that the device has finished the operation.
     done: Event,
+    /// The request's event, held so that it returns to the pool only after the operation.
     ready: Event,
     /// Kept alive until the operation completes.
     buffer: Arc<dyn SharedBuffer>,
 }
 
 /// The state owned by the thread.
-pub(super) struct Pump {
+pub(super) struct ProgressThread {
     pub(super) device: Arc<Device>,
     pub(super) communicator: Communicator,
     /// Where to leave the communicator if the group breaks, so that the next group can shrink it.
     pub(super) revoked_slot: Weak<RevokedSlot>,
     pub(super) stream: Stream,
+    /// Stages host buffers on the GPU, where NCCL can use them.
     pub(super) bounce: BounceBuffer,
     pub(super) events: Arc<EventPool>,
     pub(super) ring: Arc<TcpRing>,
@@ -66,11 +71,11 @@ pub(super) struct Pump {
 }
 
 /// Launches operations until an error occurs or the group is dropped.
-pub(super) fn run(mut pump: Pump, queue: &Queue<DeviceRequest>) {
+pub(super) fn run(mut thread: ProgressThread, queue: &Queue<DeviceRequest>) {
     let mut guard = FailOnDrop { queue, error: None };
-    let Err(error) = pump.serve(queue);
+    let Err(error) = thread.serve(queue);
     tracing::debug!(reason = %error, "the GPU group ended");
-    pump.shut_down();
+    thread.shut_down();
     guard.error = Some(error);
 }
 
@@ -87,13 +92,14 @@ pub(super) fn check_timeout(
     Err(Failure::TimedOut { operation, limit }.into())
 }
 
-impl Pump {
+impl ProgressThread {
+    /// The main loop: checks for failures, launches what is queued and completes what has finished.
     fn serve(&mut self, queue: &Queue<DeviceRequest>) -> Result<Infallible, CollectiveError> {
         self.device.make_current()?;
         loop {
-            self.check(queue, !self.in_flight.is_empty())?;
-            // The bounce buffer, which stages host memory on the GPU, holds one operation at a
-            // time.
+            let is_busy = !self.in_flight.is_empty();
+            self.check(queue, is_busy)?;
+            // The bounce buffer holds one operation at a time, so launch nothing while it is used.
             while !self.uses_bounce_buffer()
                 && let Some(operation) = queue.next()
             {
@@ -132,6 +138,7 @@ impl Pump {
         Ok(progress)
     }
 
+    /// Enqueues an operation on the stream and adds it to `in_flight`, without waiting for its end.
     fn launch(
         &mut self,
         operation: Operation<DeviceRequest>,
@@ -164,14 +171,16 @@ impl Pump {
                     .broadcast(address, elements, root, &self.stream)?
             }
         };
-        // The operation is on the stream only once the call is done. The first one also sets up the
-        // connections between the GPUs.
+        // NCCL's calls are non-blocking: poll until the operation is on the stream. The first call
+        // also connects the GPUs, hence the connect timeout.
         while progress == Progress::Pending {
-            match started.elapsed() < MAX_SPIN {
-                true => std::thread::yield_now(),
-                false => std::thread::sleep(POLL_PERIOD),
+            if started.elapsed() < MAX_SPIN {
+                std::thread::yield_now();
+            } else {
+                std::thread::sleep(POLL_PERIOD);
             }
-            progress = self.check(queue, true)?;
+            let is_busy = true;
+            progress = self.check(queue, is_busy)?;
             check_timeout(&header, started, self.timeouts.connect)?;
         }
         if buffer.location() == MemoryLocation::Host {
@@ -218,6 +227,7 @@ impl Pump {
             std::thread::yield_now();
             return Ok(());
         }
+        // The device cannot wake this thread, so poll it while operations are in flight.
         let limit = (!self.in_flight.is_empty()).then_some(POLL_PERIOD);
         let wake = queue.wake_event();
         wait_for(&mut [PollFd::new(wake, PollFlags::IN)], limit).map_err(|source| {
@@ -241,7 +251,10 @@ impl Pump {
         }
     }
 
-    /// Revokes or aborts the communicator, and waits until the device has released all buffers.
+    /// Stops the communicator, and waits until the device has released all buffers.
+    ///
+    /// If the ring broke, the communicator is revoked and kept, so that the next group can shrink
+    /// it to the remaining members. Otherwise, or if that fails, it is dropped, which aborts it.
     fn shut_down(self) {
         let _watchdog = Watchdog::watch(&self.device, &self.timeouts);
         // Revoke or abort before anything else touches the GPU. Nothing else ends a stuck
