@@ -62,7 +62,7 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
         Ok(Versioned { version: 2..=VERSION, model }) => serde_json::from_value(model),
         Ok(Versioned { version, .. }) => {
             return Err(format!(
-                "its description of the model has version {version}, and {VERSION} is the newest known: upgrade Convoy"
+                "its model description has version {version}, but the newest supported version is {VERSION}: upgrade Convoy"
             ));
         }
         // Version 1 has no wrapper.
@@ -76,7 +76,7 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
     match is_usable {
         true => model.check_keys().map(|()| model),
         false => Err(format!(
-            "it describes {classes} classes and images of {} pixels from {}, which no model has",
+            "it describes {classes} classes and images of {} pixels from {}, which is not a valid model",
             images.size, images.resize
         )),
     }

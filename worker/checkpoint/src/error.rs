@@ -16,7 +16,7 @@ pub enum CheckpointError {
     File(#[from] FileError),
     /// A tensor's data length doesn't match its type and shape.
     #[error(
-        "tensor {name:?} of type {dtype:?} and shape {shape:?} takes {expected} bytes and was given {actual}"
+        "tensor {name:?} of type {dtype:?} and shape {shape:?} takes {expected} bytes but was given {actual}"
     )]
     TensorSize {
         name: String,
@@ -80,7 +80,7 @@ pub enum CheckpointError {
         bytes: u64,
     },
     /// The slice is intact, but its metadata identifies a different slice than the manifest does.
-    #[error("slice {} is that of {found}; the manifest says it is that of {expected}", path.display())]
+    #[error("slice {} belongs to {found}; the manifest says it belongs to {expected}", path.display())]
     SliceIdentity {
         path: PathBuf,
         found: String,

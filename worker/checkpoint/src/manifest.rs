@@ -78,13 +78,13 @@ impl Manifest {
     /// Validates the slice list. Does not check the format version.
     pub fn check(&self) -> Result<(), String> {
         if self.slices.is_empty() {
-            return Err("it names no slices".to_owned());
+            return Err("it lists no slices".to_owned());
         }
         let bytes = self.slices.iter().map(|slice| slice.bytes);
         let bytes = bytes.fold(0u64, u64::saturating_add);
         if bytes > MAX_CHECKPOINT_BYTES {
             return Err(format!(
-                "its slices have {bytes} bytes, at most {MAX_CHECKPOINT_BYTES} are read"
+                "its slices total {bytes} bytes, which exceeds the limit of {MAX_CHECKPOINT_BYTES}"
             ));
         }
         for (index, slice) in self.slices.iter().enumerate() {

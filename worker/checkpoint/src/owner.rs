@@ -155,7 +155,9 @@ impl FolderClaim<'_> {
             Adoption::Never => false,
             // Adopt even if the manifest is corrupt, so that the job keeps its older checkpoints.
             Adoption::Unfinished => {
-                !matches!(latest(self.root, self.job), Ok(Some((_, newest))) if newest.is_final)
+                let found = latest(self.root, self.job);
+                let is_finished = matches!(found, Ok(Some((_, newest))) if newest.is_final);
+                !is_finished
             }
             Adoption::Always => true,
         }

@@ -65,17 +65,14 @@ impl StorageMode {
     /// other folder. `folders` identifies each rank's folder, and is indexed by rank.
     #[must_use]
     pub fn readers<F: Ord>(self, first: Rank, folders: &[F]) -> Vec<Rank> {
+        if self == Self::SharedFolder {
+            return vec![first];
+        }
         let mut seen = BTreeSet::new();
         let has_unseen_folder = |rank: &Rank| seen.insert(folders.get(rank.0 as usize));
         let ranks = (0..).take(folders.len()).map(Rank);
-        match self {
-            Self::SharedFolder => vec![first],
-            Self::Copies(_) => [first]
-                .into_iter()
-                .chain(ranks)
-                .filter(has_unseen_folder)
-                .collect(),
-        }
+        let candidates = [first].into_iter().chain(ranks);
+        candidates.filter(has_unseen_folder).collect()
     }
 }
 

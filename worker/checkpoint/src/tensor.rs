@@ -52,7 +52,7 @@ impl Dtype {
         }
     }
 
-    /// Whether weights can be of this type.
+    /// Whether this is a floating-point type.
     #[must_use]
     pub fn is_float(self) -> bool {
         match self {

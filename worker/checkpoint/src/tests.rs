@@ -389,7 +389,7 @@ fn invalid_manifests_are_rejected_with_the_reason() {
     );
     check(
         &|json| json["slices"] = serde_json::json!([]),
-        " is not a valid checkpoint manifest: it names no slices",
+        " is not a valid checkpoint manifest: it lists no slices",
     );
     fs::write(&path, "{}").unwrap();
     let error = read_manifest(&path).unwrap_err().to_string();
@@ -464,7 +464,7 @@ fn tensor_of_the_wrong_size_is_rejected_before_anything_is_written() {
     let error = write_slice(root.path(), &identity(0, 1), &[tensor], &BTreeMap::new()).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "tensor \"model.a\" of type F32 and shape [2, 3] takes 24 bytes and was given 20"
+        "tensor \"model.a\" of type F32 and shape [2, 3] takes 24 bytes but was given 20"
     );
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
 }

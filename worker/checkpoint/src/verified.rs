@@ -57,7 +57,9 @@ pub fn receive_slice(
     let write = |file: &mut dyn Write| {
         let mut hasher = blake3::Hasher::new();
         for part in parts {
-            if hasher.update(&part).count() > slice.bytes {
+            hasher.update(&part);
+            // Write no more than the expected length; the check below reports the excess.
+            if hasher.count() > slice.bytes {
                 break;
             }
             file.write_all(&part)?;
@@ -69,9 +71,10 @@ pub fn receive_slice(
     let file_exists = path
         .symlink_metadata()
         .is_ok_and(|metadata| metadata.is_file());
-    match file_exists {
-        true => convoy_files::replace(&path, write).map(|()| CreateOutcome::AlreadyExists),
-        false => convoy_files::create_new(&path, write),
+    if file_exists {
+        convoy_files::replace(&path, write).map(|()| CreateOutcome::AlreadyExists)
+    } else {
+        convoy_files::create_new(&path, write)
     }
 }
 
@@ -109,8 +112,8 @@ fn map_slices<T: Send>(
 ) -> Result<Vec<T>, CheckpointError> {
     let slices = &manifest.slices;
     let cpus = thread::available_parallelism().map_or(1, usize::from);
-    let readers = cpus.min(MAX_READERS).min(slices.len());
-    if readers < 2 {
+    let reader_count = cpus.min(MAX_READERS).min(slices.len());
+    if reader_count < 2 {
         return slices.iter().map(work).collect();
     }
     let next = AtomicUsize::new(0);
@@ -125,7 +128,7 @@ fn map_slices<T: Send>(
         }
     };
     let mut results: Vec<_> = thread::scope(|scope| {
-        let readers: Vec<_> = (0..readers).map(|_| scope.spawn(reader)).collect();
+        let readers: Vec<_> = (0..reader_count).map(|_| scope.spawn(reader)).collect();
         let results = readers.into_iter().map(|reader| match reader.join() {
             Ok(results) => results,
             Err(panic) => std::panic::resume_unwind(panic),

@@ -80,7 +80,7 @@ impl WeightsFile {
         let bytes = metadata.len();
         if bytes > MAX_MODEL_BYTES {
             return Err(invalid(format!(
-                "it has {bytes} bytes, at most {MAX_MODEL_BYTES} are read"
+                "its {bytes} bytes exceed the limit of {MAX_MODEL_BYTES}"
             )));
         }
         let mut file = File::open(path).map_err(read_error)?;
@@ -231,7 +231,7 @@ fn check_prefix(prefix: &[u8]) -> Result<(), String> {
     let header_bytes = u64::from_le_bytes(*length);
     if header_bytes > MAX_HEADER_BYTES {
         return Err(format!(
-            "it claims a header of {header_bytes} bytes, at most {MAX_HEADER_BYTES} are read"
+            "it claims a header of {header_bytes} bytes, which exceeds the limit of {MAX_HEADER_BYTES}"
         ));
     }
     Ok(())

@@ -158,7 +158,7 @@ fn slice_of_another_attempt_is_rejected() {
     assert_eq!(
         error.to_string(),
         format!(
-            "slice {} is that of {}; the manifest says it is that of {}",
+            "slice {} belongs to {}; the manifest says it belongs to {}",
             folder.join(&manifest.slices[0].file).display(),
             identity_text("1.4"),
             identity_text("1.5")

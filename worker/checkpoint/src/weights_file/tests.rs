@@ -87,7 +87,7 @@ fn truncated_and_overlong_files_are_rejected_with_both_lengths() {
 fn oversized_header_is_rejected_before_allocation() {
     assert_rejected(
         &u64::MAX.to_le_bytes(),
-        "it claims a header of 18446744073709551615 bytes, at most 16777216 are read",
+        "it claims a header of 18446744073709551615 bytes, which exceeds the limit of 16777216",
     );
 }
 
