@@ -129,7 +129,7 @@ fn check_metrics(definitions: &[Metric]) -> Result<(), String> {
     if definitions.is_empty() || definitions.len() > MAX_METRICS {
         let count = definitions.len();
         return Err(format!(
-            "it has {count} metrics; 1 to {MAX_METRICS} are possible"
+            "it has {count} metrics, but must have 1 to {MAX_METRICS}"
         ));
     }
     let is_valid = |name: &String| {
@@ -146,7 +146,7 @@ fn check_metrics(definitions: &[Metric]) -> Result<(), String> {
         }
         if !(1..=MAX_CLASSES as usize).contains(rows) {
             return Err(format!(
-                "its metric {name:?} has {rows} rows; 1 to {MAX_CLASSES} are possible"
+                "its metric {name:?} has {rows} rows, but must have 1 to {MAX_CLASSES}"
             ));
         }
     }

@@ -58,6 +58,7 @@ pub fn check_member_network(network: &NetworkDescription) -> Result<(), Operator
         .try_for_each(check_calls)
 }
 
+/// Checks that every operator is allowed, and that no uninitialised tensor is read or returned.
 fn check_calls(computation: &Computation) -> Result<(), OperatorNotAllowed> {
     // Maps the value index of each still uninitialised tensor to the operator that allocated it.
     let mut unfilled: BTreeMap<usize, &String> = BTreeMap::new();
@@ -70,8 +71,9 @@ fn check_calls(computation: &Computation) -> Result<(), OperatorNotAllowed> {
             Some(_) | None => None,
         };
         // No argument may be uninitialised, except the one that this call fills.
+        let skipped_arguments = usize::from(filled.is_some());
         let mut allocator = None;
-        for value in call.values.iter().skip(usize::from(filled.is_some())) {
+        for value in call.values.iter().skip(skipped_arguments) {
             value.for_each_ref(&mut |read| allocator = allocator.or(unfilled.get(&read).copied()));
         }
         if let Some(allocator) = allocator {

@@ -32,10 +32,10 @@ impl BackboneSplit {
         };
         let last_layer = (0..computation.calls.len()).find(reads_head_tensor)?;
         let first_call = trailing_dropout_start(&computation.calls[..last_layer]);
-        let value_index = single_live_value(computation, first_call)?;
+        let features_index = single_live_value(computation, first_call)?;
         is_grad_enabled(&computation.calls[..first_call]).then_some(Self {
             first_call,
-            features_index: value_index,
+            features_index,
         })
     }
 }
@@ -124,6 +124,7 @@ fn single_live_value(computation: &Computation, first: usize) -> Option<usize> {
     }
     read.push(computation.output);
     read.retain(is_earlier_activation);
+    // Without sorting, this still leaves one element exactly if all are equal.
     read.dedup();
     match read.as_slice() {
         [value_index] => Some(*value_index),

@@ -43,6 +43,7 @@ impl WeightMapping {
             return;
         };
         let file_row_by_name = BTreeMap::from_iter(file_classes.iter().zip(0..));
+        // For each class of the dataset, the file's row of the same name, if it has one.
         let rows = Vec::from_iter(names.iter().map(|name| file_row_by_name.get(name).copied()));
         // A tensor of class scores loads only its matching rows, or is dropped if it has none.
         self.sources.retain(|name, source| {
@@ -64,9 +65,10 @@ impl WeightMapping {
             .iter()
             .filter(|name| !file_row_by_name.contains_key(name));
         let new_classes = new_classes.map(|name| name.escape_debug().to_string());
-        match self.sources.values().any(|source| source.rows.is_some()) {
-            true => self.classes = Some(ClassMatch::ByName(new_classes.collect())),
-            false => self.new_layers = Some(NewLayers::ClassNamesDiffer),
+        if self.sources.values().any(|source| source.rows.is_some()) {
+            self.classes = Some(ClassMatch::ByName(new_classes.collect()));
+        } else {
+            self.new_layers = Some(NewLayers::ClassNamesDiffer);
         }
     }
 }
@@ -74,8 +76,9 @@ impl WeightMapping {
 /// Whether `layer` outputs class scores. The head of a built-in detector or U-Net also has other
 /// layers.
 fn is_class_score_layer(layer: &str, head: &str) -> bool {
-    let is_inside = head == HEAD && module_of(layer) == HEAD;
-    layer == head || is_inside && (layer.ends_with(".scores") || layer.ends_with(".logits"))
+    let is_in_built_in_head = head == HEAD && module_of(layer) == HEAD;
+    let outputs_scores = layer.ends_with(".scores") || layer.ends_with(".logits");
+    layer == head || (is_in_built_in_head && outputs_scores)
 }
 
 impl fmt::Display for ClassMatch {

@@ -23,8 +23,9 @@ pub(super) fn compare(
         .collect();
     // The file may lack trailing layers, but not all layers: in that case none counts as `missing`,
     // so that the loop below reports each as a difference.
-    let last = layers.iter().rposition(|layer| !layer.is_absent);
-    let (present, missing) = layers.split_at(last.map_or(layers.len(), |last| last + 1));
+    let last_present = layers.iter().rposition(|layer| !layer.is_absent);
+    let first_missing = last_present.map_or(layers.len(), |index| index + 1);
+    let (present, missing) = layers.split_at(first_missing);
     let mut mapping = WeightMapping {
         sources: BTreeMap::new(),
         new_layers: None,

@@ -23,10 +23,14 @@ pub(super) fn mismatch_hint(spec: &ModelSpec, images: [usize; 3], file: &Weights
         ModelName::ALL.map(|name| (name, candidate.clone()))
     });
     let fits = |(name, candidate): &(ModelName, ModelSpec)| {
-        let mapping = map_built_in(*name, candidate, images, file);
+        let Ok(mapping) = map_built_in(*name, candidate, images, file) else {
+            return false;
+        };
         // A file fits only if it has the whole backbone; it may lack the head.
-        let lacks_backbone = |new_layers: &NewLayers| matches!(new_layers, NewLayers::MissingFrom(layer) if module_of(layer) != HEAD);
-        mapping.is_ok_and(|mapping| !mapping.new_layers.as_ref().is_some_and(lacks_backbone))
+        let Some(NewLayers::MissingFrom(first_missing)) = &mapping.new_layers else {
+            return true;
+        };
+        module_of(first_missing) == HEAD
     };
     let mut matching = candidates.filter(fits);
     match matching.next() {

@@ -62,17 +62,18 @@ pub(in crate::built_in) fn loss<'r>(
     let classes = graph.arange(classes as i64).view([1, -1, 1]);
     let class_weights = objects.class_weights(classes, is_labelled.sum_all());
     let is_class = assigned(objects.class).eq(classes);
-    let weight = (is_class * class_weights).sum([1]);
+    // The class weight of the object that is assigned to each location.
+    let object_weight = (is_class * class_weights).sum([1]);
 
     // Class loss: the quality focal loss, whose target score is the assignment's quality.
     let (logits, scores) = (predicted.logits, is_class * quality);
     let focal = logits.binary_cross_entropy(scores) * (logits.sigmoid() - scores).square();
     let class_loss = (focal * (loss_mask * is_labelled) * class_weights).sum_all();
-    let class_loss = class_loss / (quality * weight).sum_all().clamp_min(1.0);
+    let class_loss = class_loss / (quality * object_weight).sum_all().clamp_min(1.0);
 
     // Box loss: 1 - GIoU between each location's box and that of its object.
     let giou = predicted.boxes.generalised_iou(objects.boxes.map(assigned));
-    let weight = box_weight * weight;
+    let weight = box_weight * object_weight;
     let box_loss = (giou.complement() * weight).sum_all() / weight.sum_all().clamp_min(1.0);
     (class_loss + box_loss * BOX_WEIGHT) * outputs.size(0)
 }
