@@ -67,7 +67,9 @@ impl Metric for SingleLabel {
     }
 
     fn values(&self, sums: &[i64], _: &[i64]) -> Vec<Vec<f64>> {
-        let ((classes, top5), totals) = (sums.as_chunks(), total(sums));
+        // The one sum that is left over after the classes' counters is the top-5 count.
+        let (classes, top5) = sums.as_chunks();
+        let totals = total(sums);
         vec![
             vec![ratio(totals[TRUE_POSITIVES], totals[ACTUAL])],
             vec![ratio(top5[0], totals[ACTUAL])],
@@ -112,8 +114,8 @@ impl Metric for Segmentation {
 
     fn add(&self, predicted: &[f32], target: &[f32], sums: &mut [i64], _: &mut [i64]) {
         for (predicted, target) in predicted.iter().zip(target) {
-            if let class @ Some(_) = class_of(*target, self.classes) {
-                record(sums, class_of(*predicted, self.classes), class);
+            if let Some(class) = class_of(*target, self.classes) {
+                record(sums, class_of(*predicted, self.classes), Some(class));
             }
         }
     }

@@ -14,6 +14,7 @@ const RECALL_STEPS: u32 = 100;
 /// Each detection is stored as a *record* of three integers: class + 1 (0 marks an unused record),
 /// the score's bits, and a two-bit outcome per IoU threshold.
 const RECORD_LEN: usize = 3;
+const OUTCOME_BITS: usize = 2;
 /// The outcome of a true positive. That of a false positive is 0.
 const MATCHED: i64 = 1;
 /// The outcome of a detection that is ignored, because it only overlaps a *crowd region*: an area
@@ -43,9 +44,10 @@ pub fn detections(predicted: &[f32], classes: usize, nms_iou: f64) -> Vec<Detect
         if kept.len() == MAX_DETECTIONS {
             break;
         }
-        if !kept.iter().any(|better| {
+        let is_suppressed = kept.iter().any(|better| {
             better.class == candidate.class && iou(candidate.edges, better.edges, false) > nms_iou
-        }) {
+        });
+        if !is_suppressed {
             kept.push(candidate);
         }
     }
@@ -147,9 +149,9 @@ impl Metric for MeanAveragePrecision {
                     .filter(|object| !is_matched[*object] && overlaps[*object] >= min_iou);
                 if let Some(best) = unmatched.max_by(|a, b| overlaps[*a].total_cmp(&overlaps[*b])) {
                     is_matched[best] = true;
-                    outcomes += MATCHED << (2 * threshold);
+                    outcomes += MATCHED << (OUTCOME_BITS * threshold);
                 } else if crowd_iou >= min_iou {
-                    outcomes += IN_CROWD << (2 * threshold);
+                    outcomes += IN_CROWD << (OUTCOME_BITS * threshold);
                 }
             }
             *record = [
@@ -170,15 +172,16 @@ impl Metric for MeanAveragePrecision {
             std::array::from_fn(|threshold| {
                 average_precision(
                     class_records.iter().map(|&[_, _, outcomes]| {
-                        (outcomes >> (2 * threshold)) & (MATCHED | IN_CROWD)
+                        (outcomes >> (OUTCOME_BITS * threshold)) & (MATCHED | IN_CROWD)
                     }),
                     *objects,
                 )
             })
         };
-        let classes: Vec<_> = (1..).zip(sums).map(class_ap).collect();
+        // Records number their classes from 1.
+        let ap_by_class: Vec<_> = (1..).zip(sums).map(class_ap).collect();
         let mean_over = |thresholds: std::ops::Range<usize>| {
-            classes
+            ap_by_class
                 .iter()
                 .map(|ap| ap[thresholds.clone()].iter().sum::<f64>() / thresholds.len() as f64)
                 .collect()
@@ -192,6 +195,7 @@ impl Metric for MeanAveragePrecision {
     }
 }
 
+/// The area under one class's precision-recall curve; NaN if the class has no `objects`.
 /// `outcomes` are those of one class's detections, in descending score order.
 fn average_precision(outcomes: impl Iterator<Item = i64>, objects: i64) -> f64 {
     if objects == 0 {

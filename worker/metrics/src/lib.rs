@@ -78,11 +78,11 @@ struct MetricState {
 
 impl MetricState {
     fn add(&mut self, sample: u64, predicted: &[f32], target: &[f32]) {
-        let (sums, width) = self.metric.state_size();
+        let (sum_count, width) = self.metric.state_size();
         let start = sample as usize * width;
         self.buffer
-            .resize(self.buffer.len().max(sums + start + width), 0);
-        let (sums, rows) = self.buffer.split_at_mut(sums);
+            .resize(self.buffer.len().max(sum_count + start + width), 0);
+        let (sums, rows) = self.buffer.split_at_mut(sum_count);
         self.metric
             .add(predicted, target, sums, &mut rows[start..start + width]);
     }
@@ -116,7 +116,7 @@ impl MetricAccumulator {
                 classes: task.classes as usize,
                 values: prediction.values,
             };
-            let metrics = CONSTRUCTORS.iter().filter_map(|metric| metric(info));
+            let metrics = CONSTRUCTORS.iter().filter_map(|construct| construct(info));
             states.extend(metrics.map(|metric| MetricState {
                 buffer: vec![0; metric.state_size().0],
                 metric,
@@ -152,6 +152,7 @@ impl MetricAccumulator {
     /// If there are too many samples.
     pub fn check_samples(&self, samples: usize) -> Result<(), TooManySamples> {
         let per_sample = self.0.iter().map(|state| state.metric.state_size().1).sum();
+        // The division fails if no metric keeps rows, and then there is no limit.
         match MAX_ROW_VALUES.checked_div(per_sample) {
             Some(limit) if samples > limit => Err(TooManySamples { samples, limit }),
             Some(_) | None => Ok(()),

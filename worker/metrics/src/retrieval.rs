@@ -45,11 +45,12 @@ impl Metric for Recall {
 
     fn values(&self, _: &[i64], rows: &[i64]) -> Vec<Vec<f64>> {
         let labelled = rows.chunks_exact(1 + self.values).filter(|row| row[0] > 0);
+        // The class and the quantised embedding of each labelled sample.
         let samples: Vec<(i64, Vec<i16>)> = labelled
             .map(|row| (row[0], row[1..].iter().map(|value| *value as i16).collect()))
             .collect();
         let ranks: Vec<usize> = (0..samples.len())
-            .filter_map(|query| rank(&samples, query))
+            .filter_map(|query| first_hit_rank(&samples, query))
             .collect();
         let recall = |k: usize| {
             ratio(
@@ -63,7 +64,7 @@ impl Metric for Recall {
 
 /// The number of other-class samples at least as similar to `query` as its nearest same-class
 /// sample. `None` if its class has no other sample.
-fn rank(samples: &[(i64, Vec<i16>)], query: usize) -> Option<usize> {
+fn first_hit_rank(samples: &[(i64, Vec<i16>)], query: usize) -> Option<usize> {
     let (class, embedding) = &samples[query];
     let similarity = |other: &[i16]| {
         let products = embedding
@@ -75,11 +76,11 @@ fn rank(samples: &[(i64, Vec<i16>)], query: usize) -> Option<usize> {
     let same_class = samples
         .iter()
         .enumerate()
-        .filter(|(index, (other, _))| *index != query && other == class);
+        .filter(|(index, (other_class, _))| *index != query && other_class == class);
     let best = same_class.map(|(_, (_, other))| similarity(other)).max()?;
     let closer = samples
         .iter()
-        .filter(|(other, values)| other != class && similarity(values) >= best);
+        .filter(|(other_class, other)| other_class != class && similarity(other) >= best);
     // Counting beyond the largest k would change no recall.
     Some(closer.take(K_VALUES[K_VALUES.len() - 1]).count())
 }
