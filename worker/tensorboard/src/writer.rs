@@ -144,7 +144,8 @@ impl Drop for EventWriter {
 }
 
 impl SharedQueue {
-    /// Waits for the poll interval, a flush or a close, then takes the queue's contents.
+    /// Waits for the poll interval, a flush or a close, then takes the queue's contents and resets
+    /// its flags.
     fn take(&self) -> Queue {
         let may_wait = |queue: &mut Queue| !queue.flush_requested && !queue.is_closed;
         let waited = self
