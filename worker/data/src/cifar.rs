@@ -152,7 +152,7 @@ impl CifarDataset {
             let path = folder.join(name);
             dataset
                 .append(files, &path)
-                .map_err(|problem| DataError::FileOfFolder { path, problem })?;
+                .map_err(|problem| DataError::FileInFolder { path, problem })?;
         }
         Ok(dataset)
     }
@@ -180,7 +180,7 @@ impl CifarDataset {
         let prefix = bytes.slice(0, actual.min(SNIFF_BYTES as u64))?;
         // Check for other file types only after a failure: valid pixels can look like text.
         let diagnose =
-            |problem| PlaceholderFile::detect(prefix).map_or(problem, FileProblem::Impostor);
+            |problem| PlaceholderFile::detect(prefix).map_or(problem, FileProblem::Placeholder);
         if actual != expected {
             return Err(diagnose(FileProblem::PartialRecord {
                 expected,

@@ -54,7 +54,7 @@ pub enum DataError {
         "{path:?}, of data.folder: {problem}",
         path = redacted_path(.path)
     )]
-    FileOfFolder {
+    FileInFolder {
         path: PathBuf,
         #[source]
         problem: FileProblem,
@@ -132,17 +132,17 @@ pub enum DataError {
     },
     /// The transform and the dataset have different image shapes.
     #[error(
-        "the transform is made for images of {transform}, the dataset holds images of {dataset}"
+        "the transform expects images of {transform}, but the dataset holds images of {dataset}"
     )]
     TransformShapeDiffers {
         transform: ImageShape,
         dataset: ImageShape,
     },
     /// The sample index is out of range.
-    #[error("sample {index} was asked for, but there are only {samples}")]
+    #[error("sample {index} was requested, but there are only {samples}")]
     NoSuchSample { index: usize, samples: usize },
     /// A batch request is out of range.
-    #[error("positions {start}..{end} were asked for, but the dataset has only {samples} samples")]
+    #[error("positions {start}..{end} were requested, but the dataset has only {samples} samples")]
     NoSuchPositions {
         /// First position.
         start: u64,

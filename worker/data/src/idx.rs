@@ -66,7 +66,7 @@ pub(crate) fn checked_header(bytes: &FileBytes, content: Content) -> Result<Head
     let actual = bytes.len();
     let prefix = bytes.slice(0, actual.min(SNIFF_BYTES as u64))?;
     if let Some(wrong_format) = PlaceholderFile::detect(prefix) {
-        return Err(FileProblem::Impostor(wrong_format));
+        return Err(FileProblem::Placeholder(wrong_format));
     }
     let header = Header::parse(prefix, content)?;
     header.check_length(actual)?;

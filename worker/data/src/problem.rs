@@ -27,7 +27,7 @@ pub enum FileProblem {
     },
     /// The folder holds the Python version of the dataset instead of the binary one.
     #[error(
-        "the folder holds the Python version of the dataset; the binary one is read: fetch {archive} and unpack it"
+        "the folder holds the Python version of the dataset; only the binary version is supported: fetch {archive} and unpack it"
     )]
     PythonVersion {
         /// Name of the archive with the binary version.
@@ -35,9 +35,9 @@ pub enum FileProblem {
     },
     /// The file's content is not what its name suggests.
     #[error("{0}")]
-    Impostor(PlaceholderFile),
+    Placeholder(PlaceholderFile),
     /// The path is a folder, pipe or device.
-    #[error("this is no regular file; correct the path")]
+    #[error("this is not a regular file; correct the path")]
     NotAFile,
     #[error("cannot {operation}: {source}")]
     Io {
@@ -52,7 +52,7 @@ pub enum FileProblem {
     /// The decompressed file can't be written.
     #[error("cannot keep the decompressed file: {0}")]
     Decompressed(#[source] FileError),
-    /// The decompressed copy does not match the content of the `.gz`.
+    /// The cached decompressed copy does not match the content of the `.gz`.
     #[error(
         "it should be the decompressed {gz:?}, but {difference}; delete it, it will be made again"
     )]
@@ -107,12 +107,12 @@ pub enum FileProblem {
     LittleEndian,
     /// The label file has several values per sample.
     #[error(
-        "it has {columns} numbers for each sample; labels are one: write the number of each sample's class"
+        "it has {columns} numbers for each sample, but a label is a single number: write the number of each sample's class"
     )]
     LabelColumns { columns: u32 },
-    /// The file has four dimensions, but none can be the channel axis.
+    /// The file has four dimensions, but neither the second nor the fourth can be the channel axis.
     #[error(
-        "its samples are {first} x {second} x {third}: one of the outer sides must be the channels, at most {limit}"
+        "its samples are {first} x {second} x {third}: the first or last dimension must be the channels, at most {limit}"
     )]
     NoChannels {
         /// Second dimension of the file.

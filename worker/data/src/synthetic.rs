@@ -125,6 +125,7 @@ impl SyntheticDataset {
             FileCompression::Gzip => ".gz",
         };
         let files = IdxFiles::in_folder(folder, suffix);
+        // Each split gets its own seed, so that their images differ.
         let seed = mix(self.seed);
         self.write_split(
             &files.train_images,
@@ -163,6 +164,7 @@ impl SyntheticDataset {
         dimensions: &[u32],
         write_samples: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
+        // The IDX magic number: two zeros, the element type (unsigned byte), the dimension count.
         let mut header = vec![0, 0, 0x08, dimensions.len() as u8];
         header.extend(
             dimensions
@@ -196,17 +198,18 @@ impl SyntheticDataset {
         let max_jitter = side / 16;
         let jitter = |draw: u64| (draw % (2 * max_jitter as u64 + 1)) as i64 - max_jitter;
         let centre_y = (2 * row + 1) * side / (2 * rows) + jitter(mix(seed ^ 1));
-        let distance = column * (side / 2 - 1) / i64::from(columns - 1).max(1);
+        let blob_offset = column * (side / 2 - 1) / i64::from(columns - 1).max(1);
         let centre_x = side / 2 + jitter(mix(seed ^ 2));
         let radius = (side / 6).max(1);
         let mut noise = SplitMix64::new(seed);
         let mut image = Vec::with_capacity((side * side) as usize);
         for y in 0..side {
             for x in 0..side {
-                let dx = (x - centre_x).abs() - distance;
-                let squared = dx * dx + (y - centre_y) * (y - centre_y);
-                let blob = (190 - 140 * squared / (radius * radius)).max(0);
-                // At most 190 + 63.
+                let dx = (x - centre_x).abs() - blob_offset;
+                let squared_distance = dx * dx + (y - centre_y) * (y - centre_y);
+                // The brightness falls from 190 at a blob's centre to 50 at `radius`, then to 0.
+                let blob = (190 - 140 * squared_distance / (radius * radius)).max(0);
+                // The sum fits a byte: it is at most 190 + 63.
                 image.push((blob + (noise.draw() % 64) as i64) as u8);
             }
         }

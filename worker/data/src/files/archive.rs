@@ -115,7 +115,7 @@ impl Archive {
             let is_deflated = method == CompressionMethod::DEFLATE;
             if entry.encrypted() || !(is_deflated || method == CompressionMethod::STORE) {
                 return Err(io::Error::other(format!(
-                    "{name:?} in it is encrypted, or compressed otherwise than by Deflate; unzip it, and name the folder"
+                    "{name:?} in it is encrypted, or compressed with a method other than Deflate; unzip it, and name the folder"
                 )));
             }
             let archive_entry = ArchiveEntry {

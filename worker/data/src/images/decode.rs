@@ -186,7 +186,7 @@ fn describe_unknown_format(bytes: &[u8]) -> String {
         ([], _) => "the file is empty".to_owned(),
         (_, Some(wrong_format)) => wrong_format.to_string(),
         (_, None) => {
-            "it is no image of a known format (JPEG, PNG, WebP, BMP, TIFF or GIF)".to_owned()
+            "it is not an image of a known format (JPEG, PNG, WebP, BMP, TIFF or GIF)".to_owned()
         }
     }
 }

@@ -24,7 +24,7 @@ pub enum ImagesError {
     Io { path: PathBuf, source: io::Error },
     /// The images are not sorted into class folders.
     #[error(
-        "{key} = {path:?}: its images lie beside each other; put those of each class into a folder named after it, or write a metadata.csv with \
+        "{key} = {path:?}: its images are not in class folders; put those of each class into a folder named after it, or write a metadata.csv with \
          the columns file_name and label"
     )]
     NoClasses {
@@ -58,7 +58,7 @@ pub enum ImagesError {
         path: PathBuf,
     },
     /// Folders are nested too deeply, probably through a symlink cycle.
-    #[error("{path:?} lies more than {levels} folders deep; is there a link to a folder above it?")]
+    #[error("{path:?} is more than {levels} folders deep; is there a link to a folder above it?")]
     TooDeep {
         path: PathBuf,
         /// The depth limit.
@@ -111,7 +111,7 @@ pub enum ImagesError {
     /// A manifest has an unsupported text encoding.
     #[error(transparent)]
     Encoding(#[from] DocumentErrors),
-    /// A line of a manifest is invalid.
+    /// A line of a manifest (a table or list that names images) is invalid.
     #[error(
         "{path:?}, line {line}: {reason}",
         path = redacted_path(.path)
@@ -129,7 +129,7 @@ pub enum ImagesError {
         /// The first missing file.
         path: PathBuf,
     },
-    /// An archive, or a file or folder with targets, that can't be used.
+    /// Any other problem with an archive, or with a file or folder of labels.
     #[error(
         "{path:?} can't be used: {reason}",
         path = redacted_path(.path)
@@ -158,6 +158,7 @@ pub enum ImagesError {
 }
 
 impl ImagesError {
+    /// Returns a closure for `map_err` that adds `path` to an I/O error.
     pub fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_path_buf();
         |source| Self::Io { path, source }

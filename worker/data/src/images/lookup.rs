@@ -202,7 +202,7 @@ impl FileLookup {
         )
     }
 
-    /// None if there is no such file.
+    /// Tries the name as a path, then searches the index. Returns `None` if there is no such file.
     pub(crate) fn try_find(&mut self, raw_name: &str) -> Result<Option<PathBuf>, String> {
         let unix_path = PathBuf::from(raw_name.replace('\\', "/"));
         for name in [Path::new(raw_name), &unix_path] {
@@ -219,13 +219,17 @@ impl FileLookup {
         let Some(found) = self.try_find(raw_name)? else {
             return Ok(None);
         };
-        let relative = found
-            .strip_prefix(&self.folder)
-            .ok()
-            .filter(|_| found.is_absolute());
-        let relative = Some(relative.unwrap_or(&found)).filter(|relative| relative.is_relative());
-        match relative.and_then(normalised) {
+        let relative = if found.is_absolute() {
+            found.strip_prefix(&self.folder).ok()
+        } else {
+            Some(found.as_path())
+        };
+        match relative
+            .filter(|path| path.is_relative())
+            .and_then(normalised)
+        {
             Some(normalised) => Ok(Some(normalised)),
+            // The file is outside the folder, so look for one of the same name inside.
             None => self.search(raw_name, Path::new("")),
         }
     }
@@ -263,7 +267,11 @@ impl FileLookup {
                         .audit
                         .count("image", "found in another folder than named", example);
                 }
-                let file = found.last().filter(|_| self.prefers_last).unwrap_or(&first);
+                let file = if self.prefers_last {
+                    found[found.len() - 1]
+                } else {
+                    first
+                };
                 Ok(Some(file.to_path_buf()))
             }
             [first, .., last] => Err(format!(

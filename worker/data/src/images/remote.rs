@@ -228,7 +228,10 @@ struct LimitedWriter<'a> {
 impl Write for LimitedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if bytes.len() as u64 > self.bytes_left {
-            let reason = format!("a manifest has at most {} bytes", sheet::MAX_BYTES);
+            let reason = format!(
+                "it exceeds the limit of {} bytes for a manifest",
+                sheet::MAX_BYTES
+            );
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, reason));
         }
         let written = self.file.write(bytes)?;

@@ -33,19 +33,22 @@ pub const LABEL_COLUMNS: [&str; 6] = [
 ];
 /// Limit for a file that is read into memory; enough for several million lines.
 pub(crate) const MAX_BYTES: u64 = 1 << 30;
-/// The run lengths of a large mask take a few megabytes.
+/// Generous, because one cell may hold a run-length encoded mask of several megabytes.
 const MAX_LINE_BYTES: usize = 16 << 20;
-/// Allows one column per class of the largest network.
+/// Allows one column per class of the largest network, plus some others.
 const MAX_COLUMNS: usize = 100_100;
 
+/// A table file in memory. [`Sheet::for_each_row`] gives its rows in the same form for all formats.
 pub struct Sheet {
     pub(crate) path: PathBuf,
     /// Column names as spelled in the file. Rows are keyed by their [`column_name`].
     pub header: Vec<String>,
     /// Whether a row with more cells than columns causes a note instead of an error.
     pub(crate) tolerates_extra_cells: bool,
+    /// The column types that a Parquet file declares. Empty for other formats.
     pub types: ColumnTypes,
     files: Files,
+    /// The names in `header`, normalised by [`column_name`].
     columns: BTreeSet<String>,
     body: Body,
 }
@@ -59,14 +62,17 @@ enum Body {
         skipped_lines: u64,
     },
     JsonLines(String),
+    /// Already parsed, from Parquet or a JSON list. A row's number serves as its line number.
     Rows(Vec<Value>),
 }
 
 /// Receives a line number and the row as a JSON object. Empty cells are null.
 pub type RowVisitor<'a> = &'a mut dyn FnMut(u64, &Value) -> Result<(), String>;
+/// A line number, counted from 1, and what is wrong there.
 type LineError = (u64, String);
 
-/// Normalises a column name to lowercase with underscores.
+/// Normalises a column name, so that spelling variants match: `File Name` and `file-name` both
+/// become `file_name`. Use the result to look up a cell in a row.
 pub fn column_name(raw_name: &str) -> String {
     raw_name.replace([' ', '-'], "_").to_lowercase()
 }
@@ -86,32 +92,24 @@ pub fn read_text(files: &Files, path: &Path) -> Result<String, ImagesError> {
         .read(path, MAX_BYTES + 1)
         .map_err(ImagesError::io(path))?;
     if bytes.len() as u64 > MAX_BYTES {
-        let reason = format!("a table or label file has at most {MAX_BYTES} bytes");
+        let reason = format!("it exceeds the limit of {MAX_BYTES} bytes for a table or label file");
         return Err(unusable(path, reason));
     }
     Ok(decode_text(&bytes, &path.display().to_string())?.into_owned())
 }
 
 impl Sheet {
+    /// Reads the file in the format that its extension indicates. `has_header` applies only to
+    /// delimited text; without a header, the columns are named `1`, `2` and so on.
     pub fn open(files: &Files, path: &Path, has_header: bool) -> Result<Self, ImagesError> {
-        let mut types = ColumnTypes::default();
-        let (header, body) = if has_extension(path, &["parquet"]) {
-            let (header, rows, declared) = parquet::rows(files, path)?;
-            types = declared;
-            Ok((header, Body::Rows(rows)))
+        let (header, body, types) = if has_extension(path, &["parquet"]) {
+            let (header, rows, types) = parquet::rows(files, path)?;
+            (header, Body::Rows(rows), types)
         } else {
-            let text = read_text(files, path)?;
-            match has_extension(path, &["json"]) && text.trim_start().starts_with('[') {
-                true => parse_json_list(&text),
-                false => check_lines(&text).and_then(|()| {
-                    match has_extension(path, &["jsonl", "ndjson", "json"]) {
-                        true => parse_json_lines(text),
-                        false => parse_delimited(text, has_header, has_extension(path, &["txt"])),
-                    }
-                }),
-            }
-        }
-        .map_err(|(line, reason)| line_error(path, line, reason))?;
+            let (header, body) = parse_text(path, read_text(files, path)?, has_header)
+                .map_err(|(line, reason)| line_error(path, line, reason))?;
+            (header, body, ColumnTypes::default())
+        };
         Ok(Self {
             path: path.to_path_buf(),
             columns: header.iter().map(|name| column_name(name)).collect(),
@@ -171,14 +169,14 @@ impl Sheet {
                 has_header,
                 skipped_lines,
             } => {
-                let rows = DelimitedReader {
+                let reader = DelimitedReader {
                     audit: &self.files.audit,
                     columns: self.header.iter().map(|name| column_name(name)).collect(),
                     separator: *separator,
                     skipped_lines: *skipped_lines,
                     tolerates_extra_cells: self.tolerates_extra_cells,
                 };
-                rows.for_each_row(text, usize::from(*has_header), visit)
+                reader.for_each_row(text, usize::from(*has_header), visit)
             }
             Body::JsonLines(text) => non_empty_lines(text).try_for_each(|(line, text)| {
                 let row = serde_json::from_str(text).map_err(|error| (line, error.to_string()))?;
@@ -192,6 +190,7 @@ impl Sheet {
     }
 }
 
+/// Returns trimmed lines with their numbers, counted from 1. Accepts `\r` alone as the line ending.
 pub fn non_empty_lines(text: &str) -> impl Iterator<Item = (u64, &str)> {
     let separator = if text.contains('\n') { '\n' } else { '\r' };
     let lines = (1..).zip(text.split(separator).map(str::trim));
@@ -202,12 +201,29 @@ pub fn first_word(line: &str) -> &str {
     line.split([' ', '\t', ',']).next().unwrap_or(line)
 }
 
-fn check_lines(text: &str) -> Result<(), LineError> {
+/// Returns the header and body of a table in any of the text formats.
+fn parse_text(
+    path: &Path,
+    text: String,
+    has_header: bool,
+) -> Result<(Vec<String>, Body), LineError> {
+    // A JSON list is often one long line, so the line limit does not apply to it.
+    if has_extension(path, &["json"]) && text.trim_start().starts_with('[') {
+        return parse_json_list(&text);
+    }
+    check_line_lengths(&text)?;
+    if has_extension(path, &["jsonl", "ndjson", "json"]) {
+        return parse_json_lines(text);
+    }
+    parse_delimited(text, has_header, has_extension(path, &["txt"]))
+}
+
+fn check_line_lengths(text: &str) -> Result<(), LineError> {
     match non_empty_lines(text).find(|(_, line)| line.len() > MAX_LINE_BYTES) {
         Some((number, line)) => Err((
             number,
             format!(
-                "it has {} bytes, and a line of a table at most {MAX_LINE_BYTES}; write a line for each sample",
+                "its {} bytes exceed the line limit of {MAX_LINE_BYTES}; write one line per sample",
                 line.len()
             ),
         )),
@@ -246,26 +262,30 @@ fn parse_delimited(
     is_plain_text: bool,
 ) -> Result<(Vec<String>, Body), LineError> {
     // Skip Excel's `sep=` line; the separator is detected from the next line anyway.
-    let sep_line_end = text.find('\n').filter(|_| text.starts_with("sep="));
-    text.drain(..sep_line_end.map_or(0, |end| end + 1));
+    let mut skipped_lines = 0;
+    if text.starts_with("sep=")
+        && let Some(line_end) = text.find('\n')
+    {
+        text.drain(..=line_end);
+        skipped_lines += 1;
+    }
     // Skip the comments at the top of an image list.
     let is_comment = |line: &&str| is_plain_text && line.starts_with('#');
-    let comments = Vec::from_iter(
-        text.split_inclusive('\n')
-            .take_while(is_comment)
-            .map(str::len),
-    );
-    text.drain(..comments.iter().sum::<usize>());
-    let first = non_empty_lines(&text).next().map_or("", |(_, line)| line);
-    let count = |separator: &u8| first.bytes().filter(|byte| byte == separator).count();
+    let comments = text.split_inclusive('\n').take_while(is_comment);
+    let comment_lengths = Vec::from_iter(comments.map(str::len));
+    text.drain(..comment_lengths.iter().sum::<usize>());
+    skipped_lines += comment_lengths.len() as u64;
+    let first_line = non_empty_lines(&text).next().map_or("", |(_, line)| line);
+    let count = |separator: &u8| first_line.bytes().filter(|byte| byte == separator).count();
     // Take the most frequent separator in the first line; on a tie, the comma. Spreadsheets use
     // semicolons in locales with a decimal comma. A `.txt` file with none of them uses spaces.
-    let separator = [b'\t', b';', b','].into_iter().max_by_key(count);
-    let separator = separator.filter(|separator| count(separator) > 0 || !is_plain_text);
-    let separator = separator.unwrap_or(b' ');
-    if count(&separator) >= MAX_COLUMNS {
-        let columns = count(&separator) + 1;
-        let reason = format!("it has {columns} columns, and a table at most {MAX_COLUMNS}");
+    let separator = match [b'\t', b';', b','].into_iter().max_by_key(count) {
+        Some(separator) if count(&separator) > 0 || !is_plain_text => separator,
+        Some(_) | None => b' ',
+    };
+    let columns = count(&separator) + 1;
+    if columns > MAX_COLUMNS {
+        let reason = format!("its {columns} columns exceed the limit of {MAX_COLUMNS}");
         return Err((1, reason));
     }
     let record = records(&text, separator).next().transpose();
@@ -276,7 +296,7 @@ fn parse_delimited(
     };
     let header = (1..).zip(record.iter().flatten()).map(name).collect();
     let body = Body::Delimited {
-        skipped_lines: sep_line_end.map_or(0, |_| 1) + comments.len() as u64,
+        skipped_lines,
         text,
         separator,
         has_header,
@@ -309,22 +329,22 @@ impl DelimitedReader<'_> {
         header_rows: usize,
         visit: RowVisitor<'_>,
     ) -> Result<(), LineError> {
-        let line = |position: Option<&csv::Position>| {
+        let line_at = |position: Option<&csv::Position>| {
             self.skipped_lines + position.map_or(1, csv::Position::line)
         };
         let mut last = None;
         for record in records(text, self.separator).skip(header_rows) {
-            let record = record.map_err(|error| (line(error.position()), error.to_string()))?;
+            let record = record.map_err(|error| (line_at(error.position()), error.to_string()))?;
             // Spreadsheets write a line of separators for a row that was emptied.
             if record.iter().all(str::is_empty) {
                 continue;
             }
-            let line = line(record.position());
+            let line = line_at(record.position());
             let cell = |(index, name): (usize, &String)| {
                 let cell = record.get(index).filter(|cell| !cell.is_empty());
                 (name.clone(), cell)
             };
-            // If two columns have the same name, the first wins.
+            // If two columns have the same name, the first wins, because it is inserted last.
             let row = self.columns.iter().enumerate().rev().map(cell).collect();
             let result = self.check_record(&record).and_then(|()| visit(line, &row));
             result.map_err(|reason| (line, reason))?;
@@ -363,7 +383,7 @@ impl DelimitedReader<'_> {
             });
         } else if has_extra_cells {
             self.audit.reject_if_strict(format!(
-                "it has {} cells, and the table {columns} columns; put a cell that holds {separator:?} into double quotes",
+                "it has {} cells, but the table has {columns} columns; put double quotes around a cell that contains {separator:?}",
                 record.len()
             ))?;
         }
@@ -371,4 +391,4 @@ impl DelimitedReader<'_> {
     }
 }
 
-const UNCLOSED_QUOTE_MESSAGE: &str = "a double quote opens a cell and is not closed, so the cell takes the lines below; close or remove it";
+const UNCLOSED_QUOTE_MESSAGE: &str = "a double quote opens a cell and is not closed, so the cell includes the following lines; close or remove it";

@@ -68,19 +68,19 @@ pub fn write_cifar100_dataset(
 fn write_dataset(
     version: CifarVersion,
     folder: &Path,
-    samples: [u32; 2],
+    [train_samples, test_samples]: [u32; 2],
     classes: u32,
     seed: u64,
 ) -> io::Result<DataSpec> {
     std::fs::create_dir_all(folder)?;
     let seed = mix(seed);
-    for (split, names) in [version.train_files(), version.test_files()]
-        .into_iter()
-        .enumerate()
-    {
-        let seed = mix(seed.wrapping_add(split as u64 + 1));
+    for (seed_offset, names, count) in [
+        (1, version.train_files(), train_samples),
+        (2, version.test_files(), test_samples),
+    ] {
+        let seed = mix(seed.wrapping_add(seed_offset));
         for (index, name) in names.iter().enumerate() {
-            let samples = part(u64::from(samples[split]), names.len() as u64, index as u64);
+            let samples = part(u64::from(count), names.len() as u64, index as u64);
             write_file(version, &folder.join(name), samples, classes, seed)?;
         }
     }
@@ -103,6 +103,7 @@ fn write_file(
     classes: u32,
     seed: u64,
 ) -> io::Result<()> {
+    // Only `side_px` and `classes` affect `SyntheticDataset::image`.
     let generator = SyntheticDataset {
         train_samples: 0,
         test_samples: 0,

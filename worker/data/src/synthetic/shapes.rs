@@ -70,21 +70,24 @@ impl Example {
         } else {
             SIZE
         };
-        let mut below = |bound: u32| (rng.draw() % u64::from(bound)) as u32;
+        let mut random_below = |bound: u32| (rng.draw() % u64::from(bound)) as u32;
         let mut example = Self {
-            image: RgbImage::from_fn(width, height, |_, _| Rgb([100 + below(40) as u8; 3])),
+            image: RgbImage::from_fn(width, height, |_, _| Rgb([100 + random_below(40) as u8; 3])),
             mask: GrayImage::new(width, height),
             boxes: String::new(),
             names: Vec::new(),
         };
+        // Of every three images, the first lacks class 0, the second class 1, and the third
+        // has both.
         for (class, (name, colour)) in (0..).zip(CLASSES).filter(|(class, _)| index % 3 != *class) {
-            let (w, h) = (12 + below(10), 12 + below(20));
-            let left = class * width / 2 + below(width / 2 - w);
-            let top = below(height - h);
+            let (w, h) = (12 + random_below(10), 12 + random_below(20));
+            let left = class * width / 2 + random_below(width / 2 - w);
+            let top = random_below(height - h);
             for (x, y) in (left..left + w).flat_map(|x| (top..top + h).map(move |y| (x, y))) {
                 example.image[(x, y)] = Rgb(colour);
                 example.mask[(x, y)] = Luma([class as u8 + 1]);
             }
+            // YOLO wants the centre and size as fractions. Half pixels keep the centre an integer.
             let fraction =
                 |half_pixels: u32, side: u32| f64::from(half_pixels) / f64::from(2 * side);
             let (x, y) = (fraction(2 * left + w, width), fraction(2 * top + h, height));

@@ -18,10 +18,12 @@ pub fn tiff(size: (u16, u16), data: &[u8], entries: &[(u16, &[u16])]) -> Vec<u8>
     let mut tags = std::collections::BTreeMap::from_iter(defaults);
     tags.extend(entries.iter().copied());
     tags.retain(|_, values| !values.is_empty());
+    // The 8-byte header ends with the directory's offset, which is filled in last.
     let mut file = [b"II*\0\0\0\0\0", data].concat();
     let mut directory = (tags.len() as u16).to_le_bytes().to_vec();
     for (tag, values) in tags {
         let mut bytes = Vec::from_iter(values.iter().flat_map(|value| value.to_le_bytes()));
+        // Values that exceed an entry's 4 bytes are stored elsewhere, and the entry has the offset.
         if bytes.len() > 4 {
             let offset = file.len() as u32;
             file.append(&mut bytes);
@@ -38,5 +40,6 @@ pub fn tiff(size: (u16, u16), data: &[u8], entries: &[(u16, &[u16])]) -> Vec<u8>
     }
     let offset = file.len() as u32;
     file[4..8].copy_from_slice(&offset.to_le_bytes());
+    // An offset of zero means that no further directory follows.
     [file, directory, vec![0; 4]].concat()
 }

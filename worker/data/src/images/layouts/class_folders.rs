@@ -54,7 +54,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     }
     for image in images {
         let class = image.parent().and_then(|folder| folder.iter().next());
-        let reason = || format!("{image:?} lies in no folder of a class in {root:?}");
+        let reason = || format!("{image:?} is not in a class folder of {root:?}");
         let class = class.ok_or_else(|| unusable(request.path, reason()))?;
         list.push_class(&class.to_string_lossy(), request.task);
         list.images.push(&image, 0);

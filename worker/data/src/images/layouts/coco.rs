@@ -79,7 +79,7 @@ pub(crate) fn parse_json<T: DeserializeOwned>(
     let (content, bytes) = files.stream(path).map_err(ImagesError::io(path))?;
     if bytes > MAX_BYTES {
         let reason = format!(
-            "it has {bytes} bytes, and a file of annotations at most {MAX_BYTES}; split it"
+            "its {bytes} bytes exceed the limit of {MAX_BYTES} for an annotation file; split it"
         );
         return Err(unusable(path, reason));
     }

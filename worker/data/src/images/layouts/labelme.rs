@@ -47,7 +47,7 @@ pub(crate) fn parse(
     label_interner: &mut LabelInterner,
 ) -> Result<Annotation, String> {
     let file: File =
-        serde_json::from_str(text).map_err(|error| format!("it is no file of LabelMe: {error}"))?;
+        serde_json::from_str(text).map_err(|error| format!("it is not a LabelMe file: {error}"))?;
     let (mut objects, mut groups) = (Vec::<AnnotatedObject>::new(), BTreeMap::new());
     for raw in &file.shapes {
         let Some(shape) = convert_shape(raw)?.filter(|_| raw.label != IGNORE) else {

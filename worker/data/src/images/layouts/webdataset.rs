@@ -238,7 +238,7 @@ fn open(files: &Files, path: &Path) -> Result<File, ImagesError> {
     };
     let (file, is_compressed) = try_open().map_err(ImagesError::io(path))?;
     if is_compressed {
-        let reason = "it is compressed, but images are read from where they lie: gunzip it first";
+        let reason = "it is compressed, but images are read in place: gunzip it first";
         return Err(unusable(path, reason));
     }
     Ok(file)

@@ -79,7 +79,7 @@ impl ValueReader<'_> {
             Value::Array(regions) if regions.iter().all(label_studio::is_region) => {
                 label_studio::parse_regions(&self.files.audit, regions, self.labels)?
             }
-            Value::Array(object_list) => self.parse_create_ml(object_list)?,
+            Value::Array(objects) => self.parse_create_ml(objects)?,
             Value::Object(_) => return Err(format!("it has no list `bbox`; {OBJECTS_HINT}")),
             name @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) => {
                 let name = self.lookup.find(&cell_text(name)?)?;
@@ -203,6 +203,8 @@ impl ValueReader<'_> {
             .collect()
     }
 
+    /// Returns the label and a value from 0 to 1. An empty or negative flag means "unknown", unless
+    /// the spec says that -1 means "absent".
     fn parse_class_flag(&mut self, name: &str, flag: &Value) -> Result<(u32, f32), String> {
         let label = self.labels.add(name.trim());
         match parse_number(flag)? as f32 {
@@ -241,7 +243,7 @@ pub fn cell_text(value: &Value) -> Result<String, String> {
         Value::String(text) => Ok(text.clone()),
         Value::Number(_) | Value::Bool(_) => Ok(value.to_string()),
         Value::Null | Value::Array(_) | Value::Object(_) => Err(format!(
-            "{} is not one value",
+            "{} is not a single value",
             quote_truncated(&value.to_string())
         )),
     }
@@ -286,7 +288,7 @@ fn parse_finite<T: FromStr + Copy + Into<f64>>(
     let normalised = normalise_number(value, decimal_mark)?;
     let number: Option<T> = normalised.parse().ok();
     let number = number.filter(|number| !(*number).into().is_infinite());
-    number.ok_or_else(|| format!("{} is no number", quote_truncated(&normalised)))
+    number.ok_or_else(|| format!("{} is not a number", quote_truncated(&normalised)))
 }
 
 /// Rewrites a number in the syntax that `str::parse` accepts.

@@ -182,7 +182,7 @@ fn matching_folders(files: &Files, pattern: &Path) -> Result<Vec<(String, PathBu
             .is_some_and(|name| name.as_encoded_bytes().contains(&b'*'))
     };
     let Some(starred) = pattern.ancestors().find(has_star) else {
-        return Err(unusable(pattern, "it is no folder"));
+        return Err(unusable(pattern, "it is not a folder"));
     };
     let (folder, rest) = (
         parent(starred),

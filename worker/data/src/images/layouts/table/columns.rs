@@ -49,6 +49,8 @@ pub(super) enum FieldColumns {
 }
 
 impl FieldColumns {
+    /// Finds the field's columns. Tries those in `data.labels.columns`, then one that is named like
+    /// the field, and then, for a multi-label field, one column per class.
     pub(super) fn new(
         field: &Field,
         request: &SplitRequest<'_>,
@@ -77,7 +79,7 @@ impl FieldColumns {
             let reason = || {
                 let (count, name) = (spec_names.len(), &field.name);
                 format!(
-                    "data.labels.columns names {count} columns for {name:?}, which can't be made of so many"
+                    "data.labels.columns names {count} columns for {name:?}, which can't be read from that many"
                 )
             };
             return column.ok_or_else(|| line_error(&sheet.path, 1, reason()));
@@ -174,6 +176,7 @@ impl FieldColumns {
         matches!(self, Self::Box { .. } | Self::Runs { .. })
     }
 
+    /// Parses the field's value from `row`. Fails if a required value is missing.
     pub(super) fn parse_cell(
         &self,
         row: &Value,
@@ -188,6 +191,7 @@ impl FieldColumns {
                 row,
                 name,
             )?)),
+            // An empty cell of a text input is the empty text, not a missing value.
             Self::Single(name)
                 if row[name].is_null() && is_input && matches!(kind, FieldKind::Text { .. }) =>
             {
@@ -212,10 +216,10 @@ impl FieldColumns {
                 let classes = class.as_ref().map_or(&Value::Null, |class| &row[class]);
                 let object_list = ObjectList::new(&row[&edges[0]], classes);
                 // Angles inside an object list are reported when the list is parsed.
-                if object_list
+                let list_has_angles = object_list
                     .as_ref()
-                    .is_none_or(|list| rotation::angle_key(&list.0).is_none())
-                {
+                    .is_some_and(|list| rotation::angle_key(&list.0).is_some());
+                if !list_has_angles {
                     rotation::check(&reader.files.audit, row, &reader.labels.file);
                 }
                 if let Some(object_list) = object_list {
@@ -260,11 +264,12 @@ pub(crate) fn check_complete(cell: &Cell, kind: &FieldKind, is_input: bool) -> R
         return Err("it is missing, and inputs and images are needed for every sample".to_owned());
     }
     match is_needed && cell.has_missing_values() {
-        true => Err("a part of it is missing, and inputs are needed whole".to_owned()),
+        true => Err("a part of it is missing, but inputs must be complete".to_owned()),
         false => Ok(()),
     }
 }
 
+/// If the cell is empty, fails in strict mode, and otherwise falls back to another label column.
 fn verbatim_label(audit: &Audit, row: &Value, column: &str) -> Result<String, String> {
     if let Some(label) = scalar(&row[column]) {
         return Ok(label);
@@ -350,9 +355,10 @@ pub fn box_numbers(row: &Value, columns: &[String]) -> Result<Option<[f64; 4]>, 
         return Ok(None);
     }
     let present = numbers.iter().filter(|number| !number.is_nan()).count();
-    let complete = numbers.try_into().ok().filter(|_| present == 4);
-    let reason = || format!("a box has 4 numbers, and this one {present}");
-    complete.map(Some).ok_or_else(reason)
+    match <[f64; 4]>::try_from(numbers) {
+        Ok(numbers) if present == 4 => Ok(Some(numbers)),
+        Ok(_) | Err(_) => Err(format!("a box needs 4 numbers, but this one has {present}")),
+    }
 }
 
 fn box_edges(
@@ -384,7 +390,7 @@ pub fn parse_run_lengths(value: &Value, order: RunOrder) -> Result<Option<Shape>
     });
     let reason = || {
         let hint = "run lengths are pairs of a first pixel, counted from 1, and a length";
-        format!("{} is no mask; {hint}", quote_truncated(text))
+        format!("{} is not a valid mask; {hint}", quote_truncated(text))
     };
     Ok(Some(Shape::Runs(Box::new(Runs {
         runs: runs.ok_or_else(reason)?,
