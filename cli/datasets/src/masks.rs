@@ -15,6 +15,8 @@ pub(crate) const MIN_GAP: u16 = 16;
 const SAME_COLOUR_DISTANCE: u32 = 40 * 40;
 /// Colours within this squared distance of black, about 8 per channel, count as black.
 const BLACK_DISTANCE: u32 = 3 * 8 * 8;
+/// Lossy compression may shift the channels of a grey pixel this far apart.
+const MAX_LOSSY_GREY_DEVIATION: u8 = 16;
 /// The colour of the unlabelled object outlines in Pascal VOC masks.
 pub(crate) const VOC_VOID: [u8; 3] = [224, 224, 192];
 
@@ -85,7 +87,11 @@ impl MaskEncoding<'_> {
         let colours = self.colours();
         let is_grey = |[red, green, blue]: &[u8; 3]| {
             red.abs_diff(*green).max(red.abs_diff(*blue))
-                <= if self.histogram.is_lossy { 16 } else { 0 }
+                <= if self.histogram.is_lossy {
+                    MAX_LOSSY_GREY_DEVIATION
+                } else {
+                    0
+                }
         };
         let numbers = self
             .histogram
@@ -304,7 +310,8 @@ pub(crate) fn dominant_levels(counts: &BTreeMap<u16, usize>) -> Vec<u16> {
 fn dominant(colours: impl Iterator<Item = ([u8; 3], usize)>) -> Vec<[u8; 3]> {
     let mut colours = Vec::from_iter(colours.filter(|(_, flat_count)| *flat_count > 0));
     colours.sort_by_key(|(_, flat_count)| Reverse(*flat_count));
-    // Straight blurred edges also form runs, but far fewer than the areas that they bound.
+    // Straight blurred edges also form runs, but far fewer than the areas that they bound. So a
+    // colour needs 2% of the flat pixels, not counting the background (the most frequent colour).
     let min_count = colours
         .iter()
         .skip(1)

@@ -139,9 +139,8 @@ fn complete_part(
         && parent(&table.path) != Path::new("")
         && survey.named_path.is_none()
         && !table.types.has_images();
-    if !columns.is_empty()
-        && (is_per_class_table || (is_held_out && (is_constant || rows.iter().all(is_blank))))
-    {
+    let is_unlabelled_test = is_held_out && (is_constant || rows.iter().all(is_blank));
+    if !columns.is_empty() && (is_per_class_table || is_unlabelled_test) {
         return None;
     }
     part = locate_files(survey, table, part, &rows, &columns)?;
@@ -201,10 +200,11 @@ fn locate_files(
                 .filter_map(|row| cell_text(&row[column_name(column)]).ok()),
         )
     };
-    let mut masks = columns
-        .first()
-        .filter(|_| columns.len() == 1)
-        .map_or(Vec::new(), values);
+    // A single label column may name mask files.
+    let mut masks = match columns {
+        [column] => values(column),
+        _ => Vec::new(),
+    };
     masks.retain(|name| is_image(Path::new(name)));
     let (images, folder) = (
         part.labels_spec.image_column.as_ref().map(values),

@@ -58,6 +58,8 @@ pub(crate) fn apply_configs(survey: &Survey<'_>, mut parts: Vec<DatasetPart>) ->
     parts
 }
 
+/// Returns a part for each labelled split in a YAML file. A file that declares no classes (`names`
+/// or `nc`) is not a YOLO config and has none.
 fn config_parts(survey: &Survey<'_>, path: &Path, template: &DatasetPart) -> Vec<DatasetPart> {
     let file = survey.root.join(path);
     let Some(config) = survey.ok_or_record(path, YoloConfig::read(survey.files, &file)) else {
@@ -65,8 +67,12 @@ fn config_parts(survey: &Survey<'_>, path: &Path, template: &DatasetPart) -> Vec
     };
     let spec = convoy_common::spec::ImagesSpec::new(file.clone(), None);
     let part = |key: &String| {
-        // The length limit excludes keys that only contain a split name, such as `train_labels`.
-        let role = SplitRole::from_name(key).filter(|_| key.len() <= "validation".len())?;
+        // A split's key is short, like `train` or `val2017`. Longer keys are ignored even if they
+        // mention a split.
+        if key.len() > "validation".len() {
+            return None;
+        }
+        let role = SplitRole::from_name(key)?;
         let duplicates_train = !role.is_training() && config.values(key).eq(config.values("train"));
         let request = SplitRequest {
             files: survey.files,

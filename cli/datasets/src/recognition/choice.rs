@@ -85,12 +85,12 @@ pub(super) fn choose(
                 && labels_most_images(other, candidate) =>
         {
             let classes = format_names(&Vec::from_iter(candidate.train.classes.iter().cloned()));
-            let folders = format!("; {CLASS_FOLDERS_HINT} ({classes}), add --layout class_folders");
-            let are_several = candidate.train.classes.len() > 1;
+            let hint = format!("; {CLASS_FOLDERS_HINT} ({classes}), add --layout class_folders");
+            let has_several_classes = candidate.train.classes.len() > 1;
             Err(other_task_error(
                 survey,
                 other,
-                if are_several { &folders } else { "" },
+                if has_several_classes { &hint } else { "" },
             ))
         }
         ([candidate], _) => {
@@ -128,7 +128,7 @@ fn pick_with_note(best: &[&Interpretation], first: &Interpretation) -> Interpret
         .find(|candidate| candidate.train.labels.is_some());
     let mut interpretation = paired.unwrap_or(first).clone();
     let note = format!(
-        "of several readings this one is taken: {}; a job spec in --data says which",
+        "of several possible readings, this one is used: {}; pass a job spec as --data to choose another",
         interpretation.train.evidence
     );
     interpretation.train.notes.push(note);
@@ -144,7 +144,7 @@ fn flags_mismatch_error(candidates: &[Interpretation]) -> ChoiceError {
         )
     };
     ChoiceError::Fatal(format!(
-        "no labels that the network takes were found as the flags say; found: {}",
+        "no labels match both the network and the flags; found: {}",
         Vec::from_iter(candidates.iter().take(4).map(describe)).join("; ")
     ))
 }
@@ -315,7 +315,7 @@ fn other_task_error(
     alternative: &str,
 ) -> ChoiceError {
     let TaskFit::OtherTask(labels) = interpretation.train.fit else {
-        unreachable!("only such readings are of another task");
+        unreachable!("the caller passes an interpretation whose fit is OtherTask");
     };
     let mismatch = match survey.task.is_classifier {
         true => "and the network learns one class for each image".to_owned(),

@@ -156,35 +156,29 @@ fn split_by_folders(part: DatasetPart) -> Vec<DatasetPart> {
 /// Whether one spec can read both parts, and their images do not overlap.
 fn is_compatible(train: &DatasetPart, other: &DatasetPart) -> bool {
     let (in_train, in_other) = (&train.labels_spec, &other.labels_spec);
+    let has_same_columns = in_train.columns == in_other.columns
+        && in_train.image_column == in_other.image_column
+        && in_train.split_column == in_other.split_column;
+    // Image name patterns may differ if each names a split, as `train_*` and `test_*` do.
+    let patterns_name_splits = [in_train, in_other].iter().all(|labels_spec| {
+        let pattern = labels_spec.image_name.as_deref();
+        pattern.and_then(SplitRole::from_name).is_some()
+    });
     let has_same_format = train.layout == other.layout
         && (train.fit <= TaskFit::LastResort) == (other.fit <= TaskFit::LastResort)
-        && (
-            &in_train.columns,
-            &in_train.image_column,
-            &in_train.split_column,
-        ) == (
-            &in_other.columns,
-            &in_other.image_column,
-            &in_other.split_column,
-        )
+        && has_same_columns
         && in_train.label_name == in_other.label_name
-        && (in_train.image_name == in_other.image_name
-            || [in_train, in_other].iter().all(|labels_spec| {
-                labels_spec
-                    .image_name
-                    .as_deref()
-                    .and_then(SplitRole::from_name)
-                    .is_some()
-            }))
+        && (in_train.image_name == in_other.image_name || patterns_name_splits)
         && (train.subset.is_none() || train.path == other.path);
-    // Class folders may be tested with a table of the same classes, as in Tiny ImageNet.
+    // Class folders may be tested with a table of the same classes, as in Tiny ImageNet. Numeric
+    // classes match regardless of leading zeros.
     let is_table_of_same_classes = (train.layout, other.layout)
         == (DataLayout::ClassFolders, DataLayout::Table)
         && !other.classes.is_empty()
         && other.classes.iter().all(|class| {
-            train.classes.iter().any(|in_train| {
-                in_train == class
-                    || fold_name(in_train) == fold_name(class) && class.parse::<u32>().is_ok()
+            train.classes.iter().any(|train_class| {
+                train_class == class
+                    || (fold_name(train_class) == fold_name(class) && class.parse::<u32>().is_ok())
             })
         });
     // Unlabelled images are often in a single folder with an arbitrary name.

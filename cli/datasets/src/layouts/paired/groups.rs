@@ -196,31 +196,30 @@ impl<'g, 's> ImageIndex<'g, 's> {
         let names = patterns
             .iter()
             .map(|pattern| Group::shared_name(pattern, file));
-        // `a.jpg.json` belongs to `a.jpg`.
-        let full_name_match = is_image(Path::new(&*stem(file)))
+        // `a.jpg.json` belongs to `a.jpg`, so also try `a`, as a match of pattern 0 (the simplest).
+        let inner_stem = is_image(Path::new(&*stem(file)))
             .then(|| (0, fold_name(&stem(Path::new(&*stem(file))))));
-        let candidates =
-            names
-                .enumerate()
-                .chain(full_name_match)
-                .flat_map(|(label_pattern, name)| {
-                    let matches = self.by_name.get(&name).map_or(&[][..], Vec::as_slice);
-                    let is_near = |(group_index, _): &&(u32, u8)| {
-                        near.iter()
-                            .flatten()
-                            .any(|groups| groups.contains(group_index))
-                    };
-                    let nearby_rest = matches.iter().skip(MAX_COMPARED_GROUPS).filter(is_near);
-                    Vec::from_iter(
-                        matches
-                            .iter()
-                            .take(MAX_COMPARED_GROUPS)
-                            .chain(nearby_rest)
-                            .map(|(group_index, image_pattern)| {
-                                (*group_index, *image_pattern, label_pattern)
-                            }),
-                    )
-                });
+        let candidates = names
+            .enumerate()
+            .chain(inner_stem)
+            .flat_map(|(label_pattern, name)| {
+                let matches = self.by_name.get(&name).map_or(&[][..], Vec::as_slice);
+                let is_near = |(group_index, _): &&(u32, u8)| {
+                    near.iter()
+                        .flatten()
+                        .any(|groups| groups.contains(group_index))
+                };
+                let nearby_rest = matches.iter().skip(MAX_COMPARED_GROUPS).filter(is_near);
+                Vec::from_iter(
+                    matches
+                        .iter()
+                        .take(MAX_COMPARED_GROUPS)
+                        .chain(nearby_rest)
+                        .map(|(group_index, image_pattern)| {
+                            (*group_index, *image_pattern, label_pattern)
+                        }),
+                )
+            });
         // The closest group wins; ties go to the simplest patterns, which have the lowest indexes.
         let scored = candidates.filter_map(|(group_index, image_pattern, label_pattern)| {
             let closeness = closeness(self.groups[group_index as usize].0, labels)?;
@@ -281,7 +280,7 @@ pub(super) fn pairs<'s>(survey: &'s Survey<'_>) -> Vec<Pair<'s>> {
         return Vec::new();
     }
     let index = ImageIndex::new(&groups);
-    // The work grows with the square of the groups.
+    // The work grows with the square of the groups, so sample fewer files if there are many.
     let sample_size =
         (MAX_SAMPLED_FILES * MAX_UNNAMED_FOLDERS / labels.len()).clamp(2, MAX_SAMPLED_FILES);
     labels

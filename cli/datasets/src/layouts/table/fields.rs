@@ -119,11 +119,11 @@ fn other_task_by_content(
     let image_count = table.distinct(labels_spec.image_column.as_ref()?).len();
     let has_repeated_images = image_count < table.rows.len();
     // Without a header, the class is in the column after the file name, as in Tiny ImageNet.
-    let second = table
+    let second_column = table
         .header
         .get(1)
         .filter(|candidate| !table.has_header && !table.is_numeric(candidate));
-    let has_label = table.label_column().or(second).is_some();
+    let has_label = table.label_column().or(second_column).is_some();
     let has_masks = |column: &&String| {
         has_label_word(column)
             && table.all_cells(column, |cell| {
@@ -144,6 +144,7 @@ fn other_task_by_content(
     {
         return Some(LabelKind::Masks);
     }
+    // Allow two other columns, such as the file name and an id.
     let is_mostly_flags = flag_columns.len() > 1 && flag_columns.len() + 2 >= table.header.len();
     (is_mostly_flags && !has_label && !is_one_hot(table, &flag_columns))
         .then_some(LabelKind::SeveralClasses)

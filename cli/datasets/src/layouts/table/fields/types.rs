@@ -58,7 +58,7 @@ pub(super) fn other_task_by_type(
         return None;
     }
     let shows_other_task = |(column, kind): &(&String, LabelKind)| match kind {
-        // A second image column may also be a thumbnail, so its name must suggest labels.
+        // A second image column counts as masks only if its name suggests labels, such as `mask`.
         LabelKind::Masks => has_label_word(column),
         // Lists count only in Parquet files with embedded images.
         LabelKind::SeveralClasses => table.types.has_images(),
