@@ -169,7 +169,7 @@ fn missing_file_error_names_the_expected_folder() {
     std::fs::create_dir(&file).unwrap();
     assert_contains(
         &open_error(&spec, CLASSES),
-        &["data_batch_4.bin", "no regular file"],
+        &["data_batch_4.bin", "not a regular file"],
     );
 }
 

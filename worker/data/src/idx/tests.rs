@@ -102,7 +102,7 @@ fn folder_instead_of_a_file_is_rejected() {
         std::fs::remove_file(&files.train_images).unwrap();
         std::fs::create_dir(&files.train_images).unwrap();
     });
-    assert_contains(&error, &["data.train_images", "no regular file"]);
+    assert_contains(&error, &["data.train_images", "not a regular file"]);
 }
 
 #[test]

@@ -291,7 +291,7 @@ fn decode_error_describes_what_the_file_contains() {
             "LFS",
         ),
         (truncated, "the file is cut off"),
-        (&[7; 100], "it is no image of a known format"),
+        (&[7; 100], "it is not an image of a known format"),
     ];
     for (bytes, expected) in cases {
         let error = decode(bytes).unwrap_err();

@@ -251,8 +251,8 @@ fn missing_image_is_rejected_or_skipped_but_never_taken_from_another_folder() {
 #[test]
 fn oversized_tables_are_rejected_with_a_short_message() {
     for (text, reason) in [
-        ("a,".repeat(200_000), "columns, and a table at most"),
-        ("a".repeat(17 << 20), "a line of a table at most"),
+        ("a,".repeat(200_000), "columns exceed the limit"),
+        ("a".repeat(17 << 20), "exceed the line limit"),
     ] {
         with_dataset(|test_dataset| {
             test_dataset.write_images("{i}.png");

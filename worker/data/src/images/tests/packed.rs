@@ -110,7 +110,7 @@ fn unusable_archives_are_rejected_with_a_hint() {
     fs::write(path("text.tar"), "x".repeat(2_000)).unwrap();
     assert_rejected(path("text.tar"), "it is not a tar archive");
     write_tar(&path("bare.tar"), &[("a.png", png(RED))]);
-    assert_rejected(path("bare.tar"), "beside each other");
+    assert_rejected(path("bare.tar"), "not in class folders");
     fs::remove_file(path("train-0001.tar")).unwrap();
     fs::rename(path("train-0000.tar"), path("val-0.tar")).unwrap();
     for other in ["packed.tar", "cut.tar", "text.tar"] {

@@ -165,7 +165,7 @@ const TABLES: &[Case] = &[
     (
         "tags with bare commas",
         Tags,
-        Rejected("3 cells, and the table 2 columns"),
+        Rejected("3 cells, but the table has 2 columns"),
         |test_dataset| {
             test_dataset.write_images("{i}.png");
             test_dataset.write_table_with("metadata.csv", "file_name,labels", |example| {
