@@ -74,14 +74,17 @@ pub fn run(
         summary::remove_stale_summary(file)?;
     }
     let spec_file = read_spec();
-    let (mut local_workers, mut finished_summary) = (options.workers, Ok(None));
+    // `Some` for a local run; `None` for one that goes through a rendezvous.
+    let mut local_workers = options.workers;
+    // The summary of an earlier run that has already finished this job, if any.
+    let mut finished_summary = Ok(None);
     if let Ok(file) = &spec_file {
         if let Some(workers) = options.workers {
             launch.slots = Some(workers * file.spec.training.gpus_per_worker());
         }
         // A run that began with a rendezvous can only be resumed through another one, even if
         // `--workers` is given.
-        if local_workers.is_some() && origin::resumes_launch(options, &file.spec) {
+        if local_workers.is_some() && origin::resumes_rendezvous_run(options, &file.spec) {
             local_workers = None;
         }
         // A script that is rerun or requeued must not train a finished job again.
@@ -136,8 +139,8 @@ pub async fn follow_cluster_job(
 ) -> anyhow::Result<ExitCode> {
     let folder = std::env::current_dir().context("the working directory is gone")?;
     let mut screen = Screen::new(plain, folder.clone(), started);
-    let workers = WorkerHost::Cluster;
-    let follower = JobFollower::watch(jobs, job.clone(), workers, &mut interrupts, &mut screen);
+    let host = WorkerHost::Cluster;
+    let follower = JobFollower::watch(jobs, job.clone(), host, &mut interrupts, &mut screen);
     let result = follower.await?.follow().await;
     screen.close();
     let reporter = Reporter {

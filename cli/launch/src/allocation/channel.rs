@@ -75,7 +75,8 @@ impl Channel {
     pub(super) fn is_closed(&self) -> bool {
         // A waiting peer sends nothing more, so the read would block.
         let read = self.stream.try_read(&mut [0]);
-        !read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        let is_waiting = read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        !is_waiting
     }
 
     pub(super) async fn send(&mut self, message: &impl Serialize) -> Result<(), ChannelError> {

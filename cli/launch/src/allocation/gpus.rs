@@ -16,7 +16,7 @@ pub(super) struct Gpu {
 }
 
 /// Whether Slurm has granted this task any GPUs.
-pub(super) fn are_granted() -> bool {
+pub(super) fn are_granted_by_slurm() -> bool {
     // These three values all mean "no GPU".
     std::env::var(VISIBLE_GPUS).is_ok_and(|list| !matches!(list.as_str(), "" | "-1" | "NoDevFiles"))
 }

@@ -67,7 +67,7 @@ impl LaunchConfig {
             (None, _) if nodes.max == 1 => RendezvousPoint::SingleNode,
             (None, Some(step)) => RendezvousPoint::Slurm(step.files(&absolute(flags.work_dir)?)),
             (None, None) => {
-                let hint = "add --rdzv-endpoint HOST, with the same one of them on all";
+                let hint = "add --rdzv-endpoint HOST, naming the same node on all of them";
                 return Err(
                     UsageError(format!("{nodes} nodes need a place to meet: {hint}")).into(),
                 );
@@ -85,7 +85,7 @@ impl LaunchConfig {
         };
         Ok(Some(Self {
             nodes,
-            gpus: flags.gpus || (slurm.is_some() && gpus::are_granted()),
+            gpus: flags.gpus || (slurm.is_some() && gpus::are_granted_by_slurm()),
             slurm,
             key_file,
             rendezvous_point,
@@ -169,7 +169,7 @@ fn local_address(text: &str) -> anyhow::Result<IpAddr> {
                 .map(|interface| format!("{} ({})", interface.name, interface.ip())),
         );
         UsageError(format!(
-            "--local-addr {text} is no IP address, and no interface with one; there are {}",
+            "--local-addr {text} is neither an IP address nor an interface with one; there are {}",
             available.join(", ")
         ))
         .into()

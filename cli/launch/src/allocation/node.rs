@@ -159,6 +159,7 @@ impl AllocationNode {
         let status = CoordinatorsClient::new(self.caller.clone())
             .status()
             .await?;
+        // A majority of the coordinators must be active on nodes that stay. Ids count from 1.
         let coordinators = (1..).zip(&self.roster().coordinators);
         let remaining_voters = coordinators.filter(|(id, (name, _))| {
             let member = status.members.iter().find(|member| member.id == *id);
@@ -196,7 +197,7 @@ impl AllocationNode {
             Some(coordinator) => coordinator.shutdown().await,
             None => {}
         }
-        if is_final && (self.admission.is_local() || self.replicas.is_last_user()) {
+        if is_final && (self.admission.is_local() || self.replicas.is_last_lock_holder()) {
             self.replicas.remove();
         }
     }

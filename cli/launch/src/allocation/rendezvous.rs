@@ -169,16 +169,16 @@ enum RendezvousRole {
     Guest(HostResponse),
 }
 
-/// Waits for the other nodes, or for an interrupt. See [`Roster::new`] for `claim_job_number`,
+/// Waits for the other nodes, or for an interrupt. See [`Roster::new`] for `reserve_job_number`,
 /// which only the host calls.
 pub async fn join_rendezvous(
     launch: &LaunchConfig,
     proposal: JoinProposal,
     interrupts: &mut Interrupts,
-    claim_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
+    reserve_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
 ) -> anyhow::Result<RendezvousOutcome> {
     tokio::select! {
-        outcome = participate(launch, proposal, claim_job_number) => outcome,
+        outcome = participate(launch, proposal, reserve_job_number) => outcome,
         interrupt = interrupts.next() => {
             launch.clean_up();
             Ok(RendezvousOutcome::Exit(interrupt.exit_code().into()))
@@ -199,12 +199,9 @@ pub async fn collect_findings(
         let finding = Finding::new("GPUs", problem).problem("check `nvidia-smi` in this task");
         hello.findings.push(finding);
     }
-    match timeout_at(
-        deadline + HELLO_TIMEOUT,
-        host_or_connect(launch, &mut hello),
-    )
-    .await
-    {
+    let meeting = host_or_connect(launch, &mut hello);
+    let result = timeout_at(deadline + HELLO_TIMEOUT, meeting).await;
+    match result {
         Err(_) if !launch.has_endpoint() => {
             anyhow::bail!("this task did not reach task 0, so its node is missing from the report")
         }
@@ -240,10 +237,11 @@ async fn host_or_connect(
     }
 }
 
+/// Hosts or joins the rendezvous, and turns the host's response into this node's admission.
 async fn participate(
     launch: &LaunchConfig,
     proposal: JoinProposal,
-    claim_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
+    reserve_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
 ) -> anyhow::Result<RendezvousOutcome> {
     let port = reserve_port(launch.port)?;
     let (mut hello, gpus) = build_hello(launch, proposal, port.local_addr()?.port())?;
@@ -251,7 +249,7 @@ async fn participate(
     let (response, is_host) = match host_or_connect(launch, &mut hello).await? {
         RendezvousRole::Host(listener) => {
             let result =
-                host::gather(launch, listener, &mut hello, claim_job_number, &mut tasks).await;
+                host::gather(launch, listener, &mut hello, reserve_job_number, &mut tasks).await;
             (result.inspect_err(|_| launch.clean_up())?, true)
         }
         RendezvousRole::Guest(response) => (response, false),
@@ -306,6 +304,7 @@ fn reserve_port(port: u16) -> anyhow::Result<TcpSocket> {
     Ok(socket)
 }
 
+/// Returns this node's hello and its visible GPUs. `port` is the one reserved for a coordinator.
 fn build_hello(
     launch: &LaunchConfig,
     proposal: JoinProposal,
@@ -352,6 +351,7 @@ fn node_name(host: &str) -> String {
     }
 }
 
+/// A node that joins a running cluster assigns itself all its slots or GPUs.
 fn late_assignment(hello: &Hello) -> anyhow::Result<NodeAssignment> {
     Ok(NodeAssignment {
         node: hello.host.clone().try_into()?,

@@ -56,7 +56,7 @@ impl ReplicaFolders {
     }
 
     /// Whether the run has ever been launched through a rendezvous.
-    pub(crate) fn has_launches(&self) -> bool {
+    pub(crate) fn has_rendezvous_launch(&self) -> bool {
         self.launches().keys().any(|launch| *launch != LOCAL_LAUNCH)
     }
 
@@ -109,7 +109,7 @@ impl ReplicaFolders {
 
     /// Whether no other node holds the shared lock of [`Self::lock`]. Finds out by releasing it and
     /// trying to lock exclusively.
-    pub(super) fn is_last_user(&self) -> bool {
+    pub(super) fn is_last_lock_holder(&self) -> bool {
         let is_last = |lock: &File| lock.unlock().is_ok() && lock.try_lock().is_ok();
         self.lock.as_ref().is_some_and(is_last)
     }

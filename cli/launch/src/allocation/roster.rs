@@ -112,12 +112,12 @@ pub(super) struct NodeAssignment {
 }
 
 impl Roster {
-    /// Builds the roster and one assignment per hello. For a new run, calls `claim_job_number` to
+    /// Builds the roster and one assignment per hello. For a new run, calls `reserve_job_number` to
     /// reserve a number greater than its argument.
     pub(super) fn new(
         hellos: &[Hello],
         cluster: u64,
-        claim_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
+        reserve_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
     ) -> anyhow::Result<(Self, Vec<NodeAssignment>)> {
         let assignments = assign_nodes(hellos)?;
         let mut members = Vec::from_iter(hellos.iter().zip(&assignments));
@@ -136,16 +136,17 @@ impl Roster {
             Some(run) => {
                 let candidates = hellos.iter().filter_map(|hello| hello.history.unfinished);
                 let same_job = candidates.filter(|other| other.job_number == run.job_number);
-                // Launch 1 is reserved for new runs.
+                // Number this launch above all that any node has seen, and at least 2, since
+                // launch 1 means a new run.
                 let newest = same_job.fold(1, |newest, other| other.newest_launch.max(newest));
                 (run.job_number, newest.saturating_add(1))
             }
             None => {
                 let newest = hellos.iter().map(|hello| hello.history.newest_job).max();
-                (claim_job_number(newest.unwrap_or(0))?, 1)
+                (reserve_job_number(newest.unwrap_or(0))?, 1)
             }
         };
-        // Choose the coordinators: at most one per host.
+        // Choose the coordinators from the first node of each host: three, or else only one.
         let mut addresses = BTreeSet::new();
         members.retain(|(hello, _)| addresses.insert(hello.address));
         members.truncate(if members.len() < COORDINATORS {

@@ -71,7 +71,10 @@ fn is_shell_job() -> bool {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The fields after the program's name; see proc_pid_stat(5).
     let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
-    matches!(Vec::from_iter(fields)[..], [_, _, group, session, tty, ..] if tty != "0" && group != session)
+    match Vec::from_iter(fields)[..] {
+        [_state, _parent, group, session, tty, ..] => tty != "0" && group != session,
+        _ => false,
+    }
 }
 
 /// Files that task 0 writes to the shared work folder, readable only by their owner.

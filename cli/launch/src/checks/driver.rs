@@ -31,7 +31,10 @@ pub fn compare_with_torch(nvml: &Nvml) -> Result<Finding, NvmlError> {
     // A tag such as `+cu128` means CUDA 12.8. Without a `+cu` or `+cpu` tag the build is unknown
     // until a worker loads it.
     let is_compatible = match torch.split_once("+cu") {
-        Some((_, tag)) => !tag.parse().is_ok_and(|tag: i32| tag / 10 > major),
+        Some((_, tag)) => {
+            let needs_newer_driver = tag.parse().is_ok_and(|tag: i32| tag / 10 > major);
+            !needs_newer_driver
+        }
         None => !torch.ends_with("+cpu"),
     };
     Ok(match is_compatible {

@@ -10,7 +10,7 @@ use convoy_common::ids::JobId;
 use convoy_process::{cpus_per_slot, memory_limit_bytes};
 use convoy_telemetry::LogTarget;
 
-use super::job_number::{self, JobClaim};
+use super::job_number::{self, JobReservation};
 use super::options::RunOptions;
 use super::preflight::{self, PreparedRun, RunSetup, SpecFile};
 use super::submission::worker_range;
@@ -43,8 +43,11 @@ pub(super) fn local(
     // user.
     let mut unfinished = job_number::newest_unfinished(name, work_dir, options.requested_job())?;
     let resumed = unfinished.take_if(|_| options.may_resume());
-    let resumes = resumed.is_some();
-    let claim = resumed.map_or_else(|| claim_new_job(options, &setup, 0), Ok)?;
+    let is_resume = resumed.is_some();
+    let reservation = match resumed {
+        Some(run) => run,
+        None => reserve_new_job(options, &setup, 0)?,
+    };
     let slots = workers * setup.spec.training.gpus_per_worker();
     let bytes = memory_limit_bytes() / u64::from(slots);
     let mut findings = checks::node(work_dir, launch.gpus);
@@ -53,13 +56,13 @@ pub(super) fn local(
     let log = LogTarget::File(work_dir.join(COORDINATOR_LOG));
     convoy_telemetry::init(&log, convoy_coordinator::LOG_FILTER)?;
     Ok(AdmittedRun {
-        admission: Admission::local(&launch, options.listen, claim.number(), workers)?,
+        admission: Admission::local(&launch, options.listen, reservation.number(), workers)?,
         prepared: PreparedRun {
             options,
             setup,
             workers,
-            claim,
-            resumes,
+            reservation,
+            is_resume,
             unfinished: unfinished.map(|run| run.job().clone()),
         },
         launch,
@@ -80,16 +83,18 @@ pub(super) async fn by_rendezvous(
     };
     // Only the rendezvous host of a new run reserves a job number; the others get it from the
     // roster.
-    let mut claimed = None;
-    let claim = |newest| {
+    let mut reserved = None;
+    let reserve = |newest| {
         let setup = setup.as_ref().context("this node can't take part")?;
-        let claim = claim_new_job(options, setup, newest)?;
-        Ok(claimed.insert(claim).number())
+        let reservation = reserve_new_job(options, setup, newest)?;
+        let number = reservation.number();
+        reserved = Some(reservation);
+        Ok(number)
     };
     // From here on a signal causes a graceful shutdown.
     let mut interrupts = Interrupts::listen()?;
     let admission =
-        match allocation::join_rendezvous(&launch, proposal, &mut interrupts, claim).await? {
+        match allocation::join_rendezvous(&launch, proposal, &mut interrupts, reserve).await? {
             RendezvousOutcome::Admitted(admission) => admission,
             RendezvousOutcome::Exit(code) => return Ok(ControlFlow::Break(code)),
         };
@@ -97,13 +102,14 @@ pub(super) async fn by_rendezvous(
         setup.context("this node can't take part")?,
         &admission.roster,
     );
-    let existing = || JobClaim::existing(&setup.spec.name, roster.job_number);
+    let existing = || JobReservation::existing(&setup.spec.name, roster.job_number);
     Ok(ControlFlow::Continue(AdmittedRun {
         prepared: PreparedRun {
             options,
+            // Counts only the present slots: equal node counts mean that no late node is expected.
             workers: worker_range(setup.spec.worker_bounds(), roster.slots, 1, 1).max,
-            claim: claimed.map_or_else(existing, Ok)?,
-            resumes: roster.is_resume(),
+            reservation: reserved.map_or_else(existing, Ok)?,
+            is_resume: roster.is_resume(),
             unfinished: None,
             setup,
         },
@@ -146,18 +152,24 @@ fn require_locks(options: &RunOptions) -> anyhow::Result<()> {
 }
 
 /// Reserves a job number above `floor`, since there is no run to resume. Fails under `--resume`.
-fn claim_new_job(options: &RunOptions, setup: &RunSetup, floor: u64) -> anyhow::Result<JobClaim> {
+fn reserve_new_job(
+    options: &RunOptions,
+    setup: &RunSetup,
+    floor: u64,
+) -> anyhow::Result<JobReservation> {
     match options.resume {
         Some(_) => Err(nothing_to_resume(options.requested_job(), setup)),
-        None => setup.claim_after(floor),
+        None => setup.reserve_job_after(floor),
     }
 }
 
 fn nothing_to_resume(requested_job: Option<&JobId>, setup: &RunSetup) -> anyhow::Error {
     let (name, folder) = (&setup.spec.name, setup.work_dir.display());
     let reason = match requested_job {
-        Some(job) => format!("job {job} in {folder} came to its end, or is none of {name:?}"),
-        None => format!("all runs of {name:?} in {folder} came to their ends, or there is none"),
+        Some(job) => {
+            format!("job {job} in {folder} has already ended, or is not a run of {name:?}")
+        }
+        None => format!("all runs of {name:?} in {folder} have already ended, or there is none"),
     };
     anyhow!("there is nothing to resume: {reason}; leave out --resume to start over")
 }

@@ -33,12 +33,12 @@ pub(super) fn job(
     lines.extend(workload.notes.clone());
     lines.extend(prepared.setup.weights_summary.clone());
     // Skip the advice for a resumed run, whose spec can't be changed.
-    if !prepared.resumes {
+    if !prepared.is_resume {
         lines.extend(shard_warning(spec, workload, prepared.workers, on_gpus));
     }
     if let Some(job) = &prepared.unfinished {
         lines.push(format!(
-            "job {job} did not finish: unless its run still goes on, --resume={job} continues it"
+            "job {job} did not finish: unless it is still running, --resume={job} continues it"
         ));
     }
     lines

@@ -14,7 +14,7 @@ use convoy_common::summary::RunSummary;
 use convoy_files::FileError;
 use serde::{Deserialize, Serialize};
 
-use super::job_number::{JobClaim, coordinator_data_dir, newest_first};
+use super::job_number::{JobReservation, coordinator_data_dir, newest_first};
 use super::preflight::{PreparedRun, SpecFile};
 use crate::allocation::SlurmStep;
 
@@ -42,7 +42,7 @@ pub(super) fn record(prepared: &PreparedRun<'_>, summary: RunSummary) -> bool {
         writeln!(file, "{}", serde_json::to_string_pretty(&finished)?)
     });
     if let Err(error) = &written {
-        tracing::warn!(%error, "keeps the coordinator's log, to tell that the job finished");
+        tracing::warn!(%error, "keeping the coordinator's log as the record that the job finished");
     }
     written.is_ok()
 }
@@ -54,14 +54,14 @@ pub(super) fn newest_summary(
     work_dir: &Path,
 ) -> anyhow::Result<Option<RunSummary>> {
     let (spec, folder) = (pinned_spec(file)?, &file.folder);
-    let work_dir = absolute(work_dir).context("--work-dir is no path")?;
+    let work_dir = absolute(work_dir).context("--work-dir is not a valid path")?;
     if !work_dir.is_dir() {
         return Ok(None);
     }
     // Forks and `--set` variants share the name, so compare the specs.
     let mut other_spec_job = None;
     let runs = newest_first(&spec.name, &work_dir)?;
-    for job in runs.iter().map(JobClaim::job) {
+    for job in runs.iter().map(JobReservation::job) {
         match read_record(&record_path(&work_dir, job))? {
             Some(run) if spec_file::is_same_spec(&run.spec_json, &spec, folder) => {
                 return Ok(Some(run.summary));
@@ -89,9 +89,10 @@ pub(super) fn summary_before_requeue(file: &SpecFile, work_dir: &Path) -> Option
     let mut runs = jobs
         .iter()
         .filter_map(|run| read_record(&record_path(work_dir, run.job())).ok()?);
-    let is_earlier = |(job, restarts)| job == step.job && restarts < step.restarts;
+    let is_before_requeue = |(job, restarts)| job == step.job && restarts < step.restarts;
     let run = runs.find(|run| {
-        run.slurm.is_some_and(is_earlier) && spec_file::is_same_spec(&run.spec_json, &spec, folder)
+        run.slurm.is_some_and(is_before_requeue)
+            && spec_file::is_same_spec(&run.spec_json, &spec, folder)
     });
     Some(run?.summary)
 }

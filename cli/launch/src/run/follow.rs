@@ -161,8 +161,11 @@ impl<'a> JobFollower<'a> {
     }
 
     async fn pause_if_due(&mut self) {
-        let evaluated = self.view.evaluations.last().map(|last| last.step);
-        if self.stop.is_none() && self.pause_step.is_some() && evaluated >= self.pause_step {
+        let is_due = match (self.view.evaluations.last(), self.pause_step) {
+            (Some(evaluation), Some(pause_step)) => evaluation.step >= pause_step,
+            _ => false,
+        };
+        if self.stop.is_none() && is_due {
             self.request_stop(Interrupt::Planned).await;
         }
     }

@@ -16,13 +16,13 @@ use crate::allocation::ReplicaFolders;
 
 /// A job number, reserved by creating the job's folders. Empty folders are removed on drop.
 #[derive(Debug)]
-pub(crate) struct JobClaim {
+pub(crate) struct JobReservation {
     job: JobId,
     number: u64,
     folders: Vec<PathBuf>,
 }
 
-impl JobClaim {
+impl JobReservation {
     /// Refers to a number that is already reserved.
     pub(crate) fn existing(name: &str, number: u64) -> anyhow::Result<Self> {
         Ok(Self {
@@ -46,7 +46,7 @@ impl JobClaim {
     }
 }
 
-impl Drop for JobClaim {
+impl Drop for JobReservation {
     fn drop(&mut self) {
         // `remove_dir` leaves folders that hold checkpoints or logs, as intended.
         for folder in &self.folders {
@@ -78,12 +78,12 @@ pub(crate) fn max_number(
 }
 
 /// Reserves the next number above both [`max_number`] and `floor` by creating its folders.
-pub(crate) fn claim(
+pub(crate) fn reserve(
     name: &str,
     checkpoint_root: &Path,
     work_dir: &Path,
     floor: u64,
-) -> anyhow::Result<JobClaim> {
+) -> anyhow::Result<JobReservation> {
     let roots = distinct_roots([checkpoint_root, work_dir])?;
     let mut newest = max_number(name, checkpoint_root, work_dir)?.max(floor);
     loop {
@@ -95,10 +95,10 @@ pub(crate) fn claim(
             )
         })?;
         let job = JobId::try_from(format!("{name}-{number}"))
-            .context("the name of the job makes no id")?;
+            .context("the job's name does not give a valid id")?;
         let folders: Vec<_> = roots.iter().map(|root| root.join(job.as_str())).collect();
         if create_all(&folders)? {
-            return Ok(JobClaim {
+            return Ok(JobReservation {
                 job,
                 number,
                 folders,
@@ -114,7 +114,7 @@ pub(crate) fn newest_unfinished(
     name: &str,
     work_dir: &Path,
     requested: Option<&JobId>,
-) -> anyhow::Result<Option<JobClaim>> {
+) -> anyhow::Result<Option<JobReservation>> {
     Ok(all_unfinished(name, work_dir, requested)?.next())
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn all_unfinished(
     name: &str,
     work_dir: &Path,
     requested: Option<&JobId>,
-) -> anyhow::Result<impl Iterator<Item = JobClaim>> {
+) -> anyhow::Result<impl Iterator<Item = JobReservation>> {
     let runs = newest_first(name, work_dir)?.into_iter();
     let matching = runs.filter(move |run| requested.is_none_or(|job| *job == run.job));
     Ok(matching.filter(move |run| coordinator_data_dir(work_dir, &run.job).is_dir()))
@@ -142,17 +142,17 @@ pub fn find_running(name: &str, work_dir: &Path) -> anyhow::Result<Option<JobId>
     let runs = newest_first(name, work_dir)?;
     Ok(runs
         .iter()
-        .map(JobClaim::job)
+        .map(JobReservation::job)
         .find(|job| is_locked(job))
         .cloned())
 }
 
 /// Returns all runs of this name that have a folder, newest first.
-pub(crate) fn newest_first(name: &str, work_dir: &Path) -> Result<Vec<JobClaim>, FileError> {
+pub(crate) fn newest_first(name: &str, work_dir: &Path) -> Result<Vec<JobReservation>, FileError> {
     let mut numbers = numbers_in(name, work_dir)?;
     numbers.sort_unstable_by(|a, b| b.cmp(a));
-    let claim = |number| JobClaim::existing(name, number).ok();
-    Ok(numbers.into_iter().filter_map(claim).collect())
+    let existing = |number| JobReservation::existing(name, number).ok();
+    Ok(numbers.into_iter().filter_map(existing).collect())
 }
 
 /// The data folder of a run's coordinator, which exists while the run is unfinished.
@@ -227,9 +227,12 @@ mod tests {
         create_dir(checkpoints.path().join("fashion-2")).unwrap();
         create_dir(checkpoints.path().join("fashion-full-9")).unwrap();
         create_dir(work.path().join("fashion-4")).unwrap();
-        let claimed = claim("fashion", checkpoints.path(), work.path(), 0).unwrap();
-        assert_eq!((claimed.job().as_str(), claimed.number()), ("fashion-5", 5));
-        let next = claim("fashion", checkpoints.path(), work.path(), 0).unwrap();
+        let reserved = reserve("fashion", checkpoints.path(), work.path(), 0).unwrap();
+        assert_eq!(
+            (reserved.job().as_str(), reserved.number()),
+            ("fashion-5", 5)
+        );
+        let next = reserve("fashion", checkpoints.path(), work.path(), 0).unwrap();
         assert_eq!(next.number(), 6, "two runs at the same time differ");
     }
 
@@ -237,8 +240,8 @@ mod tests {
     fn finds_newest_run_that_still_has_coordinator_data() {
         let work = tempfile::tempdir().unwrap();
         let find = |requested: Option<&JobId>| {
-            let claim = newest_unfinished("fashion", work.path(), requested).unwrap();
-            claim.map(|claim| claim.number())
+            let reservation = newest_unfinished("fashion", work.path(), requested).unwrap();
+            reservation.map(|reservation| reservation.number())
         };
         let newest = || find(None);
         assert_eq!(newest(), None);
@@ -260,10 +263,10 @@ mod tests {
     #[test]
     fn run_that_wrote_nothing_leaves_no_folder() {
         let (checkpoints, work) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        drop(claim("fashion", checkpoints.path(), work.path(), 0).unwrap());
+        drop(reserve("fashion", checkpoints.path(), work.path(), 0).unwrap());
         assert!(!checkpoints.path().join("fashion-1").exists());
         assert!(!work.path().join("fashion-1").exists());
-        let second = claim("fashion", checkpoints.path(), work.path(), 0).unwrap();
+        let second = reserve("fashion", checkpoints.path(), work.path(), 0).unwrap();
         assert_eq!(second.number(), 1);
         write(checkpoints.path().join("fashion-1/slice"), "x").unwrap();
         drop(second);
@@ -279,13 +282,13 @@ mod tests {
             let run = || {
                 let checkpoints = tempfile::tempdir().unwrap();
                 start.wait();
-                claim("fashion", checkpoints.path(), work.path(), 0).unwrap()
+                reserve("fashion", checkpoints.path(), work.path(), 0).unwrap()
             };
             let claims: Vec<_> = thread::scope(|scope| {
                 let runs: Vec<_> = (0..RUNS).map(|_| scope.spawn(run)).collect();
                 runs.into_iter().map(|run| run.join().unwrap()).collect()
             });
-            let mut numbers: Vec<_> = claims.iter().map(JobClaim::number).collect();
+            let mut numbers: Vec<_> = claims.iter().map(JobReservation::number).collect();
             numbers.sort_unstable();
             numbers.dedup();
             assert_eq!(numbers.len(), RUNS, "{numbers:?}");
@@ -305,15 +308,15 @@ mod tests {
     fn logs_and_checkpoints_may_have_the_same_root() {
         let root = tempfile::tempdir().unwrap();
         let other_name = root.path().join(".");
-        let claimed = claim("fashion", root.path(), &other_name, 0).unwrap();
-        assert_eq!(claimed.number(), 1);
+        let reserved = reserve("fashion", root.path(), &other_name, 0).unwrap();
+        assert_eq!(reserved.number(), 1);
     }
 
     #[test]
     fn number_overflow_is_an_error_with_a_hint() {
         let (checkpoints, work) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         create_dir(work.path().join(format!("fashion-{}", u64::MAX))).unwrap();
-        let error = claim("fashion", checkpoints.path(), work.path(), 0).unwrap_err();
+        let error = reserve("fashion", checkpoints.path(), work.path(), 0).unwrap_err();
         assert_eq!(
             error.to_string(),
             format!(

@@ -47,7 +47,7 @@ pub(super) async fn run(
     // The tasks of a Slurm step share their output and their folders, so only those with a
     // coordinator write the summary and the record of a finished run.
     let is_slurm_task = launch.slurm.is_some();
-    let writes_files = admission.coordinator_index().is_some() || !is_slurm_task;
+    let writes_results = admission.coordinator_index().is_some() || !is_slurm_task;
     let plain = prepared.options.plain || !is_founder;
     let mut screen = Screen::new(plain, prepared.setup.folder.clone(), reporter.started);
     screen.set_silent(!is_founder);
@@ -66,12 +66,12 @@ pub(super) async fn run(
     })?;
     let result = follow(&prepared, &mut node, &mut interrupts, &mut screen).await;
     screen.close();
-    let reporter = reporter.with_summary_file_if(writes_files);
+    let reporter = reporter.with_summary_file_if(writes_results);
     // Whether the state for `--resume` can be deleted. For a finished run, that requires its record
     // to be written.
     let is_final = match &result {
         Ok(result) if result.outcome == Outcome::Finished => {
-            writes_files && finished::record(&prepared, reporter.summary(job.clone(), result))
+            writes_results && finished::record(&prepared, reporter.summary(job.clone(), result))
         }
         Ok(result) => result.is_final(),
         Err(_) => false,
@@ -93,7 +93,8 @@ pub(super) async fn run(
     }
 }
 
-/// Under `--resume-or-start`, replaces a local run that never trained with a new job.
+/// Calls [`start`]. Under `--resume-or-start`, if the local run to resume never began to train,
+/// reserves a new job and starts that instead.
 async fn start_or_start_over(
     prepared: &mut PreparedRun<'_>,
     launch: LaunchConfig,
@@ -108,8 +109,8 @@ async fn start_or_start_over(
         "the run of job {} ended before it began to train: starts over",
         prepared.job()
     ));
-    (prepared.claim, prepared.resumes) = (prepared.setup.claim_after(0)?, false);
-    let (listen, number) = (prepared.options.listen, prepared.claim.number());
+    (prepared.reservation, prepared.is_resume) = (prepared.setup.reserve_job_after(0)?, false);
+    let (listen, number) = (prepared.options.listen, prepared.reservation.number());
     let admission = Admission::local(&launch, listen, number, prepared.workers)?;
     start(prepared, launch, admission, screen).await
 }
@@ -136,13 +137,15 @@ async fn start(
     let started = AllocationNode::start_with(launch, admission, paths, submit).await;
     // After an error, delete the coordinator's log, unless a later `--resume` could still use it.
     if let Err(error) = &started
-        && (!prepared.resumes || error.is::<NeverStartedError>())
+        && (!prepared.is_resume || error.is::<NeverStartedError>())
     {
         replica_folders(&setup.work_dir, job).remove();
     }
     started
 }
 
+/// Describes the cluster, waits until the job is submitted (or submits it, on the founder of a
+/// multi-node run), and follows the job to its result.
 async fn follow(
     prepared: &PreparedRun<'_>,
     node: &mut AllocationNode,
@@ -171,8 +174,8 @@ async fn follow(
             interrupt = interrupts.next() => return Ok(RunResult::before_start(interrupt)),
         }
     }
-    let (jobs, workers) = (node.jobs(), WorkerHost::Node(node));
-    let follower = JobFollower::watch(jobs, job.clone(), workers, interrupts, screen).await?;
+    let (jobs, host) = (node.jobs(), WorkerHost::Node(node));
+    let follower = JobFollower::watch(jobs, job.clone(), host, interrupts, screen).await?;
     let result = follower
         .with_pause_step(prepared.setup.pause_step)
         .follow()
@@ -202,7 +205,7 @@ async fn stop(
     let ends_on_all_nodes = result.is_some_and(|result| is_local || !result.is_node_only);
     // Archive first, or the agent's exit would become an interrupted job's final reason.
     if !ends_on_all_nodes {
-        prepared.claim.keep();
+        prepared.reservation.keep();
     } else if node.has_coordinator() {
         let (job, setup) = (prepared.job(), &prepared.setup);
         let saved = archive::save(&node.jobs(), job, &setup.work_dir, &setup.spec_dir).await;

@@ -10,7 +10,7 @@ use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
 use serde::{Deserialize, Serialize};
 
-use super::job_number::{self, JobClaim, coordinator_data_dir, replica_folders};
+use super::job_number::{self, JobReservation, coordinator_data_dir, replica_folders};
 use super::options::RunOptions;
 use super::preflight::{RunSetup, spec_mismatch_message};
 use crate::allocation::{LaunchConfig, RunHistory};
@@ -52,7 +52,7 @@ pub(super) fn previous_runs(
 ) -> anyhow::Result<RunHistory> {
     let (name, work_dir) = (&setup.spec.name, &setup.work_dir);
     let requeued = launch.slurm.as_ref().filter(|step| step.restarts > 0);
-    let should_resume = |run: &JobClaim| {
+    let should_resume = |run: &JobReservation| {
         let slurm_job = || read(work_dir, run.job())?.slurm_job;
         options.may_resume() || requeued.is_some_and(|step| slurm_job() == Some(step.job))
     };
@@ -76,9 +76,10 @@ pub(super) fn previous_runs(
 
 /// Whether the flags request resuming a run that was started through a rendezvous. Errors are
 /// ignored here and reported later.
-pub(super) fn resumes_launch(options: &RunOptions, spec: &JobSpec) -> bool {
+pub(super) fn resumes_rendezvous_run(options: &RunOptions, spec: &JobSpec) -> bool {
     let work_dir = &options.work_dir;
     let run = job_number::newest_unfinished(&spec.name, work_dir, options.requested_job());
-    let has_launches = |run: JobClaim| replica_folders(work_dir, run.job()).has_launches();
-    options.may_resume() && run.is_ok_and(|run| run.is_some_and(has_launches))
+    let has_rendezvous_launch =
+        |run: JobReservation| replica_folders(work_dir, run.job()).has_rendezvous_launch();
+    options.may_resume() && run.is_ok_and(|run| run.is_some_and(has_rendezvous_launch))
 }

@@ -11,7 +11,7 @@ use convoy_cli::starting_weights;
 use convoy_common::ids::JobId;
 use convoy_common::spec::{JobSpec, check_message_size};
 
-use super::job_number::{self, JobClaim};
+use super::job_number::{self, JobReservation};
 use super::options::RunOptions;
 
 /// A spec as it was read, with relative paths.
@@ -45,9 +45,9 @@ pub(super) struct RunSetup {
 
 impl RunSetup {
     /// Reserves an unused job number above `floor`.
-    pub(super) fn claim_after(&self, floor: u64) -> anyhow::Result<JobClaim> {
+    pub(super) fn reserve_job_after(&self, floor: u64) -> anyhow::Result<JobReservation> {
         let checkpoints = &self.spec.checkpoints.folder;
-        job_number::claim(&self.spec.name, checkpoints, &self.work_dir, floor)
+        job_number::reserve(&self.spec.name, checkpoints, &self.work_dir, floor)
     }
 }
 
@@ -58,9 +58,9 @@ pub(super) struct PreparedRun<'a> {
     /// The number of workers at the start.
     pub(super) workers: u32,
     /// A newly reserved job number, or that of the resumed run.
-    pub(super) claim: JobClaim,
+    pub(super) reservation: JobReservation,
     /// Whether this resumes an earlier run.
-    pub(super) resumes: bool,
+    pub(super) is_resume: bool,
     /// A run that could be resumed instead.
     pub(super) unfinished: Option<JobId>,
 }
@@ -68,7 +68,7 @@ pub(super) struct PreparedRun<'a> {
 impl PreparedRun<'_> {
     /// The id that the job will have.
     pub(super) fn job(&self) -> &JobId {
-        self.claim.job()
+        self.reservation.job()
     }
 }
 
@@ -93,7 +93,7 @@ pub(super) fn inspect(
     check_message_size(&spec_json, workers.unwrap_or(1))?;
     let checkpoints = &spec.checkpoints.folder;
     convoy_files::probe_writable(checkpoints).context("checkpoints.folder can't be written to")?;
-    let work_dir = absolute(&options.work_dir).context("--work-dir is no path")?;
+    let work_dir = absolute(&options.work_dir).context("--work-dir is not a valid path")?;
     convoy_files::probe_writable(&work_dir).context("--work-dir can't be written to")?;
     convoy_process::sibling_binary("convoy-agent")?;
     convoy_cli::worker_program::WorkerProgram::find_with_libtorch()?;

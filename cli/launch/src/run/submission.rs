@@ -48,7 +48,7 @@ pub(super) fn worker_range(
         slots.saturating_add(late_slots).min(limit),
     );
     WorkerRange {
-        // Without room to grow, the job has a fixed size.
+        // A job that can grow starts with the present slots. Otherwise its size is fixed (`None`).
         min: (current < max).then_some(current.max(bounds.min_workers).min(max)),
         max,
     }
@@ -62,7 +62,7 @@ pub(super) async fn submit_local(
     screen: &Screen,
 ) -> anyhow::Result<()> {
     let (job, max) = (prepared.job(), prepared.workers);
-    if !prepared.resumes {
+    if !prepared.is_resume {
         send_network(prepared, jobs).await?;
         return submit(prepared, jobs, WorkerRange { min: None, max }).await;
     }
@@ -96,7 +96,7 @@ pub(super) async fn submit_as_founder(
         jobs.change(job, Some(workers), None).await?;
         resume(job, &jobs, screen).await?;
     } else {
-        if prepared.resumes {
+        if prepared.is_resume {
             job_number::remove_lone_owner_file(&spec.checkpoints.folder.join(job.as_str()));
             screen.print_line("the earlier run ended before it began to train: starts over");
         }

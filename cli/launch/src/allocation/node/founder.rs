@@ -17,10 +17,8 @@ pub(super) fn prepare(
     roster: &Roster,
     replica_folders: &ReplicaFolders,
 ) -> anyhow::Result<bool> {
-    let (replica, earlier) = (
-        &mut settings.replica,
-        replica_folders.folders_before(roster.launch),
-    );
+    let replica = &mut settings.replica;
+    let earlier = replica_folders.folders_before(roster.launch);
     let is_resumed = recovery::continue_run(&earlier, roster.job_number, replica)?;
     replica.peers.clear();
     replica.start_mode = if is_resumed {

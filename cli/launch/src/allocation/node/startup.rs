@@ -201,7 +201,7 @@ async fn wait_for_vacancy(
     let mut has_notified = false;
     loop {
         let Ok(mut nodes) = jobs.list_nodes().await else {
-            bail!("the run that this node came for has ended without it");
+            bail!("the run ended before this node could join it");
         };
         nodes.retain(|node| node.lost.is_none());
         if nodes.len() < launch.nodes.max as usize {

@@ -31,7 +31,7 @@ pub(super) async fn try_join(
                 files.endpoints.display()
             ),
         ),
-        RendezvousPoint::SingleNode => bail!("a node that is alone hosts its own rendezvous"),
+        RendezvousPoint::SingleNode => bail!("a single node hosts its own rendezvous"),
     };
     for endpoint in endpoints {
         let exchange = async {

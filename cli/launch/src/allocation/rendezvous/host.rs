@@ -111,7 +111,7 @@ pub(super) async fn gather(
     launch: &LaunchConfig,
     listener: Listener,
     own_hello: &mut Hello,
-    claim_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
+    reserve_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
     tasks: &mut JoinSet<()>,
 ) -> anyhow::Result<HostResponse> {
     let mut arrivals = start_accepting(launch, listener, own_hello, tasks)?;
@@ -121,7 +121,7 @@ pub(super) async fn gather(
         Ok(Some(roster)) => Ok(Vec::from_iter(
             (0..=guests.len()).map(|_| HostResponse::Running(roster.clone())),
         )),
-        Ok(None) => plan_start(launch, own_hello, &mut guests, claim_job_number),
+        Ok(None) => plan_start(launch, own_hello, &mut guests, reserve_job_number),
         Err(error) => Err(error),
     };
     let mut responses = match decision {
@@ -254,7 +254,7 @@ fn plan_start(
     launch: &LaunchConfig,
     own_hello: &Hello,
     guests: &mut [Guest],
-    claim_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
+    reserve_job_number: impl FnOnce(u64) -> anyhow::Result<u64>,
 ) -> anyhow::Result<Vec<HostResponse>> {
     let hellos = sorted_hellos(own_hello, guests);
     if let Some((hello, problem)) = hellos
@@ -271,7 +271,7 @@ fn plan_start(
     if let Some(reason) = hellos.iter().find_map(|hello| own_hello.mismatch(hello)) {
         bail!(reason);
     }
-    let (roster, mut assignments) = Roster::new(&hellos, random_u64(), claim_job_number)?;
+    let (roster, mut assignments) = Roster::new(&hellos, random_u64(), reserve_job_number)?;
     if roster.slots == 0 && own_hello.slots_per_worker > 1 {
         bail!(
             "no node has the {} slots of one worker: give each task more GPUs, or lower training.gpus_per_worker",
