@@ -28,7 +28,7 @@ pub async fn audit_job(jobs: &JobsClient, job: &JobId) -> anyhow::Result<(bool, 
 pub fn audit_ledger(reply: v1::LedgerReply) -> anyhow::Result<(Ledger, Audit)> {
     let ledger = parse_ledger(reply)?;
     if ledger.samples == 0 {
-        bail!("nothing is to be audited yet: the job has no generation that fixed its dataset");
+        bail!("there is nothing to audit yet: the job has no generation that fixed its dataset");
     }
     let audit = ledger.audit()?;
     Ok((ledger, audit))

@@ -48,7 +48,7 @@ pub(crate) fn endpoints(
     flags: ClusterSelection,
     credentials_dir: Option<&Path>,
 ) -> anyhow::Result<Endpoints> {
-    let is_key_named = flags.key.is_some() || non_empty_var(CLUSTER_KEY_VARIABLE).is_some();
+    let has_explicit_key = flags.key.is_some() || non_empty_var(CLUSTER_KEY_VARIABLE).is_some();
     let ClusterConfig {
         coordinators,
         cluster_key: key,
@@ -71,7 +71,7 @@ pub(crate) fn endpoints(
         let token = token.to_string_lossy().parse();
         credentials
             .with_token(token.map_err(|error| UsageError(format!("{TOKEN_VARIABLE}: {error}")))?)
-    } else if !is_key_named && let Some(file) = stored_token_file() {
+    } else if !has_explicit_key && let Some(file) = stored_token_file() {
         credentials.with_token(read_token_file(&file)?)
     } else {
         credentials
@@ -125,7 +125,7 @@ fn resolve_target(
         cluster_key: None,
         token_file: None,
     };
-    let is_named_by_flag = flags.cluster.is_some();
+    let is_cluster_from_flag = flags.cluster.is_some();
     let (coordinators, name) = match (flags.coordinators, flags.cluster) {
         (None, None) => (variables.coordinators, variables.cluster),
         (Some(coordinators), _) => (Some(coordinators), None),
@@ -143,7 +143,7 @@ fn resolve_target(
         },
     };
     // A cluster that a flag names keeps its own key, even if the variable names another.
-    target.cluster_key = match is_named_by_flag {
+    target.cluster_key = match is_cluster_from_flag {
         true => flags.key.or(target.cluster_key).or(variables.key),
         false => flags.key.or(variables.key).or(target.cluster_key),
     };
@@ -234,10 +234,10 @@ fn default_config_file(config_home: Option<OsString>, home: Option<OsString>) ->
     Some(folder.join("convoy/config.toml"))
 }
 
-/// A missing file is an error only if it was named explicitly.
-fn read(path: &Path, is_named: bool) -> anyhow::Result<ClientConfig> {
+/// Unless `must_exist`, a missing file counts as an empty configuration.
+fn read(path: &Path, must_exist: bool) -> anyhow::Result<ClientConfig> {
     match path.try_exists() {
-        Ok(false) if !is_named => Ok(ClientConfig::default()),
+        Ok(false) if !must_exist => Ok(ClientConfig::default()),
         Ok(_) | Err(_) => convoy_documents::read(path),
     }
 }

@@ -305,14 +305,14 @@ impl Submission<'_> {
     async fn list_data(
         &self,
         store: &Store,
-        known_stamps: Vec<u8>,
+        known_hashes: Vec<u8>,
         progress: &Arc<Progress>,
     ) -> anyhow::Result<convoy_data::ListedData> {
         let (data, task) = (self.data.clone(), self.task.clone());
         let (store, progress) = (store.clone(), Arc::clone(progress));
         let list = move || {
             let mut stamps = store.stamps(&data.origin().key());
-            stamps.extend(&known_stamps);
+            stamps.extend(&known_hashes);
             let listed = data.list(task.as_ref(), Delivery::Upload, &store, &stamps, &progress)?;
             stamps.finish();
             Ok(listed)

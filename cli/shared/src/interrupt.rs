@@ -9,14 +9,14 @@ use convoy_process::{ShutdownRequest, ShutdownSignal, SignalDebouncer, listen_fo
 use tokio::sync::mpsc;
 
 /// Set once [`Interrupts`] handles the signals. Needed because a handler can't be removed.
-static IS_TAKEN_OVER: AtomicBool = AtomicBool::new(false);
+static HAS_INTERRUPTS_LISTENER: AtomicBool = AtomicBool::new(false);
 
 /// Makes a signal call `explain` and then terminate the process as usual, until
 /// [`Interrupts::listen`] takes over. Only the first call has an effect.
 pub(crate) fn before_signal_exit(explain: fn(Interrupt)) {
     static LISTENER: Once = Once::new();
     let on_signal = move |request: ShutdownRequest| {
-        if !IS_TAKEN_OVER.load(Ordering::SeqCst) {
+        if !HAS_INTERRUPTS_LISTENER.load(Ordering::SeqCst) {
             explain(request.signal.into());
             request.signal.terminate_process();
         }
@@ -85,7 +85,7 @@ impl Interrupts {
             let _ = sender.send(request);
         };
         listen_for_shutdown(on_signal).context("cannot listen for signals")?;
-        IS_TAKEN_OVER.store(true, Ordering::SeqCst);
+        HAS_INTERRUPTS_LISTENER.store(true, Ordering::SeqCst);
         Ok(Self {
             requests,
             debouncer: SignalDebouncer::default(),

@@ -111,6 +111,8 @@ pub fn move_coordinator(
     Ok(())
 }
 
+/// The name of this cluster's existing entry, if it has one. Otherwise the login's name, with part
+/// of the fingerprint appended if another cluster has that name.
 fn choose_name(existing: &ClientConfig, login: &Login<'_>) -> String {
     let is_same_cluster =
         |cluster: &ClusterConfig| match cluster.token_file.as_deref().map(read_token_file) {

@@ -51,7 +51,7 @@ impl Setting {
                 .or_insert(toml_edit::value(toml_edit::InlineTable::new()));
             table = inner.as_table_like_mut().ok_or_else(|| {
                 UsageError(format!(
-                    "--set {self}: {name} is no table, so it has no keys"
+                    "--set {self}: {name} is not a table, so it has no keys"
                 ))
             })?;
         }
@@ -189,7 +189,7 @@ mod tests {
         assert!(error.contains("job.toml with --set"), "{error}");
         assert!(error.contains("learning_rate"), "{error}");
         let error = spec_with(&["name.first=1"]).unwrap_err().to_string();
-        assert!(error.contains("name is no table"), "{error}");
+        assert!(error.contains("name is not a table"), "{error}");
         assert!("epochs".parse::<Setting>().is_err());
     }
 }

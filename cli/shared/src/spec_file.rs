@@ -149,6 +149,7 @@ pub fn recognise(
     task: Option<&Task>,
     choices: &LayoutChoices,
 ) -> anyhow::Result<RecognisedDataset> {
+    // The image size and the number of classes are not known yet, so they are given as 0.
     let classifier = Task::classifier([3, 0, 0], 0);
     Ok(with_files(|files| {
         convoy_datasets::recognise(files, path, task.unwrap_or(&classifier), choices)

@@ -71,16 +71,20 @@ impl EventLines {
     }
 
     fn repeated_breaks(&mut self, view: &v1::JobView) -> Option<String> {
-        let previous = std::mem::replace(&mut self.repeated_breaks, view.repeated_breaks.clone());
+        if self.repeated_breaks == view.repeated_breaks {
+            return None;
+        }
+        self.repeated_breaks.clone_from(&view.repeated_breaks);
         let breaks = self.repeated_breaks.as_ref()?;
-        (previous.as_ref() != Some(breaks)).then(|| format!("warning: {}", one_line(breaks)))
+        Some(format!("warning: {}", one_line(breaks)))
     }
 
     fn hardware(&mut self, view: &v1::JobView) -> Option<String> {
-        let previous = std::mem::replace(&mut self.comparable_until, view.comparable_until_step);
-        let step = self
-            .comparable_until
-            .filter(|step| previous != Some(*step))?;
+        if self.comparable_until == view.comparable_until_step {
+            return None;
+        }
+        self.comparable_until = view.comparable_until_step;
+        let step = self.comparable_until?;
         Some(format!(
             "note: the job's {}",
             comparability_note(StepIndex(step))

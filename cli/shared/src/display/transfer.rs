@@ -81,5 +81,7 @@ fn show(progress: &Progress, stopped: &mpsc::Receiver<()>, is_live: bool) {
             eprint_line(text);
         }
     }
-    bar.inspect(ProgressBar::finish_and_clear);
+    if let Some(bar) = bar {
+        bar.finish_and_clear();
+    }
 }

@@ -25,9 +25,10 @@ pub(super) struct UploadNodes<'a> {
     stores: Vec<RemoteStore>,
     /// One message for each node that could not be reached.
     connect_errors: Vec<String>,
-    /// The id of a live node that does not support uploaded inputs, if any.
+    /// The id of a live node that is not known to accept uploads, if any: it is either too old, or
+    /// has not reported on its store yet.
     outdated: Option<String>,
-    /// Whether a node answered that it has no store.
+    /// Whether a node answered that it has no store. Unlike `outdated`, waiting never changes this.
     has_old_agent: bool,
     /// Whether a node has no store address, because its agent is old or the cluster has only just
     /// started.

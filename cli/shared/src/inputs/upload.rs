@@ -56,7 +56,7 @@ pub(super) async fn with_interrupt_hint<T>(work: impl Future<Output = T>) -> T {
     result
 }
 
-/// Retries, with other nodes if necessary, for as long as the upload makes progress.
+/// Uploads `files`. Retries, with other nodes if necessary, for as long as that makes progress.
 pub(super) async fn upload(
     nodes: &mut UploadNodes<'_>,
     kind: InputKind,
@@ -90,6 +90,7 @@ pub(super) async fn upload(
         if ticks != last_ticks {
             (last_ticks, last_progress) = (ticks, Instant::now());
         }
+        // Until an upload could begin, wait only briefly: the cluster may never accept one.
         let has_started = last_ticks > 0 || nodes.all_accept_uploads();
         let timeout = if has_started {
             STALL_TIMEOUT
