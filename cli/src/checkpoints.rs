@@ -89,7 +89,10 @@ impl fmt::Display for Checkpoint {
 
 /// Parses `source` as a job id (`NAME-NUMBER`), unless a file or folder of that name exists.
 pub(crate) fn as_job_id(source: &Path) -> Option<JobId> {
-    let text = source.to_str().filter(|_| !source.exists())?;
+    let text = source.to_str()?;
+    if source.exists() {
+        return None;
+    }
     let (_, number) = text.rsplit_once('-')?;
     number.parse::<u64>().ok()?;
     JobId::try_from(text.to_owned()).ok()
@@ -116,10 +119,10 @@ pub(crate) fn select_manifest(
     let job = read_manifest(&newest)?.job;
     // The folder does not record which checkpoint is the best, so ask the cluster or the archived
     // run.
-    let best = async |located: &LocatedJob| from_job::best_manifest(&located.view);
+    let find_best = async |located: &LocatedJob| from_job::best_manifest(&located.view);
     let best = choice
         .best
-        .then(|| block_on(locator.with_job(&job, best)))
+        .then(|| block_on(locator.with_job(&job, find_best)))
         .transpose();
     let best = best.with_context(|| {
         format!("only job {job} knows its best checkpoint: name one with --step instead")
@@ -140,7 +143,7 @@ pub(crate) fn select_manifest(
     if let Some(best) = best {
         ensure!(
             read_manifest(&path)?.weights_sha256 == best.weights_sha256,
-            "{display_path} is of another job {job} than the one that was found: name its --work-dir or --cluster"
+            "{display_path} belongs to a different job {job} from the one that was found: name its --work-dir or --cluster"
         );
     }
     Ok(path)

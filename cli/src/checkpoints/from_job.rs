@@ -129,6 +129,7 @@ fn check_not_lost(view: &v1::JobView, choice: CheckpointChoice) -> anyhow::Resul
         .clone()
         .chain(view.lost_checkpoints.keys().copied())
         .max();
+    // With no checkpoint left, `--best` reports the loss of the newest one.
     let requested_step = match choice.best && !view.checkpoints.is_empty() {
         true => view.best_step,
         false => choice.step.or(newest),

@@ -61,7 +61,7 @@ impl ModelFile {
         }
         let checkpoint = Checkpoint::find(model, *choice, locator)?;
         eprint_line(format_args!("model: {checkpoint}"));
-        let folder = tempfile::tempdir().context("there is no room for the model")?;
+        let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
         let path = folder.path().join("model.safetensors");
         checkpoint.export(&path, false)?;
         Ok(Self {
@@ -110,7 +110,7 @@ pub(crate) fn resolve_init(
         Err(error) if !path.exists() => {
             // It may be a file on the nodes; if not, that is reported when it is needed.
             eprint_line(format_args!(
-                "note: model.init is taken for a file: {}",
+                "note: model.init is treated as a file: {}",
                 error_line(&error)
             ));
             return Ok(());

@@ -16,7 +16,7 @@ pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow:
     result_file::check("FILE", file)?;
     ensure!(
         !file.exists() || file.is_file(),
-        "{} is no regular file: name one for the backup",
+        "{} is not a regular file: name one for the backup",
         file.display()
     );
     let bytes = download_backup(caller, stale).await?;

@@ -33,6 +33,7 @@ pub(crate) fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
         port: 0,
         work_dir: Path::new(DEFAULT_WORK_DIR),
     };
+    // A cluster that a flag names takes precedence over an allocation.
     let launch = LaunchConfig::detect(&flags)?.filter(|_| !cluster.coordinators.is_named());
     block_on(async {
         let mut interrupts = Interrupts::listen()?;
@@ -83,7 +84,8 @@ async fn run_in_allocation(
     // Keep the folder after an error, whose message refers to the logs in it.
     folder.disable_cleanup(result.is_err());
     node.agent.stop().await;
-    node.stop(true, true).await;
+    let (is_cluster_shutdown, is_final) = (true, true);
+    node.stop(is_cluster_shutdown, is_final).await;
     result
 }
 

@@ -25,10 +25,12 @@ const MAX_LISTED: usize = 10;
 /// Reads every sample and warns about suspicious ones. Fails if training would fail, or if skipping
 /// broken samples would empty a split.
 pub(super) fn check_images(spec: &JobSpec) -> anyhow::Result<()> {
-    let (mut data, mut on_broken) = (spec.data.clone(), OnBroken::Fail);
+    let mut data = spec.data.clone();
+    // The spec's policy. Formats other than images have none, and always fail.
+    let mut on_broken = OnBroken::Fail;
     if let DataFiles::Images(images) = &mut data.files {
         // Open with `Fail` whatever the spec's policy, so that broken samples are reported.
-        std::mem::swap(&mut images.on_broken, &mut on_broken);
+        on_broken = std::mem::replace(&mut images.on_broken, OnBroken::Fail);
     }
     let task = convoy_network::model_task(&spec.model).context("model.file can't be used")?;
     let splits = convoy_cli::spec_file::open_data(&data, &spec.model)?;
@@ -83,7 +85,9 @@ impl BrokenSamples {
                 }
             };
             let errors = scan_split(dataset, &add, &bar);
-            empty_split = empty_split.or((errors.len() == dataset.len()).then_some(name));
+            if empty_split.is_none() && errors.len() == dataset.len() {
+                empty_split = Some(name);
+            }
             for error in errors.into_values() {
                 if let DataError::Images(ImagesError::Broken { path, defect }) = error {
                     files.entry(defect).or_default().push(path);

@@ -57,7 +57,7 @@ async fn run_request(caller: &Caller, command: &ClusterRequest) -> anyhow::Resul
         ClusterRequest::Remove { id } => {
             client.remove(*id).await?;
             print_line(format_args!(
-                "coordinator {id} is removed; stop it, and use its id for no other"
+                "coordinator {id} is removed; stop it, and do not reuse its id"
             ));
         }
         ClusterRequest::Replace {
@@ -95,7 +95,7 @@ async fn replace(
         }
         if started.elapsed() > timeout {
             bail!(
-                "after {} s the replacement still waits for {waiting_for}; it goes on when this command is given again",
+                "after {} s the replacement still waits for {waiting_for}; run this command again to continue it",
                 timeout.as_secs()
             );
         }

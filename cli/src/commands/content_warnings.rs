@@ -27,11 +27,11 @@ pub(super) fn warnings(
         format!("{} of {}", grouped(samples.count), grouped(total))
     };
     for (copies, (name, split)) in findings.duplicates.iter().zip(splits) {
-        let share = share(copies, split.len() as u64);
+        let duplicates = share(copies, split.len() as u64);
         warn(
             copies,
             format!(
-                "warning: {share} {name} samples are copies of training samples, so the {name} metrics will be too good; remove them from one of the splits"
+                "warning: {duplicates} {name} samples are copies of training samples, so the {name} metrics will be too good; remove them from one of the splits"
             ),
         );
     }

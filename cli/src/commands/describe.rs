@@ -180,6 +180,7 @@ fn format_times(job: &Job, now_unix_ms: u64) -> Option<String> {
     let mut line = format!("{}, {} ago", utc(submitted), age(submitted, now_unix_ms));
     if let Some(started) = job.started_unix_ms {
         let waited = duration_ms(started.saturating_sub(submitted));
+        // Training time ends at a pause or at the job's end, and excludes idle periods.
         let until = job
             .paused_unix_ms
             .or(job.ended_unix_ms)

@@ -41,6 +41,7 @@ const CLASS_COLUMNS: [Column<ClassResult>; 5] = [
     }),
 ];
 
+/// A row is (metric, class, value). The class is empty for the value over all classes.
 const METRIC_COLUMNS: [Column<(String, String, Option<f64>)>; 3] = [
     Column::always("METRIC", |line| Cell::new(printable(&line.0))),
     Column::always("CLASS", |line| Cell::new(printable(&line.1))),
@@ -107,13 +108,13 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
         result_file::check("--report", file)?;
         options.push(path_flag("--review=", scratch.path()));
     }
-    let warnings = scratch.path().join("warnings.json");
-    options.push(path_flag("--warnings=", &warnings));
+    let warnings_file = scratch.path().join("warnings.json");
+    options.push(path_flag("--warnings=", &warnings_file));
     let model = ModelFile::find(&arguments.model)?;
     let split = scratch.path().join("split.json");
     let data_warnings = selection::write_split(model.path(), &arguments.data, Split::Test, &split)?;
     let mut results = PredictionResults::compute(&model, &options, &[split])?;
-    let warnings = std::fs::read(&warnings).context("cannot read the worker's warnings")?;
+    let warnings = std::fs::read(&warnings_file).context("cannot read the worker's warnings")?;
     results.warnings = [data_warnings, serde_json::from_slice(&warnings)?].concat();
     match overlap::count_training_samples(arguments, model.path(), &results) {
         Ok(overlap_count) => {

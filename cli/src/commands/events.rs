@@ -28,7 +28,9 @@ async fn show(jobs: &JobsClient, arguments: &EventsArguments) -> anyhow::Result<
     let job = arguments.job.as_ref();
     let mut reader = EventReader::new(jobs.clone(), job, from);
     let mut page = reader.read().await?;
-    if let Some(job) = job.filter(|_| page.events.is_empty()) {
+    if let Some(job) = job
+        && page.events.is_empty()
+    {
         // There may be no such job.
         explain_job_error(jobs, job, jobs.describe(job).await).await?;
     }

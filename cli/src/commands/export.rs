@@ -43,7 +43,7 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
     result_file::check("--out", out)?;
     let model = ModelFile::find(&arguments.model)?;
     let file = WeightsFile::open(model.path())?;
-    let folder = tempfile::tempdir().context("there is no room for the exporter")?;
+    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
     let (mut exported_file, mut report) = (model.path().to_owned(), String::new());
     if extension == SAFETENSORS {
         check_outputs(&model)?;

@@ -84,7 +84,7 @@ async fn submit(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Resul
     let LocatedJob { id, jobs, .. } = parent;
     if arguments.gpus || arguments.resume.is_some() {
         let message = format!(
-            "job {id} is one of a cluster, and --gpus and --resume are for runs of this machine"
+            "job {id} belongs to a cluster, and --gpus and --resume are for runs of this machine"
         );
         return Err(UsageError(message).into());
     }
@@ -100,7 +100,7 @@ async fn submit(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Resul
         .await
         .context("a fork needs its parent's data: upload them again, and then fork")?;
     let checkpoint = prepare_fork(arguments, parent, &mut spec).await?;
-    let folder = tempfile::tempdir().context("there is no room for the checkpoint")?;
+    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
     write_initial_state(&checkpoint, folder.path(), &mut spec)?;
     let mut fork = JobSpec {
         inputs: spec.inputs.clone(),

@@ -69,6 +69,7 @@ impl Host {
             HostRole::Coordinator => ("coordinator", "data"),
             HostRole::Node => ("agent", "work"),
         };
+        // `file` is the configuration file; `home` holds the credentials and the state folder.
         let (start_mode, file, home) = match (&options.config, options.systemd) {
             (Some(file), _) => {
                 let file = std::path::absolute(file)?;
@@ -150,11 +151,11 @@ impl Host {
                 eprint_line(format_args!("restart {program} to use the credentials"))
             }
             ServiceStart::Systemd => {
-                let is_new_state =
+                let has_new_state_dir =
                     self.existing == ExistingSetup::Nothing && self.state_dir.exists();
                 let owned_paths = [&self.credentials]
                     .into_iter()
-                    .chain(is_new_state.then_some(&self.state_dir));
+                    .chain(has_new_state_dir.then_some(&self.state_dir));
                 execute(
                     Command::new("chown")
                         .args(["-hR", &format!("{program}:")])
@@ -201,7 +202,7 @@ fn check_unused(config: &ConfigFile, start_mode: ServiceStart) -> Result<(), Usa
         ))),
         ServiceStart::Systemd | ServiceStart::Foreground if config.has("insecure") => {
             Err(UsageError(format!(
-                "{file} is that of a cluster with `insecure = true`: give that cluster a cluster_key first, or remove the setting to replace the file"
+                "{file} belongs to a cluster with `insecure = true`: give that cluster a cluster_key first, or remove the setting to replace the file"
             )))
         }
         ServiceStart::Systemd | ServiceStart::Foreground => Ok(()),
@@ -210,9 +211,8 @@ fn check_unused(config: &ConfigFile, start_mode: ServiceStart) -> Result<(), Usa
 
 /// The key file that the systemd unit uses: [`SYSTEM_KEY`] if it exists, otherwise `configured`.
 fn system_key(configured: &Path) -> &Path {
-    Some(Path::new(SYSTEM_KEY))
-        .filter(|key| key.exists())
-        .unwrap_or(configured)
+    let key = Path::new(SYSTEM_KEY);
+    if key.exists() { key } else { configured }
 }
 
 /// Returns `--dir`, or the default from the XDG base directory specification.
@@ -232,7 +232,7 @@ fn state_folder(options: &HostOptions) -> anyhow::Result<PathBuf> {
 fn path_str(path: &Path) -> anyhow::Result<&str> {
     path.to_str().with_context(|| {
         format!(
-            "{} is no UTF-8: name another folder with --dir",
+            "{} is not valid UTF-8: name another folder with --dir",
             path.display()
         )
     })

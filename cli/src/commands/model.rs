@@ -30,7 +30,7 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
     if let Some(name) = built_in.find(|name| name.as_str() == arguments.source) {
         return write_python(name, out);
     }
-    let folder = tempfile::tempdir().context("there is no room for the exporter")?;
+    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
     let temp_file = folder.path().join("net.graph");
     if !run_exporter(folder.path(), arguments, &temp_file)? {
         return Ok(ExitCode::FAILURE);
@@ -76,7 +76,7 @@ fn run_exporter(exporter: &Path, arguments: &NetworkArguments, out: &Path) -> an
 /// Writes the exporter into `folder` and returns the command that runs it. `python` defaults to
 /// that of the active environment.
 pub(super) fn exporter_command(python: Option<&Path>, folder: &Path) -> anyhow::Result<Command> {
-    write_exporter(folder).context("there is no room for the exporter")?;
+    write_exporter(folder).context("cannot write the exporter")?;
     let mut command = Command::new(python.unwrap_or(Path::new("python3")));
     command.arg("-B").arg(folder);
     Ok(command)

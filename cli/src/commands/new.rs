@@ -243,7 +243,7 @@ fn check_enough_images(folder: &Path) -> anyhow::Result<()> {
     };
     ensure!(
         images == 0 || images >= MIN_IMAGES,
-        "{} holds {}: {MIN_IMAGES} are the least to learn from and to test with",
+        "{} holds {}: {MIN_IMAGES} or more are needed for training and testing",
         folder.display(),
         count(images as u64, "image")
     );
@@ -320,7 +320,7 @@ fn job_name(folder: &Path) -> String {
 
 pub(super) fn quote_path(path: &Path) -> anyhow::Result<String> {
     let text = path.to_str();
-    let text = text.with_context(|| format!("{} is no UTF-8: rename it", path.display()))?;
+    let text = text.with_context(|| format!("{} is not valid UTF-8: rename it", path.display()))?;
     // A JSON string is also a valid TOML string.
     Ok(serde_json::to_string(text)?)
 }

@@ -77,9 +77,9 @@ async fn load_runs(jobs: &JobsClient) -> anyhow::Result<Vec<Run>> {
         let job = JobSummary::from(job);
         let submitted = jobs.spec(&JobId::try_from(job.job.clone())?).await?;
         let spec = flatten_spec(&JobSpec::from_masked_json(&submitted.spec_json)?)?;
-        let first = runs.iter().find(|run| run.job.name == job.name);
-        let changes = first
-            .map(|first| describe_changes(&first.spec, &spec))
+        let baseline = runs.iter().find(|run| run.job.name == job.name);
+        let changes = baseline
+            .map(|baseline| describe_changes(&baseline.spec, &spec))
             .unwrap_or_default();
         runs.push(Run { job, spec, changes });
     }
@@ -114,8 +114,8 @@ fn fill_sweep_changes(runs: &mut [Run]) -> anyhow::Result<()> {
         for index in trials {
             let text = |key: &String| {
                 // A stored spec omits some keys that have their default.
-                let default = format!("/properties/{}/default", key.replace('.', "/properties/"));
-                let default = schema.pointer(&default).filter(|value| !value.is_null());
+                let pointer = format!("/properties/{}/default", key.replace('.', "/properties/"));
+                let default = schema.pointer(&pointer).filter(|value| !value.is_null());
                 format_setting(key, runs[index].spec.get(key).or(default))
             };
             runs[index].changes = Vec::from_iter(varied_keys.iter().map(text)).join(" ");

@@ -79,11 +79,11 @@ fn job_request(arguments: &SubmitArguments) -> Result<JobRequest, UsageError> {
     Ok(request)
 }
 
-/// Whether all of the spec's data are local files. With `trusts_folders`, a folder only has to
+/// Whether all of the spec's data are local files. With `accepts_any_folder`, a folder only has to
 /// exist. Otherwise one that exists everywhere, such as `.`, must also contain data.
-pub(super) fn has_local_data(spec: &JobSpec, folder: &Path, trusts_folders: bool) -> bool {
+pub(super) fn has_local_data(spec: &JobSpec, folder: &Path, accepts_any_folder: bool) -> bool {
     let source = DataSource::new(spec, folder);
-    let missing = match trusts_folders {
+    let missing = match accepts_any_folder {
         true => source.missing_path(),
         false => source.missing_on_node(),
     };
@@ -92,8 +92,8 @@ pub(super) fn has_local_data(spec: &JobSpec, folder: &Path, trusts_folders: bool
 
 /// Inspects the data, if this machine has them, and prints any notes. An error is fatal only for
 /// uploaded data; otherwise the nodes may have different files.
-fn check_local_data(mut spec: JobSpec, folder: &Path, are_uploaded: bool) -> anyhow::Result<()> {
-    if !(has_local_data(&spec, folder, are_uploaded)
+fn check_local_data(mut spec: JobSpec, folder: &Path, is_uploaded: bool) -> anyhow::Result<()> {
+    if !(has_local_data(&spec, folder, is_uploaded)
         && matches!(spec.data.files, DataFiles::Images(_)))
     {
         return Ok(());
@@ -104,7 +104,7 @@ fn check_local_data(mut spec: JobSpec, folder: &Path, are_uploaded: bool) -> any
     };
     match spec_file::inspect_data(&spec.data, spec.model.classes, task.as_ref(), true) {
         Ok((_, notes)) => notes.iter().for_each(eprint_line),
-        Err(error) if are_uploaded => return Err(error),
+        Err(error) if is_uploaded => return Err(error),
         Err(error) => eprint_line(format_args!("warning: on this machine, {error:#}")),
     }
     Ok(())

@@ -60,14 +60,15 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
     block_on(async {
         let sweep = Sweep::new(arguments).await?;
         let mut trials = sweep.prepare(variants).await?;
-        let (mut interrupts, (stop_sender, stop)) = (Interrupts::listen()?, watch::channel(false));
+        let mut interrupts = Interrupts::listen()?;
+        let (stop_sender, stop) = watch::channel(false);
         {
             let mut training = std::pin::pin!(sweep.train(&mut trials, stop));
             tokio::select! {
                 result = &mut training => result?,
                 interrupt = interrupts.next() => {
-                    let trials = if arguments.submit { "submitted trials train on" } else { "saving the trials" };
-                    eprint_line(format_args!("{}: {trials}; the same command continues the sweep", interrupt.reason()));
+                    let effect = if arguments.submit { "submitted trials train on" } else { "saving the trials" };
+                    eprint_line(format_args!("{}: {effect}; the same command continues the sweep", interrupt.reason()));
                     stop_sender.send_replace(true);
                     training.await?;
                     return Ok(interrupt.exit_code().into());
@@ -175,9 +176,9 @@ impl<'a> Sweep<'a> {
                     (round, trial.spec.training.epochs.div_ceil(divisor));
             }
             let epochs = active.iter().map(|trial| trial.epochs).max().unwrap_or(0);
-            let (size, total) = (count(active.len() as u64, "trial"), rounds.len());
+            let (trial_count, total) = (count(active.len() as u64, "trial"), rounds.len());
             eprint_line(format_args!(
-                "round {round} of {total}: {size} up to epoch {epochs}"
+                "round {round} of {total}: {trial_count} up to epoch {epochs}"
             ));
             self.train_round(active, &stop).await?;
             if *stop.borrow() {
@@ -193,6 +194,7 @@ impl<'a> Sweep<'a> {
         trials: Vec<&mut Trial>,
         stop: &watch::Receiver<bool>,
     ) -> anyhow::Result<()> {
+        // On a cluster, submit all trials at once and let its queue decide how many train.
         let concurrency = self
             .queue
             .as_ref()

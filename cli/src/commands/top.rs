@@ -36,7 +36,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// Runs until the user quits or a signal arrives.
 pub(crate) fn top(arguments: &TopArguments) -> anyhow::Result<ExitCode> {
     if !stdout().is_terminal() {
-        let message = "`convoy top` needs a terminal; `convoy ps` and `convoy nodes` print once what it shows, `convoy events -f` goes on";
+        let message = "`convoy top` needs a terminal; `convoy ps` and `convoy nodes` print the same once, and `convoy events -f` follows events";
         return Err(UsageError(message.to_owned()).into());
     }
     let caller = arguments.coordinators.caller()?;

@@ -17,6 +17,7 @@ const SLOW_BYTES_PER_S: f64 = 12.5e6;
 const MAX_SKEW_MS: u64 = 5_000;
 const FIREWALL_HINT: &str = "let copy_port and data_port_range through the firewall, and check interface and advertised_address in the agent's configuration";
 
+/// Checks the leader, the jobs and each node, and then the links between all pairs of nodes.
 pub(super) async fn check(report: &mut DoctorReport, endpoints: Endpoints) {
     let jobs = JobsClient::new(Caller::new(endpoints.clone().with_fail_fast()));
     let nodes = match jobs.list_nodes().await {

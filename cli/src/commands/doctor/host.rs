@@ -44,10 +44,11 @@ pub(super) fn check(report: &mut DoctorReport, arguments: &DoctorArguments) {
         ];
         // Port 0 means any free port, which needs no check.
         for (key, range) in ranges {
-            range
-                .into_iter()
-                .filter(|[first, _]| *first > 0)
-                .for_each(|range| check_ports(report, key, "convoy-agent", range));
+            if let Some([first, last]) = range
+                && first > 0
+            {
+                check_ports(report, key, "convoy-agent", [first, last]);
+            }
         }
     }
     check_clock(report);
@@ -67,7 +68,10 @@ pub(super) fn check(report: &mut DoctorReport, arguments: &DoctorArguments) {
 
 /// Returns the configuration in `file`, if it exists and is valid.
 fn check_config<D: Document>(report: &mut DoctorReport, file: &Path) -> Option<D> {
-    let result = file.exists().then(|| convoy_documents::read(file))?;
+    if !file.exists() {
+        return None;
+    }
+    let result = convoy_documents::read(file);
     match &result {
         Ok(_) => report.ok("config", &file.display().to_string()),
         Err(error) => report.problem(

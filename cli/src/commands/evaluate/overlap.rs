@@ -80,10 +80,11 @@ fn job_spec(arguments: &EvaluateArguments, file: &WeightsFile) -> anyhow::Result
 
 /// Counts the `evaluated` files that are in `training_files` or are copies of one.
 fn count_shared(evaluated: &[PathBuf], training_files: &[PathBuf]) -> u64 {
+    // Match by path first, and compare only the remaining files by content.
     let paths = BTreeSet::from_iter(training_files.iter().filter_map(|path| canonical(path)));
     let is_unmatched = |path: &&PathBuf| canonical(path).is_none_or(|path| !paths.contains(&path));
     let unmatched = Vec::from_iter(evaluated.iter().filter(is_unmatched));
-    let needs_name = training_files.len() > MAX_FILES_FOR_RENAMED_COPIES;
+    let must_match_name = training_files.len() > MAX_FILES_FOR_RENAMED_COPIES;
     let files = Files::default().with_archives(true);
     let digest = |path: &Path| {
         let mut hasher = blake3::Hasher::new();
@@ -92,7 +93,10 @@ fn count_shared(evaluated: &[PathBuf], training_files: &[PathBuf]) -> u64 {
     };
     // Hash only files whose size (and name, if required) matches.
     let key = |path: &Path| {
-        let name = path.file_name().filter(|_| needs_name).map(PathBuf::from);
+        let name = path
+            .file_name()
+            .filter(|_| must_match_name)
+            .map(PathBuf::from);
         Some((files.stream(path).ok()?.1, name))
     };
     let keys = unmatched.iter().filter_map(|path| key(path));

@@ -62,6 +62,7 @@ pub(super) fn check_freeze_epochs(
     fork: &JobSpec,
     started_epochs: u64,
 ) -> Result<(), UsageError> {
+    // Without `freeze_epochs` the backbone never thaws, which `u64::MAX` stands for.
     let [old_epoch, new_epoch] =
         [parent, fork].map(|spec| spec.model.freeze_epochs.map_or(u64::MAX, u64::from));
     if old_epoch == new_epoch || old_epoch.min(new_epoch) >= started_epochs {

@@ -124,7 +124,8 @@ impl Host {
             .iter()
             .map(|peer| (peer.id, peer.address.clone()));
         let mut peers = BTreeMap::from_iter(peers);
-        if peers.insert(id, address.clone()).is_some() {
+        if let Some(peer_address) = peers.get_mut(&id) {
+            *peer_address = address.clone();
             self.config.set_peers(&peers)?;
         }
         self.validated_config::<CoordinatorConfig>()?;
@@ -140,12 +141,12 @@ fn updated_addresses(
     old: &CoordinatorAddress,
 ) -> anyhow::Result<(SocketAddr, CoordinatorAddress)> {
     let is_new = |ip: &IpAddr| old.host().trim_matches(['[', ']']) != ip.to_string();
-    let is_listened_on =
+    let is_covered_by_wildcard =
         |ip: &IpAddr| old_listen.ip().is_unspecified() && ip.is_ipv4() == old_listen.is_ipv4();
     // Without `--listen`, listen on a new `--advertise` address, unless the old wildcard covers it.
     let new_ip = options
         .advertise
-        .filter(|ip| is_new(ip) && !is_listened_on(ip));
+        .filter(|ip| is_new(ip) && !is_covered_by_wildcard(ip));
     let implied = SocketAddr::new(new_ip.unwrap_or(old_listen.ip()), old_listen.port());
     let listen = options.listen.unwrap_or(implied);
     // The advertised port may differ from the listen port, as behind NAT; it changes only if that

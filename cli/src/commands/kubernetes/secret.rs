@@ -27,7 +27,8 @@ pub(super) struct Secret {
 impl Secret {
     pub(super) fn read(name: &str) -> anyhow::Result<Self> {
         let variable = |name| {
-            std::env::var(name).with_context(|| format!("{name} is not set, so this is no pod"))
+            std::env::var(name)
+                .with_context(|| format!("{name} is not set, so this is not a Kubernetes pod"))
         };
         let (host, port) = (
             variable("KUBERNETES_SERVICE_HOST")?,
@@ -90,7 +91,7 @@ fn call_api(method: &str, url: &str, body: Vec<u8>) -> anyhow::Result<Value> {
         .limit(MAX_REPLY_BYTES)
         .read_to_vec()?;
     let reply: Value =
-        serde_json::from_slice(&bytes).context("the API server's answer is no JSON")?;
+        serde_json::from_slice(&bytes).context("the API server's response is not valid JSON")?;
     let (status, message) = (
         response.status(),
         reply["message"].as_str().unwrap_or_default(),
@@ -98,7 +99,7 @@ fn call_api(method: &str, url: &str, body: Vec<u8>) -> anyhow::Result<Value> {
     ensure!(status.is_success(), "{status}: {message}");
     ensure!(
         reply["kind"] == "Secret",
-        "the API server's answer is no Secret"
+        "the API server's response is not a Secret"
     );
     Ok(reply)
 }

@@ -34,7 +34,7 @@ pub(super) struct DataKeys {
 impl DataKeys {
     pub(super) fn new(images: &ImagesSpec) -> anyhow::Result<Self> {
         let data = serde_json::to_value(DataSpec::from(images.clone()));
-        let data = data.context("a path of the data is no UTF-8: rename it")?;
+        let data = data.context("a path of the data is not valid UTF-8: rename it")?;
         let (mut lines, mut tables) = (String::new(), String::new());
         for key in KEYS.into_iter().filter(|key| !data[key].is_null()) {
             write!(lines, "\n{key} = {}", to_toml(&data[key]))?;

@@ -179,6 +179,8 @@ fn input_size(data: &TaskStats, on_gpus: bool) -> [u32; 2] {
     };
     let side = match data.task {
         TaskName::Detection => {
+            // Box sizes are fractions of the image. Choose the side at which a box at the lower
+            // quartile measures `MIN_BOX_PX`.
             let small_box = quantile(data.box_sizes.iter().copied(), 0.25).unwrap_or(1.0);
             (MIN_BOX_PX / small_box)
                 .clamp(default_side, 2.0 * default_side)

@@ -181,6 +181,7 @@ impl Recipe {
         )
     }
 
+    /// Renders the keys of `[optimizer]`, with learning rates scaled to `batch`.
     fn optimizer(self, batch: u32) -> String {
         let base = if self.sample_cost() == SampleCost::Dense {
             DENSE_BATCH
@@ -189,6 +190,7 @@ impl Recipe {
         };
         // Square-root scaling: runs are short, and the linear rule needs a long warm-up.
         let factor = (f64::from(batch) / f64::from(base)).sqrt();
+        // A `precision` of 1e3 rounds to three decimals.
         let scaled = |rate: f64, precision: f64| (rate * factor * precision).round() / precision;
         let Some([pretrained, head]) = self.adamw_rates() else {
             let mut rates = format!("{:?}", scaled(SGD_RATE, 1e3));
@@ -201,7 +203,7 @@ impl Recipe {
             return format!("name = \"sgd\"\nlearning_rate = {rates}\nmomentum = 0.9");
         };
         // AdamW's steps don't shrink with the noise of a batch, so scale its rates by at most 2.
-        let scaled = |rate: f64| scaled(rate, 1e5).min(2.0 * rate);
+        let capped = |rate: f64| scaled(rate, 1e5).min(2.0 * rate);
         format!(
             "name = \"adamw\"
 learning_rate = {}   # of the pretrained layers
@@ -209,8 +211,8 @@ head_learning_rate = {}
 weight_decay = 0.05
 decay_norm_and_bias = false
 clip_norm = 10.0",
-            scaled(pretrained),
-            scaled(head)
+            capped(pretrained),
+            capped(head)
         )
     }
 }

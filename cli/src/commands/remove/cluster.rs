@@ -50,11 +50,9 @@ pub(super) async fn remove(
     let (selected, min_idle) = select(selection, &known_jobs, options, non_admin.as_deref())?;
     let nodes = jobs.list_nodes().await?;
     if selected.len() > MAX_CLEANED_JOBS {
-        let (jobs, nodes) = (
-            count(selected.len() as u64, "job"),
-            count(nodes.len() as u64, "node"),
-        );
-        eprint_line(format_args!("going through {jobs} on {nodes}"));
+        let job_count = count(selected.len() as u64, "job");
+        let node_count = count(nodes.len() as u64, "node");
+        eprint_line(format_args!("going through {job_count} on {node_count}"));
     }
     if !options.dry_run {
         for id in selected.iter().filter(|id| known_jobs.contains_key(*id)) {
@@ -64,7 +62,7 @@ pub(super) async fn remove(
         }
     }
     let is_prune = matches!(selection, Selection::OlderThan(_));
-    let lists_forgotten = options.forgotten && is_prune;
+    let finds_forgotten_jobs = options.forgotten && is_prune;
     for node in nodes {
         let mut cleanup = NodeCleanup {
             removals: &removals,
@@ -78,7 +76,7 @@ pub(super) async fn remove(
             },
         };
         if let Err(error) = cleanup
-            .run(lists_forgotten.then_some(&known_jobs), report)
+            .run(finds_forgotten_jobs.then_some(&known_jobs), report)
             .await
         {
             report.fail(&cleanup.failure_message(&error));
@@ -191,6 +189,7 @@ impl NodeCleanup<'_> {
         report: &mut RemovalReport,
     ) -> anyhow::Result<()> {
         // Page through the idle jobs: a request without job ids lists those after `list_after`.
+        // `known_jobs` never changes, so with `Some` this loop ends only after the last page.
         while let Some(known_jobs) = known_jobs {
             let idle_jobs = self.request_cleanup(&[]).await?.idle_job_ids;
             let Some(last) = idle_jobs

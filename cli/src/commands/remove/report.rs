@@ -111,7 +111,7 @@ impl RemovalReport {
         }
         ensure!(
             self.failures == 0,
-            "{} above kept files from being {}: run the same command again when that is mended",
+            "{} above kept files from being {}: run the same command again once that is fixed",
             count(self.failures, "problem"),
             if self.dry_run { "listed" } else { "deleted" }
         );

@@ -30,7 +30,7 @@ pub(super) fn remove(
     options: &RemovalOptions,
     report: &mut RemovalReport,
 ) -> anyhow::Result<()> {
-    let work_dir = &absolute(work_dir).context("--work-dir is no path")?;
+    let work_dir = &absolute(work_dir).context("--work-dir is not a valid path")?;
     let path = work_dir.display();
     ensure!(
         work_dir.is_dir(),

@@ -71,7 +71,7 @@ fn request_estimate(
     let program = WorkerProgram::find()?;
     ensure!(
         !program.lacks_libtorch(),
-        "that takes libtorch, which `convoy setup` fetches"
+        "that needs libtorch, which `convoy setup` fetches"
     );
     let mut command = program.command();
     command

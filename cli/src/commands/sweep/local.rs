@@ -88,7 +88,7 @@ fn run_command(
     trial: &Trial,
     summary_file: &Path,
 ) -> anyhow::Result<Command> {
-    let mut command = Command::new(std::env::current_exe().context("this program is gone")?);
+    let mut command = Command::new(std::env::current_exe().context("cannot find this executable")?);
     let settings = shared_settings.iter().chain(&trial.settings);
     command
         .args(["run", "--plain", "--resume-or-start", "--work-dir"])

@@ -97,10 +97,10 @@ impl TopState {
                 self.nodes.replace(nodes, |node| node.node.clone());
                 self.jobs.replace(jobs, |job| job.job.clone());
                 // If no job is watched yet, watch the first.
-                let first = self.jobs.items().first().map(|job| job.job.clone());
-                return first
-                    .filter(|_| self.watched_job.is_none())
-                    .map(|first| self.watch_job(first));
+                if self.watched_job.is_none() {
+                    let first = self.jobs.items().first()?.job.clone();
+                    return Some(self.watch_job(first));
+                }
             }
             Update::Job(job) => self.on_job_update(*job),
             Update::Events(events) => {

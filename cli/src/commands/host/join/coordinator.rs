@@ -31,12 +31,12 @@ pub(super) async fn join(
     token: Token,
 ) -> anyhow::Result<()> {
     let is_new = host.existing == ExistingSetup::Nothing;
-    let local_address = is_new
-        .then(|| host.configure_new_coordinator(&arguments.host, Some(&arguments.address)))
-        .transpose()?;
-    if !is_new {
+    let local_address = if is_new {
+        Some(host.configure_new_coordinator(&arguments.host, Some(&arguments.address))?)
+    } else {
         host.move_coordinator(&arguments.host)?;
-    }
+        None
+    };
     let needs_authority =
         host.existing != ExistingSetup::Credentials || Authority::read(&host.credentials).is_err();
     if needs_authority {

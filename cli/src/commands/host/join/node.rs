@@ -16,6 +16,7 @@ use crate::arguments::JoinArguments;
 use crate::commands::host::network::own_address;
 use crate::commands::host::{ExistingSetup, Host, SYSTEM_LOGS, ServiceStart, path_str};
 
+/// Requests a certificate for a new key, and saves both with the agent's configuration.
 pub(super) async fn join(
     host: &mut Host,
     arguments: &JoinArguments,
@@ -47,9 +48,8 @@ pub(super) async fn join(
         Err(error) => return Err(error.into()),
     };
     host.config.set("node_id", &name);
-    if let Some(reply) = reply
-        .as_ref()
-        .filter(|_| host.existing == ExistingSetup::Nothing)
+    if host.existing == ExistingSetup::Nothing
+        && let Some(reply) = &reply
     {
         configure_new_node(
             host,

@@ -117,6 +117,7 @@ fn details(job: &JobSummary, now_unix_ms: u64) -> String {
     })
 }
 
+/// Draws the watched job's workers, each with a sparkline of its step times.
 pub(super) fn workers(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, area: Rect) {
     let straggler = top.job.as_ref().and_then(|job| job.straggler.as_ref());
     let all_times = top.step_times.values().flatten();
