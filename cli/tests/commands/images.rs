@@ -90,7 +90,7 @@ fn new_writes_a_spec_and_never_overwrites_one() {
     fs::create_dir_all(&few).unwrap();
     for (images, expected) in [
         (0, "there are no images in it"),
-        (1, "few holds 1 image: 40 are the least"),
+        (1, "few holds 1 image: 40 or more are needed"),
     ] {
         if images > 0 {
             fs::copy(dir.path().join("photos/ants/3.png"), few.join("3.png")).unwrap();
