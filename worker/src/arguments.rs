@@ -161,7 +161,7 @@ impl Arguments {
             incarnation: Incarnation(incarnation),
         };
         let (access, credentials) =
-            with_token(Access::open(self.cluster_key.as_deref(), self.insecure)?)?;
+            access_and_credentials(Access::open(self.cluster_key.as_deref(), self.insecure)?)?;
         let mut coordinators = coordinator.with_credentials(credentials);
         coordinators.raise_epoch(ClusterEpoch(self.cluster_epoch));
         let mut listen_host = self.listen_host.unwrap_or(self.advertised_host);
@@ -186,7 +186,7 @@ impl Arguments {
 
 /// Returns the access policy for the ring and the credentials for the coordinators. A worker with
 /// only a token uses a random key, which admits no peer, until it receives its job's key.
-fn with_token(access: Access) -> anyhow::Result<(Access, Credentials)> {
+fn access_and_credentials(access: Access) -> anyhow::Result<(Access, Credentials)> {
     let credentials = access.credentials();
     let Some(token) = std::env::var(TOKEN_VARIABLE)
         .ok()
@@ -221,7 +221,7 @@ fn read_spec(path: &PathBuf) -> anyhow::Result<JobSpec> {
     // The message limit applies: the JSON arrived in a message, and is longer than the user's TOML.
     if bytes > MAX_MESSAGE_BYTES as u64 {
         bail!(
-            "the job spec {} has {bytes} bytes, at most {MAX_MESSAGE_BYTES} are read",
+            "the job spec {} has {bytes} bytes, which exceeds the limit of {MAX_MESSAGE_BYTES}",
             path.display()
         );
     }

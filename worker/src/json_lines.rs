@@ -21,10 +21,10 @@ pub(crate) fn receive<T: for<'a> Deserialize<'a>>() -> anyhow::Result<Option<T>>
         return Ok(None);
     }
     if !line.ends_with('\n') {
-        bail!("a line of more than {MAX_LINE_BYTES} bytes, or one cut short");
+        bail!("the request is truncated or exceeds {MAX_LINE_BYTES} bytes");
     }
     let request = serde_json::from_str(&line)
-        .with_context(|| format!("not understood: {}", line.trim_end()))?;
+        .with_context(|| format!("invalid request: {}", line.trim_end()))?;
     Ok(Some(request))
 }
 

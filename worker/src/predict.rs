@@ -154,6 +154,8 @@ impl<'a> Predictor<'a> {
         })
     }
 
+    /// Sends `Started`, one reply per sample, and `Finished` with the metrics. The noise and
+    /// calibration modes of `--exchange` send tensors instead.
     fn run(mut self) -> anyhow::Result<()> {
         if self.arguments.exchange == Some(Exchange::Noise) {
             self.send_noise()?;
@@ -231,6 +233,7 @@ impl<'a> Predictor<'a> {
                 source.path(*index)
             );
         }
+        // `rows` has one row for each readable sample, including those with non-finite outputs.
         let width = rows.len() / readable.len().max(1);
         let mut rows = rows.chunks(width.max(1));
         for (index, sample) in batch {

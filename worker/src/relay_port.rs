@@ -33,11 +33,11 @@ impl RelayPort {
             std::io::Result::Ok((stream, response))
         };
         let error_context =
-            || format!("cannot ask the agent's relay at {relay} to let other workers in");
+            || format!("cannot request a forwarded port from the agent's relay at {relay}");
         let (stream, response) = exchange.await.with_context(error_context)?;
         ensure!(
             !response.is_empty(),
-            "the agent's relay at {relay} lets no other workers in: its log says why"
+            "the agent's relay at {relay} did not forward a port: its log says why"
         );
         let port = response.trim_end().parse();
         let port =

@@ -90,6 +90,7 @@ fn estimate(query: MemoryQuery) -> anyhow::Result<MemoryEstimate> {
         batch_geometry,
         device,
     );
+    // A memory size in the query takes precedence over that of the local GPU.
     let local_gpu_bytes = spec.memory.device_bytes.filter(|_| query.uses_local_gpu);
     spec.memory.device_bytes = query.device_bytes.or(local_gpu_bytes);
     Ok(estimate_memory(&spec)?)

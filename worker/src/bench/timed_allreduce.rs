@@ -34,20 +34,20 @@ impl<'g> AllreduceBench<'g> {
 
     /// Adds up known values once, and returns how many sums are wrong.
     pub(crate) fn check(&mut self) -> Result<usize, CollectiveError> {
-        let (rank, world, range) = (
+        let (rank, world_size, range) = (
             self.group.rank().0,
             self.group.world(),
             0..self.buffer.len(),
         );
         self.buffer.write(range.clone(), |values: &mut [f32]| {
             for (index, element) in values.iter_mut().enumerate() {
-                *element = value(rank, world, index);
+                *element = test_value(rank, world_size, index);
             }
         });
         self.time(1)?;
         let mismatches = self
             .buffer
-            .read(range.clone(), |sums| count_mismatches(sums, world));
+            .read(range.clone(), |sums| count_mismatches(sums, world_size));
         self.buffer
             .write(range, |values: &mut [f32]| values.fill(INITIAL_VALUE));
         Ok(mismatches)
@@ -74,18 +74,18 @@ impl<'g> AllreduceBench<'g> {
 }
 
 /// The test value of `rank` at `index`. The Python baseline uses the same formula.
-fn value(rank: u32, world: u32, index: usize) -> f32 {
-    let range = CHECK_RANGE.min(MAX_EXACT / u64::from(world));
+fn test_value(rank: u32, world_size: u32, index: usize) -> f32 {
+    let range = CHECK_RANGE.min(MAX_EXACT / u64::from(world_size));
     // The factors are arbitrary primes that make ranks and neighbouring elements differ.
     ((index as u64 * 31 + u64::from(rank) * 977) % range) as f32
 }
 
-fn count_mismatches(sums: &[f32], world: u32) -> usize {
+fn count_mismatches(sums: &[f32], world_size: u32) -> usize {
     // The values are periodic, so only one period of expected sums is computed.
-    let period = CHECK_RANGE.min(MAX_EXACT / u64::from(world)) as usize;
+    let period = CHECK_RANGE.min(MAX_EXACT / u64::from(world_size)) as usize;
     let expected_sum = |index| {
-        (0..world)
-            .map(|rank| value(rank, world, index))
+        (0..world_size)
+            .map(|rank| test_value(rank, world_size, index))
             .sum::<f32>()
     };
     let expected = Vec::from_iter((0..period.min(sums.len())).map(expected_sum));
@@ -99,13 +99,18 @@ mod tests {
 
     #[test]
     fn sums_are_exact_and_a_wrong_one_is_counted() {
-        for (world, elements) in [(4, 70_000), (1_000, 100)] {
-            let sum = |index| (0..world).rev().map(|rank| value(rank, world, index)).sum();
+        for (world_size, elements) in [(4, 70_000), (1_000, 100)] {
+            let sum = |index| {
+                (0..world_size)
+                    .rev()
+                    .map(|rank| test_value(rank, world_size, index))
+                    .sum()
+            };
             let mut sums: Vec<f32> = (0..elements).map(sum).collect();
             assert!(sums.iter().all(|sum| *sum < MAX_EXACT as f32));
-            assert_eq!(count_mismatches(&sums, world), 0);
+            assert_eq!(count_mismatches(&sums, world_size), 0);
             sums[elements - 1] += 1.0;
-            assert_eq!(count_mismatches(&sums, world), 1);
+            assert_eq!(count_mismatches(&sums, world_size), 1);
         }
     }
 }

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use super::arguments::MemberArguments;
 use super::ring;
 use crate::json_lines;
-use crate::replica::{GroupReducer, gpu_limits};
+use crate::replica::{GroupReducer, gpu_timeouts};
 use batches::{Batches, Source};
 
 #[derive(Clone, Debug, Args)]
@@ -70,8 +70,7 @@ struct TrainRequest {
 
 /// Serves requests until standard input closes.
 pub(super) fn serve(arguments: &TrainArguments) -> anyhow::Result<()> {
-    let config: Config =
-        serde_json::from_str(&arguments.config).context("--config is not understood")?;
+    let config: Config = serde_json::from_str(&arguments.config).context("--config is invalid")?;
     let device_type = config.device_type();
     crate::check::load_libtorch(device_type)?;
     tch::set_num_threads(1);
@@ -86,7 +85,7 @@ pub(super) fn serve(arguments: &TrainArguments) -> anyhow::Result<()> {
     let group: Arc<dyn Collective> = if config.gpu {
         Arc::new(DeviceGroup::new(
             ring,
-            WorkerGpus::new(1, gpu_limits(STEP_TIMEOUT_S)),
+            WorkerGpus::new(1, gpu_timeouts(STEP_TIMEOUT_S)),
         ))
     } else {
         Arc::new(ring)

@@ -31,16 +31,17 @@ pub(super) fn probe(arguments: &PredictArguments) -> anyhow::Result<()> {
 /// Maps non-finite weights to [`Diverged`]. The original error would mention `model.init`, because
 /// the model is loaded as starting weights.
 pub(super) fn load_error(error: ModelError) -> anyhow::Error {
-    match matches!(
+    if matches!(
         error,
         ModelError::StartingWeights(StartingWeightsError::NotFinite { .. })
     ) {
-        true => Diverged.into(),
-        false => error.into(),
+        return Diverged.into();
     }
+    error.into()
 }
 
 impl Predictor<'_> {
+    /// Runs the model on one random sample, and fails with [`Diverged`] if an output is not finite.
     pub(super) fn check_on_noise(&self) -> anyhow::Result<()> {
         let (images, inputs) = self.noise(1, &mut SplitMix64::new(1));
         let inference = self.model.predict(&self.tensor(&images)?, &inputs, None)?;

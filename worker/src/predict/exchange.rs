@@ -38,7 +38,7 @@ impl Predictor<'_> {
     ) -> (Vec<f32>, Vec<Vec<f32>>) {
         let task = &self.model.task;
         // Integers are 0 or 1, and valid classes. Other values are in [-1, 1).
-        let mut values = |count: usize, is_integer: bool| -> Vec<f32> {
+        let mut random_values = |count: usize, is_integer: bool| -> Vec<f32> {
             let value = |_| match random.draw() {
                 draw if is_integer => {
                     (draw % 2).min(u64::from(task.classes.saturating_sub(1))) as f32
@@ -47,11 +47,11 @@ impl Predictor<'_> {
             };
             (0..samples * count).map(value).collect()
         };
-        let images = values(task.images.iter().product(), false);
+        let images = random_values(task.images.iter().product(), false);
         let inputs = task
             .inputs
             .iter()
-            .map(|field| values(task.value_count(&field.kind), field.kind.is_integer()));
+            .map(|field| random_values(task.value_count(&field.kind), field.kind.is_integer()));
         (images, inputs.collect())
     }
 
@@ -100,7 +100,7 @@ impl Predictor<'_> {
         let mut bytes = vec![0; samples * width * size_of::<f32>()];
         stdin()
             .read_exact(&mut bytes)
-            .context("no predictions came")?;
+            .context("cannot read the predictions")?;
         Ok(bytes
             .as_chunks()
             .0
@@ -117,5 +117,5 @@ fn send<'a>(tensors: impl Iterator<Item = &'a Vec<f32>> + Clone) -> anyhow::Resu
     let mut out = stdout().lock();
     out.write_all(&bytes)
         .and_then(|()| out.flush())
-        .context("nobody takes the batch")
+        .context("cannot send the batch")
 }

@@ -15,7 +15,7 @@ pub(super) struct ImageDir {
 impl ImageDir {
     pub(super) fn new(folder: &Path) -> anyhow::Result<Self> {
         fs::create_dir_all(folder)
-            .with_context(|| format!("cannot make the folder {}", folder.display()))?;
+            .with_context(|| format!("cannot create the folder {}", folder.display()))?;
         Ok(Self {
             folder: folder.to_path_buf(),
             used_names: BTreeSet::new(),

@@ -102,6 +102,7 @@ impl Reviewer {
             |class: Option<usize>| class.map_or("nothing", |class| &self.model.classes[class]);
         let top_confusion = format!("{} taken for {}", name(truth), name(predicted_class));
         if self.kind == FieldKind::Class {
+            // Softmax via log-sum-exp. The predicted class has the probability `1 / sum`.
             let top = f64::from(predicted[predicted_class?]);
             let sum: f64 = predicted
                 .iter()

@@ -100,6 +100,7 @@ impl Samples {
         (0..self.len()).step_by(size).map(move |start| {
             let indexes = Vec::from_iter(start..self.len().min(start + size));
             let read = |part: &[usize]| Vec::from_iter(part.iter().map(|index| self.read(*index)));
+            // A single sample needs no threads.
             if let [index] = indexes[..] {
                 return vec![(index, self.read(index))];
             }

@@ -46,9 +46,10 @@ impl OriginalSizeMetrics {
                 continue;
             };
             let inverse_transform = dataset.frame(Drawing::from_sample(dataset, index)?.size());
-            let predicted = match matches!(task.targets[target].kind, FieldKind::Boxes { .. }) {
-                true => original_boxes(&row[range], inverse_transform),
-                false => inverse_transform.map_mask(&row[range]),
+            let predicted = if matches!(task.targets[target].kind, FieldKind::Boxes { .. }) {
+                original_boxes(&row[range], inverse_transform)
+            } else {
+                inverse_transform.map_mask(&row[range])
             };
             let truth = dataset.original_target(index, target, inverse_transform.size)?;
             self.accumulator

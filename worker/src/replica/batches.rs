@@ -28,7 +28,7 @@ const MAX_EVALUATION_BATCH: u64 = 250;
 /// No batch is larger than a data shard of a step, so evaluation fits into the memory in which
 /// training does, on any device. The size follows from the spec alone: results don't depend on the
 /// number of workers.
-pub(super) fn evaluation_plan(loaded: &LoadedJob) -> EvaluationSizes {
+pub(super) fn evaluation_sizes(loaded: &LoadedJob) -> EvaluationSizes {
     let shard = loaded.plan.largest_shard();
     EvaluationSizes {
         samples: loaded.splits.test.len() as u64,
@@ -47,7 +47,9 @@ pub(super) fn evaluation_plan(loaded: &LoadedJob) -> EvaluationSizes {
 }
 
 /// The batch makers for the training, test and validation splits.
-fn makers(loaded: &LoadedJob) -> Result<(BatchMaker, BatchMaker, Option<BatchMaker>), DataError> {
+fn batch_makers(
+    loaded: &LoadedJob,
+) -> Result<(BatchMaker, BatchMaker, Option<BatchMaker>), DataError> {
     let LoadedJob { spec, splits, .. } = loaded;
     let (data, seed) = (&spec.data, spec.training.seed);
     let layout = convoy_training::layout(spec.training.memory_format);
@@ -87,13 +89,15 @@ fn makers(loaded: &LoadedJob) -> Result<(BatchMaker, BatchMaker, Option<BatchMak
     Ok((train, eval_maker(&splits.test)?, validation))
 }
 
+/// The number of threads that prepare batches: as configured, or else several if a GPU would
+/// otherwise wait for decoding or augmentation.
 fn data_threads(loaded: &LoadedJob) -> usize {
     let spec = &loaded.spec;
-    let is_costly =
+    let is_cpu_intensive =
         matches!(spec.data.files, DataFiles::Images(_)) || spec.data.augment.needs_pipeline();
     match spec.training.data_threads {
         Some(threads) => threads as usize,
-        None if is_costly && loaded.trainer.device_type().is_gpu() => {
+        None if is_cpu_intensive && loaded.trainer.device_type().is_gpu() => {
             let cpus =
                 convoy_process::cpus_per_slot(1).saturating_mul(spec.training.gpus_per_worker());
             // One CPU is left to the thread that launches kernels.
@@ -112,10 +116,11 @@ pub(super) fn shard_batch(
     step: StepIndex,
     shard: ShardIndex,
 ) -> Result<Batch, TrainingError> {
-    let (train, test, validation) = makers(loaded)?;
+    let (train, test, validation) = batch_makers(loaded)?;
     let epochs = EpochIndex(0)..EpochIndex(loaded.timeline.epochs);
     let requests = training_requests(&loaded.plan, epochs, &[shard], step).take(1);
-    Pipeline::start_job(train, test, validation, requests, 1, 1)?.next_batch()
+    let (threads, depth) = (1, 1);
+    Pipeline::start_job(train, test, validation, requests, threads, depth)?.next_batch()
 }
 
 /// Starts a pipeline that yields the batches from `start` to the end of the job: each epoch, then
@@ -128,7 +133,7 @@ pub(super) fn start_pipeline(
     shards: &[ShardIndex],
     start: Position,
 ) -> Result<Pipeline, DataError> {
-    let (train, test, validation) = makers(loaded)?;
+    let (train, test, validation) = batch_makers(loaded)?;
     let LoadedJob { plan, timeline, .. } = loaded;
     let requests = job_requests(
         plan,
@@ -136,7 +141,7 @@ pub(super) fn start_pipeline(
         shards,
         start.step,
         start.phase,
-        evaluation_plan(loaded),
+        evaluation_sizes(loaded),
     );
     let threads = data_threads(loaded);
     tracing::info!(threads, "data threads start");

@@ -61,6 +61,7 @@ impl Benchmark<'_> {
         Ok(())
     }
 
+    /// Times all-reduces of `bytes` between pairs of hosts, and reports each pair's time.
     fn measure_links(
         &self,
         bytes: u64,
@@ -121,6 +122,7 @@ impl Benchmark<'_> {
                 .build_collective(attempt, &Vec::from_iter(members), own_index, &abort)?;
         group.connect_devices()?;
         let mut bench = self.new_bench(&*group, bytes);
+        // Warm up.
         bench.time(1)?;
         let iterations = choose_iterations(
             &mut bench,
@@ -135,11 +137,12 @@ impl Benchmark<'_> {
         AllreduceBench::new(group, self.device_type, bytes as usize / size_of::<f32>())
     }
 
+    /// Prints a result. All members have the same results, so only rank 0 prints them.
     fn report(&self, report: &AllreduceReport) {
         if self.joined.own_member.rank == Rank(0)
             && let Err(error) = crate::json_lines::send(report)
         {
-            tracing::error!(%error, "a result of the benchmark is lost");
+            tracing::error!(%error, "cannot write a benchmark result");
         }
     }
 }

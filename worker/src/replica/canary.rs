@@ -48,7 +48,7 @@ pub(super) fn numerics_class_on(
 ) -> Result<NumericsClass, TrainingError> {
     let started_at = Instant::now();
     let gpu_model = gpu.as_ref().map(|gpu| gpu.as_deref().unwrap_or_default());
-    let (mut canary, varies) = compute(loaded, gpu_model)?;
+    let (mut canary, is_nondeterministic) = compute_canary(loaded, gpu_model)?;
     // The versions cover changes that the computation can't detect, such as in augmentation.
     // Subtracting 1 makes version 1 leave the digest unchanged, as in builds without versions.
     mix_in(&mut canary, 0, (NUMERICS_VERSION - 1).to_le_bytes());
@@ -76,7 +76,7 @@ pub(super) fn numerics_class_on(
         training.memory_format,
         training.precision,
     );
-    if varies {
+    if is_nondeterministic {
         tracing::warn!("{NONDETERMINISM_HINT}");
         description = format!("{NONDETERMINISM_HINT}; {description}");
     }
@@ -90,7 +90,7 @@ pub(super) fn numerics_class_on(
 
 /// Returns the digest and whether it varies between runs. Leaves libtorch configured with the job's
 /// kernels.
-fn compute(
+fn compute_canary(
     loaded: &mut LoadedJob,
     gpu_model: Option<&str>,
 ) -> Result<(StateDigest, bool), TrainingError> {
@@ -99,11 +99,11 @@ fn compute(
     match (loaded.spec.training.reproducibility, gpu_model) {
         (Reproducibility::Bitwise, _) => {
             let mut canary = trainer.canary(samples)?;
-            let varies = gpu_model.is_some() && trainer.canary(samples)? != canary;
+            let is_nondeterministic = gpu_model.is_some() && trainer.canary(samples)? != canary;
             // The cache pads short shards, which may change their bits.
-            let caches = u8::from(trainer.caches_features_on_gpu());
-            mix_in(&mut canary, FEATURE_CACHE_OFFSET, [caches]);
-            Ok((canary, varies))
+            let uses_cache = u8::from(trainer.caches_features_on_gpu());
+            mix_in(&mut canary, FEATURE_CACHE_OFFSET, [uses_cache]);
+            Ok((canary, is_nondeterministic))
         }
         // Use the job's own kernels: fused attention needs less memory, and cuDNN's autotuning
         // finishes before any group waits for this worker.

@@ -108,15 +108,17 @@ impl CheckpointWriter {
     pub(super) fn set_group(
         &mut self,
         attempt: Attempt,
-        (rank, world): (Rank, u32),
+        (rank, world_size): (Rank, u32),
         storage_mode: StorageMode,
         trainer: &Trainer,
     ) -> Result<(), SaveError> {
         (self.attempt, self.storage_mode) = (attempt, storage_mode);
-        self.own_slice = storage_mode.slice_of(rank, world);
-        if let (WriterState::Idle(copy), Some((rank, world))) = (&mut self.state, self.own_slice) {
+        self.own_slice = storage_mode.slice_of(rank, world_size);
+        if let (WriterState::Idle(copy), Some((rank, world_size))) =
+            (&mut self.state, self.own_slice)
+        {
             let mut copy = std::mem::take(copy);
-            let values = trainer.slice_len(rank, world);
+            let values = trainer.slice_len(rank, world_size);
             self.state = WriterState::Preparing(spawn(move || {
                 copy.reserve(values);
                 copy
@@ -147,7 +149,7 @@ impl CheckpointWriter {
             self.skip(due);
             return Ok(());
         }
-        let Some((rank, world)) = self.own_slice else {
+        let Some((rank, world_size)) = self.own_slice else {
             return Ok(());
         };
         // Stop retrying the previous checkpoint: this one supersedes it.
@@ -155,7 +157,7 @@ impl CheckpointWriter {
             *retry_guard = None;
         }
         let mut copy = self.take_buffer(abort)?;
-        trainer.copy_slice(rank, world, &mut copy);
+        trainer.copy_slice(rank, world_size, &mut copy);
         let step = due.position.step;
         let identity = SliceIdentity {
             job: self.job.clone(),
@@ -164,7 +166,7 @@ impl CheckpointWriter {
             generation: due.position.generation,
             attempt: self.attempt,
             rank,
-            world,
+            world: world_size,
         };
         let copy_ranks = match self.storage_mode {
             StorageMode::SharedFolder => Vec::new(),
@@ -286,7 +288,7 @@ fn write_with_retry(
         if cancelled.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
             tracing::warn!(
                 step = identity.step.0,
-                "a checkpoint is given up for a newer one"
+                "abandoned a checkpoint in favour of a newer one"
             );
             return None;
         }

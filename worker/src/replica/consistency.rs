@@ -79,8 +79,8 @@ impl ConsistencyChecks {
     /// The recomputation that is due before `step`, if any. It cycles through the shards, and picks
     /// a different verifier in each cycle.
     fn recomputation(&self, step: StepIndex) -> Option<Recomputation> {
-        let world = self.members.len() as u64;
-        if world < 2 || step.0 == 0 || !is_due(step, self.recompute_every) {
+        let world_size = self.members.len() as u64;
+        if world_size < 2 || step.0 == 0 || !is_due(step, self.recompute_every) {
             return None;
         }
         let round = step.0 / self.recompute_every - 1;
@@ -92,10 +92,10 @@ impl ConsistencyChecks {
         let shard = ShardIndex(u32::try_from(round % shards.max(1)).unwrap_or_default());
         let mut members = self.members.iter();
         let owner = members.find(|member| member.shards.contains(&shard))?.rank;
-        // The verifier is 1 to `world - 1` ranks after the owner, so never the owner itself.
+        // The verifier is 1 to `world_size - 1` ranks after the owner, so never the owner itself.
         let cycle = round / shards.max(1);
-        let distance = 1 + cycle % (world - 1);
-        let verifier = (u64::from(owner.0) + distance) % world;
+        let distance = 1 + cycle % (world_size - 1);
+        let verifier = (u64::from(owner.0) + distance) % world_size;
         Some(Recomputation {
             shard,
             owner,
@@ -184,7 +184,7 @@ impl Training {
             shard = shard.0,
             %digest,
             before = ?first_digest,
-            "two members made different things of a data shard"
+            "two members computed different results for a data shard"
         );
         sender.send(Event::ShardDigest(ShardDigestReport {
             generation,
@@ -221,7 +221,7 @@ mod tests {
 
     use super::*;
 
-    fn checks(world: u32, data_shards: u32, every: u64) -> ConsistencyChecks {
+    fn checks(world_size: u32, data_shards: u32, every: u64) -> ConsistencyChecks {
         let member = |rank| Member {
             worker: WorkerRef {
                 job: JobId::try_from("tiny-1".to_owned()).unwrap(),
@@ -230,12 +230,12 @@ mod tests {
             },
             rank: Rank(rank),
             data_address: String::new(),
-            shards: owned_shards(data_shards, world, Rank(rank)),
+            shards: owned_shards(data_shards, world_size, Rank(rank)),
         };
         ConsistencyChecks {
             digest_every: 0,
             recompute_every: every,
-            members: (0..world).map(member).collect(),
+            members: (0..world_size).map(member).collect(),
             own_rank: Rank(0),
             last_recomputation: None,
         }

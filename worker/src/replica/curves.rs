@@ -81,7 +81,7 @@ impl CurveWriter {
             tags.extend(self.split_curves("validation"));
         }
         tags.retain(|name| self.has_curve(name));
-        let Some(writer) = self.writer() else {
+        let Some(writer) = self.ensure_writer() else {
             return;
         };
         writer.start_session(SessionStart {
@@ -105,6 +105,7 @@ impl CurveWriter {
         let (samples_before, time_before) = self.last_totals;
         let seconds = time.saturating_sub(time_before).as_secs_f64();
         self.last_totals = (samples, time);
+        // In the order of `STEP_CURVES`.
         let values = [
             progress.loss,
             progress.accuracy,
@@ -142,7 +143,7 @@ impl CurveWriter {
         if let Some(writer) = self.writer
             && !writer.finish(FINISH_TIMEOUT)
         {
-            tracing::warn!("the disk was too slow for the last numbers for TensorBoard");
+            tracing::warn!("timed out writing the last TensorBoard events");
         }
     }
 
@@ -158,6 +159,7 @@ impl CurveWriter {
         curve != "train/accuracy" || self.metrics.iter().any(|name| name == ACCURACY)
     }
 
+    /// Records one point on each of the named curves. Does nothing unless this worker is rank 0.
     fn add(
         &self,
         step: StepIndex,
@@ -184,13 +186,14 @@ impl CurveWriter {
         format!("events.out.tfevents.{generation:010}.worker-{worker}.i{incarnation}")
     }
 
-    fn writer(&mut self) -> Option<&EventWriter> {
+    /// Starts the writer on first use. `None` if TensorBoard is disabled or the thread can't start.
+    fn ensure_writer(&mut self) -> Option<&EventWriter> {
         if self.writer.is_none()
             && let Some(folder) = self.folder.clone()
         {
             match EventWriter::start(folder) {
                 Ok(writer) => self.writer = Some(writer),
-                Err(error) => tracing::warn!(%error, "there is no thread to write for TensorBoard"),
+                Err(error) => tracing::warn!(%error, "cannot start the TensorBoard thread"),
             }
         }
         self.writer.as_ref()

@@ -8,7 +8,7 @@ use convoy_common::skipped::SkippedSamples;
 use convoy_data::{Pipeline, Split};
 use convoy_training::{Accounting, EvaluationCounts};
 
-use super::batches::evaluation_plan;
+use super::batches::evaluation_sizes;
 use super::classes::{ClassResult, Confusions};
 use super::epoch_end::{EpochEnd, EpochSkips};
 use super::exchange::all_reduce;
@@ -65,8 +65,8 @@ impl Training {
         group: &JoinedGroup,
         batches: &mut Pipeline,
     ) -> Result<EvaluationCounts, Interruption> {
-        let eval_plan = evaluation_plan(&self.loaded);
-        let batch_count = eval_plan.batches(&self.loaded.plan, &group.own_member.shards, split);
+        let sizes = evaluation_sizes(&self.loaded);
+        let batch_count = sizes.batches(&self.loaded.plan, &group.own_member.shards, split);
         let tag = self.tag(Phase::Evaluate);
         let mut counts = self.loaded.trainer.evaluate(tag, batch_count, batches)?;
         let trainer = &mut self.loaded.trainer;
@@ -114,12 +114,12 @@ impl Training {
         let (matrix, cells) = (std::mem::take(&mut counts.confusions), counts.cells.take());
         // With many classes the confusion matrix is too large to reduce, so the members reduce each
         // sample's cell index instead.
-        let confusions = match cells.filter(|_| group.version >= GroupVersion::MANY_CLASSES) {
-            Some(mut cells) => {
+        let confusions = match cells {
+            Some(mut cells) if group.version >= GroupVersion::MANY_CLASSES => {
                 cells.resize(self.loaded.splits.test.len(), 0);
                 Confusions::from_cells(&self.sum_over_group(cells, group)?)
             }
-            None => Confusions::from_matrix(&self.sum_over_group(matrix, group)?),
+            Some(_) | None => Confusions::from_matrix(&self.sum_over_group(matrix, group)?),
         };
         let classes = self.loaded.trainer.task().classes as usize;
         Ok(match group.own_member.rank {
@@ -131,7 +131,7 @@ impl Training {
     /// The epoch's skipped samples. Call right after the test evaluation, with the validation
     /// split's count.
     fn skipped_samples(&self, validation: Option<u64>) -> Option<SkippedSamples> {
-        let (plan, sizes) = (&self.loaded.plan, evaluation_plan(&self.loaded));
+        let (plan, sizes) = (&self.loaded.plan, evaluation_sizes(&self.loaded));
         let epoch = self.progress.epoch_skips;
         let skipped = SkippedSamples {
             train: epoch.skipped,

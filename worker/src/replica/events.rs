@@ -49,7 +49,7 @@ impl EventQueue {
     /// Sends an event without blocking, dropping it if the queue is full.
     pub(crate) fn send_lossy(&self, event: Event) {
         if self.queue.try_send(event).is_err() {
-            tracing::debug!("an event was left out");
+            tracing::debug!("dropped an optional event");
         }
     }
 

@@ -134,20 +134,21 @@ impl FolderDetector {
         attempt: Attempt,
     ) -> Result<Vec<i64>, CollectiveError> {
         let is_writer = exchange.rank() == Rank(0);
-        let probe_file = is_writer.then(|| ProbeFile::create(&self.root, &self.job, attempt));
-        let probe_file = probe_file.flatten();
+        let probe_file = if is_writer {
+            ProbeFile::create(&self.root, &self.job, attempt)
+        } else {
+            None
+        };
         // The random number in rank 0's file, or 0 if the file couldn't be written.
-        let nonce = exchange.all_gather(
-            probe_file
-                .as_ref()
-                .map_or(0, |probe_file| probe_file.nonce()),
-        )?[0];
+        let own_nonce = probe_file.as_ref().map_or(0, |file| file.nonce());
+        let nonce = exchange.all_gather(own_nonce)?[0];
         let visible = || {
             let found = read_probe(&self.root, &self.job, attempt);
             let is_match =
                 matches!(found, Ok(ProbeResult::Nonce(found)) if found.cast_signed() == nonce);
             is_writer || (nonce != 0 && is_match)
         };
+        // While polling, each member sends 1 (`VISIBLE`) or 0, which becomes `NOT_VISIBLE` below.
         let mut visibility = exchange.all_gather(i64::from(visible()))?;
         for _ in 1..MAX_POLLS {
             if nonce == 0 || visibility.iter().all(|visible| *visible == VISIBLE) {
@@ -185,7 +186,7 @@ fn folder_id(root: &Path) -> Option<i64> {
                 .err()
                 .or(boot_id.err())
                 .map(|error| error.to_string());
-            tracing::warn!(folder = %root.display(), error, "checkpoints.folder can't be looked at");
+            tracing::warn!(folder = %root.display(), error, "cannot access checkpoints.folder");
             None
         }
     }
@@ -224,7 +225,7 @@ impl<'f> ProbeFile<'f> {
 impl Drop for ProbeFile<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.probe.remove(self.root) {
-            tracing::warn!(%error, "a file stays in checkpoints.folder");
+            tracing::warn!(%error, "cannot remove the probe file from checkpoints.folder");
         }
     }
 }

@@ -85,6 +85,8 @@ impl Training {
         self.finish_training(group, result, sender)
     }
 
+    /// Trains one generation after another, replacing `group` at each planned switch, until the job
+    /// is complete or this member leaves.
     fn run(
         &mut self,
         group: &mut JoinedGroup,
@@ -107,6 +109,7 @@ impl Training {
             }));
             self.resend_last_evaluation(sender);
             self.run_benchmark(group, position.generation)?;
+            // `None` means that the job is complete.
             let next = self.train_generation(group, &mut batches, sender)?;
             let is_last_group = next
                 .as_ref()
@@ -134,8 +137,10 @@ impl Training {
     /// Runs the spec's all-reduce benchmark, if any. Only in the first generation, when all members
     /// are at the same point.
     fn run_benchmark(&self, group: &JoinedGroup, generation: Generation) -> Result<(), JoinError> {
-        let config = self.loaded.spec.benchmark.as_ref();
-        let Some(config) = config.filter(|_| generation == Generation(1)) else {
+        if generation != Generation(1) {
+            return Ok(());
+        }
+        let Some(config) = &self.loaded.spec.benchmark else {
             return Ok(());
         };
         let benchmark = Benchmark {
@@ -192,6 +197,7 @@ impl Training {
         Ok(())
     }
 
+    /// Closes the group, unless others still need it, and turns `result` into the event to report.
     fn finish_training(
         &mut self,
         group: JoinedGroup,

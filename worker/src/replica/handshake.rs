@@ -60,9 +60,11 @@ pub(super) fn handshake(
         values[0] = unix_ms;
     }
     let reduced = GroupExchange::new(Topic::Handshake, group).all_reduce_max(values)?;
-    let version = reduced.get(1).map_or(GroupVersion::NEWEST, |oldest| {
-        GroupVersion(-*oldest.min(&0))
-    });
+    let version = match reduced.get(1) {
+        Some(&negated) => GroupVersion(-negated.min(0)),
+        // This worker is the only member.
+        None => GroupVersion::NEWEST,
+    };
     Ok((reduced[0].unsigned_abs(), version))
 }
 

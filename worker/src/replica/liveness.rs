@@ -25,7 +25,7 @@ pub(crate) struct Liveness {
     is_waiting: AtomicBool,
     progress_ticks: AtomicU64,
     reductions: AtomicU64,
-    is_timed: AtomicBool,
+    has_step_times: AtomicBool,
     /// The time per data shard, then that of each part of a step, in the order of [`StepTimes`].
     means: [MovingAverage; 6],
 }
@@ -96,11 +96,11 @@ impl Liveness {
             reduction,
             update,
         ];
-        let is_first = !self.is_timed.load(Ordering::Relaxed);
+        let is_first = !self.has_step_times.load(Ordering::Relaxed);
         for (mean, latest) in self.means.iter().zip(latest) {
             mean.update(latest, is_first);
         }
-        self.is_timed.store(true, Ordering::Release);
+        self.has_step_times.store(true, Ordering::Release);
     }
 
     /// Returns `None` while the thread is not training.
@@ -108,7 +108,7 @@ impl Liveness {
         let phases = [Phase::Train, Phase::Evaluate, Phase::Finish];
         let number = self.phase.load(Ordering::Relaxed);
         let phase = phases.into_iter().find(|phase| *phase as u8 == number);
-        let is_timed = self.is_timed.load(Ordering::Acquire);
+        let has_step_times = self.has_step_times.load(Ordering::Acquire);
         let [shard, data, forward, backward, reduction, update] =
             self.means.each_ref().map(MovingAverage::get);
         let sample = LivenessSample {
@@ -121,7 +121,7 @@ impl Liveness {
             progress_ticks: self.progress_ticks.load(Ordering::Relaxed),
             reductions: self.reductions.load(Ordering::Relaxed),
             shard_us: u64::try_from(shard.as_micros()).unwrap_or(u64::MAX),
-            step_times: is_timed.then_some(StepTimes {
+            step_times: has_step_times.then_some(StepTimes {
                 data,
                 forward,
                 backward,

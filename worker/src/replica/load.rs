@@ -75,7 +75,7 @@ impl LoadedJob {
     /// The model metadata that checkpoints store for later use.
     pub(crate) fn trained_model(&self) -> Option<TrainedModel> {
         let (model, train) = (&self.spec.model, &self.splits.train);
-        let numbers = || {
+        let numbered_classes = || {
             (0..train.classes())
                 .map(|class| class.to_string())
                 .collect()
@@ -89,7 +89,7 @@ impl LoadedJob {
             stem: model.stem,
             task: TrainedTask::from_spec(model),
             classes: if names.is_empty() {
-                numbers()
+                numbered_classes()
             } else {
                 names.to_vec()
             },
@@ -98,6 +98,7 @@ impl LoadedJob {
     }
 }
 
+/// Opens the dataset, plans the epochs and builds the trainer. A fork also gets its parent's state.
 pub(crate) fn load(
     spec: Arc<JobSpec>,
     files: &Files,
@@ -153,8 +154,8 @@ fn open_splits(spec: &JobSpec, files: &Files) -> Result<Splits, LoadError> {
     let task = convoy_network::model_task(&spec.model)?;
     let memory = std::env::var(convoy_data::MEMORY_VARIABLE).ok();
     let memory = memory.and_then(|bytes| bytes.parse().ok());
-    let caching = files.with_image_cache(spec.training.image_cache_bytes(memory));
-    let splits = caching.open(&spec.data, spec.model.classes, task.as_ref())?;
+    let cached_files = files.with_image_cache(spec.training.image_cache_bytes(memory));
+    let splits = cached_files.open(&spec.data, spec.model.classes, task.as_ref())?;
     if let Some(task) = &task {
         task.check_spec(spec)?;
         convoy_metrics::MetricAccumulator::new(task).check_samples(splits.largest_evaluation())?;
@@ -175,7 +176,9 @@ pub(super) fn build_trainer(
     }
     let mut model = spec.model_for(splits.train.classes())?;
     // A fork's `model.init` is a full training state, which is restored separately.
-    model.init = model.init.filter(|_| spec.fork.is_none());
+    if spec.fork.is_some() {
+        model.init = None;
+    }
     let batch_geometry = BatchGeometry {
         shape: splits.train.shape(),
         steps_per_epoch: timeline.steps_per_epoch,

@@ -188,7 +188,7 @@ impl Replica {
         let gpus = device_type.is_gpu().then(|| {
             WorkerGpus::new(
                 spec.training.gpus_per_worker() as usize,
-                gpu_limits(spec.elastic.step_timeout_s),
+                gpu_timeouts(spec.elastic.step_timeout_s),
             )
         });
         let liveness = Arc::new(Liveness::default());
@@ -225,7 +225,7 @@ impl Replica {
     /// Queues a command. If the thread has exited, it has already reported why in an event.
     pub(crate) fn send(&self, command: Command) {
         if let Err(error) = self.commands.try_send(command) {
-            tracing::warn!(%error, "the replica takes no more commands");
+            tracing::warn!(%error, "cannot send a command to the replica");
         }
     }
 
@@ -233,12 +233,12 @@ impl Replica {
     /// as an event. Any earlier next group must have been aborted.
     pub(crate) fn prepare_next(&self, plan: SwitchPlan, abort: AbortHandle) {
         let Some(event_queue) = self.events.upgrade() else {
-            return tracing::warn!("the replica takes no more groups");
+            return tracing::warn!("cannot build the next group: the replica has exited");
         };
         let builder = Arc::clone(&self.builder);
         let build = move || event_queue.send(Event::Membership(builder.build_next(plan, &abort)));
         if let Err(error) = Background::spawn("next-group", build) {
-            tracing::warn!(%error, "there is no thread to build the next group");
+            tracing::warn!(%error, "cannot start the thread that builds the next group");
         }
     }
 
@@ -260,7 +260,7 @@ impl Replica {
 }
 
 /// The timeouts of GPU collectives, given the job's step timeout.
-pub(crate) fn gpu_limits(step_timeout_s: u32) -> GpuTimeouts {
+pub(crate) fn gpu_timeouts(step_timeout_s: u32) -> GpuTimeouts {
     GpuTimeouts {
         connect: convoy_process::STARTUP_TIMEOUT.get(),
         // Longer than the step timeout, so that a stalled worker is evicted first.
@@ -269,12 +269,13 @@ pub(crate) fn gpu_limits(step_timeout_s: u32) -> GpuTimeouts {
         // Exit, so that the agent starts a new incarnation.
         on_hang: Arc::new(|| {
             if let Err(error) = convoy_process::force_exit_after(Duration::ZERO) {
-                tracing::error!(%error, "this worker can't end itself");
+                tracing::error!(%error, "cannot force this worker to exit");
             }
         }),
     }
 }
 
+/// The body of the replica thread: loads the job, then executes commands until the channel closes.
 fn run(
     (spec, files, me, device_type): (JobSpec, convoy_data::Files, WorkerRef, DeviceType),
     builder: Arc<GroupBuilder>,

@@ -55,6 +55,7 @@ pub(super) fn restore_fork(
     let Some(fork) = &spec.fork else {
         return Ok(());
     };
+    // `convoy fork` stores the parent's state in a file and names it as `model.init`.
     let mismatch = |error: anyhow::Error| fork.mismatch(format!("{error:#}"));
     let Some(WeightsSource::File(path)) = &spec.model.init else {
         return Err(

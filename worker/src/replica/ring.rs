@@ -40,19 +40,19 @@ fn neighbours(
     members: &[Member],
     own_index: usize,
 ) -> Result<(Identity, Peer, Peer), CollectiveError> {
-    let world = members.len();
+    let world_size = members.len();
     let me = members
         .get(own_index)
-        .ok_or_else(|| invalid(format!("member {own_index} of a group of {world}")))?;
+        .ok_or_else(|| invalid(format!("member {own_index} of a group of {world_size}")))?;
     let identity = Identity {
         job: me.worker.job.clone(),
         attempt,
         rank: me.rank,
-        world: u32::try_from(world).unwrap_or(u32::MAX),
+        world: u32::try_from(world_size).unwrap_or(u32::MAX),
         incarnation: me.worker.incarnation,
     };
-    let next = peer(&members[(own_index + 1) % world])?;
-    let previous = peer(&members[(own_index + world - 1) % world])?;
+    let next = peer(&members[(own_index + 1) % world_size])?;
+    let previous = peer(&members[(own_index + world_size - 1) % world_size])?;
     Ok((identity, next, previous))
 }
 

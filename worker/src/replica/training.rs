@@ -152,6 +152,7 @@ impl Training {
         }
     }
 
+    /// Runs one training step, advances the position and publishes the progress.
     fn step(
         &mut self,
         epoch: EpochIndex,

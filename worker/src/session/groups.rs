@@ -37,7 +37,7 @@ impl Worker<'_> {
 
     /// Starts building the next group alongside the running one.
     pub(super) fn build_next_group(&mut self, plan: SwitchPlan) {
-        self.next_group.abort.abort("another group is to follow");
+        self.next_group.abort.abort("replaced by a newer group");
         self.next_group = GroupHandle::new(
             plan.own_index
                 .map(|own_index| plan.next.members[own_index].rank),

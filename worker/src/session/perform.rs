@@ -93,7 +93,7 @@ impl Worker<'_> {
             } => tracing::warn!(%attempt, reason, "there is no group to switch to"),
             Report::RestoreFailed {
                 attempt, reason, ..
-            } => tracing::warn!(%attempt, reason, "restored nothing"),
+            } => tracing::warn!(%attempt, reason, "cannot restore the checkpoint"),
             Report::Entered {
                 generation, start, ..
             } => tracing::info!(%generation, step = start.0, "training begins"),
@@ -207,7 +207,7 @@ impl Worker<'_> {
                 tracing::warn!(step, %error, "a checkpoint that is not kept could not be deleted");
             }
             None => {
-                tracing::warn!(step, folder = %folder.display(), "this is no folder of a checkpoint")
+                tracing::warn!(step, folder = %folder.display(), "not a checkpoint folder")
             }
         }
         self.report(convert::checkpoint_deleted(&manifest)).await;

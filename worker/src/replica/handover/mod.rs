@@ -90,9 +90,7 @@ impl Handover {
 pub(crate) enum HandoverError {
     #[error(transparent)]
     Group(#[from] CollectiveError),
-    #[error(
-        "the state of rank {source_rank} can't be handed over: members that should agree about {field} don't"
-    )]
+    #[error("the state of rank {source_rank} can't be handed over: members disagree about {field}")]
     Disagreement {
         field: &'static str,
         source_rank: Rank,
