@@ -42,6 +42,8 @@ pub(crate) fn clean(context: &WorkerContext, directive: &v1::Clean) -> Report {
     })
 }
 
+/// Cleans the directive's jobs in order until the time or size budget runs out. The reply lists
+/// the jobs that were handled.
 fn execute(context: &WorkerContext, directive: &v1::Clean) -> anyhow::Result<v1::CleanNodeReply> {
     let options = directive.options.clone().unwrap_or_default();
     let mut reply = v1::CleanNodeReply::default();
@@ -182,13 +184,13 @@ fn cleanup_plans(
     context: &WorkerContext,
     job: &v1::JobToClean,
     forgotten: &[WorkFolder],
-    models: bool,
+    delete_models: bool,
 ) -> anyhow::Result<Vec<CleanupPlan>> {
     let id = parse_job_id(&job.job_id)?;
     let Some(known) = &job.known else {
         let job_folders = forgotten.iter().filter(|folder| folder.job == id);
         return job_folders
-            .map(|folder| Ok(folder.plan(models, None)?))
+            .map(|folder| Ok(folder.plan(delete_models, None)?))
             .collect();
     };
     let spec = context.spec(&known.spec_json)?;

@@ -85,7 +85,8 @@ impl ClusterFile {
                 Ok(serde_json::to_writer_pretty(file, &content)?)
             })
         });
-        match async { anyhow::Ok(written.await??) }.await {
+        let result = async { anyhow::Ok(written.await??) }.await;
+        match result {
             Ok(()) => {
                 self.stored = current;
                 self.is_failing = false;

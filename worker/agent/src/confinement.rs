@@ -112,10 +112,10 @@ impl Confinement {
             Path::new(&fallback_root_name(token)).join(default_folder),
         ];
         for (key, root) in outputs {
-            if let Some(path) = root
-                .filter(|root| !path_checker.may_write(root, &job_folders))
-                .cloned()
+            if let Some(root) = root
+                && !path_checker.may_write(root, &job_folders)
             {
+                let path = root.clone();
                 return Err(ConfinementError::Write { key, path });
             }
         }

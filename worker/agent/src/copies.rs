@@ -95,7 +95,8 @@ impl CheckpointLocation {
         let (folder, Some(manifest)) = (self.folder(), self.local_manifest()) else {
             return false;
         };
-        let verify = move || verification::verify_slices(&folder, &manifest.slices, false);
+        let rehash = false;
+        let verify = move || verification::verify_slices(&folder, &manifest.slices, rehash);
         matches!(tokio::task::spawn_blocking(verify).await, Ok(Ok(())))
     }
 }
@@ -140,7 +141,7 @@ pub(crate) async fn ensure_copy(context: &WorkerContext, order: v1::KeepCopy) ->
 }
 
 /// Deletes a copy that is no longer retained. Returns the report for the coordinator.
-pub(crate) fn drop_copy(context: &WorkerContext, checkpoint: v1::KeptCheckpoint) -> Report {
+pub(crate) fn delete_copy(context: &WorkerContext, checkpoint: v1::KeptCheckpoint) -> Report {
     let (job_id, step) = (&checkpoint.job_id, checkpoint.step);
     let try_delete = || {
         let _guard = COPY_LOCK.blocking_lock();
@@ -164,7 +165,8 @@ pub(crate) fn drop_copy(context: &WorkerContext, checkpoint: v1::KeptCheckpoint)
     if let Err(error) = try_delete() {
         tracing::warn!(job_id, step, %error, "cannot delete a checkpoint copy");
     }
-    copy_report(checkpoint, Outcome::Deleted(true), false)
+    let is_shared = false;
+    copy_report(checkpoint, Outcome::Deleted(true), is_shared)
 }
 
 fn copy_report(checkpoint: v1::KeptCheckpoint, outcome: Outcome, is_shared: bool) -> Report {

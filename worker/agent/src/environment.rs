@@ -2,12 +2,12 @@
 
 use convoy_process::nccl;
 
-use crate::interface::name_of;
+use crate::interface::interface_name;
 use crate::preflight::Environment;
 use crate::worker_process::DataPlane;
 
 /// The variables common to all workers on this node. A job's spec may override them.
-pub(crate) fn shared(plane: &DataPlane, on_gpu: bool) -> Environment {
+pub(crate) fn base_environment(plane: &DataPlane, on_gpu: bool) -> Environment {
     // Idle threads of one worker must not spin on the cores of another.
     let mut environment = Environment::from([("OMP_WAIT_POLICY".to_owned(), "passive".to_owned())]);
     if on_gpu {
@@ -16,8 +16,10 @@ pub(crate) fn shared(plane: &DataPlane, on_gpu: bool) -> Environment {
         environment.insert("CUBLAS_WORKSPACE_CONFIG".to_owned(), ":4096:8".to_owned());
         // NCCL has no authentication, so restrict it to the interface on which workers listen,
         // unless the operator has configured one. The leading `=` makes NCCL match the exact name.
-        let interface = name_of(plane.listen).or_else(|| name_of(plane.advertised));
-        if let Some(interface) = interface.filter(|_| nccl::setting(nccl::INTERFACE).is_none()) {
+        let interface = interface_name(plane.listen).or_else(|| interface_name(plane.advertised));
+        if let Some(interface) = interface
+            && nccl::setting(nccl::INTERFACE).is_none()
+        {
             environment.insert(nccl::INTERFACE.to_owned(), format!("={interface}"));
         }
     }

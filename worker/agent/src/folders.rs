@@ -27,7 +27,7 @@ pub(crate) struct Folders {
     log_dir: Option<PathBuf>,
     /// Set by `convoy run`, which creates and writes to the job's work folder before the agent
     /// starts.
-    pub(crate) is_prepared: bool,
+    pub(crate) is_under_convoy_run: bool,
     /// Work folders that are not at the default path, by job id. The latest claim for an id wins.
     relocated: Arc<Mutex<BTreeMap<JobId, PathBuf>>>,
 }
@@ -53,7 +53,7 @@ impl Folders {
         Self {
             work_dir,
             log_dir,
-            is_prepared: false,
+            is_under_convoy_run: false,
             relocated: Arc::default(),
         }
     }
@@ -91,7 +91,7 @@ impl Folders {
         let default_root = std::mem::take(checkpoints);
         let mut claim = checkpoints_claim(&default_root, job, owner);
         // `convoy run` created this folder for the job, so the files already in it are the job's.
-        if self.is_prepared && default_root == self.work_dir {
+        if self.is_under_convoy_run && default_root == self.work_dir {
             claim.adoption = Adoption::Always;
         }
         *checkpoints = claim.claim()?;
@@ -111,15 +111,17 @@ impl Folders {
             }
             None => (work_root.clone(), work.join(LOGS_FOLDER)),
         };
+        // TensorBoard files go next to the logs, unless the spec names a folder.
         let tensorboard_dir = &mut spec.logging.tensorboard;
         *tensorboard_dir = Some(match tensorboard_dir {
             Some(root) => self.logs_claim(root, job, owner).claim()?,
             None => logs_root,
         });
-        match work_root == self.work_dir {
-            true => locked(&self.relocated).remove(job),
-            false => locked(&self.relocated).insert(job.clone(), work.clone()),
-        };
+        if work_root == self.work_dir {
+            locked(&self.relocated).remove(job);
+        } else {
+            locked(&self.relocated).insert(job.clone(), work.clone());
+        }
         Ok(JobFolders { work, logs, spec })
     }
 
@@ -157,7 +159,7 @@ impl Folders {
             root,
             job,
             token: owner.token,
-            adoption: match self.is_prepared && root == self.work_dir {
+            adoption: match self.is_under_convoy_run && root == self.work_dir {
                 true => Adoption::Always,
                 false => owner.logs,
             },

@@ -38,7 +38,7 @@ pub(crate) struct Gpus {
 #[derive(Debug, Default)]
 struct State {
     /// The leased GPUs, as indexes into `Gpus::all`.
-    used: Vec<usize>,
+    leased: Vec<usize>,
     /// Faults reported by the driver, by the driver's device index.
     faults: BTreeMap<u32, String>,
     /// The errors of failed trials, by index into `Gpus::all`.
@@ -130,7 +130,7 @@ impl Gpus {
     }
 
     pub(crate) fn any_in_use(&self) -> bool {
-        !locked(&self.state).used.is_empty()
+        !locked(&self.state).leased.is_empty()
     }
 
     /// The spare GPUs in the order in which to run trials until one succeeds.
@@ -142,7 +142,7 @@ impl Gpus {
         let state = locked(&self.state);
         let spare = self.all.iter().enumerate().filter_map(|(index, gpu)| {
             let uuid = gpu.uuid.clone().ok()?;
-            let is_usable = state.fault_of(gpu).is_none() && !state.used.contains(&index);
+            let is_usable = state.fault_of(gpu).is_none() && !state.leased.contains(&index);
             is_usable.then_some(SpareGpu {
                 index,
                 uuid,
@@ -193,7 +193,7 @@ impl Gpus {
         let mut state = locked(&self.state);
         let free = self.all.iter().enumerate().filter_map(|(index, gpu)| {
             let is_free =
-                !state.used.contains(&index) && state.unusable_reason(index, gpu).is_none();
+                !state.leased.contains(&index) && state.unusable_reason(index, gpu).is_none();
             let uuid = gpu.uuid.as_deref().ok()?;
             is_free.then_some((index, uuid))
         });
@@ -214,7 +214,7 @@ impl Gpus {
             });
         };
         let (indexes, uuids): (Vec<usize>, Vec<&str>) = leased.iter().copied().unzip();
-        state.used.extend(&indexes);
+        state.leased.extend(&indexes);
         Ok(Some(GpuLease {
             indexes,
             uuids: uuids.join(","),
@@ -274,7 +274,7 @@ fn driver_error(error: NvmlError) -> anyhow::Error {
     if matches!(error, NvmlError::LibloadingError(_)) {
         // The original error only repeats the loader's message twice.
         return anyhow!(
-            "no GPU can be used: there is no NVIDIA driver here (libnvidia-ml.so.1 is missing); without --gpus workers compute on processors"
+            "no GPU can be used: there is no NVIDIA driver here (libnvidia-ml.so.1 is missing); without --gpus workers compute on CPUs"
         );
     }
     anyhow!(error).context("no GPU can be used: the NVIDIA driver does not answer")
@@ -324,7 +324,7 @@ impl GpuLease {
 impl Drop for GpuLease {
     fn drop(&mut self) {
         locked(&self.state)
-            .used
+            .leased
             .retain(|index| !self.indexes.contains(index));
     }
 }

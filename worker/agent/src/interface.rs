@@ -14,7 +14,7 @@ pub(crate) enum InterfaceError {
 
 /// The address to advertise for `interface`: its first IPv4 address, or else its first IPv6 address
 /// that is not link-local.
-pub(crate) fn address_of(interface: &str) -> Result<IpAddr, InterfaceError> {
+pub(crate) fn interface_address(interface: &str) -> Result<IpAddr, InterfaceError> {
     let interfaces: Vec<(String, IpAddr)> = if_addrs::get_if_addrs()?
         .into_iter()
         .map(|entry| (entry.name.clone(), entry.ip()))
@@ -30,7 +30,7 @@ pub(crate) fn address_of(interface: &str) -> Result<IpAddr, InterfaceError> {
 
 /// The name of the interface with this address. `None` for the wildcard address, and for an address
 /// of another host, such as a NAT gateway.
-pub(crate) fn name_of(address: IpAddr) -> Option<String> {
+pub(crate) fn interface_name(address: IpAddr) -> Option<String> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let local = interfaces.into_iter().find(|entry| entry.ip() == address);
     local.map(|local| local.name)
@@ -68,7 +68,7 @@ pub(crate) fn check_listen(address: IpAddr) -> Result<(), ListenError> {
     }
 }
 
-/// See [`address_of`].
+/// See [`interface_address`].
 fn choose(interface: &str, interfaces: &[(String, IpAddr)]) -> Option<IpAddr> {
     let addresses = interfaces
         .iter()
@@ -113,8 +113,8 @@ mod tests {
     #[test]
     fn interface_is_found_by_its_address_but_not_by_the_wildcard() {
         let local = if_addrs::get_if_addrs().unwrap().remove(0);
-        assert_eq!(name_of(local.ip()), Some(local.name));
-        assert_eq!(name_of("0.0.0.0".parse().unwrap()), None);
+        assert_eq!(interface_name(local.ip()), Some(local.name));
+        assert_eq!(interface_name("0.0.0.0".parse().unwrap()), None);
     }
 
     #[test]
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn error_for_an_unknown_interface_lists_the_known_ones() {
-        let error = address_of("nowhere7").unwrap_err().to_string();
+        let error = interface_address("nowhere7").unwrap_err().to_string();
         assert!(
             error.starts_with("no network interface nowhere7 has an address; there are "),
             "{error}"

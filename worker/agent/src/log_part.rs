@@ -86,10 +86,13 @@ fn read_file(mut file: File, log_start: LogStart) -> io::Result<LogPart> {
 /// Finds the offset of the last `lines` lines by scanning backwards. An unterminated last line
 /// counts.
 fn last_lines_offset(file: &mut File, length: u64, lines: u32) -> io::Result<u64> {
+    if lines == 0 {
+        return Ok(length);
+    }
     let (mut end, mut count) = (length, 0);
     let search_limit = length.saturating_sub(TAIL_BYTES);
     let mut block = vec![0; BLOCK_BYTES];
-    while lines > 0 && end > search_limit {
+    while end > search_limit {
         let start = end.saturating_sub(BLOCK_BYTES as u64).max(search_limit);
         file.seek(SeekFrom::Start(start))?;
         let block = &mut block[..usize::try_from(end - start).unwrap_or(BLOCK_BYTES)];
@@ -106,7 +109,7 @@ fn last_lines_offset(file: &mut File, length: u64, lines: u32) -> io::Result<u64
         }
         end = start;
     }
-    Ok(if lines == 0 { length } else { search_limit })
+    Ok(search_limit)
 }
 
 #[cfg(test)]

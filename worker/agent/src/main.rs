@@ -94,7 +94,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     if let Some(folder) = specs_from {
         settings.context.spec_base_dir = folder;
-        settings.context.folders.is_prepared = true;
+        settings.context.folders.is_under_convoy_run = true;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         // The session, process exits and signals need little CPU.

@@ -98,7 +98,9 @@ impl Preflight {
         let mut passed = self.passed.lock().await;
         let result = run(spawner, check).await;
         match &result {
-            Ok(()) => drop(passed.insert(check.job_env.clone())),
+            Ok(()) => {
+                passed.insert(check.job_env.clone());
+            }
             Err(_) => passed.clear(),
         }
         result

@@ -20,7 +20,7 @@ use crate::agent::Listeners;
 use crate::confinement::{Confinement, CredentialFiles};
 use crate::folders::Folders;
 use crate::gpus::Gpus;
-use crate::interface::{address_of, name_of};
+use crate::interface::{interface_address, interface_name};
 use crate::preflight::Preflight;
 use crate::worker_process::{DataPlane, WorkerContext};
 
@@ -54,7 +54,7 @@ impl Settings {
         let access =
             Access::open(config.cluster_key.as_deref(), config.insecure)?.with_identity(identity);
         let listen = match &config.interface {
-            Some(interface) => address_of(interface)?,
+            Some(interface) => interface_address(interface)?,
             None => config.listen_address(),
         };
         access.check_listen(listen)?;
@@ -93,7 +93,9 @@ fn hello(
     let mut labels = config.labels.clone();
     // Add the GPU model as a label, unless the configuration sets it or the labels are at their
     // limit.
-    if let Some(model) = gpu.filter(|_| labels.len() < MAX_LABELS) {
+    if let Some(model) = gpu
+        && labels.len() < MAX_LABELS
+    {
         labels
             .entry(GPU_LABEL.to_owned())
             .or_insert_with(|| model.to_owned());
@@ -182,7 +184,7 @@ fn worker_context(
 /// The addresses without which workers on this host are unreachable: `listen`, and `advertised`
 /// unless it belongs to another host, such as a NAT gateway.
 fn local_addresses(listen: IpAddr, advertised: IpAddr) -> Vec<IpAddr> {
-    let is_second_local = advertised != listen && name_of(advertised).is_some();
+    let is_second_local = advertised != listen && interface_name(advertised).is_some();
     let advertised = is_second_local.then_some(advertised);
     [listen].into_iter().chain(advertised).collect()
 }

@@ -9,6 +9,7 @@ use convoy_checkpoint::parse_fallback_root_name;
 use convoy_cleanup::names::SPEC_FILE;
 use convoy_files::FileError;
 
+/// Read and write access for the owner only.
 const MODE: u32 = 0o600;
 
 /// Ensures that `file` contains `json` and is private.

@@ -68,9 +68,10 @@ impl AgentStatus {
 
     /// Counts a worker that exited or failed to start.
     pub(crate) fn record_exit(&mut self, exit_report: &ExitReport) {
-        match exit_report.cause == ExitCause::Completed {
-            true => self.workers_completed += 1,
-            false => self.workers_failed += 1,
+        if exit_report.cause == ExitCause::Completed {
+            self.workers_completed += 1;
+        } else {
+            self.workers_failed += 1;
         }
     }
 

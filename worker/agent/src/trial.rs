@@ -3,7 +3,7 @@
 
 use convoy_process::SiblingError;
 
-use crate::environment::shared;
+use crate::environment::base_environment;
 use crate::preflight::{Check, CheckFailure, Environment};
 use crate::worker_process::WorkerContext;
 
@@ -53,7 +53,7 @@ async fn run_check(
     on_gpu: bool,
 ) -> Result<(), TrialError> {
     let program = context.worker_program()?;
-    let mut environment = shared(&context.data_plane, on_gpu);
+    let mut environment = base_environment(&context.data_plane, on_gpu);
     environment.extend(device_env);
     let check = Check {
         program: &program,

@@ -23,7 +23,7 @@ use convoy_session::agent::{Assignment, ExitReport, StartedWorker};
 use tokio::sync::oneshot;
 
 use crate::confinement::{Confinement, CredentialFiles};
-use crate::environment::shared;
+use crate::environment::base_environment;
 use crate::exit_cause::ExitEvidence;
 use crate::folders::{Folders, JobFolders};
 use crate::gpus::{GpuLease, GpuLeaseError, Gpus};
@@ -182,9 +182,10 @@ pub(crate) async fn run_worker(
     };
     // The channel closes without a value only if the thread that waits for the child died.
     let exit = exit.unwrap_or_else(|_| running.child.wait());
-    // Release the GPUs, and have them tested if the worker failed.
-    if let Some(gpu) = running.gpu.filter(|_| !exit.success) {
-        gpu.mark_suspect();
+    match running.gpu {
+        // Releases the GPUs and schedules them for a test, since they may have caused the failure.
+        Some(lease) if !exit.success => lease.mark_suspect(),
+        lease => drop(lease),
     }
     let last_lines = running.log.last_lines();
     let evidence = ExitEvidence {
@@ -218,7 +219,7 @@ fn kill_over_limit(
         }
         Ok(false) => None,
         Err(error) => {
-            tracing::error!(%worker, %excess, %error, "not killed");
+            tracing::error!(%worker, %excess, %error, "cannot kill the worker");
             Some(excess)
         }
     }
@@ -240,6 +241,7 @@ fn launch_failure_report(worker: &WorkerRef, error: LaunchError) -> ExitReport {
     report
 }
 
+/// Stages the inputs, claims folders and GPUs, checks the worker binary, and spawns the process.
 async fn launch(
     context: &WorkerContext,
     inputs: &Arc<Inputs>,
@@ -256,8 +258,8 @@ async fn launch(
     let claimed = context.folders.claim_async(job, owner, spec).await?;
     let spec_file = claimed.spec_file();
     let JobFolders { work, logs, spec } = claimed;
-    let slots = spec.training.gpus_per_worker();
-    let gpu = context.gpus.lease(assignment.slot, slots)?;
+    let gpu_count = spec.training.gpus_per_worker();
+    let gpu = context.gpus.lease(assignment.slot, gpu_count)?;
     let on_gpu = gpu.is_some();
     let environment = environment(&spec, gpu.as_ref(), &context.data_plane);
     convoy_files::ensure_folder(&work)?;
@@ -358,7 +360,7 @@ impl DataPlane {
 
 /// The variables that the worker gets in addition to the agent's environment.
 fn environment(spec: &JobSpec, gpu: Option<&GpuLease>, plane: &DataPlane) -> Environment {
-    let mut environment = shared(plane, gpu.is_some());
+    let mut environment = base_environment(plane, gpu.is_some());
     environment.extend(spec.env.clone());
     environment.extend(gpu.into_iter().flat_map(GpuLease::environment));
     // `training.threads_per_worker` takes precedence over the spec's `env`.

@@ -14,10 +14,16 @@ pub(super) fn load_cluster_file(
     context: &WorkerContext,
     hello: &mut v1::AgentHello,
 ) -> anyhow::Result<Option<ClusterFile>> {
-    let load = || ClusterFile::load(&context.work_dir, &hello.node_id, &context.endpoints);
-    // `is_prepared` is set under `convoy run`, which creates a new cluster each time and so has no
-    // file to load.
-    let file = (!context.folders.is_prepared).then(load).transpose()?;
+    // `convoy run` creates a new cluster each time, so it has no file to load.
+    let file = if context.folders.is_under_convoy_run {
+        None
+    } else {
+        Some(ClusterFile::load(
+            &context.work_dir,
+            &hello.node_id,
+            &context.endpoints,
+        )?)
+    };
     hello.epoch = Some(context.endpoints.epoch().0);
     Ok(file)
 }

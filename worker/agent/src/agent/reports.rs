@@ -61,7 +61,9 @@ impl Agent {
 
     /// Deletes a checkpoint copy in the background, and reports the result.
     pub(super) fn delete_copy(&self, checkpoint: v1::KeptCheckpoint) {
-        self.spawn_blocking(|context| Event::CopyFinished(copies::drop_copy(context, checkpoint)));
+        self.spawn_blocking(|context| {
+            Event::CopyFinished(copies::delete_copy(context, checkpoint))
+        });
     }
 
     pub(super) fn clean(&self, directive: v1::Clean) {

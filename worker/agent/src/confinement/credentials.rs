@@ -48,10 +48,10 @@ impl CredentialFiles {
                     .iter()
                     .any(|part| NAMES.iter().any(|name| part == *name))
         };
-        match !is_remote(path) && path.canonicalize().is_ok_and(is_credential) {
-            true => Err(ConfinementError::Credential(path.to_owned())),
-            false => Ok(()),
+        if !is_remote(path) && path.canonicalize().is_ok_and(is_credential) {
+            return Err(ConfinementError::Credential(path.to_owned()));
         }
+        Ok(())
     }
 }
 

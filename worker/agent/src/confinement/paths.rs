@@ -32,6 +32,7 @@ impl PathChecker {
         }
     }
 
+    /// Fails unless `path`, with symlinks resolved, is in a folder that members may read.
     pub(crate) fn check_read(&self, path: &Path) -> Result<(), ConfinementError> {
         let is_listed = |real: Option<PathBuf>| real.is_some_and(|real| self.is_listed(&real));
         // The path with its parent resolved, but not its last component.
@@ -42,10 +43,10 @@ impl PathChecker {
             // allowed too.
             true => is_listed(real_path(path)) && (path.is_dir() || is_listed(entry())),
         };
-        match is_allowed {
-            true => Ok(()),
-            false => Err(ConfinementError::Read(path.to_owned())),
+        if !is_allowed {
+            return Err(ConfinementError::Read(path.to_owned()));
         }
+        Ok(())
     }
 
     /// Whether a job may create `subfolders` below `root`. The root must be open to members and
@@ -129,10 +130,10 @@ fn is_reserved(name: &OsStr) -> bool {
 fn real_path(path: &Path) -> Option<PathBuf> {
     let mut ancestors = path.ancestors();
     let existing = ancestors.find(|ancestor| ancestor.symlink_metadata().is_ok())?;
-    let mut real = existing
-        .canonicalize()
-        .ok()
-        .filter(|_| path.is_absolute())?;
+    let mut real = existing.canonicalize().ok()?;
+    if !path.is_absolute() {
+        return None;
+    }
     for part in path.strip_prefix(existing).ok()?.components() {
         let Component::Normal(name) = part else {
             return None;

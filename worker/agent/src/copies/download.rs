@@ -136,8 +136,9 @@ fn finish(
     transfer_result: anyhow::Result<()>,
     created_files: &[PathBuf],
 ) -> anyhow::Result<()> {
+    let rehash = false;
     let result = transfer_result
-        .and_then(|()| verify_slices(folder, &manifest.slices, false))
+        .and_then(|()| verify_slices(folder, &manifest.slices, rehash))
         .and_then(|()| Ok(write_manifest(folder, manifest).map(drop)?));
     if result.is_err() {
         for path in created_files {

@@ -54,7 +54,7 @@ pub(crate) fn verify(request: v1::VerifyCopies) -> Report {
 }
 
 fn verify_copy(copy: v1::ExpectedCopy) -> anyhow::Result<()> {
-    let checkpoint = copy.checkpoint.context("no checkpoint is named")?;
+    let checkpoint = copy.checkpoint.context("the request has no checkpoint")?;
     let folder = &PathBuf::from(&checkpoint.folder);
     let manifest = parse_manifest(checkpoint)?;
     // Prevent a deletion between verifying the slices and writing the manifest.

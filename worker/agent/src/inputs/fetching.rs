@@ -140,6 +140,7 @@ impl<'a> Fetch<'a> {
         responses.is_some_and(|responses| *responses >= MAX_RESPONSES)
     }
 
+    /// Marks the input complete if nothing is missing, and otherwise describes what is.
     async fn finish(
         &self,
         missing: Option<MissingFiles>,

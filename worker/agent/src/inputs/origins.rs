@@ -185,6 +185,7 @@ impl Inputs {
         Ok(self.store().import(path, name, stage, progress)?)
     }
 
+    /// Lists and hashes the dataset. `network` determines which of its columns are read.
     fn pin_data(
         &self,
         spec: &JobSpec,

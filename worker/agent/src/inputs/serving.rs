@@ -59,6 +59,7 @@ impl StoreService {
         }
     }
 
+    /// Takes one of the `MAX_CONCURRENT_CALLS` permits, or fails as busy.
     fn admit(&self) -> Result<OwnedSemaphorePermit, Status> {
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         permit.map_err(|_| Status::aborted("busy"))
@@ -372,13 +373,13 @@ fn input_status(error: InputError) -> Status {
 }
 
 fn error_status(error: anyhow::Error) -> Status {
-    match error
+    if error
         .downcast_ref()
         .is_some_and(InputError::is_out_of_space)
     {
-        true => Status::resource_exhausted(error.to_string()),
-        false => Status::failed_precondition(super::error_chain(&error)),
+        return Status::resource_exhausted(error.to_string());
     }
+    Status::failed_precondition(super::error_chain(&error))
 }
 
 fn transfer_status(error: TransferError) -> Status {

@@ -35,9 +35,12 @@ impl StagedInputs {
     /// Points `spec` to the staged files, using only keys that older workers understand.
     pub(crate) fn apply(&self, spec: &mut JobSpec) {
         spec.inputs.clear();
-        spec.model.file = self.network.clone().or(spec.model.file.take());
-        let weights = self.weights.clone().map(WeightsSource::File);
-        spec.model.init = weights.or(spec.model.init.take());
+        if let Some(network) = &self.network {
+            spec.model.file = Some(network.clone());
+        }
+        if let Some(weights) = &self.weights {
+            spec.model.init = Some(WeightsSource::File(weights.clone()));
+        }
     }
 }
 
@@ -317,10 +320,10 @@ pub(super) async fn single_file(
         let link = claim.view(files.list(), Path::new(""))?.join(entry.name);
         // An uploaded list may contain any name, including one that points to another local file.
         let is_plain = |part| matches!(part, Component::Normal(_));
-        match entry.name.components().all(is_plain) && link.is_file() {
-            true => Ok(link),
-            false => Ok(files.locate(entry.name)?),
+        if entry.name.components().all(is_plain) && link.is_file() {
+            return Ok(link);
         }
+        Ok(files.locate(entry.name)?)
     };
     run_on_thread(link).await
 }
