@@ -65,7 +65,10 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> Drain<T> {
     /// longer needed.
     #[must_use]
     pub fn exit_reason(&self, has_workers: bool) -> Option<&str> {
-        self.reason().filter(|_| !has_workers && !self.is_needed)
+        if has_workers || self.is_needed {
+            return None;
+        }
+        self.reason()
     }
 
     pub fn session_opened(&mut self) {
