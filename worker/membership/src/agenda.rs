@@ -180,6 +180,7 @@ impl Agenda {
     pub fn next_task(&self, successor: Option<Successor>) -> WorkerTask {
         let TrainingPosition { step, phase, .. } = self.training_position;
         let is_last_group = successor == Some(Successor::NoGroup);
+        // Whether an epoch's checkpoint has to wait for its evaluation.
         let evaluates_first = phase == Phase::Evaluate && self.timeline.evaluates_first();
         let is_checkpoint_handled = self.last_checkpoint_step == Some(step);
         // The last group always saves before it leaves, since nobody takes over its state.

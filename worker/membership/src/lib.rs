@@ -309,9 +309,10 @@ impl Membership {
 
     /// Ignores an input that is for another attempt, or for another phase of the adopted one.
     fn ignore_unexpected<C>(&self, input_name: &str, attempt: Attempt) -> Vec<Output<C>> {
-        match attempt == self.adopted {
-            true => self.ignore_in_phase(input_name, attempt),
-            false => self.ignore_stale(input_name, attempt),
+        if attempt == self.adopted {
+            self.ignore_in_phase(input_name, attempt)
+        } else {
+            self.ignore_stale(input_name, attempt)
         }
     }
 
