@@ -203,7 +203,8 @@ impl<'a> Cleaner<'a> {
         matches: fn(&str) -> bool,
         kind: FileKind,
     ) -> Result<(), FileError> {
-        self.delete_or_count(folder, matches, file_group(kind, folder, false))
+        let is_kept = false;
+        self.delete_or_count(folder, matches, file_group(kind, folder, is_kept))
     }
 
     /// Counts the matching files toward `group`, and deletes them unless the group is kept.

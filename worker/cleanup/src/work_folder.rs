@@ -139,7 +139,7 @@ impl WorkFolder {
         let token = owner_of(&self.path)?;
         let spec = spec.as_ref();
         let tensorboard_dir = spec.and_then(|spec| spec.logging.tensorboard.as_deref());
-        let root = |root: &Path| {
+        let current_root = |root: &Path| {
             let relocated =
                 tensorboard_dir.and_then(|tensorboard_dir| self.relocated(root, tensorboard_dir));
             configured_root(relocated.as_deref().unwrap_or(root)).to_owned()
@@ -149,8 +149,8 @@ impl WorkFolder {
             token,
             work_dir: self.work_dir.clone(),
             log_dir: self.log_dir.clone(),
-            tensorboard_dir: tensorboard_dir.map(root),
-            checkpoints: spec.map(|spec| root(&spec.checkpoints.folder)),
+            tensorboard_dir: tensorboard_dir.map(current_root),
+            checkpoints: spec.map(|spec| current_root(&spec.checkpoints.folder)),
             keep,
             owns_unmarked_logs: token.is_none(),
             unmarked_checkpoints: match token {
@@ -169,9 +169,11 @@ impl WorkFolder {
     /// if that is `/old/runs` and `work_dir` is now `/new/runs`, `/old/models` becomes
     /// `/new/models`.
     fn relocated(&self, root: &Path, tensorboard_dir: &Path) -> Option<PathBuf> {
+        if !self.is_run || tensorboard_dir.file_name() != self.work_dir.file_name() {
+            return None;
+        }
         let relative = root.strip_prefix(tensorboard_dir.parent()?).ok()?;
-        let current = self.work_dir.parent()?.join(relative);
-        (self.is_run && tensorboard_dir.file_name() == self.work_dir.file_name()).then_some(current)
+        Some(self.work_dir.parent()?.join(relative))
     }
 
     /// Reads the spec that the job's workers used, which has absolute paths.

@@ -83,9 +83,10 @@ impl Cleaner<'_> {
         let Some(folder) = self.open(job, &step.name)? else {
             return Ok(());
         };
-        let kind = match is_kept || step.is_final() {
-            true => FileKind::Model,
-            false => FileKind::Checkpoints,
+        let kind = if is_kept || step.is_final() {
+            FileKind::Model
+        } else {
+            FileKind::Checkpoints
         };
         let group = file_group(kind, job, is_kept);
         let should_delete = !self.dry_run && !is_kept;
