@@ -108,8 +108,8 @@ impl BenchCommand {
             return None;
         };
         let cluster = &arguments.cluster;
-        let is_named = cluster.rendezvous.is_given() || cluster.coordinators.is_named();
-        (arguments.nodes.is_some() || is_named).then_some(cluster)
+        let names_cluster = cluster.rendezvous.is_given() || cluster.coordinators.is_named();
+        (arguments.nodes.is_some() || names_cluster).then_some(cluster)
     }
 
     /// The job spec that the benchmark trains, if it takes one.

@@ -89,12 +89,13 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
 
 /// Starts a local cluster for the scenario, or connects to the one named on the command line.
 async fn connect(scenario: &Scenario, arguments: &ChaosArguments) -> anyhow::Result<ChaosDriver> {
-    let is_local = scenario::starts_cluster(scenario, arguments);
-    let Some(size) = scenario.cluster.filter(|_| is_local) else {
-        return Ok(ChaosDriver::new(arguments.coordinators.caller()?, None));
-    };
-    let local = LocalCluster::start(arguments, scenario, size).await?;
-    Ok(ChaosDriver::new(local.coordinators.caller(), Some(local)))
+    if scenario::starts_cluster(scenario, arguments)
+        && let Some(size) = scenario.cluster
+    {
+        let local = LocalCluster::start(arguments, scenario, size).await?;
+        return Ok(ChaosDriver::new(local.coordinators.caller(), Some(local)));
+    }
+    Ok(ChaosDriver::new(arguments.coordinators.caller()?, None))
 }
 
 /// The state of a run that needs cleanup, even after an interrupt.
@@ -144,7 +145,7 @@ impl ChaosRun {
         };
         let (view, mut record) = driver.follow(&job, fault_queue, &mut screen).await?;
         self.submission.clear();
-        if let Some(progress) = view.progress.as_ref().filter(|_| is_short) {
+        if is_short && let Some(progress) = &view.progress {
             // The total number of steps is known only once the job has trained.
             record.drop_missed_from_step(progress.steps);
         }
@@ -216,9 +217,7 @@ impl ChaosRun {
             .submission
             .submit(jobs, spec, submitted.workers, request);
         let rerun = rerun.await?;
-        let (view, _) = driver
-            .follow(&rerun, FaultQueue::new(Vec::new(), false), screen)
-            .await?;
+        let (view, _) = driver.follow(&rerun, FaultQueue::empty(), screen).await?;
         self.submission.clear();
         Ok(match job::weights_sha256(&view) {
             Some(weights) if view.state() == v1::JobState::Finished => {
@@ -270,7 +269,7 @@ impl ChaosRun {
         if let Some(file) = &arguments.svg {
             result_file::write_text(file, &plot::draw(&report))?;
         }
-        Ok(report.is_passed())
+        Ok(report.has_passed())
     }
 
     /// Cleans up and returns the exit code. After a failure, keeps a local cluster's files for

@@ -156,17 +156,16 @@ pub fn free_addresses(count: usize) -> anyhow::Result<Vec<SocketAddr>> {
 /// Implements `convoy bench member PROGRAM ...`: sets the parent-death signal, then execs the
 /// program.
 pub(crate) fn exec_child(command: &[OsString]) -> anyhow::Error {
-    match parse_command(command) {
-        Err(error) => error,
-        Ok((parent, program, arguments)) => match die_with_parent(parent, Signal::KILL) {
-            Err(parent_death_error) => parent_death_error.into(),
-            // `exec` returns only on failure, and preserves the parent-death signal.
-            Ok(()) => {
-                let error = Command::new(program).args(arguments).exec();
-                anyhow!(error).context(format!("can't start {}", program.display()))
-            }
-        },
+    let (parent, program, arguments) = match parse_command(command) {
+        Ok(parsed) => parsed,
+        Err(error) => return error,
+    };
+    if let Err(error) = die_with_parent(parent, Signal::KILL) {
+        return error.into();
     }
+    // `exec` returns only on failure, and preserves the parent-death signal.
+    let error = Command::new(program).args(arguments).exec();
+    anyhow!(error).context(format!("can't start {}", program.display()))
 }
 
 /// Returns (parent PID, program, arguments).

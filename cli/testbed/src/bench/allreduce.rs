@@ -120,6 +120,7 @@ async fn start(processes: u32, python: Option<&Python>) -> anyhow::Result<Compet
     Ok(competitors)
 }
 
+/// Times all-reduces of `bytes` for each competitor, in an order that rotates with the round.
 async fn measure(
     competitors: &mut Competitors,
     processes: u32,

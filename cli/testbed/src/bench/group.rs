@@ -82,18 +82,25 @@ pub struct ProcessGroup {
 }
 
 impl ProcessGroup {
-    /// Starts `world` processes, exchanges their addresses and waits until all are ready.
+    /// Starts `world_size` processes, exchanges their addresses and waits until all are ready.
     pub async fn start(
         name: &str,
-        world: u32,
+        world_size: u32,
         command: impl Fn() -> Command,
     ) -> anyhow::Result<Self> {
         let start = |rank: u32| {
             let mut command = command();
-            command.args(["--rank", &rank.to_string(), "--world", &world.to_string()]);
+            command.args([
+                "--rank",
+                &rank.to_string(),
+                "--world",
+                &world_size.to_string(),
+            ]);
             RankProcess::start(format!("{name}, process {rank}"), command)
         };
-        let mut members = (0..world).map(start).collect::<anyhow::Result<Vec<_>>>()?;
+        let mut members = (0..world_size)
+            .map(start)
+            .collect::<anyhow::Result<Vec<_>>>()?;
         let receives = members
             .iter_mut()
             .map(|member| member.receive::<Listening>(START_TIMEOUT));
@@ -131,9 +138,9 @@ impl ProcessGroup {
     pub async fn run_turn(
         &mut self,
         turn: &impl Serialize,
-        limit: Duration,
+        time_limit: Duration,
     ) -> anyhow::Result<Vec<TurnResult>> {
-        let results: Vec<TurnResult> = self.request_all(turn, limit).await?;
+        let results: Vec<TurnResult> = self.request_all(turn, time_limit).await?;
         if results.iter().any(|result| result.seconds.is_empty()) {
             bail!("{} answered without a time", self.name);
         }
@@ -143,7 +150,7 @@ impl ProcessGroup {
     async fn request_all<T: DeserializeOwned>(
         &mut self,
         request: &impl Serialize,
-        limit: Duration,
+        time_limit: Duration,
     ) -> anyhow::Result<Vec<T>> {
         let mut line = serde_json::to_vec(request)?;
         line.push(b'\n');
@@ -151,7 +158,7 @@ impl ProcessGroup {
         // Concurrently, so that a crashed member is noticed even while its peers block on it.
         let requests = self.members.iter_mut().map(|member| async move {
             member.send(line).await?;
-            member.receive(limit).await
+            member.receive(time_limit).await
         });
         try_join_all(requests).await
     }
@@ -174,12 +181,12 @@ struct RankProcess {
 
 impl RankProcess {
     fn start(name: String, mut command: Command) -> anyhow::Result<Self> {
-        let pipe_error = || format!("cannot make the pipes of {name}");
+        let pipe_error = || format!("cannot create the pipes for {name}");
         let (child_stdin, input) = pipe().with_context(pipe_error)?;
         let (output, child_stdout) = pipe().with_context(pipe_error)?;
         let input = Sender::from_owned_fd(input.into()).with_context(pipe_error)?;
         let output = Receiver::from_owned_fd(output.into()).with_context(pipe_error)?;
-        let stderr = tempfile::tempfile().context("no temporary file")?;
+        let stderr = tempfile::tempfile().context("cannot create a temporary file")?;
         command
             // One thread per process, whatever the libraries' defaults.
             .env("OMP_NUM_THREADS", "1")
@@ -205,11 +212,11 @@ impl RankProcess {
         Err(self.exit_error().await)
     }
 
-    async fn receive<T: DeserializeOwned>(&mut self, limit: Duration) -> anyhow::Result<T> {
+    async fn receive<T: DeserializeOwned>(&mut self, time_limit: Duration) -> anyhow::Result<T> {
         let mut line = String::new();
         let mut limited = (&mut self.output).take(MAX_LINE_BYTES);
-        let Ok(read) = timeout(limit, limited.read_line(&mut line)).await else {
-            return Err(self.error(&format!("gave no answer within {} s", limit.as_secs())));
+        let Ok(read) = timeout(time_limit, limited.read_line(&mut line)).await else {
+            return Err(self.error(&format!("gave no answer within {} s", time_limit.as_secs())));
         };
         let read = read.with_context(|| format!("cannot read from {}", self.name))?;
         if read == 0 {

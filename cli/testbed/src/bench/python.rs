@@ -119,7 +119,7 @@ impl Python {
         let installed = self
             .query(&[])
             .await
-            .with_context(|| format!("{program} is no Python with PyTorch {TORCH_VERSION}"))?;
+            .with_context(|| format!("{program} is not a Python with PyTorch {TORCH_VERSION}"))?;
         ensure!(
             installed.split('+').next() == Some(TORCH_VERSION),
             "{program} has PyTorch {installed}, the comparison is with {TORCH_VERSION}: name another with --python"

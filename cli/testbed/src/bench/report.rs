@@ -33,7 +33,9 @@ impl BenchReport {
     /// Like [`Self::start`], for benchmarks without Python baselines.
     pub fn without_python(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
         let mut report = Self::for_cluster(rounds, file)?;
-        eprint_line(report.machine.insert(Machine::detect()).summary());
+        let machine = Machine::detect();
+        eprint_line(machine.summary());
+        report.machine = Some(machine);
         Ok(report)
     }
 

@@ -147,9 +147,9 @@ async fn measure(
         job.next().await?;
     }
     // The warm-up is over. Measure from here, and sample the workers' step times on each update.
-    let (first, started, mut times) = (progress(job), Instant::now(), Vec::new());
+    let (first, measure_start, mut times) = (progress(job), Instant::now(), Vec::new());
     while !job.is_finished()
-        && (step(&progress(job)) < step(&first) + MIN_STEPS || started.elapsed() < duration)
+        && (step(&progress(job)) < step(&first) + MIN_STEPS || measure_start.elapsed() < duration)
     {
         job.next().await?;
         times.extend(
@@ -186,6 +186,7 @@ async fn measure(
         workers,
         nodes: job_nodes(&job.view).len(),
         images_per_second: last.samples.saturating_sub(first.samples) as f64 / seconds,
+        // Filled in by `medians`.
         efficiency: 1.0,
         step_ms,
         parts_ms: parts.map(|us| step_ms * us / parts.iter().sum::<f64>().max(1.0)),

@@ -49,13 +49,13 @@ pub(super) struct ScenarioOutcome<'a> {
 
 /// Returns the results, most important first.
 pub(super) fn run_checks(outcome: &ScenarioOutcome<'_>, limits: &ScenarioChecks) -> Vec<Check> {
-    let (is_proven, verdict) = outcome.audit.clone();
+    let (audit_passed, verdict) = outcome.audit.clone();
     let mut checks = vec![
         check_job(outcome.view),
         check_faults(outcome.record),
         Check {
             name: "audit",
-            passed: Some(is_proven),
+            passed: Some(audit_passed),
             details: verdict,
         },
         check_weights(outcome),
@@ -98,7 +98,7 @@ fn check_inputs(view: &v1::JobView, min: usize) -> Check {
     };
     Check {
         name: "inputs",
-        passed: Some(copies >= Some(min)),
+        passed: Some(copies.is_some_and(|copies| copies >= min)),
         details: format!("{details} (at least {min})"),
     }
 }

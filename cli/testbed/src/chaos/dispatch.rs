@@ -34,9 +34,10 @@ impl DispatchResult {
             ClientError::ConnectionLost { .. } | ClientError::Malformed { .. } => true,
             ClientError::Untrusted { .. } => false,
         };
-        match may_be_done {
-            true => Self::Indeterminate(error.to_string()),
-            false => Self::Rejected(error.to_string()),
+        if may_be_done {
+            Self::Indeterminate(error.to_string())
+        } else {
+            Self::Rejected(error.to_string())
         }
     }
 }

@@ -166,7 +166,7 @@ impl ChaosDriver {
                     steps.observe(&view);
                     // Fail early if a fault is scheduled after the job's end. `--short` drops such
                     // faults instead.
-                    if let Some(progress) = view.progress.as_ref().filter(|_| !is_short) {
+                    if !is_short && let Some(progress) = &view.progress {
                         for PendingFault { scheduled, .. } in &pending {
                             check_reachable(&scheduled.fault, progress.epochs, Some(progress.steps))?;
                         }

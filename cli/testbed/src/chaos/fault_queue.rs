@@ -17,6 +17,11 @@ pub(super) struct FaultQueue {
 }
 
 impl FaultQueue {
+    /// For following a job without injecting faults.
+    pub(super) fn empty() -> Self {
+        Self::new(Vec::new(), false)
+    }
+
     pub(super) fn new(schedule: Vec<ScheduledFault>, is_short: bool) -> Self {
         Self {
             stall_detector: StallDetector::new(&schedule, Instant::now()),

@@ -153,8 +153,7 @@ async fn run_to_completion(driver: &mut ChaosDriver, id: &JobId) -> anyhow::Resu
     // A screen follows one job, and the visible screen belongs to the scenario's main job.
     let mut screen = Screen::new(true, PathBuf::new(), Instant::now());
     screen.set_silent(true);
-    let no_faults = FaultQueue::new(Vec::new(), false);
-    let (view, _) = driver.follow(id, no_faults, &mut screen).await?;
+    let (view, _) = driver.follow(id, FaultQueue::empty(), &mut screen).await?;
     ensure!(
         view.state() == v1::JobState::Finished,
         "job {id} did not finish: {}",

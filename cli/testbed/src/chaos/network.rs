@@ -21,7 +21,9 @@ impl Network {
     /// available.
     pub(super) async fn new(scenario: &Scenario, folder: &Path, nodes: u32) -> Self {
         let mut hosts = Hosts::local();
-        if let (true, Ok(nodes)) = (partitions_nodes(scenario), u8::try_from(nodes)) {
+        if partitions_nodes(scenario)
+            && let Ok(nodes) = u8::try_from(nodes)
+        {
             match Hosts::create_namespaces(folder, nodes).await {
                 Ok(isolated) => hosts = isolated,
                 Err(error) => tracing::debug!("nodes have no network namespaces: {error:#}"),

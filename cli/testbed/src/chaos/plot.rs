@@ -20,6 +20,7 @@ const TOP_MARGIN: f64 = 92.0;
 const STEPS_HEIGHT: f64 = 80.0;
 const LANE_HEIGHT: f64 = 24.0;
 const BAR_HEIGHT: f64 = 16.0;
+/// The distance between two fault captions.
 const LINE_HEIGHT: f64 = 18.0;
 /// The progress curve is downsampled to about one point per pixel.
 const MAX_POINTS: usize = 800;
@@ -28,6 +29,14 @@ const MIN_STALL_WIDTH: f64 = 12.0;
 /// A narrower bar can't fit its generation number.
 const MIN_LABELLED_WIDTH: f64 = 22.0;
 const MAX_CAPTION_CHARS: usize = 145;
+
+/// The x coordinate of the title and the lane labels.
+const LABEL_X: f64 = 16.0;
+/// Fault numbers that are closer together than this overlap.
+const BADGE_WIDTH: f64 = 18.0;
+const BADGE_ROW_HEIGHT: f64 = 17.0;
+/// An estimate, for spacing the legend.
+const CHAR_WIDTH: f64 = 7.0;
 
 /// Candidate tick intervals for the time axis.
 const TICKS_S: [f64; 13] = [
@@ -39,6 +48,7 @@ const MAX_TICKS: f64 = 16.0;
 #[derive(Clone, Copy)]
 struct TimeScale {
     start: UnixMicros,
+    /// The length of the time axis.
     seconds: f64,
 }
 
@@ -61,8 +71,8 @@ impl TimeScale {
     }
 
     fn x_at_seconds(self, seconds: f64) -> f64 {
-        let share = (seconds / self.seconds).clamp(0.0, 1.0);
-        LEFT_MARGIN + share * (WIDTH - LEFT_MARGIN - RIGHT_MARGIN)
+        let fraction = (seconds / self.seconds).clamp(0.0, 1.0);
+        LEFT_MARGIN + fraction * (WIDTH - LEFT_MARGIN - RIGHT_MARGIN)
     }
 }
 
@@ -77,15 +87,11 @@ pub(super) fn draw(report: &ChaosReport<'_>) -> String {
     draw_time_axis(&mut svg, scale, bottom);
     draw_steps(&mut svg, report, scale);
     for (index, (subject, spans)) in lanes.iter().enumerate() {
-        draw_lane(
-            &mut svg,
-            (subject, spans),
-            lanes_top + index as f64 * LANE_HEIGHT,
-            scale,
-        );
+        let y = lanes_top + index as f64 * LANE_HEIGHT;
+        draw_lane(&mut svg, subject, spans, y, scale);
     }
     let subjects: Vec<&Subject> = lanes.iter().map(|(subject, _)| *subject).collect();
-    draw_fault_markers(&mut svg, report, scale, (&subjects, lanes_top, bottom));
+    draw_fault_markers(&mut svg, report, scale, &subjects, lanes_top, bottom);
     let legend_y = bottom + 40.0;
     draw_legend(&mut svg, legend_y);
     let height = draw_fault_captions(&mut svg, report, legend_y + 28.0);
@@ -93,11 +99,11 @@ pub(super) fn draw(report: &ChaosReport<'_>) -> String {
 }
 
 fn draw_title(svg: &mut Svg, report: &ChaosReport<'_>) {
-    let verdict = match report.is_passed() {
+    let verdict = match report.has_passed() {
         true => "all checks hold",
         false => "a check failed",
     };
-    svg.text((16.0, 28.0), "title", report.scenario);
+    svg.text((LABEL_X, 28.0), "title", report.scenario);
     let steps = step_count(&report.record.completions);
     let summary = format!(
         "{}, {}, {}: {verdict}",
@@ -105,7 +111,7 @@ fn draw_title(svg: &mut Svg, report: &ChaosReport<'_>) {
         count(report.view.generation, "generation"),
         count(report.record.injected.len() as u64, "fault"),
     );
-    svg.text((16.0, 48.0), "quiet", &summary);
+    svg.text((LABEL_X, 48.0), "quiet", &summary);
 }
 
 fn draw_time_axis(svg: &mut Svg, scale: TimeScale, bottom: f64) {
@@ -129,14 +135,18 @@ fn draw_steps(svg: &mut Svg, report: &ChaosReport<'_>, scale: TimeScale) {
         .map(|step| step.step + 1)
         .max()
         .unwrap_or(1);
+    // Keep every `stride`-th step, and the last.
     let stride = completed.len().div_ceil(MAX_POINTS).max(1);
     let sampled = completed.iter().enumerate();
     let sampled = sampled.filter(|(index, _)| index % stride == 0 || index + 1 == completed.len());
     let mut points = String::new();
     let mut last = None;
     for (_, step) in sampled {
-        let share = (step.step + 1) as f64 / max_step as f64;
-        let (x, y) = (scale.x(step.at), TOP_MARGIN + STEPS_HEIGHT * (1.0 - share));
+        let fraction = (step.step + 1) as f64 / max_step as f64;
+        let (x, y) = (
+            scale.x(step.at),
+            TOP_MARGIN + STEPS_HEIGHT * (1.0 - fraction),
+        );
         if let Some((last_x, last_y)) = last
             && x - last_x > MIN_STALL_WIDTH
         {
@@ -146,7 +156,7 @@ fn draw_steps(svg: &mut Svg, report: &ChaosReport<'_>, scale: TimeScale) {
         last = Some((x, y));
     }
     svg.curve(points.trim_end());
-    svg.text((16.0, TOP_MARGIN + 14.0), "", "steps");
+    svg.text((LABEL_X, TOP_MARGIN + 14.0), "", "steps");
     svg.text(
         (LEFT_MARGIN - 8.0, TOP_MARGIN + 8.0),
         "quiet end",
@@ -159,15 +169,15 @@ fn draw_steps(svg: &mut Svg, report: &ChaosReport<'_>, scale: TimeScale) {
     );
 }
 
-fn draw_lane(svg: &mut Svg, (subject, spans): (&Subject, &[Span]), y: f64, scale: TimeScale) {
-    svg.text((16.0, y + 13.0), "", &subject.to_string());
+fn draw_lane(svg: &mut Svg, subject: &Subject, spans: &[Span], y: f64, scale: TimeScale) {
+    svg.text((LABEL_X, y + 13.0), "", &subject.to_string());
     for span in spans {
         let to = span.to.map_or(WIDTH - RIGHT_MARGIN, |to| scale.x(to));
         let from = scale.x(span.from);
         if to <= from {
             continue;
         }
-        let (class, label) = style(span.activity);
+        let (class, label) = bar_style(span.activity);
         svg.bar(
             (from, y),
             (to - from, BAR_HEIGHT),
@@ -184,7 +194,7 @@ fn draw_lane(svg: &mut Svg, (subject, spans): (&Subject, &[Span]), y: f64, scale
 }
 
 /// The CSS class and label of a bar. Consecutive generations alternate colours.
-fn style(activity: Activity) -> (&'static str, String) {
+fn bar_style(activity: Activity) -> (&'static str, String) {
     match activity {
         Activity::Trains(generation) => {
             let class = match generation.is_multiple_of(2) {
@@ -206,17 +216,20 @@ fn draw_fault_markers(
     svg: &mut Svg,
     report: &ChaosReport<'_>,
     scale: TimeScale,
-    (subjects, lanes_top, bottom): (&[&Subject], f64, f64),
+    subjects: &[&Subject],
+    lanes_top: f64,
+    bottom: f64,
 ) {
     // The numbers have two rows. One that would overlap its neighbour in row 0 goes into row 1,
     // unless that row was used more recently.
     let mut last_x_by_row = [f64::MIN; 2];
     for (index, injected) in report.record.injected.iter().enumerate() {
         let x = scale.x(injected.at);
-        let overlaps = x - last_x_by_row[0] < 18.0;
-        let row = usize::from(overlaps && last_x_by_row[1] <= last_x_by_row[0]);
+        let overlaps = x - last_x_by_row[0] < BADGE_WIDTH;
+        let last_was_in_row_0 = last_x_by_row[1] <= last_x_by_row[0];
+        let row = usize::from(overlaps && last_was_in_row_0);
         last_x_by_row[row] = x;
-        let y = TOP_MARGIN - 10.0 - 17.0 * row as f64;
+        let y = TOP_MARGIN - 10.0 - BADGE_ROW_HEIGHT * row as f64;
         svg.line((x, y), (x, bottom), "fault");
         let lanes = subjects.iter().enumerate();
         for (lane, _) in lanes.filter(|(_, subject)| injected.subjects.contains(subject)) {
@@ -237,19 +250,14 @@ fn draw_legend(svg: &mut Svg, y: f64) {
     ] {
         svg.bar((x, y - 10.0), (12.0, 12.0), class, label);
         svg.text((x + 18.0, y), "quiet", label);
-        x += 34.0 + 7.0 * label.len() as f64;
+        x += 34.0 + CHAR_WIDTH * label.len() as f64;
     }
 }
 
 /// Describes each numbered fault below the plot, and returns the total image height.
 fn draw_fault_captions(svg: &mut Svg, report: &ChaosReport<'_>, mut y: f64) -> f64 {
-    for (index, (injected, recovery)) in report
-        .record
-        .injected
-        .iter()
-        .zip(report.recoveries)
-        .enumerate()
-    {
+    let faults = report.record.injected.iter().zip(report.recoveries);
+    for (index, (injected, recovery)) in faults.enumerate() {
         let seconds = injected.at.seconds_after(report.start_time());
         let pause = recovery.seconds.map_or_else(String::new, |seconds| {
             format!(" ({seconds:.2} s without a step)")

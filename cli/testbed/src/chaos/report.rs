@@ -41,7 +41,7 @@ struct FaultRow<'a> {
 
 impl ChaosReport<'_> {
     /// Whether no check failed.
-    pub(super) fn is_passed(&self) -> bool {
+    pub(super) fn has_passed(&self) -> bool {
         self.checks.iter().all(|check| check.passed != Some(false))
     }
 
@@ -107,7 +107,7 @@ impl ChaosReport<'_> {
             "scenario": self.scenario,
             "seed": self.seed,
             "job": self.job,
-            "passed": self.is_passed(),
+            "passed": self.has_passed(),
             "checks": self.checks,
             "began": self.start_time(),
             "faults": self.faults(),

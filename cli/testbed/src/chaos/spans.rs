@@ -121,11 +121,13 @@ impl Spans {
             if let Some(open) = open {
                 open.to = Some(at);
             }
-            spans.extend(current.map(|activity| Span {
-                from: at,
-                to: None,
-                activity,
-            }));
+            if let Some(activity) = current {
+                spans.push(Span {
+                    from: at,
+                    to: None,
+                    activity,
+                });
+            }
         }
     }
 }

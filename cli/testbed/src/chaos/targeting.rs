@@ -215,12 +215,13 @@ fn target_worker(
         worker_id: worker.worker_id,
         incarnation: worker.incarnation,
     };
-    let node_fault = match fault.action == Action::Pause {
-        true => NodeFault::PauseWorker(v1::PauseWorker {
+    let node_fault = if fault.action == Action::Pause {
+        NodeFault::PauseWorker(v1::PauseWorker {
             worker: Some(reference),
             for_ms: fault.duration_ms(),
-        }),
-        false => NodeFault::KillWorker(reference),
+        })
+    } else {
+        NodeFault::KillWorker(reference)
     };
     Ok(FaultTarget {
         subject: Some(Subject::Worker(worker.worker_id)),

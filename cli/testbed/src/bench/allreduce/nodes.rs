@@ -37,7 +37,7 @@ pub(in crate::bench) async fn run(
     let rounds = arguments.common.rounds.get();
     let report = BenchReport::for_cluster(rounds, &arguments.common.file)?;
     let workers = worker_count(runner, arguments.nodes).await?;
-    let folder = tempfile::tempdir().context("no temporary folder")?;
+    let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let benchmark = AllreduceBenchmark {
         sizes_bytes: arguments.sizes.0.clone(),
         rounds,

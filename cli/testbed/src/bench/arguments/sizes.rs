@@ -44,7 +44,7 @@ fn parse_size(text: &str) -> Result<u64, String> {
         .iter()
         .find_map(|(unit, bytes)| Some((text.trim().strip_suffix(unit)?, *bytes)));
     let (number, unit) = found.ok_or_else(|| format!("{text} needs a unit: B, KiB, MiB or GiB"))?;
-    let number = u64::from_str(number.trim()).map_err(|_| format!("{text} is no size"))?;
+    let number = u64::from_str(number.trim()).map_err(|_| format!("{text} is not a valid size"))?;
     let bytes = number.saturating_mul(unit);
     if bytes == 0 || bytes > MAX_ALLREDUCE_BYTES || !bytes.is_multiple_of(4) {
         return Err(format!(
@@ -81,7 +81,7 @@ mod tests {
     fn invalid_sizes_are_rejected_with_the_reason() {
         for (text, expected) in [
             ("64", "unit"),
-            ("xKiB", "no size"),
+            ("xKiB", "not a valid size"),
             ("3B", "whole number"),
             ("2GiB", "up to 1 GiB"),
             ("0KiB", "whole number"),
