@@ -294,7 +294,7 @@ impl Competitors {
 /// Raises the open file limit, which the member processes inherit.
 fn ensure_file_limit(agents: u32) -> anyhow::Result<()> {
     let needed = u64::from(agents) + OTHER_FILES;
-    let allowed = raise_open_files().context("the limit of open files is not known")?;
+    let allowed = raise_open_files().context("cannot raise the open file limit")?;
     if allowed < needed {
         bail!(
             "{agents} agents need {needed} open files in a process, {allowed} are allowed: raise the hard limit \

@@ -115,6 +115,7 @@ pub(super) async fn run(arguments: &DataArguments) -> anyhow::Result<()> {
 
 /// Times one epoch of Convoy's training data pipeline.
 fn run_convoy_epoch(images: &Path, threads: usize) -> anyhow::Result<EpochTiming> {
+    // The standard ImageNet augmentation; the crop covers 8 % to 100 % of the image.
     let augment = AugmentSpec {
         random_resized_crop: Some([0.08, 1.0]),
         flip: true,

@@ -234,6 +234,7 @@ fn table(results: &GoodputResults) -> String {
     let percent = |share: f64| format!("{:.1} %", share * 100.0);
     let rate = |rates: &[f64]| format_spread(rates, |rate| format!("{rate:.0}"));
     let recovery = |share| format!("{:.0} ms", quantile(&results.recovery_seconds, share) * 1e3);
+    // The goodput that would remain if starting a replacement took no CPU time.
     let correction = 1.0 / (1.0 - results.contention);
     let corrected = Vec::from_iter(results.goodput.iter().map(|share| share * correction));
     let (contention, corrected) = (

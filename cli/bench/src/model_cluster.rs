@@ -184,7 +184,7 @@ impl ModelCluster {
             .with_origin(Some(origin)),
         )?
         else {
-            bail!("a submission gave no job");
+            bail!("the submission did not create a job");
         };
         let run = JobRun {
             steps,

@@ -57,13 +57,13 @@ pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
         .max()
         .unwrap_or(0)
         * u64::from(arguments.scale);
-    let limit = if arguments.no_shrinking {
+    let max_workers = if arguments.no_shrinking {
         arguments.slots.min(MAX_DATA_SHARDS)
     } else {
         MAX_DATA_SHARDS
     };
-    if largest_job > limit.into() {
-        return Err(UsageError(format!("the largest job has {largest_job} workers, and can have {limit}: lower --scale, or raise --slots")).into());
+    if largest_job > max_workers.into() {
+        return Err(UsageError(format!("the largest job has {largest_job} workers, and can have {max_workers}: lower --scale, or raise --slots")).into());
     }
     let mut results = replay(&entries, arguments).await?;
     results.minutes.sort_by(f64::total_cmp);

@@ -84,6 +84,8 @@ pub(super) async fn run(arguments: &TrainArguments) -> anyhow::Result<()> {
     report.write(json!({ "benchmark": "train", "cases": cases }))
 }
 
+/// The workloads that the arguments select. Fails unless each batch divides evenly into data
+/// shards, and those among the workers.
 fn workloads(arguments: &TrainArguments) -> anyhow::Result<Vec<Workload>> {
     let default: &[ModelArgument] = if arguments.end_to_end {
         &[ModelArgument::SmallCnn]
@@ -135,6 +137,7 @@ fn workloads(arguments: &TrainArguments) -> anyhow::Result<Vec<Workload>> {
     Ok(workloads)
 }
 
+/// Starts all competitors for one workload and worker count, and times them in every round.
 async fn measure(
     arguments: &TrainArguments,
     python: Option<&Python>,

@@ -61,7 +61,8 @@ pub(super) async fn measure(
     let (address, leader) = convoy.coordinators.leader_process().await?;
     let (arrival_sender, mut arrivals) = mpsc::unbounded_channel();
     let started = Instant::now();
-    let _sessions = attach_all(address, agents, 1, |stream| {
+    let slots = 1;
+    let _sessions = attach_all(address, agents, slots, |stream| {
         listen(stream, arrival_sender.clone())
     })
     .await?;

@@ -47,6 +47,7 @@ pub(super) async fn run(
         sessions.push(agents::attach_all(address, nodes, SLOTS, ignore).await?);
     }
     eprint_line(format_args!("submitting {} jobs", nodes + waiting_jobs));
+    // The first `nodes` jobs fill the cluster, and the rest wait.
     let submit = |_| async {
         let jobs = JobsClient::new(clusters[1].caller());
         jobs.submit(spec_json(SLOTS), SLOTS).await.map(drop)

@@ -168,7 +168,8 @@ async fn run_agent(mut link: Link<AgentSide>, sender: mpsc::UnboundedSender<Agen
             LinkEvent::Directive(_) => continue,
             LinkEvent::Lost { .. } => {
                 // Ignore a session that ended before its `Welcome`.
-                if std::mem::take(&mut awaits_welcome) {
+                if awaits_welcome {
+                    awaits_welcome = false;
                     continue;
                 }
                 AgentEvent::Lost(Instant::now())

@@ -130,13 +130,10 @@ impl ModelCluster {
     }
 
     fn must_exit(&self, worker: &WorkerRef) -> bool {
-        let current = self.state.current_worker(worker).ok();
-        current.is_none_or(|(job, assigned)| {
-            !assigned.is_live()
-                || job.phase.is_over()
-                || job.paused.is_some()
-                || assigned.is_leaving()
-        })
+        let Ok((job, assigned)) = self.state.current_worker(worker) else {
+            return true;
+        };
+        !assigned.is_live() || job.phase.is_over() || job.paused.is_some() || assigned.is_leaving()
     }
 
     /// A new generation of the job's ready workers, if they differ from its current members. The
@@ -147,15 +144,15 @@ impl ModelCluster {
             .workers
             .values()
             .filter(|worker| worker.is_live() && !self.loading.contains_key(&worker.incarnation));
-        let world = u32::try_from(ready.count()).ok()?;
-        let is_unchanged = job.members().count() == world as usize
+        let world_size = u32::try_from(ready.count()).ok()?;
+        let is_unchanged = job.members().count() == world_size as usize
             && job.members().all(|member| job.is_live(&member.worker));
         let min_workers = if job.generations.is_empty() {
             job.size()
         } else {
             1
         };
-        if is_unchanged || world < min_workers.max(1) {
+        if is_unchanged || world_size < min_workers.max(1) {
             return None;
         }
         let shards = job.spec.bounds().data_shards;
@@ -164,7 +161,7 @@ impl ModelCluster {
             worker,
             rank,
             data_address: String::new(),
-            shards: owned_shards(shards, world, rank),
+            shards: owned_shards(shards, world_size, rank),
         });
         Some(Formation {
             job: job.id.clone(),

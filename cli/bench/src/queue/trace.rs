@@ -96,7 +96,7 @@ fn parse_entry(
         |cell: &str| TOTAL_LABELS.contains(&cell.trim_end_matches(':').to_lowercase().as_str());
     ensure!(
         !row.iter().any(is_total),
-        "this is a total, and no job: remove the line"
+        "this is a total, not a job: remove the line"
     );
     ensure!(
         row.iter().skip(width).all(str::is_empty),

@@ -132,6 +132,8 @@ fn measure_recovery(
     }
 }
 
+/// Injects `fault` into one worker and appends its time to `fault_times`. Waits for the others to
+/// recover, then undoes the fault.
 async fn inject_fault(
     group: &mut WorkerGroup,
     hosts: &Hosts,

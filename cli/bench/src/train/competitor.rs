@@ -115,13 +115,18 @@ impl Competitor {
 
 /// The flags `(channels_last, compiled)`.
 type PytorchVariant = (bool, bool);
+const EAGER: PytorchVariant = (false, false);
+const CHANNELS_LAST: PytorchVariant = (true, false);
+const COMPILED: PytorchVariant = (true, true);
 
 /// The variants worth measuring. GPUs and compiled steps use channels_last anyway.
 pub(super) fn pytorch_variants(gpu: bool, compile: bool) -> &'static [PytorchVariant] {
-    match (gpu, compile) {
-        (true, _) => &[(true, false), (true, true)],
-        (false, true) => &[(false, false), (true, false), (true, true)],
-        (false, false) => &[(false, false), (true, false)],
+    if gpu {
+        &[CHANNELS_LAST, COMPILED]
+    } else if compile {
+        &[EAGER, CHANNELS_LAST, COMPILED]
+    } else {
+        &[EAGER, CHANNELS_LAST]
     }
 }
 
@@ -146,7 +151,8 @@ pub(super) fn step_competitors(
             loader_workers: None,
         })
     });
-    let convoy = convoy_competitors(modes, shards, workers, false);
+    let reads_dataset = false;
+    let convoy = convoy_competitors(modes, shards, workers, reads_dataset);
     convoy.into_iter().chain(pytorch).collect()
 }
 
@@ -156,9 +162,9 @@ pub(super) fn end_to_end_competitors(
     modes: &[Reproducibility],
     shards: &[u32],
     workers: u32,
-    python: bool,
+    has_python: bool,
 ) -> Vec<Competitor> {
-    let loaders = LOADER_WORKERS.into_iter().filter(|_| python);
+    let loaders = LOADER_WORKERS.into_iter().filter(|_| has_python);
     let pytorch = loaders.flat_map(|loader_workers| {
         [false, true].map(|channels_last| Competitor::Pytorch {
             micro_batches: 1,
@@ -167,7 +173,8 @@ pub(super) fn end_to_end_competitors(
             loader_workers: Some(loader_workers),
         })
     });
-    let convoy = convoy_competitors(modes, shards, workers, true);
+    let reads_dataset = true;
+    let convoy = convoy_competitors(modes, shards, workers, reads_dataset);
     convoy.into_iter().chain(pytorch).collect()
 }
 
