@@ -381,7 +381,7 @@ fn missing_python_is_reported_before_measuring() {
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(
-        stderr.contains("/nowhere/python is no Python with PyTorch 2.11.0"),
+        stderr.contains("/nowhere/python is not a Python with PyTorch 2.11.0"),
         "{stderr}"
     );
 }
