@@ -66,6 +66,15 @@ pub(super) async fn run(
     })?;
     let result = follow(&prepared, &mut node, &mut interrupts, &mut screen).await;
     screen.close();
+    // Fails only if no thread can be spawned; the timeouts below apply anyway.
+    let _ = force_exit_after(SHUTDOWN_TIMEOUT);
+    // Archive first. Otherwise the agent's exit would become an interrupted job's final reason, and
+    // a kill could leave a finished run that `convoy runs` never shows.
+    if !ends_on_all_nodes(&node, result.as_ref().ok()) {
+        prepared.reservation.keep();
+    } else if node.has_coordinator() {
+        archive_job(&prepared, &node).await;
+    }
     let reporter = reporter.with_summary_file_if(writes_results);
     // Whether the state for `--resume` can be deleted. For a finished run, that requires its record
     // to be written.
@@ -76,14 +85,7 @@ pub(super) async fn run(
         Ok(result) => result.is_final(),
         Err(_) => false,
     };
-    stop(
-        &mut prepared,
-        node,
-        result.as_ref().ok(),
-        is_final,
-        &mut interrupts,
-    )
-    .await;
+    stop(node, result.as_ref().ok(), is_final, &mut interrupts).await;
     match result {
         Ok(result) if is_slurm_task && screen.is_silent() && !result.is_node_only => {
             reporter.silent_result(job, &result)
@@ -190,31 +192,30 @@ async fn follow(
     Ok(result)
 }
 
-/// Archives the job unless it continues on other nodes, and stops this node's processes. With
-/// `is_final`, also removes what `--resume` would need.
+/// Whether the run is over everywhere, rather than continuing on other nodes.
+fn ends_on_all_nodes(node: &AllocationNode, result: Option<&RunResult>) -> bool {
+    result.is_some_and(|result| node.is_local() || !result.is_node_only)
+}
+
+/// Saves the job for `convoy runs`, or warns that it can't.
+async fn archive_job(prepared: &PreparedRun<'_>, node: &AllocationNode) {
+    let (job, setup) = (prepared.job(), &prepared.setup);
+    if let Err(error) = archive::save(&node.jobs(), job, &setup.work_dir, &setup.spec_dir).await {
+        eprint_line(format_args!(
+            "warning: `convoy runs` won't show {job}: {error:#}"
+        ));
+    }
+}
+
+/// Stops this node's processes. With `is_final`, also removes what `--resume` would need.
 async fn stop(
-    prepared: &mut PreparedRun<'_>,
     mut node: AllocationNode,
     result: Option<&RunResult>,
     is_final: bool,
     interrupts: &mut Interrupts,
 ) {
-    // Fails only if no thread can be spawned; the timeouts below apply anyway.
-    let _ = force_exit_after(SHUTDOWN_TIMEOUT);
     let is_local = node.is_local();
-    let ends_on_all_nodes = result.is_some_and(|result| is_local || !result.is_node_only);
-    // Archive first, or the agent's exit would become an interrupted job's final reason.
-    if !ends_on_all_nodes {
-        prepared.reservation.keep();
-    } else if node.has_coordinator() {
-        let (job, setup) = (prepared.job(), &prepared.setup);
-        let saved = archive::save(&node.jobs(), job, &setup.work_dir, &setup.spec_dir).await;
-        if let Err(error) = saved {
-            eprint_line(format_args!(
-                "warning: `convoy runs` won't show {job}: {error:#}"
-            ));
-        }
-    }
+    let others_stop_too = ends_on_all_nodes(&node, result) && !is_local;
     tokio::select! {
         _ = node.agent.stop() => {}
         // If this SIGKILL fails, the one after the grace period would fail too.
@@ -224,5 +225,5 @@ async fn stop(
     if is_local && let Some(result) = result {
         wait_for_workers_to_exit(&result.view).await;
     }
-    node.stop(ends_on_all_nodes && !is_local, is_final).await;
+    node.stop(others_stop_too, is_final).await;
 }
