@@ -93,7 +93,7 @@ impl LegacyLayout {
             Some(word) if POSITION_WORDS.contains(&word) => {
                 Err(handover.disagreement("the position"))
             }
-            Some(_) => Err(handover.disagreement("its digest")),
+            Some(_) => Err(handover.disagreement("its digest or counts")),
         }
     }
 
