@@ -123,7 +123,7 @@ impl LiveJob {
                 })
             }
             JobPhase::Training => self
-                .late_last_checkpoint(cx)
+                .final_checkpoint_timeout_reason(cx)
                 .map(Cause::CoordinatorDecision),
             JobPhase::Waiting
             | JobPhase::Finished { .. }

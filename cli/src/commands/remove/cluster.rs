@@ -46,8 +46,8 @@ pub(super) async fn remove(
         .into_iter()
         .map(|job| (job.job_id.clone(), job))
         .collect();
-    let non_admin = non_admin_user(caller).await?;
-    let (selected, min_idle) = select(selection, &known_jobs, options, non_admin.as_deref())?;
+    let owner_filter = non_admin_user(caller).await?;
+    let (selected, min_idle) = select(selection, &known_jobs, options, owner_filter.as_deref())?;
     let nodes = jobs.list_nodes().await?;
     if selected.len() > MAX_CLEANED_JOBS {
         let job_count = count(selected.len() as u64, "job");
@@ -80,7 +80,7 @@ pub(super) async fn remove(
             .await
         {
             report.fail(&cleanup.failure_message(&error));
-        } else if is_prune && non_admin.is_none() {
+        } else if is_prune && owner_filter.is_none() {
             cleanup.free_uploads(min_idle, report).await;
         }
     }
@@ -101,10 +101,10 @@ fn select(
     selection: Selection<'_>,
     known_jobs: &JobsById,
     options: &RemovalOptions,
-    non_admin: Option<&str>,
+    owner_filter: Option<&str>,
 ) -> anyhow::Result<(Vec<String>, Duration)> {
     let has_other_owner = |id: &String| {
-        let job_and_user = known_jobs.get(id).zip(non_admin);
+        let job_and_user = known_jobs.get(id).zip(owner_filter);
         job_and_user.is_some_and(|(job, user)| job.owner != user)
     };
     match selection {

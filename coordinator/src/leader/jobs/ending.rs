@@ -108,7 +108,7 @@ impl LiveJob {
         position: Position,
     ) {
         if !cx.is_member_of(worker, generation) {
-            tracing::info!(%worker, %generation, step = %position.step, "ignored the end of another generation");
+            tracing::info!(%worker, %generation, step = %position.step, "ignored a stale completion report");
             return;
         }
         cx.ensure_started(worker, generation);
@@ -122,7 +122,7 @@ impl LiveJob {
 
     /// The reason to fail the job, if all members are done and the final checkpoint is overdue
     /// although no write is failing.
-    pub(super) fn late_last_checkpoint(&self, cx: &JobContext<'_>) -> Option<String> {
+    pub(super) fn final_checkpoint_timeout_reason(&self, cx: &JobContext<'_>) -> Option<String> {
         let job = cx.job;
         let waited = self.ending.overdue(cx)?;
         let last = job.final_checkpoint();
@@ -148,15 +148,20 @@ impl LiveJob {
         ))
     }
 
-    /// The job is done when all members are and the final checkpoint's manifest is written.
+    /// The command that finishes the job, once all members are done and the final checkpoint's
+    /// manifest is written.
     pub(super) fn finish(&self, cx: &JobContext<'_>) -> Option<Command> {
         let job = cx.job;
         let generation = job.newest_generation()?;
-        let planned = job.planned.as_ref();
-        let has_switched = planned.is_some_and(|planned| self.switch.has_started(planned.number));
+        // A resize or a replacement plans the next generation while this one trains. Once workers
+        // have entered that one, the job must finish there.
+        let successor = job.planned.as_ref();
+        if successor.is_some_and(|successor| self.switch.has_started(successor.number)) {
+            return None;
+        }
         // If all members were lost before the generation's start was recorded, replacements finish
         // the job.
-        if !generation.started || generation.members.is_empty() || has_switched {
+        if !generation.started || generation.members.is_empty() {
             return None;
         }
         if !self.ending.are_all_trained(job) {
@@ -172,8 +177,10 @@ impl LiveJob {
             || cx.copies.is_busy(&job.id) || cx.copies.is_deleting(job, cx.cluster, cx.sessions);
         let is_cleaned_up =
             self.ending.overdue(cx).is_some() || (job.has_no_file_actions() && !is_busy());
-        let last = job.final_checkpoint();
-        let last = last.filter(|last| last.manifest_written && is_cleaned_up)?;
+        let last = job.final_checkpoint()?;
+        if !last.manifest_written || !is_cleaned_up {
+            return None;
+        }
         let evaluation = job.evaluations.last().map(|last| last.step);
         Some(Command::FinishJob {
             job: job.id.clone(),
