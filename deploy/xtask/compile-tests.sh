@@ -1,6 +1,6 @@
-#!/bin/sh
+#!/usr/bin/env bash
 # Cargo compiles the workspace's crates through this script during `cargo xtask test`. The arguments
-# are rustc and its own arguments.
+# are rustc and its own arguments. Not sh: dash drops variables like CARGO_BIN_EXE_convoy-agent.
 
 # Optimising a test program costs more time than it saves, except for the simulation. The libraries
 # that it links stay optimised.
