@@ -39,6 +39,7 @@ mod runs;
 mod setup;
 mod show_data;
 mod spec;
+mod split_selection;
 mod submission;
 mod submit;
 mod sweep;

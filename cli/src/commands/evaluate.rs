@@ -3,7 +3,6 @@
 
 mod overlap;
 mod report;
-pub(super) mod selection;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -112,7 +111,8 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
     options.push(path_flag("--warnings=", &warnings_file));
     let model = ModelFile::find(&arguments.model)?;
     let split = scratch.path().join("split.json");
-    let data_warnings = selection::write_split(model.path(), &arguments.data, Split::Test, &split)?;
+    let data_warnings =
+        super::split_selection::write_split(model.path(), &arguments.data, Split::Test, &split)?;
     let mut results = PredictionResults::compute(&model, &options, &[split])?;
     let warnings = std::fs::read(&warnings_file).context("cannot read the worker's warnings")?;
     results.warnings = [data_warnings, serde_json::from_slice(&warnings)?].concat();

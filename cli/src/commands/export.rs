@@ -23,9 +23,9 @@ use convoy_output::{eprint_line, print_line};
 use serde_json::{Value, json};
 
 use super::block_on;
-use super::evaluate::selection::write_split;
 use super::model::{exporter_command, missing_python_message};
 use super::predict::predictor::PredictionResults;
+use super::split_selection::write_split;
 use crate::arguments::ExportModelArguments;
 use crate::checkpoints::ModelFile;
 use crate::job_locator::{JobLocator, with_run};

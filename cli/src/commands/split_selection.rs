@@ -15,7 +15,7 @@ use convoy_output::eprint_line;
 
 /// Writes the `requested` split of `data` to `file`, for `convoy-worker predict --evaluate`.
 /// Returns the warnings about unused files and rows.
-pub(in crate::commands) fn write_split(
+pub(super) fn write_split(
     model: &Path,
     data: &Path,
     requested: Split,
