@@ -156,20 +156,12 @@ fn list_of_exempt_files_may_only_shrink() {
     };
     commit("a/old.py\na/old.js\n").unwrap();
     commit("a/old.py\n").unwrap();
-    for grown in ["a/old.py\na/old.js\n", "a/new.py\n"] {
+    git("mv a/old.py a/moved.py");
+    commit("a/moved.py\n").unwrap();
+    let path = |name: &str| tree.path().join(name);
+    fs::copy(path("a/moved.py"), path("a/copy.py")).unwrap();
+    for grown in ["a/copy.py\n", "a/moved.py\na/old.js\n", "a/new.py\n"] {
         assert!(commit(grown).unwrap_err().contains("may only shrink"));
     }
     assert!(commit("a/gone.py\n").unwrap_err().contains("are gone"));
-    git("mv a/old.py a/moved.py");
-    commit("a/moved.py\n").unwrap();
-    fs::copy(
-        tree.path().join("a/moved.py"),
-        tree.path().join("a/copy.py"),
-    )
-    .unwrap();
-    assert!(
-        commit("a/copy.py\n")
-            .unwrap_err()
-            .contains("may only shrink")
-    );
 }
