@@ -115,8 +115,8 @@ impl ListOrigin {
     /// The path of entry `name` on a node that resolves relative paths against `base`.
     ///
     /// A name belongs to the root with which it shares the longest prefix. If the spec gave that
-    /// root as a relative path, the name moves to the new base: `/home/a/data/x`, pinned in
-    /// `/home/a`, becomes `/work/data/x` for the base `/work`. Other names stay as they are.
+    /// root as a relative path, the name moves to the new base: `/old/data/x`, pinned in
+    /// `/old`, becomes `/new/data/x` for the base `/new`. Other names stay as they are.
     #[must_use]
     pub fn location(&self, name: &Path, base: &Path) -> PathBuf {
         let shared_components = |root: &&Root| {

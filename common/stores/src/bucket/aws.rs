@@ -205,7 +205,7 @@ impl BucketUrl {
     /// Recognizes S3, Cloudflare R2 and the endpoint configured in the environment. Requests to
     /// other hosts are never signed. The forms are, in order:
     /// - `CONFIGURED_ENDPOINT/BUCKET/FOLDER`
-    /// - `https://ACCOUNT.r2.cloudflarestorage.com/BUCKET/FOLDER`
+    /// - `https://R2_HOST/BUCKET/FOLDER`
     /// - `https://s3[.REGION].amazonaws.com/BUCKET/FOLDER`
     /// - `https://BUCKET.s3[.REGION].amazonaws.com/FOLDER`
     pub(crate) fn parse(url: &Url, environment: &Environment) -> Option<Self> {
