@@ -38,10 +38,15 @@ fn examples_stay_valid() {
         .chain(task_specs)
         .filter(|file| file.is_file())
     {
-        // These are not job specs; the tests of their own programs check them.
-        if ["agent.toml", "config.toml", "coordinator.toml"]
-            .iter()
-            .any(|name| file.ends_with(name))
+        // These are not job specs; other tests check them.
+        if [
+            "agent.toml",
+            "config.toml",
+            "coordinator.toml",
+            "fashion_mnist_to_png.py",
+        ]
+        .iter()
+        .any(|name| file.ends_with(name))
         {
             continue;
         }

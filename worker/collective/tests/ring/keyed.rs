@@ -174,7 +174,7 @@ fn next_rank_without_a_valid_proof_is_rejected() {
     );
     let error = connect_to_fake_rank(|_| frame(CHALLENGE, &[9; 64]));
     assert!(
-        error.to_string().contains("its cluster key is not the one"),
+        error.to_string().contains("its cluster key differs"),
         "{error}"
     );
 }
@@ -202,7 +202,7 @@ fn proof_relayed_from_another_handshake_is_rejected() {
         })
     });
     assert!(
-        error.to_string().contains("its cluster key is not the one"),
+        error.to_string().contains("its cluster key differs"),
         "{error}"
     );
 }

@@ -213,7 +213,7 @@ fn attach_rejects_mismatched_tensors() {
     };
     let error = attach_error(&[parameter()], &[memory.view(0, &[3], &[1])]);
     assert!(error.contains("a parameter is [2] Float"), "{error}");
-    assert!(attach_error(&[parameter()], &[]).contains("1 parameters, 0 places"));
+    assert!(attach_error(&[parameter()], &[]).contains("1 parameters, 0 views"));
     let constant = Tensor::zeros([2], options);
     let error = attach_error(
         &[parameter(), constant],

@@ -192,7 +192,7 @@ fn mismatched_buffers_are_an_error() {
     let integers = FlatBuffer::zeros(4, Kind::Int64);
     assert!(error_message(&floats(4), &[&integers], &[0..4]).contains("x I64)"));
     assert!(error_message(&floats(4), &[], &[2..5]).contains("2..5 of 4 elements"));
-    assert!(error_message(&floats(4), &[], &[]).contains("0 runs"));
+    assert!(error_message(&floats(4), &[], &[]).contains("0 ranges"));
 
     let buffers = Buffers::new(1);
     let step = SgdStep {

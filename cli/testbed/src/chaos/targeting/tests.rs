@@ -226,7 +226,7 @@ fn externally_drained_nodes_are_left_alone() {
         assert!(matches!(command, FaultCommand::Drain(node) if node.as_str() != "n1"));
     }
     let drain_rank = "action = \"drain\"\nfor_s = 1\nrank = 1";
-    assert_postponed(&snapshot, drain_rank, "n1 drains already");
+    assert_postponed(&snapshot, drain_rank, "n1 is already draining");
 }
 
 #[test]
