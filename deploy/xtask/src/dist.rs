@@ -26,8 +26,9 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SUMMARY: &str = "Distributed training of convolutional networks that survives lost workers";
 /// The Cargo profile of packaged binaries.
 const PROFILE: &str = "packaged";
-/// The size limit of the wheel and the .deb, so that they install within seconds.
-const MAX_PACKAGE_BYTES: u64 = 50_000_000;
+/// The size limit of the wheel and the .deb with all five programs, so that they install within
+/// seconds.
+const MAX_PACKAGE_BYTES: u64 = 60_000_000;
 
 /// Each shell's completion file, relative to `share`.
 const COMPLETIONS: [(&str, &str); 3] = [

@@ -20,7 +20,7 @@ const SCRIPT: &str = "deploy/gpu/run";
 const EXAMPLES_FOLDER: &str = "deploy/examples/tasks";
 const BUNDLE_NAME: &str = "convoy-gpu";
 /// GPU machines are often reached over a slow connection.
-const MAX_BYTES: u64 = 50 << 20;
+const MAX_BYTES: u64 = 64 << 20;
 
 /// Builds everything and packs it into `target/convoy-gpu.tar.gz`.
 pub(crate) fn run(
