@@ -102,7 +102,7 @@ fn hub_address_is_validated_and_not_resolved_as_a_path() {
     check(
         &replaced("classes = 10", "classes = 10\ninit = \"hf://resnet18\""),
         &[
-            "6:8 model.init: \"hf://resnet18\" names no model: write hf://OWNER/NAME, as hf://timm/resnet18.a1_in1k, and behind it \
+            "6:8 model.init: \"hf://resnet18\" names no model: write hf://OWNER/NAME, as hf://timm/resnet18.a1_in1k, followed by \
              @REVISION or /FILE if needed",
         ],
     );
