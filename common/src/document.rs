@@ -52,6 +52,12 @@ pub trait Document: DeserializeOwned + JsonSchema + Validate<Context = ()> {
     /// whether the file sets that key.
     fn derive_defaults(&mut self, _has_key: impl Fn(&str, &str) -> bool) {}
 
+    /// Reports keys that must be absent because of other keys. This suppresses further checks,
+    /// which would ask to complete a table that has to go. The callback takes a dotted key.
+    fn conflicting_keys(_has_key: impl Fn(&str) -> bool) -> Vec<Finding> {
+        Vec::new()
+    }
+
     /// Returns all violations of cross-field rules. Must tolerate out-of-range values.
     fn check_rules(&self) -> Vec<Finding>;
 }
@@ -80,6 +86,12 @@ pub fn parse<D: Document>(
     if !parse_errors.is_empty() {
         return Err(syntax_errors(source, file_name, &parse_errors));
     }
+    let root = document.get_ref();
+    let mut conflicts = Findings::default();
+    conflicts.extend_unreported(D::conflicting_keys(|key| has_key(root, key)));
+    if !conflicts.is_empty() {
+        return Err(attach_locations(source, file_name, root, conflicts));
+    }
     let shape = Shape::from_schema(&json_schema::<D>());
     normalize_enums(document.get_mut(), &shape);
     let mut findings = check_shape(document.get_ref(), &shape);
@@ -87,8 +99,7 @@ pub fn parse<D: Document>(
     match deserialized {
         Ok(mut value) => {
             value.derive_defaults(|table, key| {
-                let table = document.get_ref().get(table);
-                table.is_some_and(|table| table.get_ref().get(key).is_some())
+                has_key(document.get_ref(), &format!("{table}.{key}"))
             });
             findings.extend_unreported(validate_values(&value));
             if findings.is_empty() {
@@ -107,6 +118,15 @@ pub fn parse<D: Document>(
         document.get_ref(),
         findings,
     ))
+}
+
+/// Whether the document sets `key`, which is a top-level key or `table.key`.
+fn has_key(root: &DeTable<'_>, key: &str) -> bool {
+    let Some((table, key)) = key.split_once('.') else {
+        return root.contains_key(key);
+    };
+    root.get(table)
+        .is_some_and(|table| table.get_ref().get(key).is_some())
 }
 
 /// Validates a value that did not come from a file. `origin` replaces the file name in messages.

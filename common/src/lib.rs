@@ -31,6 +31,7 @@ pub mod relay;
 pub mod scenario;
 pub mod schedule;
 pub mod scheduling;
+pub mod script;
 pub mod skipped;
 pub mod spec;
 pub mod summary;

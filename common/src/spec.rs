@@ -17,6 +17,7 @@ mod model;
 mod optimizer;
 mod parse;
 mod pixels;
+mod python;
 mod rules;
 mod schedule;
 #[cfg(test)]
@@ -55,6 +56,7 @@ pub use model::{
 };
 pub use optimizer::{OptimizerName, OptimizerSpec};
 pub use pixels::{Colour, MAX_CHANNELS, MasksSpec, PixelsSpec};
+pub use python::PythonSpec;
 pub use schedule::{ScheduleName, ScheduleSpec};
 pub use training::{
     Balance, BestIs, LossName, MemoryFormat, Precision, Reproducibility, TrainingSpec,
@@ -65,6 +67,10 @@ pub use workers::{WorkerBounds, WorkerCountError};
 /// A job: model, data and how to train.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend(
+    "if" = {"required": ["python"]},
+    "else" = {"required": ["model", "data", "optimizer"]},
+))]
 pub struct JobSpec {
     /// Name of the job, from which its id is derived. Letters, digits, '-', '_', '.'.
     #[schemars(
@@ -73,18 +79,28 @@ pub struct JobSpec {
     )]
     #[garde(custom(rules::job_name))]
     pub name: String,
+    /// [Your own PyTorch code](python.md), which replaces the network, `[optimizer]` and
+    /// `[schedule]`, and makes `[data]` optional.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(dive)]
+    pub python: Option<PythonSpec>,
     /// The network to train.
+    #[serde(default, skip_serializing_if = "is_default")]
     #[garde(dive)]
     pub model: ModelSpec,
     /// The dataset to train on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "DataSpec")]
     #[garde(dive)]
-    pub data: DataSpec,
+    pub data: Option<DataSpec>,
     /// Epochs, batch size and other training settings.
     #[garde(dive)]
     pub training: TrainingSpec,
     /// The optimizer and its hyperparameters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "OptimizerSpec")]
     #[garde(dive)]
-    pub optimizer: OptimizerSpec,
+    pub optimizer: Option<OptimizerSpec>,
     /// The learning-rate schedule.
     #[serde(default)]
     #[garde(dive)]
@@ -226,13 +242,26 @@ impl JobSpec {
             .unwrap_or(self.elastic.max_workers)
     }
 
+    /// The files of `[data]`; `None` if a script loads its own data.
+    #[must_use]
+    pub fn data_files(&self) -> Option<&DataFiles> {
+        self.data.as_ref().map(|data| &data.files)
+    }
+
+    /// All paths and URLs in `[data]`.
+    #[must_use]
+    pub fn data_locations(&self) -> Vec<PathBuf> {
+        self.data_files()
+            .map_or_else(Vec::new, DataFiles::locations)
+    }
+
     /// The job's inputs, in staging order.
     #[must_use]
     pub fn input_kinds(&self) -> Vec<InputKind> {
         let is_used = |kind: &InputKind| match kind {
-            InputKind::Network => self.model.file.is_some(),
+            InputKind::Network => self.model.file.is_some() || self.python.is_some(),
             InputKind::Weights => self.model.init.is_some(),
-            InputKind::Data => true,
+            InputKind::Data => self.data.is_some(),
         };
         InputKind::ALL.into_iter().filter(is_used).collect()
     }
@@ -262,11 +291,13 @@ impl JobSpec {
             || training.balance_classes == Balance::Weights
     }
 
-    /// The peak learning rate, scaled to the batch size if `optimizer.base_batch` is set.
+    /// The peak learning rate, scaled to the batch size if `optimizer.base_batch` is set. 0 for a
+    /// script, which has its own optimizer.
     #[must_use]
     pub fn peak_learning_rate(&self) -> f64 {
-        self.optimizer
-            .scaled_learning_rate(self.training.global_batch)
+        self.optimizer.as_ref().map_or(0.0, |optimizer| {
+            optimizer.scaled_learning_rate(self.training.global_batch)
+        })
     }
 }
 

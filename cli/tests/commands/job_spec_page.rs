@@ -12,8 +12,8 @@ A job spec is a TOML file; `deploy/examples/fashion-mnist.toml` is a commented e
 `convoy validate FILE` checks one. This page is generated from the output of `convoy schema`.
 
 For `convoy run`, relative paths start from the folder of the spec; for `convoy submit`, from the
-`work_dir` of each node. `submit` [uploads](storage.md) `model.file`, and the data and weights that
-no node has. `~` is your home folder.
+`work_dir` of each node. `submit` [uploads](storage.md) `model.file` or the folder of
+`python.script`, and the data and weights that no node has. `~` is your home folder.
 
 Where a value is one of several names, letter case, `-` and `_` don't matter: `\"CIFAR-10\"` is
 `\"cifar10\"`. The file is UTF-8, or UTF-16 with a byte-order mark. All this holds for configuration
@@ -64,8 +64,10 @@ fn render_table(section: &Value) -> String {
 }
 
 fn is_required(section: &Value, name: &str) -> bool {
-    let required = section["required"].as_array();
-    required.is_some_and(|required| required.iter().any(|key| key == name))
+    // `else` has the tables that are required without `[python]`.
+    let lists = [&section["required"], &section["else"]["required"]];
+    let mut required = lists.into_iter().filter_map(Value::as_array).flatten();
+    required.any(|key| key == name)
 }
 
 /// Returns the keys of a section, required ones first.

@@ -20,7 +20,7 @@ pub(super) fn normalize_enums(document: &mut DeTable<'_>, root: &Shape) {
                 normalize_value(value.get_mut(), element);
             }
         }
-        Shape::Bool | Shape::Text | Shape::Formatted(_) | Shape::Enum(_) => {}
+        Shape::Bool | Shape::Text | Shape::Formatted(_) | Shape::Enum(_) | Shape::Any => {}
         Shape::Integer(..) | Shape::Number(..) | Shape::List(..) | Shape::Unsupported => {}
     }
 }

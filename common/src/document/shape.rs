@@ -41,6 +41,8 @@ pub(crate) enum Shape {
     Map(Box<Shape>),
     /// These keys only.
     Table(BTreeMap<String, Field>),
+    /// Any value that JSON can hold.
+    Any,
     /// Not checked here; left to deserialization.
     Unsupported,
 }
@@ -51,6 +53,8 @@ pub(crate) struct Field {
     pub(crate) shape: Shape,
     /// Whether the key is required wherever `condition` allows it.
     pub(super) required: bool,
+    /// A sibling key whose presence makes this required key optional.
+    pub(super) optional_with: Option<String>,
     /// `None` if the key is always allowed.
     pub(super) condition: Option<KeyCondition>,
     pub(super) description: String,
@@ -105,6 +109,7 @@ impl Shape {
                 )
             }
             Some("object") => Self::from_object_schema(schema),
+            None if *schema == Value::Bool(true) => Self::Any,
             Some(_) | None => Self::Unsupported,
         }
     }
@@ -113,6 +118,8 @@ impl Shape {
         match (schema.get("properties"), schema.get("additionalProperties")) {
             (Some(Value::Object(properties)), Some(Value::Bool(false))) => {
                 let required = strings(schema.get("required"));
+                let alternative = strings(schema.pointer("/if/required")).pop();
+                let required_otherwise = strings(schema.pointer("/else/required"));
                 let cases = parse_cases(schema);
                 let fields = properties.iter().map(|(key, field)| {
                     let description = field
@@ -121,9 +128,13 @@ impl Shape {
                         .unwrap_or_default();
                     let name = key.as_str();
                     let required_by_case = cases.iter().any(|case| case.required.contains(&name));
+                    let optional_with = alternative.filter(|_| required_otherwise.contains(&name));
                     let field = Field {
                         shape: Self::from_schema(field),
-                        required: required_by_case || required.contains(&name),
+                        required: required_by_case
+                            || required.contains(&name)
+                            || optional_with.is_some(),
+                        optional_with: optional_with.map(str::to_owned),
                         condition: key_condition(name, &cases),
                         description: description.to_owned(),
                     };
@@ -162,7 +173,7 @@ impl Shape {
             Self::Table(fields) => fields.values().all(|field| field.shape.is_supported()),
             Self::List(element, ..) | Self::Map(element) => element.is_supported(),
             Self::Bool | Self::Text | Self::Formatted(_) | Self::Enum(_) => true,
-            Self::Integer(..) | Self::Number(..) => true,
+            Self::Integer(..) | Self::Number(..) | Self::Any => true,
         }
     }
 }

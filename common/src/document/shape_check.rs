@@ -150,6 +150,11 @@ impl ShapeCheck<'_> {
                     self.check_value(&path.index(index), value.get_ref(), element);
                 }
             }
+            (Shape::Any, value) if !fits_json(value) => {
+                let reason = "must not hold a date, a time, inf, nan or an integer beyond 64 bits";
+                let finding = Finding::value(path.clone(), reason);
+                self.findings.push(finding.note("write it as a string"));
+            }
             (shape, value) => {
                 if let Err((reason, note)) = check_scalar(shape, value) {
                     let finding = Finding::value(path.clone(), reason);
@@ -197,8 +202,12 @@ fn applicability<'a>(
     }
 }
 
-/// Whether the selector's value in `table` makes this otherwise required key optional.
+/// Whether another key in `table` makes this otherwise required key optional.
 fn is_optional_here(field: &Field, table: &DeTable<'_>) -> bool {
+    let alternative = field.optional_with.as_deref();
+    if alternative.is_some_and(|key| table.contains_key(key)) {
+        return true;
+    }
     field.condition.as_ref().is_some_and(|condition| {
         let selector = table.get(condition.selector.as_str());
         let name = selector.and_then(|value| value.get_ref().as_str());
@@ -227,7 +236,7 @@ fn allowed_keys<'f>(table: &DeTable<'_>, fields: &'f BTreeMap<String, Field>) ->
 /// Checks a scalar against `shape`. The error is a reason and an optional hint.
 fn check_scalar(shape: &Shape, value: &DeValue<'_>) -> Result<(), (String, Option<String>)> {
     match (shape, value) {
-        (Shape::Unsupported, _)
+        (Shape::Any | Shape::Unsupported, _)
         | (Shape::Bool, DeValue::Boolean(_))
         | (Shape::Text, DeValue::String(_)) => Ok(()),
         (Shape::Enum(names), DeValue::String(text)) => check_enum_value(names, text),
@@ -264,6 +273,17 @@ fn check_scalar(shape: &Shape, value: &DeValue<'_>) -> Result<(), (String, Optio
             ),
             None,
         )),
+    }
+}
+
+fn fits_json(value: &DeValue<'_>) -> bool {
+    match value {
+        DeValue::String(_) | DeValue::Boolean(_) => true,
+        DeValue::Integer(integer) => i64::from_str_radix(integer.as_str(), integer.radix()).is_ok(),
+        DeValue::Float(float) => float.as_str().parse().is_ok_and(f64::is_finite),
+        DeValue::Datetime(_) => false,
+        DeValue::Array(values) => values.iter().all(|value| fits_json(value.get_ref())),
+        DeValue::Table(table) => table.values().all(|value| fits_json(value.get_ref())),
     }
 }
 
@@ -310,6 +330,7 @@ fn parses_as(shape: &Shape, text: &str) -> bool {
         | Shape::List(..)
         | Shape::Map(_)
         | Shape::Table(_)
+        | Shape::Any
         | Shape::Unsupported => false,
     }
 }
@@ -324,7 +345,7 @@ fn describe_shape(shape: &Shape) -> String {
         Shape::Number(..) => "a number".to_owned(),
         Shape::List(element, ..) => format!("a list in which each is {}", describe_shape(element)),
         Shape::Map(_) | Shape::Table(_) => "a table".to_owned(),
-        Shape::Unsupported => "something else".to_owned(),
+        Shape::Any | Shape::Unsupported => "something else".to_owned(),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::rules::check_rules;
+use super::rules::{check_rules, python};
 use super::{JobSpec, SpecErrors, WeightsSource};
 use crate::document::{self, Document, Finding};
 use crate::partition::MIN_SHARD_SAMPLES;
@@ -12,7 +12,8 @@ impl Document for JobSpec {
 
     fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
         let is_content_addressed = self.model.network_sha256().is_some();
-        let mut paths = self.data.files.paths_mut();
+        let mut paths = Vec::from_iter(self.python.as_mut().map(|python| &mut python.script));
+        paths.extend(self.data.iter_mut().flat_map(|data| data.files.paths_mut()));
         paths.extend(
             self.model
                 .init
@@ -39,12 +40,25 @@ impl Document for JobSpec {
             .min(shards.max(elastic.min_workers).max(1));
     }
 
+    fn conflicting_keys(has_key: impl Fn(&str) -> bool) -> Vec<Finding> {
+        let keys = python::REPLACED_BY_SCRIPT.into_iter();
+        keys.filter(|(key, _)| has_key("python") && has_key(key))
+            .map(|(key, hint)| python::ignored(key, hint))
+            .collect()
+    }
+
     fn check_rules(&self) -> Vec<Finding> {
         check_rules(self)
     }
 }
 
 impl JobSpec {
+    /// The dotted keys that a file with `[python]` must omit, although serialization may write
+    /// their defaults.
+    pub fn keys_replaced_by_script() -> impl Iterator<Item = &'static str> {
+        python::REPLACED_BY_SCRIPT.into_iter().map(|(key, _)| key)
+    }
+
     /// Parses and validates TOML. `file_name` is only for messages.
     ///
     /// # Errors

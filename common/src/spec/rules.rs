@@ -3,13 +3,14 @@
 mod images;
 mod optimizer;
 mod pixels;
+pub(super) mod python;
 mod schedule;
 mod task;
 mod training;
 
 use std::fmt::Display;
 
-use super::{Freeze, JobSpec, ModelName, Stem};
+use super::{DataSpec, Freeze, JobSpec, ModelName, Stem};
 use crate::document::{Finding, KeyPath, quoted};
 use crate::ids::is_id;
 use crate::limits::MAX_ENV_VARIABLE_BYTES;
@@ -28,19 +29,17 @@ const RESERVED: [(&str, &str); 3] = [
 
 /// Returns all violations. Every check must tolerate out-of-range values.
 pub(super) fn check_rules(spec: &JobSpec) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    findings.extend(check_network_source(spec));
-    findings.extend(check_stem(spec));
+    let mut findings = match spec.python {
+        Some(_) => python::check(spec),
+        None => check_without_script(spec),
+    };
     findings.extend(task::check(spec));
-    findings.extend(check_freeze_has_weights(spec));
-    findings.extend(check_freeze_epochs(spec));
-    findings.extend(check_channels(spec));
-    findings.extend(check_class_weights(spec));
     findings.extend(training::check(spec));
-    findings.extend(images::check(&spec.data));
-    findings.extend(pixels::check(&spec.data));
-    findings.extend(optimizer::check(&spec.optimizer));
-    findings.extend(schedule::check(spec));
+    if let Some(data) = &spec.data {
+        findings.extend(check_channels(data));
+        findings.extend(images::check(data));
+        findings.extend(pixels::check(data));
+    }
     findings.extend(check_worker_bounds(spec));
     findings.extend(check_enough_shards(spec));
     findings.extend(check_batch_size(spec));
@@ -50,6 +49,22 @@ pub(super) fn check_rules(spec: &JobSpec) -> Vec<Finding> {
             .iter()
             .flat_map(|(name, value)| check_env_variable(name, value)),
     );
+    findings
+}
+
+fn check_without_script(spec: &JobSpec) -> Vec<Finding> {
+    // JSON has no shape check, which reports missing tables in TOML.
+    let missing = |table| Finding::value(path(table), "this table is missing");
+    let mut findings = Vec::new();
+    findings.extend(spec.data.is_none().then(|| missing("data")));
+    findings.extend(spec.optimizer.is_none().then(|| missing("optimizer")));
+    findings.extend(check_network_source(spec));
+    findings.extend(check_stem(spec));
+    findings.extend(check_freeze_has_weights(spec));
+    findings.extend(check_freeze_epochs(spec));
+    findings.extend(check_class_weights(spec));
+    findings.extend(spec.optimizer.iter().flat_map(optimizer::check));
+    findings.extend(schedule::check(spec));
     findings
 }
 
@@ -144,8 +159,8 @@ fn check_freeze_has_weights(spec: &JobSpec) -> Option<Finding> {
     })
 }
 
-fn check_channels(spec: &JobSpec) -> Option<Finding> {
-    let (means, stds) = (spec.data.mean.len(), spec.data.std.len());
+fn check_channels(data: &DataSpec) -> Option<Finding> {
+    let (means, stds) = (data.mean.len(), data.std.len());
     (means != stds && means.min(stds) > 0).then(|| {
         Finding::value(
             path("data.std"),

@@ -4,15 +4,15 @@ mod checkpoints;
 mod files;
 mod logging;
 mod optimizer;
+mod python;
+mod schema;
 mod training;
 
 use std::path::Path;
 
 use proptest::prelude::*;
-use serde_json::json;
 
 use super::*;
-use crate::document::Shape;
 use crate::limits::{MAX_ENV_VARIABLE_BYTES, MAX_SPEC_BYTES, MAX_SPEC_PROBLEMS};
 use crate::property_tests::reproducible;
 
@@ -200,7 +200,10 @@ fn range_errors_state_the_valid_range() {
     for text in ["0", "-1.0", "1e4", "nan", "inf", "-inf"] {
         assert_eq!(problems(&rate(text)), expected(text));
     }
-    assert_eq!(parse(&rate("1")).unwrap().optimizer.learning_rate, 1.0);
+    assert_eq!(
+        parse(&rate("1")).unwrap().optimizer.unwrap().learning_rate,
+        1.0
+    );
     check(
         &replaced("data_shards = 4", "data_shards = 0"),
         &["20:15 training.data_shards: must be from 1 to 4096, is 0"],
@@ -447,8 +450,8 @@ fn caret_is_aligned_in_long_multibyte_lines() {
 fn relative_paths_are_resolved_against_the_folder_of_the_spec() {
     let mut spec = valid();
     spec.resolve_paths(Path::new("/jobs"));
-    let DataFiles::Idx(idx) = &spec.data.files else {
-        panic!("{:?}", spec.data.files);
+    let DataFiles::Idx(idx) = &spec.data.as_ref().unwrap().files else {
+        panic!("{:?}", spec.data.as_ref().unwrap().files);
     };
     assert_eq!(idx.train_images, Path::new("/jobs/data/train-images.gz"));
     assert_eq!(idx.test_labels, Path::new("/data/test-labels.gz"));
@@ -536,31 +539,6 @@ fn json_is_validated_like_toml() {
     );
 }
 
-#[test]
-fn the_schema_has_the_ranges_names_and_defaults_of_the_structs() {
-    let schema = json_schema();
-    let field = |table: &str, key: &str| schema["properties"][table]["properties"][key].clone();
-    assert_eq!(schema["additionalProperties"], json!(false));
-    assert_eq!(field("training", "data_shards")["maximum"], json!(4096));
-    assert_eq!(field("training", "epochs")["minimum"], json!(1));
-    assert_eq!(
-        field("optimizer", "learning_rate")["maximum"],
-        json!(1000.0)
-    );
-    assert_eq!(field("data", "mean")["items"]["maximum"], json!(1.0));
-    assert_eq!(
-        field("model", "name")["oneOf"][0]["const"],
-        json!("small_cnn")
-    );
-    assert_eq!(field("elastic", "max_workers")["default"], json!(8));
-    assert_eq!(schema["properties"]["name"]["maxLength"], json!(64));
-}
-
-#[test]
-fn shape_check_supports_the_spec_schema() {
-    assert!(Shape::from_schema(&json_schema()).is_supported());
-}
-
 /// Generates copies of the valid spec with a few random edits.
 fn mutations() -> impl Strategy<Value = String> {
     let pieces = prop_oneof![
@@ -639,8 +617,8 @@ proptest! {
         learning_rate in 1e-9..1e3f64, mean in 0.0..1.0f32, smoothing in 0.0..0.9f64, seed: u64, folder in "[^\0]{1,20}",
     ) {
         let mut spec = valid();
-        spec.optimizer.learning_rate = learning_rate;
-        spec.data.mean = vec![mean];
+        spec.optimizer.as_mut().unwrap().learning_rate = learning_rate;
+        spec.data.as_mut().unwrap().mean = vec![mean];
         spec.training.label_smoothing = smoothing;
         spec.training.seed = seed;
         spec.checkpoints.folder = folder.into();

@@ -19,11 +19,10 @@ impl Task {
     /// # Errors
     /// The first unsupported key.
     pub fn check_spec(&self, spec: &JobSpec) -> Result<(), MisplacedKey> {
-        let (DataFiles::Images(images), augment, training) =
-            (&spec.data.files, &spec.data.augment, &spec.training)
-        else {
+        let (Some(data), Some(DataFiles::Images(images))) = (&spec.data, spec.data_files()) else {
             return Ok(());
         };
+        let (augment, training) = (&data.augment, &spec.training);
         let has_target = |kind: FieldKind| self.targets.iter().any(|target| target.kind == kind);
         let (size_reason, loss_reason) = match self.is_built_in {
             true => (

@@ -50,9 +50,9 @@ pub struct ListedData {
 
 impl DataSource {
     /// `spec` must still have its unresolved paths. Relative ones are resolved against the absolute
-    /// `base`.
+    /// `base`. Returns `None` if the spec has no `[data]`.
     #[must_use]
-    pub fn new(spec: &JobSpec, base: &Path) -> Self {
+    pub fn new(spec: &JobSpec, base: &Path) -> Option<Self> {
         let mut resolved = spec.clone();
         resolved.resolve_paths(base);
         let root = |(spec_path, path): (PathBuf, PathBuf)| match is_remote(&path) {
@@ -65,21 +65,21 @@ impl DataSource {
                 is_relative: spec_path.is_relative(),
             },
         };
-        let locations = spec.data.files.locations().into_iter();
-        let roots = locations.zip(resolved.data.files.locations()).map(root);
+        let locations = spec.data_locations().into_iter();
+        let roots = locations.zip(resolved.data_locations()).map(root);
         let roots = Vec::from_iter(roots);
         // Omit an unused base, so that the same files produce the same list on every node.
         let base = match roots.iter().any(|root| root.is_relative) {
             true => base.to_path_buf(),
             false => PathBuf::new(),
         };
-        Self {
+        Some(Self {
             origin: ListOrigin { base, roots },
-            data: resolved.data,
+            data: resolved.data?,
             classes: spec.model.classes,
             env: resolved.env,
             policy: None,
-        }
+        })
     }
 
     /// Makes [`DataSource::list`] fail instead of opening a file or folder that `policy` forbids.

@@ -40,7 +40,10 @@ impl Machine {
     }
 
     fn list(&self, spec: &JobSpec, task: Option<&Task>, delivery: Delivery) -> FileList {
-        let (source, stamps) = (DataSource::new(spec, self.0.path()), Stamps::default());
+        let (source, stamps) = (
+            DataSource::new(spec, self.0.path()).unwrap(),
+            Stamps::default(),
+        );
         let listed = source.list(task, delivery, &self.store(), &stamps, &Arc::default());
         listed.unwrap().list
     }
@@ -52,20 +55,20 @@ impl Machine {
     fn open(&self, list: FileList, spec: &JobSpec, task: Option<&Task>) -> Splits {
         let pinned = PinnedFiles::new(list, self.store(), self.0.path().into());
         let files = Files::new(Some(pinned), Arc::default());
-        files.open(&spec.data, None, task).unwrap()
+        files.open(spec.data.as_ref().unwrap(), None, task).unwrap()
     }
 
     fn open_unpinned(&self, spec: &JobSpec, task: Option<&Task>) -> Splits {
         let mut spec = spec.clone();
         spec.resolve_paths(self.0.path());
-        open_for(&spec.data, None, task).unwrap()
+        open_for(spec.data.as_ref().unwrap(), None, task).unwrap()
     }
 }
 
 fn spec(train: &str) -> JobSpec {
     let mut spec = JobSpec::parse(SPEC, "job.toml").unwrap();
     spec.model.classes = None;
-    spec.data.files = DataFiles::Images(ImagesSpec {
+    spec.data.as_mut().unwrap().files = DataFiles::Images(ImagesSpec {
         image_size: Some(8),
         ..ImagesSpec::new(train.into(), Some(train.into()))
     });
@@ -185,7 +188,7 @@ fn recognised_dataset_can_be_uploaded_as_a_folder_or_an_archive() {
         );
         let (mut images, mut spec) = (recognised.unwrap().images, spec(""));
         (images.root, images.test) = (Some(root.into()), Some(images.train.clone()));
-        spec.data.files = DataFiles::Images(images);
+        spec.data.as_mut().unwrap().files = DataFiles::Images(images);
         assert_upload_round_trip(sender, &spec, Some(&boxes), count);
     }
 }
@@ -217,7 +220,7 @@ fn archives_and_compressed_files_are_uploaded_and_unpacked_in_the_store() {
         compression: FileCompression::Gzip,
     };
     let mut spec = spec("");
-    spec.data = idx.write(sender.0.path()).unwrap().data_spec();
+    spec.data = Some(idx.write(sender.0.path()).unwrap().data_spec());
     assert_upload_round_trip(sender, &spec, None, 4);
 
     let sender = Machine::new(&[]);
@@ -251,6 +254,7 @@ fn moved_pinned_data_ignore_added_files_and_reject_changed_ones() {
 fn origin_of_absolute_paths_does_not_depend_on_the_working_folder() {
     let inverse_affine = |train, base| {
         DataSource::new(&spec(train), Path::new(base))
+            .unwrap()
             .origin()
             .clone()
     };
@@ -268,6 +272,7 @@ fn working_folder_and_empty_folders_count_as_missing_data() {
     fs::create_dir(work.join("empty")).unwrap();
     let is_missing = |train| {
         DataSource::new(&spec(train), &work)
+            .unwrap()
             .missing_on_node()
             .is_some()
     };
@@ -312,10 +317,10 @@ fn policy_applies_to_table_entries_symlinks_and_root_relative_paths() {
     }
     let list = |train: &str| {
         let mut spec = spec(train);
-        if let DataFiles::Images(images) = &mut spec.data.files {
+        if let DataFiles::Images(images) = &mut spec.data.as_mut().unwrap().files {
             images.root = Some("open".into());
         }
-        let mut source = DataSource::new(&spec, &base);
+        let mut source = DataSource::new(&spec, &base).unwrap();
         source.restrict(Arc::new(FolderPolicy(base.join("open"))));
         let (store, stamps) = (machine.store(), Stamps::default());
         source.list(None, Delivery::InPlace, &store, &stamps, &Arc::default())

@@ -69,12 +69,12 @@ fn alternative_format_spelling_is_normalized() {
 fn each_format_reads_its_own_keys() {
     let folder = || "data/cifar-10-batches-bin".into();
     assert_eq!(
-        read(CIFAR10).data.files,
+        read(CIFAR10).data.unwrap().files,
         DataFiles::Cifar10 { folder: folder() }
     );
     let cifar100 = CIFAR10.replace("cifar10", "cifar100");
     assert_eq!(
-        read(&cifar100).data.files,
+        read(&cifar100).data.unwrap().files,
         DataFiles::Cifar100 { folder: folder() }
     );
     let idx = IdxPaths {
@@ -83,14 +83,14 @@ fn each_format_reads_its_own_keys() {
         test_images: "c".into(),
         test_labels: "d".into(),
     };
-    assert_eq!(read(IDX).data.files, DataFiles::Idx(idx));
+    assert_eq!(read(IDX).data.unwrap().files, DataFiles::Idx(idx));
 }
 
 #[test]
 fn images_need_only_train_and_have_default_sizes() {
     let spec = read(IMAGES);
-    let DataFiles::Images(images) = &spec.data.files else {
-        panic!("{:?}", spec.data.files);
+    let DataFiles::Images(images) = &spec.data.as_ref().unwrap().files else {
+        panic!("{:?}", spec.data.as_ref().unwrap().files);
     };
     assert_eq!((images.image_size(), images.resize()), (224, 256));
     assert_eq!(images.test_split(), HeldOutSplit::Share(0.1));
@@ -114,7 +114,7 @@ fn conflicting_image_keys_are_reported() {
         ],
     );
     let cifar = read(&format!("{CIFAR10}\naugment = {{ grayscale = 0.1 }}"));
-    assert!(cifar.data.augment.needs_pipeline());
+    assert!(cifar.data.as_ref().unwrap().augment.needs_pipeline());
     check(
         &format!("{IMAGES}\naugment = {{ random_resized_crop = [0.5, 0.1] }}"),
         &[
@@ -125,8 +125,20 @@ fn conflicting_image_keys_are_reported() {
 
 #[test]
 fn mean_and_std_default_independently() {
-    assert!(read(&format!("{IMAGES}\nmean = [0.5]")).data.std.is_empty());
-    assert!(read(&format!("{IMAGES}\nstd = [0.5]")).data.mean.is_empty());
+    assert!(
+        read(&format!("{IMAGES}\nmean = [0.5]"))
+            .data
+            .unwrap()
+            .std
+            .is_empty()
+    );
+    assert!(
+        read(&format!("{IMAGES}\nstd = [0.5]"))
+            .data
+            .unwrap()
+            .mean
+            .is_empty()
+    );
 }
 
 #[test]
@@ -241,7 +253,10 @@ fn data_folder_is_relative_to_the_spec() {
     let mut spec = read(CIFAR10);
     spec.resolve_paths(Path::new("/jobs"));
     let folder = "/jobs/data/cifar-10-batches-bin".into();
-    assert_eq!(spec.data.files, DataFiles::Cifar10 { folder });
+    assert_eq!(
+        spec.data.as_ref().unwrap().files,
+        DataFiles::Cifar10 { folder }
+    );
 }
 
 #[test]
@@ -329,7 +344,7 @@ fn schema_lists_required_and_forbidden_keys_per_format() {
 fn preset_expands_and_explicit_keys_override_it() {
     let augment = |lines: &str| {
         let table = format!("{IMAGES}\n[data.augment]\n{lines}");
-        read(&table).data.augment
+        read(&table).data.unwrap().augment
     };
     let light = augment("preset = \"changing_light\"\ngrayscale = 0.5");
     assert_eq!(

@@ -7,7 +7,7 @@ use crate::spec::{DataFiles, Freeze, JobSpec, ModelName, ModelSpec, Stem, TaskNa
 pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
     let mut findings = Vec::from_iter(check_prerequisites(spec));
     findings.extend(check_class_count(&spec.model));
-    findings.extend(check_freeze(&spec.model));
+    findings.extend(check_freeze(&spec.model).filter(|_| spec.python.is_none()));
     findings.extend(check_task_specific_keys(&spec.model));
     findings
 }
@@ -23,7 +23,7 @@ fn check_prerequisites(JobSpec { model, data, .. }: &JobSpec) -> Option<Finding>
             "needs a ResNet",
             "set model.name = \"resnet18\", for example",
         ),
-        () if !matches!(data.files, DataFiles::Images(_)) => (
+        () if !matches!(data.as_ref()?.files, DataFiles::Images(_)) => (
             "needs data.format = \"images\"",
             "remove the key: these data have one class for each image",
         ),

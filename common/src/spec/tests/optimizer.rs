@@ -38,11 +38,11 @@ ema_decay = 0.999";
 #[test]
 fn every_optimizer_is_read_with_its_defaults() {
     let spec = parse(&with_tables(ADAMW, "name = \"constant\"")).unwrap();
-    assert_eq!(spec.optimizer.name, OptimizerName::AdamW);
-    assert_eq!(spec.optimizer.betas(), [0.9, 0.95]);
-    assert_eq!(spec.optimizer.eps(), 1e-8);
-    assert!(!spec.optimizer.decay_norm_and_bias);
-    assert_eq!(spec.optimizer.clip_norm, Some(1.0));
+    assert_eq!(spec.optimizer.as_ref().unwrap().name, OptimizerName::AdamW);
+    assert_eq!(spec.optimizer.as_ref().unwrap().betas(), [0.9, 0.95]);
+    assert_eq!(spec.optimizer.as_ref().unwrap().eps(), 1e-8);
+    assert!(!spec.optimizer.as_ref().unwrap().decay_norm_and_bias);
+    assert_eq!(spec.optimizer.as_ref().unwrap().clip_norm, Some(1.0));
     assert_eq!(
         JobSpec::from_json(&spec.to_json().unwrap()).unwrap(),
         spec,
@@ -51,11 +51,14 @@ fn every_optimizer_is_read_with_its_defaults() {
 
     let lars = "name = \"lars\"\nlearning_rate = 2.0\nmomentum = 0.9";
     let spec = parse(&with_tables(lars, "")).unwrap();
-    assert_eq!(spec.optimizer.trust_coefficient(), 0.001);
-    assert_eq!(spec.optimizer.betas(), [0.9, 0.999]);
-    assert!(spec.optimizer.decay_norm_and_bias);
+    assert_eq!(spec.optimizer.as_ref().unwrap().trust_coefficient(), 0.001);
+    assert_eq!(spec.optimizer.as_ref().unwrap().betas(), [0.9, 0.999]);
+    assert!(spec.optimizer.as_ref().unwrap().decay_norm_and_bias);
     assert_eq!(
-        (spec.optimizer.ema_decay, spec.optimizer.clip_norm),
+        (
+            spec.optimizer.as_ref().unwrap().ema_decay,
+            spec.optimizer.as_ref().unwrap().clip_norm
+        ),
         (None, None)
     );
 }
@@ -124,8 +127,8 @@ fn optimizer_values_are_range_checked() {
 #[test]
 fn values_from_json_have_the_same_ranges() {
     let mut spec = valid();
-    spec.optimizer = OptimizerSpec::new(OptimizerName::AdamW, 0.1);
-    spec.optimizer.betas = Some([0.5, 2.0]);
+    spec.optimizer = Some(OptimizerSpec::new(OptimizerName::AdamW, 0.1));
+    spec.optimizer.as_mut().unwrap().betas = Some([0.5, 2.0]);
     let errors = spec.check().unwrap_err();
     assert_eq!(errors.problems()[0].path, "optimizer.betas[1]");
 }

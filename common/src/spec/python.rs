@@ -1,0 +1,28 @@
+//! The job spec's `[python]` table: a script that defines the model, data, loss and optimizer.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use garde::Validate;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::document::file_path;
+
+/// Your own PyTorch code.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
+#[serde(deny_unknown_fields)]
+pub struct PythonSpec {
+    /// The Python file. Its folder, without what `.gitignore` names, is the job's code.
+    #[schemars(length(min = 1))]
+    #[garde(custom(file_path))]
+    pub script: PathBuf,
+    /// Clip gradients to this 2-norm, taken over all trained weights. Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 1e-9, max = 1e9))]
+    pub clip_norm: Option<f64>,
+    /// Arguments of the script's functions, by name. Default: the script's own defaults.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[garde(skip)]
+    pub parameters: BTreeMap<String, serde_json::Value>,
+}

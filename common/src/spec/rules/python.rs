@@ -1,0 +1,92 @@
+//! Rejects the keys that would have no effect on a job with `[python]`.
+
+use super::path;
+use crate::document::Finding;
+use crate::spec::{JobSpec, is_default};
+
+const IN_MODEL: &str = "remove it: the script's model() builds the network";
+const IN_LOSS: &str = "remove it, and do this in the script's loss()";
+const IN_OPTIMIZER: &str = "remove it: the script's optimizer() returns the optimizer and its \
+     scheduler, and takes arguments from python.parameters; to clip gradients, set python.clip_norm";
+const IN_MEMORY_FORMAT: &str = "remove it, and call .to(memory_format=...) in the script's model()";
+
+/// Keys that a file must not set even to their defaults, which promise something too, with hints.
+pub(in crate::spec) const REPLACED_BY_SCRIPT: [(&str, &str); 3] = [
+    ("optimizer", IN_OPTIMIZER),
+    ("schedule", IN_OPTIMIZER),
+    ("training.memory_format", IN_MEMORY_FORMAT),
+];
+
+/// A key, whether the spec sets it, and what to do instead.
+type IgnoredKey = (&'static str, bool, &'static str);
+
+pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
+    let keys = [model_keys(spec), training_keys(spec), data_keys(spec)];
+    let set_keys = keys.into_iter().flatten().filter(|(_, is_set, _)| *is_set);
+    set_keys.map(|(key, _, hint)| ignored(key, hint)).collect()
+}
+
+pub(in crate::spec) fn ignored(key: &str, hint: &str) -> Finding {
+    Finding::key(path(key), "has no effect with [python]").note(hint)
+}
+
+fn model_keys(JobSpec { model, fork, .. }: &JobSpec) -> Vec<IgnoredKey> {
+    let load = "remove it, and call load_state_dict() in the script's model()";
+    let freeze = "remove it, and call requires_grad_(False) or eval() in the script";
+    vec![
+        ("model.name", model.name.is_some(), IN_MODEL),
+        ("model.file", model.file.is_some(), IN_MODEL),
+        ("model.stem", !is_default(&model.stem), IN_MODEL),
+        ("model.dropout", model.dropout > 0.0, IN_MODEL),
+        ("model.init", model.init.is_some() && fork.is_none(), load),
+        ("model.freeze", !is_default(&model.freeze), freeze),
+        ("model.freeze_epochs", model.freeze_epochs.is_some(), freeze),
+        ("model.freeze_batch_norm", model.freeze_batch_norm, freeze),
+    ]
+}
+
+fn training_keys(spec: &JobSpec) -> Vec<IgnoredKey> {
+    let training = &spec.training;
+    let has_format = !is_default(&training.memory_format);
+    let smooths = training.label_smoothing > 0.0;
+    let weighs = !training.class_weights.is_empty();
+    let balances = !is_default(&training.balance_classes);
+    let has_gamma = training.focal_gamma.is_some();
+    let is_adversarial = training.adversarial_epsilon.is_some();
+    let is_split = training.gpus_per_worker() > 1;
+    let save_memory = "remove it; to save memory, raise training.data_shards or use \
+         torch.utils.checkpoint in the script";
+    vec![
+        ("optimizer", spec.optimizer.is_some(), IN_OPTIMIZER),
+        ("schedule", !is_default(&spec.schedule), IN_OPTIMIZER),
+        ("training.memory_format", has_format, IN_MEMORY_FORMAT),
+        ("training.loss", !is_default(&training.loss), IN_LOSS),
+        ("training.label_smoothing", smooths, IN_LOSS),
+        ("training.class_weights", weighs, IN_LOSS),
+        ("training.balance_classes", balances, IN_LOSS),
+        ("training.focal_gamma", has_gamma, IN_LOSS),
+        ("training.gce_q", training.gce_q.is_some(), IN_LOSS),
+        ("training.adversarial_epsilon", is_adversarial, IN_LOSS),
+        ("training.recompute", training.recompute, save_memory),
+        ("training.gpus_per_worker", is_split, save_memory),
+    ]
+}
+
+fn data_keys(spec: &JobSpec) -> Vec<IgnoredKey> {
+    let needs_data = "remove it, or add a [data] table: it is for Convoy's readers";
+    // Removing the key is not enough if a preset sets it.
+    let on_batches = "set it to 0, and apply it to the batch in the script's loss()";
+    let has_cache = spec.training.image_cache_mb.is_some();
+    match &spec.data {
+        Some(data) => vec![
+            ("data.augment.mixup", data.augment.mixup > 0.0, on_batches),
+            ("data.augment.cutmix", data.augment.cutmix > 0.0, on_batches),
+            ("data.augment.erase", data.augment.erase > 0.0, on_batches),
+        ],
+        None => vec![
+            ("model.task", !is_default(&spec.model.task), needs_data),
+            ("model.classes", spec.model.classes.is_some(), needs_data),
+            ("training.image_cache_mb", has_cache, needs_data),
+        ],
+    }
+}

@@ -1,0 +1,83 @@
+//! Tests of specs with `[python]`.
+
+use std::path::Path;
+
+use serde_json::json;
+
+use super::valid;
+use crate::inputs::InputKind;
+use crate::spec::{JobSpec, SpecErrors};
+
+const IMAGES: &str = "data.format = 'images'\ndata.train = 'photos'";
+
+fn parse(keys: &str) -> Result<JobSpec, SpecErrors> {
+    let text = format!(
+        "name = 'train'\npython.script = 'train.py'\ncheckpoints.folder = 'checkpoints'\n\
+         training.epochs = 2\ntraining.global_batch = 8\n{keys}"
+    );
+    JobSpec::parse(&text, "train.toml")
+}
+
+fn refused_keys(result: Result<JobSpec, SpecErrors>) -> Vec<String> {
+    let errors = result.unwrap_err();
+    Vec::from_iter(errors.problems().iter().map(|problem| problem.path.clone()))
+}
+
+#[test]
+fn script_needs_no_model_data_or_optimizer() {
+    let mut spec = parse("python.parameters = { a = 1.0, b = [1, { c = 'd' }] }").unwrap();
+    assert_eq!(JobSpec::from_json(&spec.to_json().unwrap()).unwrap(), spec);
+    assert_eq!(spec.input_kinds(), [InputKind::Network]);
+    spec.resolve_paths(Path::new("/code"));
+    let python = spec.python.unwrap();
+    assert_eq!(python.script, Path::new("/code/train.py"));
+    assert_eq!(python.parameters["b"], json!([1, {"c": "d"}]));
+}
+
+#[test]
+fn json_without_a_script_needs_all_three() {
+    for table in ["model", "data", "optimizer"] {
+        let mut json = serde_json::to_value(valid()).unwrap();
+        json.as_object_mut().unwrap().remove(table);
+        assert_eq!(refused_keys(JobSpec::from_json(&json.to_string())), [table]);
+    }
+}
+
+#[test]
+fn keys_without_effect_on_a_script_are_refused() {
+    for (key, value) in [
+        ("optimizer", "{ learning_rate = 0.1 }"),
+        ("schedule", "{ name = 'cosine' }"),
+        ("training.memory_format", "'channels_last'"),
+        ("training.label_smoothing", "0.1"),
+        ("training.gpus_per_worker", "2"),
+        ("model.name", "'resnet18'"),
+        ("model.init", "'a.safetensors'"),
+        ("model.freeze", "'first_stage'"),
+        ("model.task", "'detection'"),
+    ] {
+        assert_eq!(refused_keys(parse(&format!("{key} = {value}"))), [key]);
+    }
+    let erasing = parse(&format!("{IMAGES}\ndata.augment.preset = 'scratch'"));
+    assert_eq!(refused_keys(erasing), ["data.augment.erase"]);
+}
+
+#[test]
+fn model_table_describes_the_targets_of_convoys_readers() {
+    let keys = format!("{IMAGES}\nmodel = {{ task = 'detection', classes = 3, max_boxes = 8 }}");
+    let kinds = parse(&keys).unwrap().input_kinds();
+    assert_eq!(kinds, [InputKind::Network, InputKind::Data]);
+}
+
+#[test]
+fn parameters_that_json_would_change_are_refused() {
+    for value in [
+        "inf",
+        "[nan]",
+        "{ day = 2026-01-01 }",
+        "99999999999999999999",
+    ] {
+        let result = parse(&format!("python.parameters.a = {value}"));
+        assert_eq!(refused_keys(result), ["python.parameters.a"]);
+    }
+}
