@@ -82,7 +82,7 @@ pub(crate) enum Command {
     /// Check this machine, a cluster or (under srun) an allocation, and suggest a fix for each
     /// problem.
     Doctor(DoctorArguments),
-    /// Write a job spec for a folder of images.
+    /// Write a job spec for a folder of images, or for your own PyTorch script.
     New(NewArguments),
     /// Train a job on this machine, or on all nodes that run this command.
     Run(RunArguments),
@@ -162,7 +162,7 @@ pub(crate) enum Command {
     User(UserArguments),
     /// Print an access token for Prometheus, curl and scripts.
     Token(TokenArguments),
-    /// Check a job spec and its data without training.
+    /// Check a job spec, its data and its script without training.
     Validate(ValidateArguments),
     /// Print the JSON schema of job specs.
     Schema,
@@ -193,9 +193,12 @@ pub(crate) struct ValidateArguments {
     /// Memory of one device, in GB; with --gpus, defaults to that of this machine's first GPU.
     #[arg(long, value_name = "GB", value_parser = parse_gigabytes, conflicts_with = "no_data")]
     pub(crate) device_memory: Option<u64>,
-    /// Skip the checks of the data files and model.init, and the memory estimate.
+    /// Skip the checks of the data files, the script and model.init, and the memory estimate.
     #[arg(long)]
     pub(crate) no_data: bool,
+    /// The Python for a job with a script; by default CONVOY_PYTHON, or else the active one.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) python: Option<PathBuf>,
     /// The --work-dir of `convoy run`, where the data's hashes are cached.
     #[arg(long, default_value = DEFAULT_WORK_DIR)]
     pub(crate) work_dir: PathBuf,

@@ -7,6 +7,7 @@ mod checkpoints;
 mod commands;
 mod job_locator;
 mod not_found;
+mod script_check;
 mod search_space;
 mod shards;
 mod spec_diff;

@@ -3,7 +3,7 @@
 
 use convoy_cli::formatting::count;
 use convoy_cli::spec_file::{Workload, uses_batch_statistics};
-use convoy_common::partition::EpochPlan;
+use convoy_common::partition::{EpochPlan, MIN_SHARD_SAMPLES};
 use convoy_common::spec::{Freeze, JobSpec};
 use convoy_network::NetworkFile;
 
@@ -96,6 +96,14 @@ impl TargetWorkers {
     }
 }
 
+/// Chooses a global batch size for a script. Its memory per sample is unknown, so shards are no
+/// larger than a GPU needs.
+pub(crate) fn script_batch(samples: u64, data_shards: u32) -> u64 {
+    let max_shard = samples / (MIN_STEPS * u64::from(data_shards));
+    let max_shard = max_shard.clamp(MIN_SHARD_SAMPLES, MIN_GPU_SHARD.into());
+    u64::from(data_shards) << max_shard.ilog2()
+}
+
 /// The recommended minimum number of samples in a shard.
 pub(crate) fn min_shard(on_gpus: bool, cost: SampleCost) -> u32 {
     let min = if on_gpus {
@@ -144,6 +152,10 @@ pub(crate) fn warning(
     context: ShardContext,
     target: TargetWorkers,
 ) -> Option<String> {
+    // Nothing is known about the layers of a script, or the size of its samples.
+    if spec.python.is_some() {
+        return None;
+    }
     let (batch, shards) = (spec.training.global_batch, spec.data_shards());
     let size = shard_size(batch, shards, context.samples);
     // A frozen backbone normalises with its stored statistics.

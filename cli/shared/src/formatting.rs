@@ -87,6 +87,12 @@ pub fn printable(text: &str) -> String {
     text.chars().map(sanitize).collect()
 }
 
+/// Replaces control characters but keeps line breaks, as in a reason that quotes a log.
+pub fn printable_lines(text: &str) -> String {
+    let lines: Vec<String> = text.lines().map(printable).collect();
+    lines.join("\n")
+}
+
 /// Describes the samples that a job skips, with a hint on how to identify them.
 #[must_use]
 pub fn skipped_samples(skipped: SkippedSamples) -> String {

@@ -71,7 +71,12 @@ impl Setting {
         // Also accept numbers like `.01`, which TOML does not.
         let number = self.value.parse::<f64>().ok().filter(|_| !is_string_key);
         let value = value.or(number.filter(|number| number.is_finite()).map(Value::from));
-        let value = value.unwrap_or_else(|| self.value.as_str().into());
+        let is_parameter = self.key().starts_with("python.parameters.");
+        let value = value.unwrap_or_else(|| match self.value.as_str() {
+            // In Python, the string "False" would count as true.
+            text @ ("True" | "False") if is_parameter => (text == "True").into(),
+            text => text.into(),
+        });
         table.insert(&self.name, Item::Value(value));
         Ok(())
     }
@@ -121,6 +126,18 @@ pub fn parse_spec(bytes: &[u8], file_name: &str, settings: &[Setting]) -> anyhow
     )?)
 }
 
+/// Applies `settings` to the text of a spec, keeping its other lines and comments.
+///
+/// # Errors
+/// If `text` is not TOML, or the key of a setting is invalid.
+pub fn edited_text(text: &str, settings: &[Setting]) -> anyhow::Result<String> {
+    let mut document: DocumentMut = text.parse()?;
+    for setting in settings {
+        setting.apply(&mut document)?;
+    }
+    Ok(document.to_string())
+}
+
 /// Serializes a spec as TOML, without its references to uploaded inputs.
 ///
 /// # Errors
@@ -128,7 +145,14 @@ pub fn parse_spec(bytes: &[u8], file_name: &str, settings: &[Setting]) -> anyhow
 pub fn spec_text(spec: &JobSpec) -> anyhow::Result<String> {
     let mut spec = spec.clone();
     spec.inputs.clear();
-    Ok(toml::to_string(&spec)?)
+    let mut document: DocumentMut = toml::to_string(&spec)?.parse()?;
+    for key in JobSpec::keys_replaced_by_script().filter(|_| spec.python.is_some()) {
+        match key.split_once('.') {
+            Some((table, key)) => document[table][key] = Item::None,
+            None => document[key] = Item::None,
+        }
+    }
+    Ok(document.to_string())
 }
 
 #[cfg(test)]
@@ -159,8 +183,8 @@ mod tests {
         let spec = spec.unwrap();
         assert_eq!((spec.training.epochs, &*spec.name), (7, "2026-12-27"));
         assert_eq!(spec.schedule.name, ScheduleName::Constant);
-        assert_eq!(spec.data.mean, [0.5]);
-        assert_eq!(spec.optimizer.learning_rate.to_string(), "0.5");
+        assert_eq!(spec.data.unwrap().mean, [0.5]);
+        assert_eq!(spec.optimizer.unwrap().learning_rate.to_string(), "0.5");
         assert_eq!([&spec.env["MY_VARIABLE"], &spec.env["LEVEL"]], ["a=b", "4"]);
     }
 
@@ -177,6 +201,27 @@ mod tests {
     #[test]
     fn spec_round_trips_through_its_text() {
         let spec = spec_with(&["data.mean=[0.1]", "env.A=b"]).unwrap();
+        let text = spec_text(&spec).unwrap();
+        assert_eq!(parse_spec(text.as_bytes(), "fork.toml", &[]).unwrap(), spec);
+    }
+
+    #[test]
+    fn parameters_of_a_script_keep_their_types_through_the_text() {
+        let text = "name = 'a'\npython.script = 'a.py'\ncheckpoints.folder = 'c'\n\
+                    training = { epochs = 1, global_batch = 4 }";
+        let settings = [
+            "rate=1.0",
+            "depth=2",
+            "flip=False",
+            "root=/a",
+            "head.sizes=[1, 2]",
+        ];
+        let settings = settings.map(|text| format!("python.parameters.{text}").parse().unwrap());
+        let spec = parse_spec(text.as_bytes(), "a.toml", &settings).unwrap();
+        assert_eq!(
+            serde_json::to_string(&spec.python.as_ref().unwrap().parameters).unwrap(),
+            r#"{"depth":2,"flip":false,"head":{"sizes":[1,2]},"rate":1.0,"root":"/a"}"#
+        );
         let text = spec_text(&spec).unwrap();
         assert_eq!(parse_spec(text.as_bytes(), "fork.toml", &[]).unwrap(), spec);
     }

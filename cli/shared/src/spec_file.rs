@@ -15,6 +15,7 @@ use convoy_inputs::Store;
 use convoy_network::{BuiltInNetwork, NetworkFile};
 
 use crate::display::TransferBar;
+use crate::failure::UsageError;
 use crate::formatting::{grouped, printable};
 
 /// The size and shape of a spec's data, as found by [`check_data`].
@@ -96,13 +97,16 @@ pub fn pin_network(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<Option<P
 /// The folder that [`open_data`] downloads into, or `None` if all data of `spec` is local.
 #[must_use]
 pub fn download_store(spec: &JobSpec) -> Option<PathBuf> {
-    let is_downloaded = spec
-        .data
-        .files
-        .locations()
-        .iter()
-        .any(|path| is_remote(path));
+    let is_downloaded = spec.data_locations().iter().any(|path| is_remote(path));
     is_downloaded.then(|| Store::for_user().folder().to_path_buf())
+}
+
+/// The `[data]` table, for commands that need Convoy's readers.
+pub fn data_table(spec: &JobSpec) -> Result<&DataSpec, UsageError> {
+    let message = "the spec has no [data], as its script loads the samples: call the script's dataset() in Python to look at them";
+    spec.data
+        .as_ref()
+        .ok_or_else(|| UsageError(message.to_owned()))
 }
 
 /// Opens the data with the inputs and targets that the network declares.
@@ -125,7 +129,8 @@ pub fn with_files<T>(read: impl FnOnce(&Files) -> T) -> T {
 pub fn uses_batch_statistics(model: &ModelSpec, file: Option<&NetworkFile>) -> bool {
     match model.network() {
         _ if model.freeze_batch_norm => false,
-        NetworkSource::BuiltIn(_) => true,
+        // A script's `[model]` names no network.
+        NetworkSource::BuiltIn(_) => model.name.is_some(),
         NetworkSource::File(_) => file.is_some_and(|file| {
             let mut calls = file.network.training.calls.iter();
             calls.any(|call| call.operator.contains("batch_norm"))
@@ -172,14 +177,16 @@ pub fn inspect_data(
 /// Opens the splits, validates everything but the pixels (also against the network), and divides
 /// the epochs into steps. `is_new` is false for a job that may have started already.
 pub fn check_data(spec: &JobSpec, is_new: bool) -> anyhow::Result<Workload> {
-    let (data, seed) = (&spec.data, spec.training.seed);
+    let (data, seed) = (data_table(spec)?, spec.training.seed);
     let file = spec.model.file.as_deref().map(NetworkFile::open);
     let file = file.transpose().context("model.file can't be used")?;
     let task = declared_task(&spec.model, file.as_ref());
     let task = task.as_ref();
     let (splits, unused_notes) = inspect_data(data, spec.model.classes, task, is_new)?;
     let shape = splits.train.shape();
-    spec.model.check_images(shape.height, shape.width)?;
+    if spec.python.is_none() {
+        spec.model.check_images(shape.height, shape.width)?;
+    }
     Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?;
     let samples = splits.train.len() as u64;
     let plan = EpochPlan::new(

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use convoy_checkpoint::{Dtype, WeightsFile};
+use convoy_checkpoint::{Dtype, SCRIPT_KEY, WeightsFile};
 use convoy_common::best::{RankingMetric, is_reserved};
 use convoy_common::limits::MAX_CLASSES;
 use convoy_common::metrics;
@@ -30,6 +30,9 @@ pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> 
     let shape = [images.channels, images.height, images.width];
     if let Some(task) = &data.task {
         task.check_spec(spec)?;
+    }
+    if spec.python.is_some() {
+        return Ok(None);
     }
     let path = match model.network() {
         NetworkSource::BuiltIn(_) => {
@@ -90,7 +93,7 @@ pub fn prefetch(spec: &JobSpec) -> Result<(), convoy_hub::HubError> {
 /// Rejects a `training.best_by` metric that a built-in network lacks. Needs no data: an unspecified
 /// class count is taken to be the maximum.
 pub fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result<(), UsageError> {
-    let NetworkSource::BuiltIn(_) = model.network() else {
+    let (NetworkSource::BuiltIn(_), None) = (model.network(), &spec.python) else {
         return Ok(());
     };
     // The metrics don't depend on the images.
@@ -168,7 +171,13 @@ fn check_init(
             .context(unusable)?,
     };
     let mut file = WeightsFile::open(&path).context(unusable)?;
-    let mut weight_mapping = WeightMapping::new(model, images, &file).context(unusable)?;
+    let mismatch = match file.metadata(SCRIPT_KEY) {
+        Some(_) => {
+            "model.init was trained by a Python script, and does not fit this network: continue its job with `convoy fork`, or load the file of `convoy fetch` in a script's model()"
+        }
+        None => unusable,
+    };
+    let mut weight_mapping = WeightMapping::new(model, images, &file).context(mismatch)?;
     weight_mapping.match_classes(&file, &data.class_names);
     for name in weight_mapping.sources.values().map(|tensor| &tensor.name) {
         let tensor = file.read(name).context(unusable)?;

@@ -31,6 +31,10 @@ pub(crate) struct LayoutArguments {
 }
 
 impl LayoutArguments {
+    pub(crate) fn is_set(&self) -> bool {
+        self.layout.is_some() || self.labels.is_some() || !self.column.is_empty()
+    }
+
     pub(crate) fn choices(&self) -> LayoutChoices {
         LayoutChoices {
             layout: self.layout,

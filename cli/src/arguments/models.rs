@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use convoy_cli::settings::Setting;
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::scheduling::WorkerRange;
 use convoy_common::spec::TaskName;
@@ -12,9 +13,9 @@ use crate::checkpoints::ModelArgument;
 #[derive(Debug, Args)]
 pub(crate) struct NewArguments {
     /// The dataset: a folder, a zip or tar archive, a table or annotation file, or a URL. Its
-    /// layout is detected automatically.
+    /// layout is detected automatically. Or a .py file with your own PyTorch code.
     pub(crate) folder: PathBuf,
-    /// File to write; by default it is named after the dataset, in the current folder.
+    /// File to write; by default it is named after the dataset or script, in the current folder.
     #[arg(long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
     /// Train this network from `convoy model export` instead of a pretrained ResNet-18.
@@ -43,6 +44,16 @@ pub(crate) struct NewArguments {
     /// Choose the batch size and precision for one GPU per worker.
     #[arg(long, requires = "workers")]
     pub(crate) gpus: bool,
+    /// For a script without dataset(): feed it this dataset through Convoy's readers.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) data: Option<PathBuf>,
+    /// For a script: write this key, as in training.epochs=30, training.global_batch=8 or
+    /// python.parameters.root=/data. May be repeated.
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    pub(crate) settings: Vec<Setting>,
+    /// The Python for a job with a script; by default CONVOY_PYTHON, or else the active one.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) python: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]

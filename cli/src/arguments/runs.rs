@@ -49,6 +49,9 @@ pub(crate) struct ForkArguments {
     /// On this machine, use one GPU for each worker.
     #[arg(long)]
     pub(crate) gpus: bool,
+    /// On this machine, the Python for a script; by default CONVOY_PYTHON, or else the active one.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) python: Option<PathBuf>,
     /// On this machine, resume the newest or the named fork that the same command started.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, value_parser = job_id)]
     pub(crate) resume: Option<Option<JobId>>,

@@ -40,6 +40,9 @@ pub(crate) struct SweepArguments {
     /// Use one GPU for each worker.
     #[arg(long, conflicts_with = "parallel")]
     pub(crate) gpus: bool,
+    /// The Python for a job with a script; by default CONVOY_PYTHON, or else the active one.
+    #[arg(long, value_name = "PATH", conflicts_with = "submit")]
+    pub(crate) python: Option<PathBuf>,
     /// Folder for the trials' logs and resume state.
     #[arg(long, default_value = DEFAULT_WORK_DIR)]
     pub(crate) work_dir: PathBuf,

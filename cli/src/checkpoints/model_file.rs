@@ -3,9 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::Args;
-use convoy_checkpoint::{MANIFEST_FILE, WeightsFile};
+use convoy_checkpoint::{MANIFEST_FILE, SCRIPT_KEY, WeightsFile};
 use convoy_cli::failure::error_line;
 use convoy_cli::formatting::printable;
 use convoy_common::spec::{JobSpec, WeightsSource};
@@ -34,8 +34,23 @@ pub(crate) struct ModelFile {
 }
 
 impl ModelFile {
-    /// Locates or exports the model, and prints its job and step.
-    pub(crate) fn find(
+    /// Locates or exports the model, and prints its job and step. Refuses the model of a script,
+    /// which only that script can run.
+    pub(crate) fn find(argument: &ModelArgument) -> anyhow::Result<Self> {
+        let model = Self::locate(argument)?;
+        if let Ok(file) = WeightsFile::open(&model.path)
+            && let Some(script) = file.metadata(SCRIPT_KEY)
+        {
+            bail!(
+                "this model was trained by {}, so Convoy has its weights but no graph to run or export. Get them with `convoy fetch JOB --out model.safetensors`, and go on in Python: \
+                 build the script's model(), and call load_state_dict(safetensors.torch.load_file(\"model.safetensors\")) on it",
+                printable(script)
+            );
+        }
+        Ok(model)
+    }
+
+    fn locate(
         ModelArgument {
             model,
             choice,

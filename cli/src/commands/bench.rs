@@ -73,6 +73,7 @@ async fn run_in_allocation(
         work_dir: folder.path(),
         specs_from: specs_from.as_deref().unwrap_or(folder.path()),
         input_dir: None,
+        python: None,
         logs: folder.path().to_owned(),
         replicas: ReplicaFolders::new(folder.path().join("coordinator")),
     };

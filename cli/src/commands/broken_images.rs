@@ -25,7 +25,7 @@ const MAX_LISTED: usize = 10;
 /// Reads every sample and warns about suspicious ones. Fails if training would fail, or if skipping
 /// broken samples would empty a split.
 pub(super) fn check_images(spec: &JobSpec) -> anyhow::Result<()> {
-    let mut data = spec.data.clone();
+    let mut data = convoy_cli::spec_file::data_table(spec)?.clone();
     // The spec's policy. Formats other than images have none, and always fail.
     let mut on_broken = OnBroken::Fail;
     if let DataFiles::Images(images) = &mut data.files {

@@ -58,7 +58,7 @@ mod tests {
         let folder = Path::new("/my \"data\"");
         let spec = JobSpec::parse(&demo_spec(folder).unwrap(), SPEC_PATH).unwrap();
         assert!(
-            matches!(spec.data.files, DataFiles::Idx(files) if files.test_labels.starts_with(folder))
+            matches!(spec.data.unwrap().files, DataFiles::Idx(files) if files.test_labels.starts_with(folder))
         );
         assert_eq!(spec.checkpoints.folder, Path::new("checkpoints"));
     }

@@ -6,7 +6,9 @@ use std::process::ExitCode;
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, list, or_dash};
 use convoy_cli::display::{step_results, table};
-use convoy_cli::formatting::{duration_ms, grouped, one_line, printable, skipped_samples};
+use convoy_cli::formatting::{
+    duration_ms, grouped, one_line, printable, printable_lines, skipped_samples,
+};
 use convoy_cli::goodput;
 use convoy_cli::timestamps::{age, now_unix_ms, utc};
 use convoy_common::ids::StepIndex;
@@ -101,12 +103,11 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
     let goodput = goodput.as_ref().and_then(goodput::line);
     rows.extend(goodput.map(|line| ("goodput", line)));
     let first_listed = |count: usize| count.saturating_sub(MAX_LISTED);
-    let evaluations = &job.evaluations;
+    let mut evaluations = Vec::from_iter(&job.evaluations);
+    evaluations.retain(|entry| !entry.results.is_empty());
     for entry in &evaluations[first_listed(evaluations.len())..] {
-        rows.push((
-            "evaluation",
-            format!("after step {}: {entry}", grouped(entry.step)),
-        ));
+        let step = grouped(entry.step);
+        rows.push(("evaluation", format!("after step {step}: {entry}")));
     }
     let skipped = job
         .skipped_samples
@@ -204,12 +205,6 @@ pub(super) fn format_locations(checkpoint: &Checkpoint) -> String {
     } else {
         locations.join(" and ")
     }
-}
-
-/// Replaces control characters but keeps line breaks, as in a reason that quotes a log.
-fn printable_lines(text: &str) -> String {
-    let lines: Vec<String> = text.lines().map(printable).collect();
-    lines.join("\n")
 }
 
 /// `step 120 of 5,000, epoch 2 of 5, loss 0.412, accuracy 85.3 %, 2,104 images/s`

@@ -231,7 +231,7 @@ fn write_run_spec(
         )
     };
     let spec = local_run_spec(&arguments.model.locator, model)?
-        .filter(|spec| matches!(spec.data.files, DataFiles::Images(_)))
+        .filter(|spec| matches!(spec.data_files(), Some(DataFiles::Images(_))))
         .ok_or_else(missing_data)?;
     let text = spec_text(&spec)?;
     convoy_files::replace_private(file, |file| file.write_all(text.as_bytes()))?;

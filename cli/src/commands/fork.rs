@@ -63,6 +63,11 @@ async fn prepare_run(
     let (file, text) = (folder.join("job.toml"), spec_text(&spec)?);
     // The spec may have secrets in `[env]`.
     convoy_files::replace_private(&file, |file| file.write_all(text.as_bytes()))?;
+    if spec.python.is_some() && arguments.resume.is_none() {
+        eprint_line(format_args!(
+            "fork: continues {checkpoint}, with the script's folder as it is now"
+        ));
+    }
     let parent_workers = parent.jobs.spec(&parent.id).await?.workers;
     let workers = arguments.workers.map_or(parent_workers, |range| range.max);
     let mut argv: Vec<OsString> = vec![
@@ -77,14 +82,15 @@ async fn prepare_run(
     let mut run = RunArguments::try_parse_from(argv)?;
     run.spec.settings.clone_from(&arguments.settings);
     run.options.resume.clone_from(&arguments.resume);
+    run.options.python.clone_from(&arguments.python);
     Ok(NextAction::Run(run.into()))
 }
 
 async fn submit(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Result<ExitCode> {
     let LocatedJob { id, jobs, .. } = parent;
-    if arguments.gpus || arguments.resume.is_some() {
+    if arguments.gpus || arguments.resume.is_some() || arguments.python.is_some() {
         let message = format!(
-            "job {id} belongs to a cluster, and --gpus and --resume are for runs of this machine"
+            "job {id} belongs to a cluster, and --gpus, --python and --resume are for runs of this machine"
         );
         return Err(UsageError(message).into());
     }
@@ -94,11 +100,15 @@ async fn submit(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Resul
     check_permission(jobs, id, masked_spec, arguments.as_admin)
         .await
         .with_context(|| format!("job {id} can be forked by those who can resubmit it"))?;
-    // The fork reuses the uploaded data; its weights and network come from the checkpoint.
-    spec.inputs.retain(|kind, _| *kind == InputKind::Data);
+    // The fork reuses the uploaded data and code; its weights and graph come from the checkpoint.
+    spec.inputs.retain(|kind, _| match kind {
+        InputKind::Data => true,
+        InputKind::Network => spec.python.is_some(),
+        InputKind::Weights => false,
+    });
     check_uploads(jobs, id, &spec)
         .await
-        .context("a fork needs its parent's data: upload them again, and then fork")?;
+        .context("a fork needs its parent's inputs: upload them again, and then fork")?;
     let checkpoint = prepare_fork(arguments, parent, &mut spec).await?;
     let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
     write_initial_state(&checkpoint, folder.path(), &mut spec)?;

@@ -1,13 +1,15 @@
-//! `convoy new`: detects the layout of a dataset and generates a job spec for it.
+//! `convoy new`: detects the layout of a dataset and generates a job spec for it, or for a
+//! script.
 
 mod data_keys;
 mod network;
 mod recipe;
+mod script;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use convoy_cli::formatting::{count, printable};
 use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::starting_weights;
@@ -37,33 +39,22 @@ const MAX_NAME_BYTES: usize = 40;
 
 /// Finds the images, writes the spec if they can be trained on, and prints the next steps.
 pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
-    let folder = &arguments.folder;
-    // `folder` may also be a pattern or a URL; a URL is already absolute.
-    let absolute = match is_remote(folder) {
-        true => folder.clone(),
-        false => std::path::absolute(folder)?,
-    };
-    let (name, out) = job_name_and_spec_path(arguments.out.as_deref(), &absolute);
-    // Relative paths in a spec are resolved against the spec's folder.
-    let is_spec_in_cwd = out
-        .parent()
-        .is_some_and(|parent| parent.as_os_str().is_empty());
-    let exported = |file| NetworkTemplate::exported(file, is_spec_in_cwd, arguments.all_layers);
-    let exported = arguments.network.as_deref().map(exported).transpose()?;
-    let data = if is_spec_in_cwd { folder } else { &absolute };
-    check_enough_images(folder)?;
-    let (mut dataset, network) = detect_layout(data, exported, arguments)?;
-    if arguments.skip_broken {
-        dataset.images.on_broken = OnBroken::Skip;
-        dataset.images.labels.skip_missing = true;
+    if script::is_script(arguments)? {
+        return script::new(arguments);
     }
+    let folder = &arguments.folder;
+    let (name, out) = job_name_and_spec_path(arguments.out.as_deref(), &absolute(folder)?);
+    let exported = |file| NetworkTemplate::exported(file, is_in_cwd(&out), arguments.all_layers);
+    let exported = arguments.network.as_deref().map(exported).transpose()?;
+    check_enough_images(folder)?;
+    let (dataset, network) = detect_layout(&path_in_spec(folder, &out)?, exported, arguments)?;
     // Sizing needs the number of samples, so first open the data with an unsized draft.
     let mut text = render_spec(&name, &dataset.images, &network, None)?;
-    let (draft_spec, workload) =
+    let (mut spec, workload) =
         parse_and_check(&text, &out).inspect_err(|_| print_guesses(&dataset))?;
     print_dataset_summary(&dataset, &workload);
     if arguments.network.is_some() {
-        starting_weights::check(&draft_spec, &workload)?;
+        starting_weights::check(&spec, &workload)?;
     }
     let on_gpus = arguments.gpus;
     let worker_count = arguments.workers.map(|range| range.max);
@@ -79,7 +70,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
             samples,
         };
         text = render_spec(&name, &dataset.images, &network, Some(sizing))?;
-        JobSpec::parse(&text, &out.display().to_string())?;
+        spec = JobSpec::parse(&text, &out.display().to_string())?;
     }
     write_new(&out, &text)?;
     print_line(format_args!(
@@ -88,13 +79,33 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         workload.describe_splits(),
         class_list(&workload.class_names)
     ));
-    if let Err(error) = starting_weights::prefetch(&draft_spec) {
+    if let Err(error) = starting_weights::prefetch(&spec) {
         eprint_line(format_args!(
             "warning: model.init is not downloaded yet: {error}"
         ));
     }
-    print_line(next_steps(&out, &draft_spec, workers, min));
+    print_line(next_steps(&out, &spec, workers, arguments));
     Ok(ExitCode::SUCCESS)
+}
+
+/// `path` may also be a pattern or a URL; a URL is already absolute.
+fn absolute(path: &Path) -> std::io::Result<PathBuf> {
+    match is_remote(path) {
+        true => Ok(path.to_owned()),
+        false => std::path::absolute(path),
+    }
+}
+
+fn is_in_cwd(file: &Path) -> bool {
+    file.parent() == Some(Path::new(""))
+}
+
+/// How the spec `out` refers to `path`: its relative paths start from its own folder.
+fn path_in_spec(path: &Path, out: &Path) -> std::io::Result<PathBuf> {
+    match is_in_cwd(out) {
+        true => Ok(path.to_owned()),
+        false => absolute(path),
+    }
 }
 
 /// Recognises the data for the `exported` network, or else chooses a built-in one for them.
@@ -103,11 +114,18 @@ fn detect_layout(
     exported: Option<NetworkTemplate>,
     arguments: &NewArguments,
 ) -> anyhow::Result<(RecognisedDataset, NetworkTemplate)> {
-    let Some(network) = exported else {
-        return detect_built_in_task(data, arguments);
-    };
     let choices = arguments.reading.choices();
-    let dataset = spec_file::recognise(data, network.task.as_ref(), &choices)?;
+    let (mut dataset, network) = match exported {
+        Some(network) => (
+            spec_file::recognise(data, network.task.as_ref(), &choices)?,
+            network,
+        ),
+        None => detect_built_in_task(data, arguments)?,
+    };
+    if arguments.skip_broken {
+        dataset.images.on_broken = OnBroken::Skip;
+        dataset.images.labels.skip_missing = true;
+    }
     Ok((dataset, network))
 }
 
@@ -214,11 +232,13 @@ fn print_dataset_summary(dataset: &RecognisedDataset, workload: &Workload) {
 fn write_new(out: &Path, text: &str) -> anyhow::Result<()> {
     match convoy_files::create_new(out, |writer| writer.write_all(text.as_bytes()))? {
         CreateOutcome::New => Ok(()),
-        CreateOutcome::AlreadyExists => bail!(
-            "{} exists already: name another file with --out",
-            out.display()
-        ),
+        CreateOutcome::AlreadyExists => Err(exists_error(out)),
     }
+}
+
+fn exists_error(out: &Path) -> anyhow::Error {
+    let out = out.display();
+    anyhow!("{out} exists already: name another file with --out")
 }
 
 fn check_enough_samples(
@@ -274,17 +294,19 @@ fn next_steps(
     out: &Path,
     spec: &JobSpec,
     workers: Option<TargetWorkers>,
-    min: Option<u32>,
+    arguments: &NewArguments,
 ) -> String {
-    let out = out.display();
+    let (out, shards) = (out.display(), spec.data_shards());
     let Some(workers) = workers else {
-        let shards = spec.data_shards();
         let images = spec.training.global_batch / shards;
         return format!(
             "it has {shards} data shards of {images} images, for up to {shards} workers; `convoy new --workers N [--gpus]` writes larger ones, which are faster\n\
              next: convoy run {out} --workers 2"
         );
     };
+    let python = arguments.python.as_ref();
+    let python = python.map_or_else(String::new, |path| format!(" --python {}", path.display()));
+    let min = arguments.workers.and_then(|range| range.min);
     let on_cluster = min.map_or_else(String::new, |min| {
         format!(
             "\non a cluster: convoy submit {out} --workers {min}:{}",
@@ -292,9 +314,9 @@ fn next_steps(
         )
     });
     format!(
-        "it has {}, so the job can never have more than {}\nnext: convoy run {out} --workers {}{}{on_cluster}",
-        count(workers.count.into(), "data shard"),
-        count(workers.count.into(), "worker"),
+        "it has {}, so the job can never have more than {}\nnext: convoy run {out} --workers {}{}{python}{on_cluster}",
+        count(shards.into(), "data shard"),
+        count(shards.into(), "worker"),
         workers.count,
         if workers.on_gpus { " --gpus" } else { "" }
     )

@@ -86,7 +86,7 @@ fn check_nothing_masked(original: &JobId, spec: &JobSpec) -> anyhow::Result<()> 
     let masked = if !spec.env.is_empty() {
         let names = Vec::from_iter(spec.env.keys().map(|name| printable(name)));
         format!("the values of [env] ({})", names.join(", "))
-    } else if spec.data.files.locations().iter().any(is_web) {
+    } else if spec.data_locations().iter().any(is_web) {
         "the signatures and passwords of its web addresses".to_owned()
     } else {
         return Ok(());
@@ -116,7 +116,8 @@ pub(super) async fn check_uploads(
             .any(|input| input.id == id && input.nodes.is_empty())
         {
             bail!(
-                "no live node has the uploaded {kind} of job {original} any more, and resubmit uploads nothing: run `convoy submit` with the job's spec"
+                "no live node has the uploaded {} of job {original} any more, and resubmit uploads nothing: run `convoy submit` with the job's spec",
+                kind.noun(spec)
             );
         }
     }

@@ -27,9 +27,9 @@ use tiles::TilePainter;
 pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCode> {
     let mut spec: JobSpec = convoy_documents::read(&arguments.spec)?;
     spec.training.seed = arguments.seed.unwrap_or(spec.training.seed);
+    let data = spec_file::data_table(&spec)?;
     let task = convoy_network::model_task(&spec.model).context("model.file can't be used")?;
-    let (splits, notes) =
-        spec_file::inspect_data(&spec.data, spec.model.classes, task.as_ref(), false)?;
+    let (splits, notes) = spec_file::inspect_data(data, spec.model.classes, task.as_ref(), false)?;
     notes.iter().for_each(eprint_line);
     let (name, dataset) = match arguments.split {
         SplitName::Train => ("training", splits.train),
@@ -44,7 +44,7 @@ pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCod
         true => training_samples(&spec, task.as_ref(), &dataset, count)?,
         false => evaluation_samples(&spec, &dataset, count)?,
     };
-    let mut painter = TilePainter::new(&spec.data, task.unwrap_or_default(), &*dataset);
+    let mut painter = TilePainter::new(data, task.unwrap_or_default(), &*dataset);
     let mut tiles = Vec::new();
     while let Some(batch) = batches.next() {
         tiles.push(painter.tile(&batch?));
@@ -58,7 +58,7 @@ pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCod
     let default_path = || PathBuf::from(format!("{}-{name}.png", spec.name));
     let out = arguments.out.clone().unwrap_or_else(default_path);
     sheet::compose(&title, &tiles, &painter.legend()).save(&out)?;
-    let augment = &spec.data.augment;
+    let augment = &data.augment;
     if is_training && (augment.mixup > 0.0 || augment.cutmix > 0.0) {
         eprint_line(
             "note: mixup and cutmix are not shown; they mix these images in the training step",
@@ -89,7 +89,8 @@ fn training_samples(
     dataset: &Arc<dyn Dataset>,
     count: u64,
 ) -> anyhow::Result<Pipeline> {
-    let (data, seed, shape) = (&spec.data, spec.training.seed, dataset.shape());
+    let data = spec_file::data_table(spec)?;
+    let (seed, shape) = (spec.training.seed, dataset.shape());
     let unaugmented = Transform::evaluation(shape, &data.mean, &data.std)?;
     let transform = match task {
         // A task's dataset augments images itself, since the targets must be transformed too.
@@ -124,7 +125,8 @@ fn evaluation_samples(
     dataset: &Arc<dyn Dataset>,
     count: u64,
 ) -> anyhow::Result<Pipeline> {
-    let transform = Transform::evaluation(dataset.shape(), &spec.data.mean, &spec.data.std)?;
+    let data = spec_file::data_table(spec)?;
+    let transform = Transform::evaluation(dataset.shape(), &data.mean, &data.std)?;
     let order = SampleOrder::new(spec.training.seed, EpochIndex(0), dataset.len() as u64);
     // A pipeline with a single dataset serves it as the training split.
     let requests = (0..count)

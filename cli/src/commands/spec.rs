@@ -2,11 +2,14 @@
 
 mod memory;
 
+use std::path::Path;
 use std::process::ExitCode;
 
+use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::{count, grouped, printable};
 use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::starting_weights;
+use convoy_common::partition::EpochPlan;
 use convoy_common::spec::{JobSpec, check_message_size, json_schema};
 use convoy_launch::run::hash_local_data;
 use convoy_output::{eprint_line, print_line};
@@ -14,6 +17,7 @@ use convoy_output::{eprint_line, print_line};
 use super::broken_images::check_images;
 use crate::arguments::ValidateArguments;
 use crate::job_locator::JobLocator;
+use crate::script_check;
 use crate::shards::{self, ShardContext, TargetWorkers};
 
 /// Checks a spec and, without `--no-data`, its data.
@@ -26,15 +30,14 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         spec.check_workers(workers)?;
         check_message_size(&spec.to_json()?, workers)?;
     }
+    if spec.python.is_some() && !arguments.no_data {
+        return validate_script(arguments, &spec);
+    }
     let (workload, weights) = if arguments.no_data {
         starting_weights::check_built_in_metric(&spec, &spec.model)?;
         (None, None)
     } else {
-        check_images(&spec)?;
-        let workload = spec_file::check_data(&spec, true)?;
-        workload.notes.iter().for_each(eprint_line);
-        let weights = starting_weights::check(&spec, &workload)?;
-        hash_local_data(&spec, workload.task.as_ref(), work_dir)?;
+        let (workload, weights) = check_inputs(&spec, work_dir)?;
         (Some(workload), weights)
     };
     let max_workers = TargetWorkers::max_for_batch(&spec, arguments.gpus);
@@ -54,11 +57,10 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         .as_ref()
         .map(|workload| memory::check(arguments, &spec, workload));
     let memory = memory.transpose()?;
-    let description = describe_job(&spec, workload.as_ref());
-    print_line(format_args!(
-        "{} is valid: {description}",
-        arguments.spec.path.display()
-    ));
+    let sizes = workload
+        .as_ref()
+        .map(|workload| (workload.plan, workload.describe_splits()));
+    print_verdict(arguments, &spec, sizes);
     if let Some(names) = workload.map(|workload| workload.class_names)
         && names.len() > 1
     {
@@ -68,6 +70,33 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         print_line(line);
     }
     memory.into_iter().flatten().for_each(print_line);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Checks `[data]`, the network and the starting weights. Also returns a summary of the last two.
+fn check_inputs(spec: &JobSpec, work_dir: &Path) -> anyhow::Result<(Workload, Option<String>)> {
+    check_images(spec)?;
+    let workload = spec_file::check_data(spec, true)?;
+    workload.notes.iter().for_each(eprint_line);
+    let weights = starting_weights::check(spec, &workload)?;
+    hash_local_data(spec, workload.task.as_ref(), work_dir)?;
+    Ok((workload, weights))
+}
+
+fn validate_script(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Result<ExitCode> {
+    if arguments.device_memory.is_some() {
+        let message = "the memory of a script can't be estimated: leave --device-memory out, and validate with --gpus on a machine with that GPU, which computes a data shard there";
+        return Err(UsageError(message.to_owned()).into());
+    }
+    if spec.data.is_some() {
+        check_inputs(spec, &arguments.work_dir)?;
+    }
+    let report = script_check::check(spec, arguments.python.as_deref(), arguments.gpus)?;
+    let batch = spec.training.global_batch.into();
+    let plan = EpochPlan::new(report.train_samples, batch, spec.data_shards())?;
+    let splits = script_check::describe_splits(&report);
+    print_verdict(arguments, spec, Some((plan, splits)));
+    script_check::print_report(&report);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -96,16 +125,23 @@ pub(crate) fn schema() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn describe_job(spec: &JobSpec, workload: Option<&Workload>) -> String {
+/// `sizes` has the steps and a description of the splits, if the data were opened.
+fn print_verdict(
+    arguments: &ValidateArguments,
+    spec: &JobSpec,
+    sizes: Option<(EpochPlan, String)>,
+) {
     let epochs = count(u64::from(spec.training.epochs), "epoch");
     let shards = count(u64::from(spec.data_shards()), "data shard");
     let name = &spec.name;
-    match workload {
-        None => format!("job {name}, {epochs}, {shards}; data not checked"),
-        Some(workload) => format!(
-            "job {name}, {epochs} of {}, {shards}, {} samples",
-            count(workload.plan.steps(), "step"),
-            workload.describe_splits()
-        ),
-    }
+    let description = match sizes {
+        None if spec.python.is_some() => format!("{epochs}, {shards}; script and data not checked"),
+        None => format!("{epochs}, {shards}; data not checked"),
+        Some((plan, splits)) => {
+            let steps = count(plan.steps(), "step");
+            format!("{epochs} of {steps}, {shards}, {splits} samples")
+        }
+    };
+    let file = arguments.spec.path.display();
+    print_line(format_args!("{file} is valid: job {name}, {description}"));
 }

@@ -72,7 +72,7 @@ fn select_split(
         .is_some_and(|extension| extension == "toml")
     {
         let spec: JobSpec = convoy_documents::read(path)?;
-        let DataFiles::Images(images) = spec.data.files else {
+        let Some(DataFiles::Images(images)) = spec.data.map(|data| data.files) else {
             bail!(
                 "{display_path} has no data.format = \"images\": name a folder of images in --data"
             );

@@ -82,7 +82,9 @@ fn job_request(arguments: &SubmitArguments) -> Result<JobRequest, UsageError> {
 /// Whether all of the spec's data are local files. With `accepts_any_folder`, a folder only has to
 /// exist. Otherwise one that exists everywhere, such as `.`, must also contain data.
 pub(super) fn has_local_data(spec: &JobSpec, folder: &Path, accepts_any_folder: bool) -> bool {
-    let source = DataSource::new(spec, folder);
+    let Some(source) = DataSource::new(spec, folder) else {
+        return false;
+    };
     let missing = match accepts_any_folder {
         true => source.missing_path(),
         false => source.missing_on_node(),
@@ -94,7 +96,7 @@ pub(super) fn has_local_data(spec: &JobSpec, folder: &Path, accepts_any_folder: 
 /// uploaded data; otherwise the nodes may have different files.
 fn check_local_data(mut spec: JobSpec, folder: &Path, is_uploaded: bool) -> anyhow::Result<()> {
     if !(has_local_data(&spec, folder, is_uploaded)
-        && matches!(spec.data.files, DataFiles::Images(_)))
+        && matches!(spec.data_files(), Some(DataFiles::Images(_))))
     {
         return Ok(());
     }
@@ -102,7 +104,8 @@ fn check_local_data(mut spec: JobSpec, folder: &Path, is_uploaded: bool) -> anyh
     let Ok(task) = convoy_network::model_task(&spec.model) else {
         return Ok(());
     };
-    match spec_file::inspect_data(&spec.data, spec.model.classes, task.as_ref(), true) {
+    let data = spec_file::data_table(&spec)?;
+    match spec_file::inspect_data(data, spec.model.classes, task.as_ref(), true) {
         Ok((_, notes)) => notes.iter().for_each(eprint_line),
         Err(error) if is_uploaded => return Err(error),
         Err(error) => eprint_line(format_args!("warning: on this machine, {error:#}")),

@@ -60,6 +60,9 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
     block_on(async {
         let sweep = Sweep::new(arguments).await?;
         let mut trials = sweep.prepare(variants).await?;
+        if let (None, Some(first)) = (&sweep.queue, trials.first()) {
+            local::check_script(arguments, first)?;
+        }
         let mut interrupts = Interrupts::listen()?;
         let (stop_sender, stop) = watch::channel(false);
         {
@@ -92,9 +95,11 @@ impl<'a> Sweep<'a> {
             shared_settings: arguments.spec.settings.clone(),
             queue: None,
         };
-        match arguments.spec.read(&sweep.job_locator())?.data.files {
-            DataFiles::Images(images) if images.validation_split().is_some() => {}
-            DataFiles::Images(_) => {
+        match arguments.spec.read(&sweep.job_locator())?.data_files() {
+            // The validation set of the script ranks the trials.
+            None => {}
+            Some(DataFiles::Images(images)) if images.validation_split().is_some() => {}
+            Some(DataFiles::Images(_)) => {
                 eprint_line(format_args!(
                     "note: the spec has no validation split to rank by, so all trials get {VALIDATION_SETTING}"
                 ));
@@ -102,7 +107,7 @@ impl<'a> Sweep<'a> {
                     .shared_settings
                     .push(VALIDATION_SETTING.parse().map_err(anyhow::Error::msg)?);
             }
-            DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => {
+            Some(DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. }) => {
                 eprint_line(
                     "warning: this data.format has no validation split: the test split ranks the trials, so the best one's result is optimistic",
                 )

@@ -116,9 +116,15 @@ impl TestDir {
 
     /// Builds a `convoy` command that runs in the folder.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_convoy"));
+        let mut command = self.command_of(Path::new(env!("CARGO_BIN_EXE_convoy")));
+        command.args(arguments);
         command
-            .args(arguments)
+    }
+
+    /// Like [`Self::command`], for another copy of `convoy` and without arguments.
+    pub(crate) fn command_of(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command
             .current_dir(self.path())
             // Isolate the test from the user's environment.
             .env_remove("CONVOY_LOG")

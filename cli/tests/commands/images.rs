@@ -10,7 +10,7 @@ use crate::fixture::TestDir;
 
 /// Creates a folder `photos` with two classes of 30 images each.
 #[expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
-fn with_images() -> TestDir {
+pub(crate) fn with_images() -> TestDir {
     let dir = TestDir::new();
     for (class, red) in [("ants", 200), ("bees", 20)] {
         let folder = dir.path().join("photos").join(class);

@@ -13,5 +13,6 @@ mod job_spec_page;
 mod jobs;
 mod preflight;
 mod removal;
+mod script;
 mod spec;
 mod top;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use convoy_checkpoint::WeightsFile;
-use convoy_cli::spec_file::{download_store, open_data};
+use convoy_cli::spec_file::{data_table, download_store, open_data};
 use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_data::Files;
 
@@ -29,7 +29,7 @@ pub(super) fn count_training_samples(
     let file = WeightsFile::open(model)?;
     let spec = job_spec(arguments, &file)?.context("the model's job was not found")?;
     ensure!(
-        matches!(spec.data.files, DataFiles::Images(_)),
+        matches!(spec.data_files(), Some(DataFiles::Images(_))),
         "the job's data are no image files"
     );
     let evaluated = results
@@ -42,7 +42,7 @@ pub(super) fn count_training_samples(
         download_store(&spec).is_none_or(is_downloaded),
         "the job's data would have to be downloaded"
     );
-    let splits = open_data(&spec.data, &file.trained_model()?.model_spec(model));
+    let splits = open_data(data_table(&spec)?, &file.trained_model()?.model_spec(model));
     let train = splits.context("the job's data can't be opened here")?.train;
     let training_files = Vec::from_iter((0..train.len()).filter_map(|index| train.path(index)));
     let shared = count_shared(&evaluated, &training_files);

@@ -7,7 +7,8 @@ use convoy_common::spec::{JobSpec, Precision};
 use crate::spec_diff::{differing_keys, flatten_spec};
 
 /// Prefixes of the keys that the training state or the sample order depends on.
-const IMMUTABLE_KEYS: [&str; 8] = [
+const IMMUTABLE_KEYS: [&str; 9] = [
+    "python.script",
     "model.",
     "data.",
     "fork.",
@@ -49,8 +50,12 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         (None, Some(key)) => format!("switch {key} on or off"),
         (None, None) => return Ok(()),
     };
+    let hint = match parent.python {
+        Some(_) => "load the file of `convoy fetch` in the script's model()",
+        None => "add --set model.init=JOB to `convoy run` or `convoy submit`",
+    };
     Err(UsageError(format!(
-        "a fork can't {change}, since it continues with its parent's state: to start a new job from the weights alone, add --set model.init=JOB to `convoy run` or `convoy submit`"
+        "a fork can't {change}, since it continues with its parent's state: to start a new job from the weights alone, {hint}"
     ))
     .into())
 }
@@ -76,9 +81,12 @@ pub(super) fn check_freeze_epochs(
 
 /// The settings that add tensors to the state, and whether each is enabled.
 fn optional_state(spec: &JobSpec) -> [(&'static str, bool); 4] {
+    let optimizer = spec.optimizer.as_ref();
+    let has_average = optimizer.is_some_and(|optimizer| optimizer.ema_decay.is_some());
+    let has_momentum = optimizer.is_some_and(|optimizer| optimizer.momentum > 0.0);
     [
-        ("optimizer.ema_decay", spec.optimizer.ema_decay.is_some()),
-        ("optimizer.momentum", spec.optimizer.momentum > 0.0),
+        ("optimizer.ema_decay", has_average),
+        ("optimizer.momentum", has_momentum),
         ("training.patience", spec.training.patience.is_some()),
         (
             "training.precision = \"f16\"",
@@ -98,6 +106,17 @@ mod tests {
         let parent = parse_spec(text, "job.toml", &[]).unwrap();
         let fork = parse_spec(text, "job.toml", &[setting.parse().unwrap()]).unwrap();
         check(&parent, &fork).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn parameters_may_change_but_not_the_script() {
+        let text = b"name = 'a'\npython.script = 'a.py'\ncheckpoints.folder = 'c'\n\
+                     training = { epochs = 1, global_batch = 4 }";
+        let spec = |setting: &str| parse_spec(text, "a.toml", &[setting.parse().unwrap()]).unwrap();
+        let parent = spec("python.parameters.rate=1");
+        check(&parent, &spec("python.parameters.rate=2")).unwrap();
+        let error = check(&parent, &spec("python.script=b.py")).unwrap_err();
+        assert!(error.to_string().contains("`convoy fetch`"), "{error}");
     }
 
     #[test]

@@ -55,7 +55,7 @@ impl DataKeys {
 }
 
 /// Formats a JSON value as inline TOML. Strings, numbers and booleans have the same syntax in both.
-fn to_toml(value: &Value) -> String {
+pub(super) fn to_toml(value: &Value) -> String {
     let pair = |(key, value): (&String, &Value)| {
         let is_bare = key
             .chars()

@@ -32,6 +32,8 @@ const MULTI_LABEL_SIDE_PX: f64 = 224.0;
 pub(super) struct NetworkTemplate {
     /// TOML lines for `[model]`.
     pub(super) model: String,
+    /// The lines of `model` that describe the images and targets of a built-in task.
+    pub(super) targets: String,
     /// TOML lines for `[data]`.
     pub(super) data: String,
     pub(super) recipe: Recipe,
@@ -44,6 +46,7 @@ impl NetworkTemplate {
         let (freeze, recipe) = pretrained(all_layers.then_some(Recipe::AllLayers));
         Self {
             model: format!("{RESNET}{freeze}"),
+            targets: String::new(),
             data: String::new(),
             recipe,
             task: None,
@@ -57,18 +60,18 @@ impl NetworkTemplate {
     ) -> anyhow::Result<Self> {
         let TaskStats { task, classes, .. } = *data;
         let [height, width] = input_size(data, on_gpus);
-        let mut model = format!(
-            "{RESNET}\ntask = \"{task}\"\nclasses = {classes}\ninput_shape = [3, {height}, {width}]           # channels, height, width"
+        let mut targets = format!(
+            "\ntask = \"{task}\"\nclasses = {classes}\ninput_shape = [3, {height}, {width}]           # channels, height, width"
         );
         if let Some(value) = data.ignore_index {
-            write!(model, "\nignore_index = {value}")?;
+            write!(targets, "\nignore_index = {value}")?;
         }
         if task == TaskName::Detection {
             // A mosaic of small tiles can contain more boxes than a single image.
             let max_boxes = (2 * data.max_boxes)
                 .next_multiple_of(8)
                 .clamp(8, MAX_BOXES as usize);
-            write!(model, "\nmax_boxes = {max_boxes}")?;
+            write!(targets, "\nmax_boxes = {max_boxes}")?;
         }
         let freeze = if all_layers { "" } else { FREEZE_FIRST_STAGE };
         let (freeze, keys, recipe) = match task {
@@ -77,7 +80,8 @@ impl NetworkTemplate {
             TaskName::Classification | TaskName::MultiLabel => ("", "", Recipe::MultiLabel),
         };
         Ok(Self {
-            model: model + freeze,
+            model: format!("{RESNET}{targets}{freeze}"),
+            targets,
             data: keys.to_owned(),
             recipe,
             task: None,
@@ -98,6 +102,7 @@ impl NetworkTemplate {
         if network.task.is_some() {
             return Ok(Self {
                 model,
+                targets: String::new(),
                 data: String::new(),
                 recipe: Recipe::Task,
                 task: network.task,
@@ -141,6 +146,7 @@ impl NetworkTemplate {
         };
         Ok(Self {
             model: model + &freeze,
+            targets: String::new(),
             data,
             recipe,
             task: Some(Task::classifier(network.images, 0)),

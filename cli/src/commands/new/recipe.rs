@@ -3,8 +3,8 @@
 
 use crate::shards::{BASE_BATCH, DENSE_BATCH, SampleCost, TargetWorkers};
 
-/// For a classifier or an exported network.
-const EPOCHS: u64 = 10;
+/// For a classifier, an exported network or a script.
+pub(super) const EPOCHS: u64 = 10;
 /// Initial epochs in which only the last layer trains (Kumar et al., "Fine-Tuning can Distort
 /// Pretrained Features", 2022).
 pub(super) const FROZEN_EPOCHS: u64 = EPOCHS / 2;

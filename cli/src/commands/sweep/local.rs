@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use super::trial::Trial;
 use crate::arguments::SweepArguments;
 use crate::job_locator::{LocatedJob, with_run};
+use crate::script_check;
 
 /// Checks a variant as `convoy run` would.
 pub(super) fn prepare(
@@ -30,9 +31,28 @@ pub(super) fn prepare(
     let mut resolved = spec.clone();
     resolved.resolve_paths(folder);
     resolved.check_workers(workers)?;
+    if spec.data.is_none() {
+        return Trial::new(settings, spec, folder, None);
+    }
     let workload = spec_file::check_data(&resolved, true)?;
     starting_weights::check(&resolved, &workload)?;
     Trial::new(settings, spec, folder, Some(&workload))
+}
+
+/// Checks the trial's script, if it has one. That is too slow to repeat for every trial, and one
+/// check finds misspelt parameters.
+pub(super) fn check_script(arguments: &SweepArguments, trial: &Trial) -> anyhow::Result<()> {
+    if trial.spec.python.is_none() {
+        return Ok(());
+    }
+    let mut spec = trial.spec.clone();
+    spec.resolve_paths(&arguments.spec.folder()?);
+    let report = script_check::check(&spec, arguments.python.as_deref(), arguments.gpus)?;
+    anyhow::ensure!(
+        report.validation_samples > 0,
+        "the script has no validation set to rank the trials by: define validation_dataset()"
+    );
+    Ok(())
 }
 
 /// Trains the trial until its round ends or `stop` is set.
@@ -90,8 +110,12 @@ fn run_command(
 ) -> anyhow::Result<Command> {
     let mut command = Command::new(std::env::current_exe().context("cannot find this executable")?);
     let settings = shared_settings.iter().chain(&trial.settings);
+    command.arg("run");
+    if let Some(python) = &arguments.python {
+        command.arg("--python").arg(python);
+    }
     command
-        .args(["run", "--plain", "--resume-or-start", "--work-dir"])
+        .args(["--plain", "--resume-or-start", "--work-dir"])
         .arg(&arguments.work_dir)
         .arg("--summary")
         .arg(summary_file)

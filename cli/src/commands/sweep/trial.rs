@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 use std::path::Path;
 
+use convoy_cli::inputs::code_files;
 use convoy_cli::settings::Setting;
 use convoy_cli::spec_file::{Workload, pin_network};
 use convoy_common::spec::{BestIs, JobSpec, WeightsSource};
@@ -33,8 +34,8 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    /// Appends a hash of spec, data and weights to the job name, so that a rerun of the sweep finds
-    /// the job. `data` is `None` if only the cluster's nodes have the dataset.
+    /// Appends a hash of spec, code, data and weights to the job name, so that a rerun of the sweep
+    /// finds the job. `data` is `None` if only a script or the cluster's nodes have the dataset.
     pub(super) fn new(
         settings: Vec<Setting>,
         mut spec: JobSpec,
@@ -49,6 +50,11 @@ impl Trial {
             && weights.is_file()
         {
             inputs.extend(convoy_files::sha256_of(&weights)?.bytes());
+        }
+        if spec.python.is_some() {
+            let mut resolved = spec.clone();
+            resolved.resolve_paths(folder);
+            inputs.extend(code_files(&resolved)?.modules_digest()?.0);
         }
         let digest = blake3::hash(&[pinned.to_json()?.as_bytes(), &inputs].concat());
         spec.name = format!(

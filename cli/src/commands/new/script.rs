@@ -1,0 +1,224 @@
+//! `convoy new train.py`: checks a Python script and generates a job spec for it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::ensure;
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::{count, printable};
+use convoy_cli::settings::{edited_text, parse_spec};
+use convoy_cli::{spec_file, starting_weights};
+use convoy_common::limits::MAX_DATA_SHARDS;
+use convoy_common::partition::EpochPlan;
+use convoy_common::script::ScriptReport;
+use convoy_common::spec::{ElasticSpec, JobSpec};
+use convoy_output::print_line;
+use serde_json::Value;
+
+use super::data_keys::{DataKeys, to_toml};
+use super::recipe::EPOCHS;
+use super::{
+    DEFAULT_WORKERS, detect_layout, exists_error, job_name_and_spec_path, next_steps, path_in_spec,
+    print_dataset_summary, quote_path, write_new,
+};
+use crate::arguments::NewArguments;
+use crate::script_check;
+use crate::shards::{TargetWorkers, script_batch};
+
+/// The parts of the spec that are known before the check.
+struct Template {
+    name: String,
+    /// The path as a TOML string.
+    script: String,
+    /// `[model]` and `[data]`; empty if the script loads its own data.
+    data_tables: String,
+    data_shards: u32,
+    min_workers: Option<u32>,
+}
+
+/// Whether the argument of `convoy new` is a script. Fails if a flag is for the other kind.
+pub(super) fn is_script(arguments: &NewArguments) -> Result<bool, UsageError> {
+    let path = &arguments.folder;
+    let is_script = path.extension() == Some("py".as_ref()) && !path.is_dir();
+    let has_script_flags = arguments.data.is_some() || arguments.python.is_some();
+    let has_data_flags = arguments.task.is_some()
+        || arguments.ignore_index.is_some()
+        || arguments.skip_broken
+        || arguments.reading.is_set();
+    let problem = match is_script {
+        false if has_script_flags || !arguments.settings.is_empty() => {
+            "--data, --python and --set are for a script: name a .py file, or leave them out"
+        }
+        true if arguments.network.is_some() || arguments.all_layers => {
+            "a script builds its own model: leave --network and --all-layers out"
+        }
+        true if has_data_flags && arguments.data.is_none() => {
+            "the flags that say how to read data are for Convoy's readers: add --data FOLDER, or leave them out"
+        }
+        true | false => return Ok(is_script),
+    };
+    Err(UsageError(problem.to_owned()))
+}
+
+/// Checks the script, writes its spec and prints the next steps.
+pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
+    let (script, settings) = (&arguments.folder, &arguments.settings);
+    let (name, out) = job_name_and_spec_path(arguments.out.as_deref(), &script.with_extension(""));
+    // The check can take minutes, so these come first.
+    ensure!(script.is_file(), "there is no file {}", script.display());
+    ensure!(!out.exists(), exists_error(&out));
+    convoy_cli::result_file::check("--out", &out)?;
+    let (workers, data_shards) = workers_and_shards(arguments);
+    let mut template = Template {
+        name,
+        script: quote_path(&path_in_spec(script, &out)?)?,
+        data_tables: String::new(),
+        data_shards,
+        min_workers: arguments.workers.and_then(|range| range.min),
+    };
+    if let Some(data) = &arguments.data {
+        template.add_data(&path_in_spec(data, &out)?, arguments, &out)?;
+    }
+    let draft = template.draft(arguments, &out)?;
+    draft.check_workers(workers.count)?;
+    let mut report = script_check::check(&draft, arguments.python.as_deref(), arguments.gpus)?;
+    script_check::print_report(&report);
+    // Those that `--set` writes need no comment with their default.
+    for name in draft
+        .python
+        .iter()
+        .flat_map(|python| python.parameters.keys())
+    {
+        report.parameters.remove(name);
+    }
+    let text = edited_text(&template.render(&report), settings)?;
+    let spec = JobSpec::parse(&text, &out.display().to_string())?;
+    let batch = spec.training.global_batch;
+    let plan = EpochPlan::new(report.train_samples, batch.into(), spec.data_shards())?;
+    write_new(&out, &text)?;
+    print_line(format_args!(
+        "{} has {} samples, for {} of {} with a global batch of {batch}",
+        out.display(),
+        script_check::describe_splits(&report),
+        count(spec.training.epochs.into(), "epoch"),
+        count(plan.steps(), "step"),
+    ));
+    print_line(next_steps(&out, &spec, Some(workers), arguments));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Each worker gets one data shard, unless `--set` chooses their number. An invalid number is
+/// reported when the spec is parsed.
+fn workers_and_shards(arguments: &NewArguments) -> (TargetWorkers, u32) {
+    let mut settings = arguments.settings.iter();
+    let setting = settings.rfind(|setting| setting.key() == "training.data_shards");
+    let shards = setting.and_then(|setting| setting.value().parse().ok());
+    let shards = shards.filter(|shards| (1..=MAX_DATA_SHARDS).contains(shards));
+    let requested = arguments.workers.map(|range| range.max);
+    let shards = shards.or(requested).unwrap_or(DEFAULT_WORKERS);
+    let workers = TargetWorkers {
+        count: requested.unwrap_or(DEFAULT_WORKERS.min(shards)),
+        on_gpus: arguments.gpus,
+    };
+    (workers, shards)
+}
+
+impl Template {
+    /// Detects the layout and task of `data`, and checks that Convoy's readers can open them.
+    fn add_data(
+        &mut self,
+        data: &Path,
+        arguments: &NewArguments,
+        out: &Path,
+    ) -> anyhow::Result<()> {
+        let (dataset, network) = detect_layout(data, None, arguments)?;
+        let DataKeys { lines, tables } = DataKeys::new(&dataset.images)?;
+        let model = match network.targets.as_str() {
+            "" => String::new(),
+            keys => format!("\n# The images and targets that the script gets.\n[model]{keys}\n"),
+        };
+        self.data_tables = format!(
+            "{model}\n[data]\nformat = \"images\"{lines}{}\n# augment = {{ flip = true }}\n{tables}",
+            network.data
+        );
+        let draft = self.draft(arguments, out)?;
+        let workload = spec_file::check_data(&draft, true)?;
+        print_dataset_summary(&dataset, &workload);
+        starting_weights::check(&draft, &workload).map(drop)
+    }
+
+    /// The spec for the check, with absolute paths. The number of samples is not known yet, so its
+    /// data shards are as small as possible.
+    fn draft(&self, arguments: &NewArguments, out: &Path) -> anyhow::Result<JobSpec> {
+        let (text, name) = (self.render(&ScriptReport::default()), out.to_string_lossy());
+        let mut spec = parse_spec(text.as_bytes(), &name, &arguments.settings)?;
+        spec.resolve_paths(std::path::absolute(out)?.parent().unwrap_or(out));
+        Ok(spec)
+    }
+
+    fn render(&self, report: &ScriptReport) -> String {
+        let Self {
+            name,
+            script,
+            data_tables,
+            data_shards,
+            ..
+        } = self;
+        let parameters = commented_parameters(&report.parameters);
+        let batch = script_batch(report.train_samples, *data_shards);
+        let best_by = match report.metrics.as_slice() {
+            [first, _, ..] => {
+                let names = printable(&report.metrics.join(", "));
+                format!("# best_by = {first:?}   # ranks the epochs; one of {names}\n")
+            }
+            [] | [_] => String::new(),
+        };
+        let keep_best = match report.validation_samples {
+            0 => "",
+            _ => "keep_best = 1   # the best epoch stays, beside the newest ones\n",
+        };
+        let elastic = self.elastic_table();
+        format!(
+            r#"name = "{name}"
+
+[python]
+script = {script}
+# clip_norm = 1.0
+
+[python.parameters]   # override the default arguments of the script's functions
+{parameters}{data_tables}
+[training]
+epochs = {EPOCHS}
+global_batch = {batch}   # samples in a step, over all workers
+data_shards = {data_shards}   # the most workers that the job can have; loss() gets one shard
+# precision = "bf16"
+{best_by}{elastic}
+[checkpoints]
+folder = "checkpoints"
+{keep_best}"#
+        )
+    }
+
+    /// Empty if the defaults fit.
+    fn elastic_table(&self) -> String {
+        let (min, max) = (self.min_workers.unwrap_or(1), self.data_shards);
+        match min > 1 || max > ElasticSpec::default().max_workers {
+            true => format!("\n[elastic]\nmin_workers = {min}\nmax_workers = {max}\n"),
+            false => String::new(),
+        }
+    }
+}
+
+/// As keys, the defaults would silently override later edits of the script.
+fn commented_parameters(defaults: &BTreeMap<String, Value>) -> String {
+    let line = |(name, default): (&String, &Value)| {
+        let value = if default.is_null() {
+            "...".to_owned()
+        } else {
+            to_toml(default)
+        };
+        printable(&format!("# {name} = {value}")) + "\n"
+    };
+    defaults.iter().map(line).collect()
+}

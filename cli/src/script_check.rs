@@ -1,0 +1,99 @@
+//! Checks a job's script before it trains, by running the worker's `check` in the user's Python.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, ensure};
+use convoy_cli::formatting::{count, grouped, printable, printable_lines, size};
+use convoy_cli::inputs::code_files;
+use convoy_common::script::ScriptReport;
+use convoy_common::spec::JobSpec;
+use convoy_output::{eprint_line, print_line};
+use convoy_process::python::{find_python, python_worker_command};
+
+/// Checks the size of the code and then the script, and prints its notes and warnings. The paths of
+/// `spec` must be absolute.
+pub(crate) fn check(
+    spec: &JobSpec,
+    python: Option<&Path>,
+    on_gpus: bool,
+) -> anyhow::Result<ScriptReport> {
+    let script = &spec
+        .python
+        .as_ref()
+        .context("the spec has no [python]")?
+        .script;
+    let name = script.file_name().unwrap_or_default().display();
+    let (files, bytes) = code_files(spec)?.totals();
+    let python = find_python(python)?;
+    eprint_line(format_args!(
+        "checking {name} ({} of code, {}) with {}: a data shard is computed twice, and again in a fresh process",
+        count(files, "file"),
+        size(bytes),
+        python.display()
+    ));
+    let mut command = python_worker_command(&python)?;
+    command.arg("check").envs(&spec.env);
+    // Workers run there too, so relative paths in the script mean the same.
+    command.current_dir(script.parent().unwrap_or(script));
+    if on_gpus && has_gpu() {
+        command.arg("--gpu");
+    } else if on_gpus {
+        eprint_line("note: this machine has no GPU, so the check uses the CPU");
+    }
+    let report = run(command, spec).with_context(|| format!("{name} did not pass the check"))?;
+    for note in &report.notes {
+        eprint_line(format_args!("note: {}", printable_lines(note)));
+    }
+    for warning in &report.warnings {
+        eprint_line(format_args!("warning: {}", printable_lines(warning)));
+    }
+    Ok(report)
+}
+
+/// Prints what the check found out, apart from the numbers of samples.
+pub(crate) fn print_report(report: &ScriptReport) {
+    let parameters = Vec::from_iter(report.parameters.keys().cloned());
+    let rows = [
+        ("model", count(report.trained_values, "trained value")),
+        ("parameters", parameters.join(", ")),
+        ("metrics", report.metrics.join(", ")),
+        ("environment", report.environment.clone()),
+    ];
+    for (label, text) in rows.iter().filter(|(_, text)| !text.is_empty()) {
+        print_line(format_args!("{label}: {}", printable(text)));
+    }
+}
+
+/// For example, `50,000 training and 10,000 validation`.
+pub(crate) fn describe_splits(report: &ScriptReport) -> String {
+    let train = grouped(report.train_samples);
+    match report.validation_samples {
+        0 => format!("{train} training and no validation"),
+        samples => format!("{train} training and {} validation", grouped(samples)),
+    }
+}
+
+/// The script's prints and the check's error go to our standard error as they come.
+fn run(mut command: Command, spec: &JobSpec) -> anyhow::Result<ScriptReport> {
+    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let [spec_file, report_file] =
+        ["spec.json", "report.json"].map(|name| folder.path().join(name));
+    let json = spec.to_json()?;
+    // The spec may have secrets in `[env]`.
+    convoy_files::replace_private(&spec_file, |file| file.write_all(json.as_bytes()))?;
+    command.arg("--spec-file").arg(spec_file);
+    command.arg("--report").arg(&report_file);
+    command.args(["--parent-pid", &std::process::id().to_string()]);
+    command.stdin(Stdio::null()).stdout(std::io::stderr());
+    let status = command.status().context("cannot start Python")?;
+    ensure!(status.success(), "Python ended with {status}");
+    let report = std::fs::read(report_file).ok();
+    let report = report.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    report.context("Python ended without a report: see that the script does not exit by itself")
+}
+
+fn has_gpu() -> bool {
+    let devices = nvml_wrapper::Nvml::init().and_then(|nvml| nvml.device_count());
+    devices.is_ok_and(|devices| devices > 0)
+}

@@ -1,0 +1,184 @@
+//! Tests of the commands on jobs with a script. A shell script stands in for Python and its check.
+#![allow(
+    clippy::unwrap_used,
+    reason = "helpers of tests; clippy's allowance reaches only test functions"
+)]
+
+use std::fs;
+
+use convoy_checkpoint::{Dtype, SCRIPT_KEY, TensorView, write_weights};
+use convoy_common::script::ScriptReport;
+use convoy_common::spec::JobSpec;
+use convoy_process::python::{EXTENSION_FILE, PYTHON_VARIABLE};
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::fixture::{CommandOutput, TestDir};
+use crate::images::with_images;
+
+const PYTHON: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/commands/fake-python.sh");
+
+struct Project {
+    dir: TestDir,
+    /// Has `convoy` and a placeholder for the extension, but no `convoy-worker`.
+    programs: TempDir,
+}
+
+impl Project {
+    /// A script that passes the check, and saves the spec that it got as `checked.json`.
+    fn new(train_samples: u64) -> Self {
+        let report = ScriptReport {
+            train_samples,
+            parameters: serde_json::from_value(json!({"rate": 0.001, "root": null})).unwrap(),
+            warnings: vec!["a callback is not run".to_owned()],
+            ..ScriptReport::default()
+        };
+        let report = serde_json::to_string(&report).unwrap();
+        Self::with_script(&format!(
+            "cp \"$spec\" checked.json; echo '{report}' > \"$report\""
+        ))
+    }
+
+    fn with_script(script: &str) -> Self {
+        let programs = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        fs::hard_link(env!("CARGO_BIN_EXE_convoy"), programs.path().join("convoy")).unwrap();
+        fs::copy(PYTHON, programs.path().join(EXTENSION_FILE)).unwrap();
+        let dir = with_images();
+        fs::write(dir.path().join("train.py"), script).unwrap();
+        Self { dir, programs }
+    }
+
+    /// Asserts the exit code, and that standard error and then output contain `phrase`.
+    #[track_caller]
+    fn expect(&self, arguments: &str, code: i32, phrase: &str) {
+        let mut command = self.dir.command_of(&self.programs.path().join("convoy"));
+        command
+            .args(arguments.split(' '))
+            .env(PYTHON_VARIABLE, PYTHON);
+        let output = CommandOutput::capture(&mut command);
+        let text = output.stderr + &output.stdout;
+        assert_eq!(output.code, Some(code), "{text}");
+        assert!(text.contains(phrase), "{text}");
+    }
+
+    fn spec_text(&self) -> String {
+        fs::read_to_string(self.dir.path().join("train.toml")).unwrap()
+    }
+}
+
+#[test]
+fn new_lists_the_parameters_and_writes_a_spec_that_validates() {
+    let project = Project::new(1_000);
+    project.expect("new train.py --workers 2", 0, "warning: a callback");
+    assert!(
+        project
+            .spec_text()
+            .contains("# rate = 0.001\n# root = ...\n")
+    );
+    project.expect("validate train.toml", 0, "10 epochs of 32 steps");
+    project.expect("new train.py", 1, "exists already");
+    project.expect("new train.py --out data/other.toml", 0, "next: convoy run");
+    project.expect("validate data/other.toml", 0, "is valid: job other");
+}
+
+#[test]
+fn batch_and_shards_follow_the_samples_the_workers_and_the_settings() {
+    for (samples, flags, batch, shards) in [
+        (5, "--workers=2", 4, 2),
+        (3, "--set=training.data_shards=1", 2, 1),
+        (170, "--workers=2", 16, 2),
+        (50_000, "--workers=2:12", 192, 12),
+        (50_000, "--workers=2 --set=training.data_shards=6", 96, 6),
+        (50_000, "--set=training.global_batch=6", 6, 2),
+    ] {
+        let project = Project::new(samples);
+        project.expect(&format!("new train.py {flags}"), 0, "next:");
+        let spec = JobSpec::parse(&project.spec_text(), "train.toml").unwrap();
+        let sizes = (spec.training.global_batch, spec.data_shards());
+        assert_eq!(sizes, (batch, shards), "{flags}");
+        assert_eq!(spec.elastic.max_workers, shards, "{flags}");
+    }
+}
+
+#[test]
+fn parameter_from_a_flag_reaches_the_check_and_the_spec() {
+    let project = Project::new(100);
+    project.expect("new train.py --set python.parameters.root=/a", 0, "next:");
+    let checked = project.dir.json("checked.json");
+    assert_eq!(checked["python"]["parameters"], json!({"root": "/a"}));
+    let text = project.spec_text();
+    assert!(
+        text.contains("\nroot = \"/a\"\n") && !text.contains("# root"),
+        "{text}"
+    );
+}
+
+#[test]
+fn failed_check_is_shown_and_no_spec_is_written() {
+    for (script, phrase) in [
+        (
+            "echo 'error: model.calls changes' >&2; exit 1",
+            "model.calls",
+        ),
+        ("kill -KILL $$", "SIGKILL"),
+        ("exit 0", "without a report"),
+    ] {
+        let project = Project::with_script(script);
+        project.expect("new train.py", 1, phrase);
+        assert!(!project.dir.path().join("train.toml").exists());
+    }
+}
+
+#[test]
+fn mistakes_are_refused_before_the_check() {
+    let project = Project::new(100);
+    project.expect("new other.py", 1, "there is no file other.py");
+    project.expect("new train.py --python ./none", 1, "Python was not found");
+    project.expect("new train.py --all-layers", 2, "its own model");
+    project.expect("new train.py --task detection", 2, "add --data");
+    project.expect("new photos --data photos", 2, "for a script");
+    project.expect("new train.py --set optimizer.momentum=0", 2, "optimizer()");
+    let large = fs::File::create(project.dir.path().join("large.bin")).unwrap();
+    large.set_len(1 << 30).unwrap();
+    project.expect("new train.py", 1, "large.bin");
+    assert!(!project.dir.path().join("checked.json").exists());
+}
+
+#[test]
+fn data_flag_writes_a_table_for_convoys_readers() {
+    let project = Project::new(54);
+    project.expect("new train.py --data photos", 0, "layout class_folders");
+    project.expect("validate train.toml", 0, "is valid");
+    project.expect("data show train.toml --count 1", 0, "1 of 54 training");
+}
+
+#[test]
+fn commands_that_need_more_than_a_script_say_what_to_do() {
+    let project = Project::new(100);
+    project.expect("new train.py", 0, "no validation samples");
+    project.expect("data show train.toml", 2, "dataset()");
+    project.expect("validate train.toml --device-memory 8", 2, "--gpus");
+    let sweep = "sweep train.toml --over python.parameters.rate=1,2";
+    project.expect(sweep, 1, "define validation_dataset()");
+    let tensor = TensorView {
+        name: "bias",
+        dtype: Dtype::F32,
+        shape: &[1],
+        bytes: &[0; 4],
+    };
+    let metadata = [(SCRIPT_KEY.to_owned(), "train.py".to_owned())].into();
+    write_weights(
+        &project.dir.path().join("m.safetensors"),
+        &metadata,
+        &[tensor],
+    )
+    .unwrap();
+    for command in [
+        "export m.safetensors --out m.onnx",
+        "predict m.safetensors photos",
+        "evaluate m.safetensors --data photos",
+        "validate job.toml --set model.init=m.safetensors",
+    ] {
+        project.expect(command, 1, "`convoy fetch");
+    }
+}
