@@ -10,6 +10,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::spec::JobSpec;
+
 pub use orders::{
     InputOrders, InputReport, InputSource, JobInputOrder, JobStaging, Repair, RepairSubject,
     StagingStep,
@@ -24,7 +26,7 @@ pub use status::{StagingStatus, StagingView};
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum InputKind {
-    /// `model.file`.
+    /// `model.file`, or the code of a job with `[python]`.
     Network,
     /// `model.init`.
     Weights,
@@ -35,6 +37,17 @@ pub enum InputKind {
 impl InputKind {
     /// All kinds, in staging order.
     pub const ALL: [Self; 3] = [Self::Network, Self::Weights, Self::Data];
+
+    /// What messages call this input of `spec`.
+    #[must_use]
+    pub fn noun(self, spec: &JobSpec) -> &'static str {
+        match self {
+            Self::Network if spec.python.is_some() => "code",
+            Self::Network => "network",
+            Self::Weights => "weights",
+            Self::Data => "data",
+        }
+    }
 }
 
 /// The BLAKE3 hash of a file. An input is named by the digest of its file list.

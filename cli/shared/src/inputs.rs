@@ -1,7 +1,9 @@
-//! Prepares a job's inputs (network file, data, starting weights) for submission. For each, decides
-//! whether to use files that the nodes already have or to upload this machine's.
+//! Prepares a job's inputs (network file or code, data, starting weights) for submission. For each,
+//! decides whether to use files that the nodes already have or to upload this machine's.
 
+mod code;
 mod comparison;
+mod hub;
 mod nodes;
 mod upload;
 
@@ -13,23 +15,23 @@ use anyhow::{Context, bail};
 use convoy_client::inputs::{RemoteStore, run_on_thread};
 use convoy_client::{Caller, upload_network};
 use convoy_common::inputs::{InputKind, InputSource};
-use convoy_common::spec::{HubAddress, JobSpec, ModelSpec, WeightsSource};
+use convoy_common::spec::{JobSpec, ModelSpec, WeightsSource};
 use convoy_common::task::Task;
 use convoy_data::{DataSource, Delivery, path_identity};
-use convoy_inputs::{FileList, PinnedFiles, Progress, Store};
+use convoy_inputs::{FileList, PinnedFiles, Progress, Store, digest_of};
 use convoy_network::NetworkFile;
 use convoy_proto::v1;
 
 use crate::display::TransferBar;
 use crate::formatting::{count, printable, size};
 use crate::spec_file::{declared_task, pin_network, uses_batch_statistics};
+use code::copy_code;
 use nodes::UploadNodes;
+
+pub use code::code_files;
 
 /// How long a node may take to search its disks.
 const FIND_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a node may take to query the Hugging Face Hub. A slower one probably has no internet
-/// access.
-const HUB_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Makes a job's inputs available to a cluster.
 pub struct InputUploader<'a> {
@@ -57,7 +59,8 @@ pub struct UploadSummary {
 struct Submission<'a> {
     uploader: &'a InputUploader<'a>,
     spec: &'a mut JobSpec,
-    data: DataSource,
+    /// `None` if a script loads its own data.
+    data: Option<DataSource>,
     nodes: UploadNodes<'a>,
     /// The inputs and targets that the network declares.
     task: Option<Task>,
@@ -81,9 +84,20 @@ impl InputUploader<'_> {
         let opened = opened.transpose().context("model.file can't be used")?;
         let uses_batch_statistics = uses_batch_statistics(&spec.model, opened.as_ref());
         let task = declared_task(&spec.model, opened.as_ref());
+        // A fork already has its parent's code.
+        let has_new_code = spec.python.is_some() && !spec.inputs.contains_key(&InputKind::Network);
+        let code = has_new_code
+            .then(|| copy_code(spec, self.folder))
+            .transpose()?;
+        let (code, _code_store) = code.unzip();
+        // The same key chooses the same nodes, which have most of the files from earlier uploads.
+        let key = match &data {
+            Some(data) => data.origin().key(),
+            None => digest_of(self.folder.as_os_str().as_encoded_bytes()),
+        };
         let mut submission = Submission {
             uploader: self,
-            nodes: UploadNodes::connect(self.caller, data.origin().key()).await?,
+            nodes: UploadNodes::connect(self.caller, key).await?,
             spec,
             data,
             task,
@@ -94,6 +108,9 @@ impl InputUploader<'_> {
             submission
                 .prepare_network(&network.path, &network.sha256)
                 .await?;
+        }
+        if let Some(code) = code {
+            submission.upload(InputKind::Network, code).await?;
         }
         // A fork already has its parent's data.
         if !submission.spec.inputs.contains_key(&InputKind::Data) {
@@ -128,12 +145,15 @@ impl Submission<'_> {
 
     async fn prepare_data(&mut self) -> anyhow::Result<()> {
         let kind = InputKind::Data;
-        if self.data.local_paths().next().is_none() && !self.uploader.always_uploads {
+        let Some(data) = &self.data else {
+            return Ok(());
+        };
+        if data.local_paths().next().is_none() && !self.uploader.always_uploads {
             self.print_line("data: a node downloads them");
             return Ok(());
         }
-        let missing_locally = self.data.missing_path().map(Path::to_path_buf);
-        let identity = self.data.identity();
+        let missing_locally = data.missing_path().map(Path::to_path_buf);
+        let identity = data.identity();
         if !self.must_upload(kind, missing_locally, &identity).await? {
             return Ok(());
         }
@@ -157,51 +177,6 @@ impl Submission<'_> {
         {
             let name = path.file_name().unwrap_or_default().into();
             self.upload_file(kind, path, name).await?;
-        }
-        Ok(())
-    }
-
-    /// Pins the Hub commit. The weights are uploaded only if the nodes cannot reach the Hub.
-    async fn prepare_hub_weights(&mut self, address: HubAddress) -> anyhow::Result<()> {
-        let (kind, hub) = (InputKind::Weights, convoy_hub::for_job(self.spec));
-        if !self.uploader.always_uploads {
-            let replies = self
-                .nodes
-                .find(&self.spec.to_json()?, kind, 2, HUB_TIMEOUT)
-                .await;
-            let pinned = replies
-                .iter()
-                .map(|(_, reply)| WeightsSource::from(PathBuf::from(&reply.found)))
-                .find(|found| matches!(found, WeightsSource::Hub(_)));
-            if let Some(pinned) = pinned {
-                self.print_line(&format!("weights: a node downloads {pinned}"));
-                self.spec.model.init = Some(pinned);
-                return Ok(());
-            }
-            if !self.nodes.all_accept_uploads() {
-                let pinned = run_on_thread(move || hub.pin(&address).unwrap_or(address)).await;
-                self.print_line(&format!("weights: a node downloads {pinned}"));
-                self.spec.model.init = Some(WeightsSource::Hub(pinned));
-                return Ok(());
-            }
-        }
-        let bar = TransferBar::start(self.uploader.plain);
-        let progress = Arc::clone(bar.progress());
-        let found =
-            run_on_thread(move || convoy_hub::pin_and_download(&hub, &address, &progress)).await;
-        drop(bar);
-        match found {
-            Ok((pinned, path)) => {
-                self.upload_file(kind, &path, pinned.to_string().into())
-                    .await?;
-                self.spec.model.init = Some(WeightsSource::Hub(pinned));
-            }
-            Err(error) if self.uploader.always_uploads => {
-                bail!("model.init can't be used: {error}")
-            }
-            Err(error) => self.print_line(&format!(
-                "warning: model.init is left to the nodes: {error}"
-            )),
         }
         Ok(())
     }
@@ -308,7 +283,8 @@ impl Submission<'_> {
         known_hashes: Vec<u8>,
         progress: &Arc<Progress>,
     ) -> anyhow::Result<convoy_data::ListedData> {
-        let (data, task) = (self.data.clone(), self.task.clone());
+        let data = self.data.clone().context("the spec names no data")?;
+        let task = self.task.clone();
         let (store, progress) = (store.clone(), Arc::clone(progress));
         let list = move || {
             let mut stamps = store.stamps(&data.origin().key());
@@ -361,7 +337,8 @@ impl Submission<'_> {
             sent => format!("{} sent", size(sent)),
         };
         self.print_line(&format!(
-            "{kind}: uses the files of this machine, {} of {} ({sent}), kept on {} {}",
+            "{}: uses the files of this machine, {} of {} ({sent}), kept on {} {}",
+            kind.noun(self.spec),
             count(file_count, "file"),
             size(bytes),
             if nodes.len() == 1 { "node" } else { "nodes" },
@@ -378,9 +355,10 @@ impl Submission<'_> {
         files: &Arc<PinnedFiles>,
     ) -> anyhow::Result<upload::UploadResult> {
         let bar = TransferBar::start(self.uploader.plain);
-        let upload = upload::upload(&mut self.nodes, kind, files, bar.progress());
+        let noun = kind.noun(self.spec);
+        let upload = upload::upload(&mut self.nodes, noun, files, bar.progress());
         let upload_result = upload::with_interrupt_hint(upload).await;
-        upload_result.with_context(|| format!("the {kind} could not be uploaded"))
+        upload_result.with_context(|| format!("the {noun} could not be uploaded"))
     }
 
     /// Sends all but the last input again if needed: it may since have been evicted, or lost with a

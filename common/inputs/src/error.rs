@@ -20,6 +20,18 @@ pub enum InputError {
         size(crate::MAX_LIST_BYTES)
     )]
     TooManyFiles,
+    /// A script's folder holds more than code.
+    #[error(
+        "the script's folder {} is copied as the job's code, but holds more than {limit}; the largest entries are {largest}. \
+         Name those that are not code in a file .gitignore or .convoyignore there, or move the script into a folder of its own",
+        folder.display()
+    )]
+    CodeTooLarge {
+        folder: PathBuf,
+        /// The limit that was exceeded, with its unit.
+        limit: String,
+        largest: String,
+    },
     /// The input does not fit within the store's size limit.
     #[error(
         "{} don't fit into the input store {}: its limit is {}, of which {} are in use; \
@@ -62,7 +74,10 @@ impl InputError {
         match self {
             Self::OverLimit { .. } | Self::DiskFull { .. } => true,
             Self::File(error) => error.free_bytes().is_some(),
-            Self::Malformed(_) | Self::TooManyFiles | Self::Cancelled => false,
+            Self::Malformed(_)
+            | Self::TooManyFiles
+            | Self::CodeTooLarge { .. }
+            | Self::Cancelled => false,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The input store: networks, starting weights and data, addressed by their content.
+//! The input store: networks, code, starting weights and data, addressed by their content.
 //!
 //! An input is a [`FileList`]: the name, length and digest of every file that a job reads. The
 //! digest of the list is the input's id. The files are either in a [`Store`] or read in place, and
@@ -10,6 +10,7 @@
 //! **Absent:** sockets, runtimes, data formats.
 
 mod batches;
+mod code;
 mod error;
 mod lease;
 mod list;
@@ -22,6 +23,7 @@ mod tests;
 mod writer;
 
 pub use batches::{BATCH_BYTES, Batch, MissingFiles, Span};
+pub use code::CodeFiles;
 pub use convoy_common::inputs::Digest;
 pub use error::InputError;
 pub use lease::Lease;

@@ -11,6 +11,7 @@
 //! | `incoming/ID/` | partial or unsynced objects |
 //! | `unpacked/DIGEST` | the decompressed form of an object |
 //! | `views/ID/` | symlinks to an input's objects, under their file names |
+//! | `views/ID/code/` | a copy of a script's folder, from which workers import |
 //! | `stamps/KEY` | cached digests of files outside the store ([`Stamps`]) |
 
 mod claim;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use convoy_client::inputs::{RemoteStore, STALL_TIMEOUT, TransferError};
-use convoy_common::inputs::{InputKind, InputSource};
+use convoy_common::inputs::InputSource;
 use convoy_common::limits::INPUT_COPIES;
 use convoy_inputs::{MissingFiles, PinnedFiles, Progress};
 use convoy_output::eprint_line;
@@ -34,7 +34,8 @@ enum AttemptError {
 }
 
 struct Upload<'a> {
-    kind: InputKind,
+    /// What messages call the input.
+    noun: &'a str,
     files: &'a Arc<PinnedFiles>,
     progress: &'a Arc<Progress>,
     sent_bytes: u64,
@@ -59,12 +60,12 @@ pub(super) async fn with_interrupt_hint<T>(work: impl Future<Output = T>) -> T {
 /// Uploads `files`. Retries, with other nodes if necessary, for as long as that makes progress.
 pub(super) async fn upload(
     nodes: &mut UploadNodes<'_>,
-    kind: InputKind,
+    noun: &str,
     files: &Arc<PinnedFiles>,
     progress: &Arc<Progress>,
 ) -> anyhow::Result<UploadResult> {
     let mut upload = Upload {
-        kind,
+        noun,
         files,
         progress,
         sent_bytes: 0,
@@ -191,9 +192,9 @@ impl Upload<'_> {
             if holders.is_empty() && targets.is_empty() {
                 return Err(AttemptError::Permanent(reason));
             }
-            let (kind, reason) = (self.kind, crate::formatting::one_line(&reason));
+            let (noun, reason) = (self.noun, crate::formatting::one_line(&reason));
             convoy_output::eprint_line(format_args!(
-                "warning: only one node keeps the {kind} until another has room: {reason}"
+                "warning: only one node keeps the {noun} until another has room: {reason}"
             ));
         }
         // This machine sends to the first target, so pick the one that lacks the least.
@@ -212,7 +213,7 @@ impl Upload<'_> {
             if missing.is_empty() {
                 break;
             }
-            let label = format!("uploading the {} to node {}", self.kind, store.node());
+            let label = format!("uploading the {} to node {}", self.noun, store.node());
             self.progress
                 .start_stage(label, missing.bytes(self.files.list()));
             let written = store.write(self.files, missing, self.progress).await;

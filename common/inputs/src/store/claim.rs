@@ -246,6 +246,11 @@ impl Claim {
         Ok(folder)
     }
 
+    /// Where [`Claim::stage_code`] puts its copy, which is evicted with the input.
+    pub(crate) fn code_folder(&self) -> PathBuf {
+        self.store.path(VIEWS, &self.id).join("code")
+    }
+
     pub(crate) fn incoming_folder(&self) -> PathBuf {
         self.store.path(INCOMING, &self.id)
     }

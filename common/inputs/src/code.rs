@@ -1,0 +1,209 @@
+//! The code of a job with a Python script: the script's folder, without what is ignored.
+//!
+//! In its [`FileList`], names are relative to that folder, and the base is the folder itself.
+
+mod rules;
+mod staging;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use convoy_common::spec::{JobSpec, WeightsSource};
+use convoy_common::units::size;
+use convoy_files::FileError;
+
+use crate::stamps::regular_file_metadata;
+use crate::{
+    Claim, ContentId, Digest, EntryKind, FileList, InputError, ListOrigin, ObjectWriter, Progress,
+    Store, digest_of, entry_name,
+};
+use rules::IgnoreRules;
+
+/// The code is held in memory while it is pinned, and each node makes a copy of each version.
+const MAX_CODE_BYTES: u64 = 200_000_000;
+/// Files and folders: more than large repositories have, and few enough to refuse a data set at
+/// once.
+const MAX_CODE_ENTRIES: usize = 10_000;
+/// Entries named in the error about a limit.
+const MAX_LARGEST: usize = 3;
+
+/// The files that make up a job's code.
+#[derive(Debug)]
+pub struct CodeFiles {
+    folder: PathBuf,
+    /// Relative names, with the length of a file or `None` for a folder.
+    entries: BTreeMap<PathBuf, Option<u64>>,
+}
+
+impl CodeFiles {
+    /// Lists the folder of the script of `spec`, whose paths must be absolute. Leaves out
+    /// `excluded`, and the spec's data, weights and output folders.
+    ///
+    /// # Errors
+    /// If the script is missing, or its folder can't be read or exceeds a limit.
+    pub fn find(spec: &JobSpec, excluded: &[&Path]) -> Result<Self, InputError> {
+        let no_script = InputError::Malformed("the spec names no script");
+        let script = &spec.python.as_ref().ok_or(no_script)?.script;
+        let metadata = regular_file_metadata(script);
+        let metadata = metadata.map_err(|source| FileError::new("read", script, source))?;
+        let name = PathBuf::from(script.file_name().unwrap_or_default());
+        let mut code = Self {
+            folder: real_path(&script.with_file_name("."))?,
+            entries: BTreeMap::from([(name.clone(), Some(metadata.len()))]),
+        };
+        let mut others = spec.data_locations();
+        others.extend(excluded.iter().map(PathBuf::from));
+        others.push(spec.checkpoints.folder.clone());
+        others.extend(spec.logging.tensorboard.clone());
+        if let Some(WeightsSource::File(weights)) = &spec.model.init {
+            others.push(weights.clone());
+        }
+        let rules = IgnoreRules::for_script(&code.folder.join(name), &others);
+        code.add_folder(Path::new(""), &rules)?;
+        if code.totals().1 > MAX_CODE_BYTES {
+            return Err(code.limit_error(|bytes| bytes, size, MAX_CODE_BYTES));
+        }
+        Ok(code)
+    }
+
+    /// The number of files, and their total size.
+    #[must_use]
+    pub fn totals(&self) -> (u64, u64) {
+        let lengths = self.entries.values().flatten().copied();
+        let count = lengths.clone().count() as u64;
+        (count, lengths.fold(0, u64::saturating_add))
+    }
+
+    /// A hash of the names and contents of the Python source files alone, wherever the folder lies.
+    ///
+    /// # Errors
+    /// If one can't be read.
+    pub fn modules_digest(&self) -> Result<Digest, InputError> {
+        let mut digests = Vec::new();
+        for name in self.file_names().filter(|name| is_module(name)) {
+            let bytes = read_if_present(&self.folder.join(name))?.unwrap_or_default();
+            digests.extend([digest_of(&entry_name(name)).0, digest_of(&bytes).0]);
+        }
+        Ok(digest_of(digests.as_flattened()))
+    }
+
+    /// Copies the files into `store`. Each is read only once, so that one that is being written,
+    /// such as a log, does no harm.
+    ///
+    /// # Errors
+    /// If a file can't be read, or they don't fit.
+    pub fn import(
+        &self,
+        store: &Store,
+        progress: &Progress,
+    ) -> Result<(FileList, Claim), InputError> {
+        progress.start_stage("reading the code", self.totals().1);
+        let (mut entries, mut objects) = (BTreeMap::new(), BTreeMap::new());
+        for name in self.file_names() {
+            let Some(bytes) = read_if_present(&self.folder.join(name))? else {
+                continue;
+            };
+            let content = ContentId {
+                digest: digest_of(&bytes),
+                bytes: bytes.len() as u64,
+            };
+            progress.advance(content.bytes)?;
+            entries.insert(entry_name(name), EntryKind::Stored(content));
+            objects.insert(content, bytes);
+        }
+        let (base, roots) = (self.folder.clone(), Vec::new());
+        let list = FileList::new(&ListOrigin { base, roots }, &entries)?;
+        let claim = store.claim(list.id())?;
+        claim.reserve(&list, &list.stored_indexes(), progress)?;
+        let writer = ObjectWriter::new(&claim)?;
+        objects.retain(|content, _| !store.has(&content.digest));
+        for (content, bytes) in objects {
+            let mut object = writer.create(&content.digest)?;
+            object.append(&bytes)?;
+            writer.accept(object, content)?;
+            progress.advance(0)?;
+        }
+        writer.finish()?;
+        claim.mark_complete()?;
+        Ok((list, claim))
+    }
+
+    fn file_names(&self) -> impl Iterator<Item = &PathBuf> {
+        let entries = self.entries.iter();
+        entries.filter_map(|(name, length)| length.map(|_| name))
+    }
+
+    /// Follows links, and skips broken ones, sockets and pipes.
+    fn add_folder(&mut self, relative: &Path, outer: &IgnoreRules) -> Result<(), InputError> {
+        let folder = self.folder.join(relative);
+        let rules = outer.enter(&folder);
+        let read_error = |source| FileError::new("read folder", &folder, source);
+        for entry in fs::read_dir(&folder).map_err(read_error)? {
+            let entry = entry.map_err(read_error)?;
+            let (path, name) = (entry.path(), relative.join(entry.file_name()));
+            match path.metadata() {
+                Ok(found) if found.is_dir() && !rules.ignores(&path, true) => {
+                    self.entries.insert(name.clone(), None);
+                    self.add_folder(&name, &rules)?;
+                }
+                Ok(found) if found.is_file() && !rules.ignores(&path, false) => {
+                    self.entries.insert(name, Some(found.len()));
+                }
+                Ok(_) | Err(_) => {}
+            }
+            if self.entries.len() > MAX_CODE_ENTRIES {
+                let files = |count| format!("{count} file{}", if count == 1 { "" } else { "s" });
+                return Err(self.limit_error(|_| 1, files, MAX_CODE_ENTRIES as u64));
+            }
+        }
+        Ok(())
+    }
+
+    /// Names the top-level entries that count most towards `limit`. `measure` gives what an entry
+    /// of a length counts, and `show` formats such an amount.
+    fn limit_error(
+        &self,
+        measure: fn(u64) -> u64,
+        show: fn(u64) -> String,
+        limit: u64,
+    ) -> InputError {
+        let mut totals = BTreeMap::<_, u64>::new();
+        for (name, length) in &self.entries {
+            let top = name.iter().next().unwrap_or_default();
+            let total = totals.entry(top).or_default();
+            *total = total.saturating_add(measure(length.unwrap_or(0)));
+        }
+        let mut totals = Vec::from_iter(totals);
+        totals.sort_by_key(|(_, total)| Reverse(*total));
+        let largest = totals.iter().take(MAX_LARGEST);
+        let largest = largest.map(|(name, total)| format!("{name:?} ({})", show(*total)));
+        InputError::CodeTooLarge {
+            folder: self.folder.clone(),
+            limit: show(limit),
+            largest: Vec::from_iter(largest).join(", "),
+        }
+    }
+}
+
+fn is_module(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "py")
+}
+
+fn real_path(folder: &Path) -> Result<PathBuf, FileError> {
+    fs::canonicalize(folder).map_err(|source| FileError::new("find folder", folder, source))
+}
+
+/// `None` for a file that was deleted since it was listed, as an editor's temporary file may be.
+fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(MAX_CODE_BYTES).read_to_end(&mut bytes)) {
+        Ok(_) => Ok(Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(FileError::new("read", path, error)),
+    }
+}
