@@ -1,4 +1,4 @@
-//! Restricts the environment variables in job specs of *members* (non-admin users). Path
+//! Restricts code and environment variables in job specs of *members* (non-admin users). Path
 //! restrictions depend on the node and are enforced by the agent.
 //!
 //! **Invariant:** no variable that a member may set names a file, a library, a program or a host.
@@ -56,6 +56,11 @@ pub const MEMBER_VARIABLES: [&str; 28] = [
 /// Why a member may not submit a spec. Never quotes a value, which may be a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberSpecError {
+    /// The spec has `[python]`.
+    #[error(
+        "members may not submit jobs with [python]: a script runs on the nodes with all rights of their agents. Have an admin submit the job, or export the network with `convoy model export`"
+    )]
+    Script,
     /// The variable is not in [`MEMBER_VARIABLES`].
     #[error(
         "members may not set {} in [env]: variables can make a node load code, or send its files and credentials elsewhere. Remove it, or have an admin submit the job. Members may set {}",
@@ -79,8 +84,11 @@ pub enum MemberSpecError {
 /// using the spec.
 ///
 /// # Errors
-/// The first variable in `[env]` whose name or value is not allowed.
+/// If it has a script, or a variable in `[env]` whose name or value is not allowed.
 pub fn check_member_spec(spec: &JobSpec) -> Result<(), MemberSpecError> {
+    if spec.python.is_some() {
+        return Err(MemberSpecError::Script);
+    }
     for (name, value) in &spec.env {
         let name = name.clone();
         if !MEMBER_VARIABLES.contains(&name.as_str()) {

@@ -442,3 +442,22 @@ async fn backup_includes_the_authority_only_over_tls_and_never_a_token() {
         assert!(!String::from_utf8_lossy(&bytes).contains(&secret));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_admins_submit_scripts() {
+    let cluster = SecuredCluster::start(false).await;
+    let spec = serde_json::json!({
+        "name": "train",
+        "python": {"script": "train.py"},
+        "training": {"epochs": 1, "global_batch": 64},
+        "checkpoints": {"folder": "checkpoints"},
+    });
+    let member = cluster.user("one", "member").await;
+    let refused = jobs(&cluster, &member).submit(spec.to_string(), 1).await;
+    assert_contains(refused.unwrap_err(), "may not submit jobs with [python]");
+    let admin = cluster.user("root", "admin").await;
+    jobs(&cluster, &admin)
+        .submit(spec.to_string(), 1)
+        .await
+        .unwrap();
+}
