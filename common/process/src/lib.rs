@@ -18,6 +18,7 @@ pub mod gpus;
 pub mod nccl;
 mod open_files;
 mod parent_death;
+pub mod python;
 mod resources;
 mod shutdown;
 mod sibling;

@@ -33,10 +33,7 @@ pub fn sibling_binary(name: &str) -> Result<PathBuf, SiblingError> {
 
 pub(crate) fn find_next_to(current_exe: &Path, name: &str) -> Result<PathBuf, SiblingError> {
     let path = current_exe.with_file_name(name);
-    let executable = path
-        .metadata()
-        .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0);
-    if executable {
+    if is_executable(&path) {
         Ok(path)
     } else {
         Err(SiblingError::NotFound {
@@ -44,4 +41,9 @@ pub(crate) fn find_next_to(current_exe: &Path, name: &str) -> Result<PathBuf, Si
             current_exe: current_exe.to_owned(),
         })
     }
+}
+
+pub(crate) fn is_executable(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }

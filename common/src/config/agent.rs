@@ -101,6 +101,11 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
     pub worker_binary: Option<PathBuf>,
+    /// The Python for jobs with `[python]`: the path of the program, or of its virtual environment.
+    /// Default: `CONVOY_PYTHON`, or `python3` on the agent's `PATH`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(inner(custom(file_path)))]
+    pub python: Option<PathBuf>,
     /// Memory limit per worker in MiB, excluding mapped files. A worker that exceeds it is
     /// terminated.
     #[serde(default)]
@@ -168,6 +173,7 @@ impl Document for AgentConfig {
         let is_folder = |path: &&mut PathBuf| !path.to_string_lossy().contains("://");
         paths.extend(self.member_folders.iter_mut().filter(is_folder));
         paths.extend(&mut self.worker_binary);
+        paths.extend(&mut self.python);
         paths.extend(&mut self.cluster_key);
         paths.extend(&mut self.credentials);
         paths

@@ -50,6 +50,10 @@ pub(crate) struct Arguments {
     /// Worker binary to run; defaults to convoy-worker next to this binary.
     #[arg(long)]
     worker_binary: Option<PathBuf>,
+    /// Python for jobs with a script: a program, or a virtual environment. Defaults to
+    /// CONVOY_PYTHON, or python3.
+    #[arg(long)]
+    python: Option<PathBuf>,
     /// Milliseconds between SIGTERM and SIGKILL when stopping a worker: long enough to finish a
     /// step and leave, short enough to wait for at a terminal.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(..=HOUR_MS))]
@@ -92,7 +96,7 @@ pub(crate) struct Arguments {
 }
 
 /// The flags that a configuration file replaces.
-const CONFIG_FLAGS: [&str; 14] = [
+const CONFIG_FLAGS: [&str; 15] = [
     "coordinator",
     "node_id",
     "slots",
@@ -100,6 +104,7 @@ const CONFIG_FLAGS: [&str; 14] = [
     "work_dir",
     "advertised_host",
     "worker_binary",
+    "python",
     "stop_grace_ms",
     "drain_s",
     "coordinator_timeout_ms",
@@ -147,6 +152,7 @@ impl Arguments {
             input_limit_mb: None,
             member_folders: Vec::new(),
             worker_binary: self.worker_binary,
+            python: self.python,
             worker_memory_limit_mib: None,
             stop_grace_ms: self.stop_grace_ms,
             drain_s: self.drain_s,

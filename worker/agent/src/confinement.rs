@@ -137,7 +137,7 @@ impl Confinement {
             None => path_checker.check_read(location),
         };
         match (kind, &model.file, &model.init) {
-            (InputKind::Data, _, _) => spec.data.files.locations().iter().try_for_each(check),
+            (InputKind::Data, _, _) => spec.data_locations().iter().try_for_each(check),
             (InputKind::Network, Some(path), _) if model.network_sha256().is_none() => {
                 path_checker.check_read(path)
             }

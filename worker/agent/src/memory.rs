@@ -4,9 +4,12 @@
 //! the kernel can reclaim them. `RLIMIT_AS` would limit address space, of which libtorch and CUDA
 //! reserve far more than they use. A cgroup would be exact, but must be delegated to the agent's
 //! user; polling needs no setup and reacts only slightly late.
+//!
+//! A worker's child processes, such as a script's data loaders, count too.
 
 use std::time::Duration;
 
+use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval};
 
 /// A worker that allocates 1 GB/s is caught within 200 MB of its limit. A poll takes tens of
@@ -36,7 +39,8 @@ pub(crate) async fn wait_until_exceeded(pid: u32, limit_mib: Option<u64>) -> Mem
     loop {
         ticks.tick().await;
         // Process exit is detected elsewhere.
-        let Some(used) = used_bytes(pid) else {
+        let measure = move || used_with_children(pid, limit_mib.saturating_mul(MIB));
+        let Ok(Some(used)) = spawn_blocking(measure).await else {
             continue;
         };
         if used > limit_mib.saturating_mul(MIB) {
@@ -60,9 +64,43 @@ pub(crate) fn used_bytes(pid: u32) -> Option<u64> {
     Some(parse_used_bytes(&status.ok()?))
 }
 
-/// Parses `/proc/PID/status` (proc_pid_status(5)), whose values are in KiB.
+/// The memory of a process and its children, or an upper bound of it within `limit_bytes`.
+fn used_with_children(pid: u32, limit_bytes: u64) -> Option<u64> {
+    let (own, children) = (used_bytes(pid)?, children_of(pid));
+    let upper_bound = own + children.iter().copied().filter_map(used_bytes).sum::<u64>();
+    if children.is_empty() || upper_bound <= limit_bytes {
+        return Some(upper_bound);
+    }
+    // Forked processes share most pages. Counting those once takes milliseconds per gigabyte.
+    let share = |pid: &u32| {
+        let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
+        Some(sum_fields(&rollup, ["Pss_Anon:", "Pss_Shmem:", "SwapPss:"]))
+    };
+    Some(own.max([pid].iter().chain(&children).filter_map(share).sum()))
+}
+
+/// All descendants. The kernel lists children under the thread that forked them.
+fn children_of(pid: u32) -> Vec<u32> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
+    let mut children = Vec::new();
+    for thread in threads.into_iter().flatten().flatten() {
+        let list = std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+        for child in list.split_whitespace().flat_map(str::parse) {
+            children.push(child);
+            children.extend(children_of(child));
+        }
+    }
+    children
+}
+
+/// Parses `/proc/PID/status` (proc_pid_status(5)).
 fn parse_used_bytes(status: &str) -> u64 {
-    ["RssAnon:", "RssShmem:", "VmSwap:"]
+    sum_fields(status, ["RssAnon:", "RssShmem:", "VmSwap:"])
+}
+
+/// Adds up fields whose values are in KiB, and returns bytes.
+fn sum_fields(status: &str, names: [&str; 3]) -> u64 {
+    names
         .iter()
         .filter_map(|name| {
             let line = status.lines().find_map(|line| line.strip_prefix(name))?;
@@ -80,6 +118,15 @@ mod tests {
     fn slots_share_the_memory_up_to_their_limit() {
         assert_eq!(share_bytes(None, 4), share_bytes(None, 1) / 4);
         assert_eq!(share_bytes(Some(3), 4), 3 * MIB);
+    }
+
+    #[test]
+    fn child_of_any_thread_is_found() {
+        let mut command = std::process::Command::new("cat");
+        let mut child = command.stdin(std::process::Stdio::piped()).spawn().unwrap();
+        let children = children_of(std::process::id());
+        child.wait().unwrap();
+        assert!(children.contains(&child.id()));
     }
 
     #[test]

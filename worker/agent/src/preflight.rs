@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use convoy_process::python::PythonNotFound;
 use convoy_process::{Child, ExitDescription, STARTUP_TIMEOUT, SpawnError, Spawner};
 use convoy_setup::libtorch::{self, SETUP_HINT, VERSION as LIBTORCH_VERSION};
 use tokio::sync::{Mutex, oneshot};
@@ -15,6 +16,8 @@ use tokio::time::timeout;
 use crate::log_file::LogFile;
 
 const CHECK_FLAG: &str = "--check";
+
+const PYTHON_CHECK: &str = "import sys, torch; torch.ones(1, device=sys.argv[1]).item(); print('torch', torch.__version__)";
 
 /// Makes a worker use a GPU.
 pub(crate) const GPU_FLAG: &str = "--gpu";
@@ -45,12 +48,20 @@ pub(crate) enum CheckFailure {
     TimedOut { program: PathBuf, log: PathBuf },
     #[error("{0:#}")]
     Libtorch(anyhow::Error),
+    #[error("{0}, or as `python` in the configuration file of this node's agent")]
+    Python(#[from] PythonNotFound),
     #[error("{reason}")]
     Failed {
         reason: String,
         last_lines: Vec<String>,
         log: PathBuf,
     },
+}
+
+impl CheckFailure {
+    pub(crate) fn lacks_libtorch(&self) -> bool {
+        matches!(self, Self::Failed { reason, .. } if reason.ends_with(SETUP_HINT))
+    }
 }
 
 /// The parameters of one check.
@@ -115,22 +126,30 @@ pub(crate) fn worker_command(program: &Path) -> Result<Command, CheckFailure> {
     Ok(command)
 }
 
-async fn run(
-    spawner: &Spawner,
-    Check {
-        program,
-        environment,
-        on_gpu,
-        folder,
-        job_env: _,
-    }: Check<'_>,
-) -> Result<(), CheckFailure> {
-    let log_path = folder.join("worker-check.log");
-    let mut command = worker_command(program)?;
+/// Checks that `check.program`, a Python, can compute with its own torch.
+pub(crate) async fn check_python(spawner: &Spawner, check: Check<'_>) -> Result<(), CheckFailure> {
+    let mut command = Command::new(check.program);
+    let device = if check.on_gpu { "cuda" } else { "cpu" };
+    // Python imports from its working folder, so other users must not be able to write there.
+    command.args(["-c", PYTHON_CHECK, device]).current_dir("/");
+    run_command(spawner, command, check).await
+}
+
+async fn run(spawner: &Spawner, check: Check<'_>) -> Result<(), CheckFailure> {
+    let mut command = worker_command(check.program)?;
     command
         .arg(CHECK_FLAG)
-        .args(on_gpu.then_some(GPU_FLAG))
-        .envs(environment);
+        .args(check.on_gpu.then_some(GPU_FLAG));
+    run_command(spawner, command, check).await
+}
+
+async fn run_command(
+    spawner: &Spawner,
+    mut command: Command,
+    check: Check<'_>,
+) -> Result<(), CheckFailure> {
+    let (program, log_path) = (check.program, check.folder.join("worker-check.log"));
+    command.envs(check.environment);
     let mut open = |path: PathBuf| {
         let log = LogFile::open_at(path)?;
         command.stdout(log.writer()?).stderr(log.writer()?);

@@ -172,6 +172,7 @@ fn worker_context(
             relay: None,
         },
         worker_binary: config.worker_binary.as_deref().map(absolute).transpose()?,
+        python: config.python.clone(),
         memory_limit_mib: config.worker_memory_limit_mib,
         memory_share_bytes: crate::memory::share_bytes(config.worker_memory_limit_mib, slots),
         cpus_per_slot: convoy_process::cpus_per_slot(slots),

@@ -4,7 +4,7 @@
 use convoy_process::SiblingError;
 
 use crate::environment::base_environment;
-use crate::preflight::{Check, CheckFailure, Environment};
+use crate::preflight::{Check, CheckFailure, Environment, check_python};
 use crate::worker_process::WorkerContext;
 
 /// Why a worker can't start here.
@@ -14,6 +14,11 @@ enum TrialError {
     Missing(#[from] SiblingError),
     #[error(transparent)]
     Check(#[from] CheckFailure),
+    #[error("{worker}; the agent's `python` can't run scripts either, and needs PyTorch: {python}")]
+    Both {
+        worker: String,
+        python: CheckFailure,
+    },
 }
 
 /// Tests whether workers can start. On a GPU node, tries the GPUs in turn until one works, and
@@ -62,5 +67,14 @@ async fn run_check(
         on_gpu,
         folder: context.log_dir.as_ref().unwrap_or(&context.work_dir),
     };
-    Ok(context.preflight.recheck(&context.spawner, check).await?)
+    let result = context.preflight.recheck(&context.spawner, check).await;
+    match result {
+        // A node with a configured Python may be meant for scripts alone, which need no libtorch.
+        Err(error) if context.python.is_some() && error.lacks_libtorch() => {
+            let (program, worker) = (&context.python()?, error.to_string());
+            let result = check_python(&context.spawner, Check { program, ..check }).await;
+            result.map_err(|python| TrialError::Both { worker, python })
+        }
+        Ok(()) | Err(_) => Ok(result?),
+    }
 }

@@ -6,6 +6,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use convoy_common::ids::{ClusterEpoch, WorkerRef};
 use convoy_common::spec::{JobSpec, SpecErrors};
 use convoy_data::MEMORY_VARIABLE;
 use convoy_inputs::Store;
+use convoy_process::python::{find_python, python_worker_command};
 use convoy_process::{
     Child, ExitDescription, SLOT_CPUS_VARIABLE, SiblingError, Signal, SpawnError, Spawner,
     sibling_binary,
@@ -53,6 +55,8 @@ pub(crate) struct WorkerContext {
     pub(crate) endpoints: Endpoints,
     pub(crate) data_plane: DataPlane,
     pub(crate) worker_binary: Option<PathBuf>,
+    /// As configured. It is looked up for each worker, so installing it needs no restart.
+    pub(crate) python: Option<PathBuf>,
     pub(crate) memory_limit_mib: Option<u64>,
     /// The memory that each worker may plan to use, even without `memory_limit_mib`.
     pub(crate) memory_share_bytes: u64,
@@ -70,6 +74,17 @@ impl WorkerContext {
             Some(path) => Ok(path.clone()),
             None => sibling_binary(WORKER_BINARY),
         }
+    }
+
+    pub(crate) fn python(&self) -> Result<PathBuf, CheckFailure> {
+        Ok(find_python(self.python.as_deref())?)
+    }
+
+    /// The worker of a script. It has no preflight check, since importing torch takes seconds.
+    fn script_command(&self, working_dir: &Path) -> Result<Command, LaunchError> {
+        let mut command = python_worker_command(&self.python()?)?;
+        command.current_dir(working_dir);
+        Ok(command)
     }
 
     /// Parses a job spec and makes its paths absolute for this node.
@@ -235,7 +250,10 @@ fn launch_failure_report(worker: &WorkerRef, error: LaunchError) -> ExitReport {
                 last_lines, log, ..
             } => (report.last_lines, report.log_path) = (last_lines, Some(log)),
             CheckFailure::TimedOut { log, .. } => report.log_path = Some(log),
-            CheckFailure::Log { .. } | CheckFailure::Spawn(_) | CheckFailure::Libtorch(_) => {}
+            CheckFailure::Log { .. }
+            | CheckFailure::Spawn(_)
+            | CheckFailure::Libtorch(_)
+            | CheckFailure::Python(_) => {}
         }
     }
     report
@@ -264,15 +282,20 @@ async fn launch(
     let environment = environment(&spec, gpu.as_ref(), &context.data_plane);
     convoy_files::ensure_folder(&work)?;
     convoy_files::ensure_folder(&logs)?;
-    let program = context.worker_program()?;
-    let check = Check {
-        program: &program,
-        job_env: &spec.env,
-        environment: &environment,
-        on_gpu,
-        folder: &logs,
+    let mut command = if let Some(folder) = &staged.working_dir {
+        context.script_command(folder)?
+    } else {
+        let program = context.worker_program()?;
+        let check = Check {
+            program: &program,
+            job_env: &spec.env,
+            environment: &environment,
+            on_gpu,
+            folder: &logs,
+        };
+        context.preflight.ensure(&context.spawner, check).await?;
+        crate::preflight::worker_command(&program)?
     };
-    context.preflight.ensure(&context.spawner, check).await?;
     crate::spec_file::write(&spec_file, &spec.to_json()?)?;
 
     // No `await` below this line, so that a cancelled launch can't leak a process.
@@ -281,7 +304,6 @@ async fn launch(
         source,
     };
     let log = LogFile::open(&logs, &assignment.worker).map_err(log_error)?;
-    let mut command = crate::preflight::worker_command(&program)?;
     command
         .args(arguments(context, assignment, &spec_file))
         .args(on_gpu.then_some(GPU_FLAG))

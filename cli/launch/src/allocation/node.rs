@@ -36,6 +36,8 @@ pub struct NodePaths<'a> {
     pub specs_from: &'a Path,
     /// Overrides the agent's input store with the one that holds the downloaded data.
     pub input_dir: Option<PathBuf>,
+    /// The Python for a job with a script.
+    pub python: Option<&'a Path>,
     pub logs: PathBuf,
     pub replicas: ReplicaFolders,
 }

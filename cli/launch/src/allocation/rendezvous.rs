@@ -51,6 +51,8 @@ pub struct JoinProposal {
     pub work_hash: String,
     /// A hash of the data, which must also match.
     pub(crate) data_hash: String,
+    /// A hash of a script's modules. It must match at a job's start, when any node may pin them.
+    pub(crate) code_hash: Option<convoy_inputs::Digest>,
     pub(crate) history: RunHistory,
     /// Why this node can't participate. It still connects, so that the others don't wait for it.
     pub(crate) problem: Option<String>,
@@ -321,6 +323,7 @@ fn build_hello(
     let hello = Hello {
         work_hash: proposal.work_hash,
         data_hash: proposal.data_hash,
+        code_hash: proposal.code_hash,
         history: proposal.history,
         problem: problem.map(|text| text.chars().take(MAX_PROBLEM_CHARS).collect()),
         min_slots: proposal.min_slots,

@@ -25,6 +25,8 @@ pub(super) struct Hello {
     pub(super) work_hash: String,
     #[serde(rename = "data")]
     pub(super) data_hash: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) code_hash: Option<convoy_inputs::Digest>,
     #[serde(rename = "past")]
     pub(super) history: RunHistory,
     pub(super) problem: Option<String>,
@@ -230,6 +232,7 @@ mod tests {
         Hello {
             work_hash: String::new(),
             data_hash: String::new(),
+            code_hash: None,
             history: RunHistory::default(),
             problem: None,
             min_slots: 1,

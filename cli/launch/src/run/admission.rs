@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context, anyhow};
 use convoy_cli::Interrupts;
 use convoy_common::ids::JobId;
+use convoy_inputs::CodeFiles;
 use convoy_process::{cpus_per_slot, memory_limit_bytes};
 use convoy_telemetry::LogTarget;
 
@@ -130,10 +131,12 @@ fn propose(
         require_locks(options)?;
     }
     let setup = preflight::inspect(options, spec_file, None)?;
+    let code = setup.code.as_ref().filter(|_| launch.has_endpoint());
     let proposal = JoinProposal {
         work_hash: blake3::hash(setup.spec_json.as_bytes()).to_string(),
         history: origin::previous_runs(options, launch, &setup)?,
         data_hash: data_digest::digest(&setup, launch.has_endpoint())?,
+        code_hash: code.map(CodeFiles::modules_digest).transpose()?,
         problem: None,
         min_slots: setup.spec.worker_bounds().min_workers,
         slots_per_worker: setup.spec.training.gpus_per_worker(),

@@ -17,7 +17,10 @@ use super::preflight::RunSetup;
 /// starting weights; the agent then reuses the cached data hashes.
 pub(super) fn digest(setup: &RunSetup, hash_contents: bool) -> anyhow::Result<String> {
     let mut hasher = blake3::Hasher::new();
-    hasher.update(&setup.workload.fingerprint.index_hash);
+    let workload = setup.workload.as_ref();
+    if let Some(workload) = workload {
+        hasher.update(&workload.fingerprint.index_hash);
+    }
     if !hash_contents {
         return Ok(hasher.finalize().to_string());
     }
@@ -26,7 +29,7 @@ pub(super) fn digest(setup: &RunSetup, hash_contents: bool) -> anyhow::Result<St
     {
         hasher.update(convoy_files::sha256_of(file)?.as_bytes());
     }
-    let task = setup.workload.task.as_ref();
+    let task = workload.and_then(|workload| workload.task.as_ref());
     if let Some(list) = hash_local_data(&setup.spec, task, &setup.work_dir)? {
         for content in list.entries().filter_map(|(_, entry)| entry.kind.content()) {
             hasher.update(&content.digest.0);
@@ -36,7 +39,7 @@ pub(super) fn digest(setup: &RunSetup, hash_contents: bool) -> anyhow::Result<St
 }
 
 /// Hashes the data files of `spec`, whose paths must be absolute, and caches the hashes for runs in
-/// `work_dir`. Returns `None` if any data are remote.
+/// `work_dir`. Returns `None` if any data are remote, or the spec has none.
 pub fn hash_local_data(
     spec: &JobSpec,
     task: Option<&Task>,
@@ -45,7 +48,9 @@ pub fn hash_local_data(
     if download_store(spec).is_some() {
         return Ok(None);
     }
-    let data = DataSource::new(spec, Path::new("/"));
+    let Some(data) = DataSource::new(spec, Path::new("/")) else {
+        return Ok(None);
+    };
     let folder = Store::folder_from_env().unwrap_or_else(|| work_dir.join(INPUTS_FOLDER));
     let (store, bar) = (Store::new(folder, None), TransferBar::start(true));
     let hash_cache = store.stamps(&data.origin().key());

@@ -1,6 +1,6 @@
 //! The lines with which `convoy run` describes a run before it shows its progress.
 
-use convoy_cli::formatting::{count, relative_to};
+use convoy_cli::formatting::{count, relative_to, size};
 use convoy_cli::spec_file::Workload;
 use convoy_common::spec::JobSpec;
 
@@ -18,22 +18,30 @@ pub(super) fn job(
     shard_warning: ShardWarning,
 ) -> Vec<String> {
     let (spec, workload) = (&prepared.setup.spec, &prepared.setup.workload);
-    let steps = workload.plan.steps() * u64::from(spec.training.epochs);
-    let mut lines = vec![
-        format!(
-            "job {}: {} for {} ({} of {} images)",
-            prepared.job(),
-            count(prepared.workers.into(), "worker"),
-            count(spec.training.epochs.into(), "epoch"),
-            count(steps, "step"),
-            spec.training.global_batch
+    let (epochs, batch) = (spec.training.epochs.into(), spec.training.global_batch);
+    let steps = match workload {
+        Some(workload) => format!(
+            "{} of {batch} images",
+            count(workload.plan.steps() * epochs, "step")
         ),
-        format!("data: {} images", workload.describe_splits()),
-    ];
-    lines.extend(workload.notes.clone());
+        None => format!("steps of {batch} samples"),
+    };
+    let mut lines = vec![format!(
+        "job {}: {} for {} ({steps})",
+        prepared.job(),
+        count(prepared.workers.into(), "worker"),
+        count(epochs, "epoch"),
+    )];
+    lines.extend(code(prepared));
+    if let Some(workload) = workload {
+        lines.push(format!("data: {} images", workload.describe_splits()));
+        lines.extend(workload.notes.clone());
+    }
     lines.extend(prepared.setup.weights_summary.clone());
     // Skip the advice for a resumed run, whose spec can't be changed.
-    if !prepared.is_resume {
+    if !prepared.is_resume
+        && let Some(workload) = workload
+    {
         lines.extend(shard_warning(spec, workload, prepared.workers, on_gpus));
     }
     if let Some(job) = &prepared.unfinished {
@@ -42,6 +50,22 @@ pub(super) fn job(
         ));
     }
     lines
+}
+
+/// Says which code a job with a script runs, and in which Python.
+fn code(prepared: &PreparedRun<'_>) -> Option<String> {
+    let (job, python) = (prepared.job(), prepared.setup.python.as_ref()?.display());
+    if prepared.is_resume {
+        return Some(format!(
+            "code: as it was when the job began, run by {python}; to continue with later edits, use `convoy fork {job}`"
+        ));
+    }
+    let (files, bytes) = prepared.setup.code.as_ref()?.totals();
+    Some(format!(
+        "code: {} of {}, run by {python}",
+        count(files, "file"),
+        size(bytes)
+    ))
 }
 
 /// Describes the nodes, and where their logs and the dashboard are. The dashboard's URL has no

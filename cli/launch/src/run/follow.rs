@@ -66,7 +66,7 @@ pub(crate) struct JobFollower<'a> {
     /// Set by the first interrupt.
     stop: Option<PendingStop>,
     /// The run stops once this step has been evaluated.
-    pause_step: Option<u64>,
+    pause_epoch: Option<u32>,
     view: v1::JobView,
     /// Since when the job has been waiting for nodes.
     waiting_since: Option<Instant>,
@@ -101,14 +101,17 @@ impl<'a> JobFollower<'a> {
             interrupts,
             screen,
             stop: None,
-            pause_step: None,
+            pause_epoch: None,
             view,
         })
     }
 
-    /// Makes the run stop, as if interrupted, once `pause_step` has been evaluated.
-    pub(crate) fn with_pause_step(self, pause_step: Option<u64>) -> Self {
-        Self { pause_step, ..self }
+    /// Makes the run stop, as if interrupted, once `pause_epoch` has been evaluated.
+    pub(crate) fn with_pause_epoch(self, pause_epoch: Option<u32>) -> Self {
+        Self {
+            pause_epoch,
+            ..self
+        }
     }
 
     /// Displays progress until the job ends, is stopped or can't continue.
@@ -161,8 +164,10 @@ impl<'a> JobFollower<'a> {
     }
 
     async fn pause_if_due(&mut self) {
-        let is_due = match (self.view.evaluations.last(), self.pause_step) {
-            (Some(evaluation), Some(pause_step)) => evaluation.step >= pause_step,
+        let newest = self.view.evaluations.last().and_then(|last| last.epoch);
+        let is_due = match (newest, self.pause_epoch) {
+            // The ledger counts epochs from 0.
+            (Some(evaluated), Some(pause_epoch)) => evaluated.epoch + 1 >= pause_epoch,
             _ => false,
         };
         if self.stop.is_none() && is_due {

@@ -129,6 +129,7 @@ async fn start(
         work_dir: &setup.work_dir,
         specs_from: &setup.spec_dir,
         input_dir: spec_file::download_store(&setup.spec),
+        python: setup.python.as_deref(),
         logs: setup.work_dir.join(job.as_str()).join(LOGS_FOLDER),
         replicas: replica_folders(&setup.work_dir, job),
     };
@@ -179,7 +180,7 @@ async fn follow(
     let (jobs, host) = (node.jobs(), WorkerHost::Node(node));
     let follower = JobFollower::watch(jobs, job.clone(), host, interrupts, screen).await?;
     let result = follower
-        .with_pause_step(prepared.setup.pause_step)
+        .with_pause_epoch(prepared.setup.pause_epoch)
         .follow()
         .await;
     // The job may have failed because the printing node was lost, before another took over.

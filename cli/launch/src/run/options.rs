@@ -17,6 +17,10 @@ pub struct RunOptions {
     /// Use one GPU for each worker, of those in CUDA_VISIBLE_DEVICES.
     #[arg(long)]
     pub gpus: bool,
+    /// Python for a job with a script: a program, or a virtual environment. Defaults to
+    /// CONVOY_PYTHON, or the active one.
+    #[arg(long)]
+    pub python: Option<PathBuf>,
     /// Resume the newest run of this spec that was interrupted or killed, or the named one, from
     /// its newest checkpoint.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, value_parser = job_id)]

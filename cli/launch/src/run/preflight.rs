@@ -10,9 +10,12 @@ use convoy_cli::spec_file::{self, PinnedNetwork, Workload};
 use convoy_cli::starting_weights;
 use convoy_common::ids::JobId;
 use convoy_common::spec::{JobSpec, check_message_size};
+use convoy_inputs::{CodeFiles, Store};
+use convoy_process::python::{EXTENSION_FILE, find_python};
 
 use super::job_number::{self, JobReservation};
 use super::options::RunOptions;
+use crate::allocation::SlurmStep;
 
 /// A spec as it was read, with relative paths.
 pub struct SpecFile {
@@ -30,13 +33,18 @@ pub(super) struct RunSetup {
     pub(super) spec_json: String,
     /// The absolute folder against which relative paths are resolved.
     pub(super) spec_dir: PathBuf,
-    pub(super) workload: Workload,
+    /// `None` if a script loads its own data.
+    pub(super) workload: Option<Workload>,
+    /// The Python that runs the job's script, if it has one.
+    pub(super) python: Option<PathBuf>,
+    /// The script's folder as it is now. May be missing in a resumed run, which has a pinned copy.
+    pub(super) code: Option<CodeFiles>,
     /// Describes the network file and starting weights, if any.
     pub(super) weights_summary: Option<String>,
     /// Set if the job has a custom network.
     pub(super) network: Option<PinnedNetwork>,
     /// From `--pause-after-epoch`.
-    pub(super) pause_step: Option<u64>,
+    pub(super) pause_epoch: Option<u32>,
     /// The working directory.
     pub(super) folder: PathBuf,
     /// An absolute path, checked to be writable.
@@ -85,8 +93,11 @@ pub(super) fn inspect(
     workers.map_or(Ok(()), |workers| original_spec.check_workers(workers))?;
     let mut spec = original_spec.clone();
     spec.resolve_paths(&spec_dir);
-    let workload = spec_file::check_data(&spec, !options.may_resume())?;
-    let weights_summary = starting_weights::check(&spec, &workload)?;
+    let (mut workload, mut weights_summary) = (None, None);
+    if spec.data.is_some() {
+        let checked = workload.insert(spec_file::check_data(&spec, !options.may_resume())?);
+        weights_summary = starting_weights::check(&spec, checked)?;
+    }
     let network = spec_file::pin_network(&mut original_spec, &spec_dir)?;
     spec.model.file.clone_from(&original_spec.model.file);
     let spec_json = original_spec.to_json()?;
@@ -96,13 +107,26 @@ pub(super) fn inspect(
     let work_dir = absolute(&options.work_dir).context("--work-dir is not a valid path")?;
     convoy_files::probe_writable(&work_dir).context("--work-dir can't be written to")?;
     convoy_process::sibling_binary("convoy-agent")?;
-    convoy_cli::worker_program::WorkerProgram::find_with_libtorch()?;
+    let (mut python, mut code) = (None, None);
+    if spec.python.is_some() {
+        convoy_process::sibling_binary(EXTENSION_FILE)?;
+        python = Some(find_python(options.python.as_deref())?);
+        code = match CodeFiles::find(&spec, &[&work_dir, Store::for_user().folder()]) {
+            // If the run turns out to be new, its agent reports the same error.
+            Err(_) if options.may_resume() || is_requeued() => None,
+            found => Some(found.context("python.script can't be used")?),
+        };
+    } else {
+        convoy_cli::worker_program::WorkerProgram::find_with_libtorch()?;
+    }
     // A pause after the last epoch is ignored: the job finishes instead.
     let pause_epoch = options
         .pause_after_epoch
         .filter(|epoch| *epoch < spec.training.epochs);
     Ok(RunSetup {
-        pause_step: pause_epoch.map(|epoch| u64::from(epoch) * workload.plan.steps()),
+        pause_epoch,
+        python,
+        code,
         spec,
         spec_json,
         spec_dir,
@@ -112,6 +136,10 @@ pub(super) fn inspect(
         folder: current_dir().context("the working directory is gone")?,
         work_dir,
     })
+}
+
+fn is_requeued() -> bool {
+    SlurmStep::from_env().is_some_and(|step| step.restarts > 0)
 }
 
 pub(super) fn spec_mismatch_message(job: &JobId) -> String {

@@ -31,7 +31,7 @@ impl CredentialFiles {
             Some(WeightsSource::File(path)) => Some(path),
             Some(WeightsSource::Hub(_)) | None => None,
         };
-        let data = spec.data.files.locations();
+        let data = spec.data_locations();
         let mut paths = data.iter().chain(&spec.model.file).chain(weights);
         paths.try_for_each(|path| self.check_file(path))
     }

@@ -6,18 +6,20 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use convoy_client::inputs::run_on_thread;
 use convoy_client::{Endpoints, fetch_network, random_u64};
 use convoy_common::inputs::InputKind;
 use convoy_common::spec::{JobSpec, ModelSpec, WeightsSource};
 use convoy_data::{DataSource, Delivery, path_identity};
 use convoy_files::{create_with_sha256, ensure_folder, sha256_of};
-use convoy_inputs::{Claim, Progress, digest_of};
+use convoy_inputs::{Claim, CodeFiles, Progress, digest_of};
 use convoy_proto::v1;
 
 use super::members::Trust;
 use super::{Inputs, locked};
+
+const NO_DATA: &str = "the spec names no data";
 
 impl Inputs {
     /// Lists and hashes the files of the input `kind`, and copies them into the store unless
@@ -35,7 +37,7 @@ impl Inputs {
         let spec = &run_on_thread(move || inputs.authorize_input(&raw_spec, kind, trust)).await?;
         // The input's digest is not known yet, so lock on a key derived from its origin.
         let origin_key = match (kind, &spec.model.init) {
-            (InputKind::Data, _) => self.data_source(spec).origin().key(),
+            (InputKind::Data, _) => self.data_source(spec).context(NO_DATA)?.origin().key(),
             (InputKind::Weights, Some(init)) => digest_of(init.to_string().as_bytes()),
             (InputKind::Weights | InputKind::Network, _) => {
                 digest_of(spec.model.network_sha256().unwrap_or_default().as_bytes())
@@ -45,6 +47,9 @@ impl Inputs {
         let (inputs, spec, progress) = (Arc::clone(self), spec.clone(), Arc::clone(progress));
         let network = network.map(Path::to_path_buf);
         let pin = move || match kind {
+            InputKind::Network if spec.python.is_some() => inputs
+                .pin_code(&spec, trust, &progress)
+                .context("python.script can't be used"),
             InputKind::Network => inputs
                 .pin_network(&spec, &progress)
                 .context("model.file can't be used"),
@@ -91,7 +96,9 @@ impl Inputs {
                 }
             }
             (InputKind::Data, _) => {
-                let data = self.data_source(spec);
+                let Some(data) = self.data_source(spec) else {
+                    return missing(NO_DATA.to_owned());
+                };
                 let first = data.local_paths().next().unwrap_or(Path::new(""));
                 let present = || found(first.display().to_string(), data.identity());
                 let explain_missing = |path: &Path| match path.exists() {
@@ -103,7 +110,7 @@ impl Inputs {
         }
     }
 
-    pub(super) fn data_source(&self, spec: &JobSpec) -> DataSource {
+    pub(super) fn data_source(&self, spec: &JobSpec) -> Option<DataSource> {
         DataSource::new(spec, &self.context.spec_base_dir)
     }
 
@@ -157,6 +164,18 @@ impl Inputs {
         }
     }
 
+    fn pin_code(&self, spec: &JobSpec, trust: Trust, progress: &Progress) -> anyhow::Result<Claim> {
+        // A whole folder may hold credentials, which no other host may have this node read.
+        ensure!(
+            trust == Trust::Full,
+            "a node lists code only for its own workers"
+        );
+        let own_folders = [&self.context.work_dir, self.store().folder()];
+        let code = CodeFiles::find(&self.resolved_spec(spec), &own_folders)?;
+        let (_, claim) = code.import(self.store(), progress)?;
+        Ok(claim)
+    }
+
     fn pin_weights(&self, spec: &JobSpec, progress: &Progress) -> anyhow::Result<Claim> {
         let stage = "reading the weights";
         match self
@@ -196,7 +215,7 @@ impl Inputs {
         let mut model = self.resolved_spec(spec).model;
         model.file = network.or(model.file);
         let task = convoy_network::model_task(&model).context("model.file can't be used")?;
-        let (mut data, store) = (self.data_source(spec), self.store());
+        let (mut data, store) = (self.data_source(spec).context(NO_DATA)?, self.store());
         match trust {
             Trust::Confined => data.restrict(Arc::new(self.context.confinement.paths())),
             Trust::Remote => data.restrict(Arc::new(self.context.credential_files.clone())),

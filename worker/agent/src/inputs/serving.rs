@@ -226,8 +226,10 @@ impl inputs_server::Inputs for StoreService {
             // Let the member read back the list and, for data, the cached file hashes (stamps).
             if caller == Trust::Confined {
                 surveyed.insert(claim.id());
-                if kind == InputKind::Data {
-                    surveyed.insert(inputs.data_source(&spec).origin().key());
+                if kind == InputKind::Data
+                    && let Some(data) = inputs.data_source(&spec)
+                {
+                    surveyed.insert(data.origin().key());
                 }
             }
             Ok(Arc::new(claim))

@@ -1,5 +1,5 @@
-//! Stages a job's inputs (network, weights and data) on this node before its workers start. An
-//! input is first *pinned*, which fixes its file list and hashes, and then fetched.
+//! Stages a job's inputs (network or code, weights and data) on this node before its workers start.
+//! An input is first *pinned*, which fixes its file list and hashes, and then fetched.
 
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -25,6 +25,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct StagedInputs {
     network: Option<PathBuf>,
+    /// The script within the pinned copy of the code.
+    script: Option<PathBuf>,
+    /// The working directory of a script: its original folder if this node has it, else the copy.
+    pub(crate) working_dir: Option<PathBuf>,
     weights: Option<PathBuf>,
     /// The variables that point a worker to the pinned data.
     pub(crate) environment: Vec<(&'static str, std::ffi::OsString)>,
@@ -37,6 +41,9 @@ impl StagedInputs {
         spec.inputs.clear();
         if let Some(network) = &self.network {
             spec.model.file = Some(network.clone());
+        }
+        if let (Some(python), Some(script)) = (&mut spec.python, &self.script) {
+            python.script.clone_from(script);
         }
         if let Some(weights) = &self.weights {
             spec.model.init = Some(WeightsSource::File(weights.clone()));
@@ -100,13 +107,36 @@ impl Stager<'_> {
                 }
             }
             match kind {
-                InputKind::Network => self.staged.network = Some(single_file(&fetched).await?),
+                InputKind::Network => match self.inputs.resolved_spec(self.spec).python {
+                    Some(python) => self.stage_code(python.script, &fetched).await?,
+                    None => self.staged.network = Some(single_file(&fetched).await?),
+                },
                 InputKind::Weights => self.staged.weights = Some(single_file(&fetched).await?),
                 InputKind::Data => self.staged.environment = fetched.files.environment(),
             }
             self.staged.claims.push(fetched.claim);
         }
         Ok(Arc::new(self.staged))
+    }
+
+    /// `script` is the path in the spec, as this node resolves it.
+    async fn stage_code(&mut self, script: PathBuf, code: &FetchedInput) -> anyhow::Result<()> {
+        let name = Path::new(script.file_name().unwrap_or_default());
+        let (claim, files) = (Arc::clone(&code.claim), Arc::clone(&code.files));
+        let original = match self.spec.inputs.contains_key(&InputKind::Network) {
+            true => files.list().origin().base.clone(),
+            false => script.with_file_name(""),
+        };
+        let progress = Arc::clone(&self.task.progress);
+        let stage = move || {
+            let copy = claim.stage_code(&files, &original, &progress)?;
+            // The folder may exist and be closed to the agent's user.
+            anyhow::Ok((copy, original.read_dir().is_ok().then_some(original)))
+        };
+        let (copy, original) = run_on_thread(stage).await?;
+        self.staged.script = Some(copy.join(name));
+        self.staged.working_dir = original.or(Some(copy));
+        Ok(())
     }
 
     /// Follows the leader's orders until the input's id is known. Returns `None` for local files
@@ -157,7 +187,7 @@ impl Stager<'_> {
     /// Whether any of the data paths is missing on this node.
     async fn lacks_data(&self) -> bool {
         let data = self.inputs.data_source(self.spec);
-        run_on_thread(move || data.missing_on_node().is_some()).await
+        run_on_thread(move || data.is_some_and(|data| data.missing_on_node().is_some())).await
     }
 
     /// Asks `source` to list the data. Returns `None` if it is unreachable or lacks the data too.
@@ -199,7 +229,8 @@ impl Stager<'_> {
         if kind != InputKind::Data {
             discard_if_damaged(inputs, id, progress).await?;
         }
-        let mut fetch = Fetch::new(inputs, id, format!("the {kind}"), progress)
+        let noun = kind.noun(self.spec);
+        let mut fetch = Fetch::new(inputs, id, format!("the {noun}"), progress)
             .await?
             .for_workers();
         let mut has_tried_origin = false;
@@ -209,8 +240,10 @@ impl Stager<'_> {
                 Ok(fetched) => return Ok(fetched),
                 Err(missing) => missing,
             };
-            // Uploaded data has no origin that this node could read again.
-            let has_origin = kind != InputKind::Data || !self.spec.inputs.contains_key(&kind);
+            // Uploaded data and code have no origin that this node could read again.
+            let is_code = kind == InputKind::Network && self.spec.python.is_some();
+            let is_one_file = kind != InputKind::Data && !is_code;
+            let has_origin = is_one_file || !self.spec.inputs.contains_key(&kind);
             if has_origin && !missing.is_in_place && !has_tried_origin {
                 has_tried_origin = true;
                 if let Err(error) = self.pin_locally(kind).await {
@@ -223,14 +256,14 @@ impl Stager<'_> {
             // reported their inputs, so that no further source can appear.
             let files_changed = missing.is_in_place && !self.lacks_data().await;
             if missing.source_error.is_none() && (files_changed || order.all_nodes_reported) {
-                return Err(missing_input_error(kind, &missing));
+                return Err(missing_input_error(noun, &missing));
             }
             let reason = missing
                 .source_error
                 .unwrap_or_else(|| "not all nodes are connected".to_owned());
             let description = missing.description;
             progress.start_stage(
-                format!("waiting for a node that has the {kind} ({description}; {reason})"),
+                format!("waiting for a node that has the {noun} ({description}; {reason})"),
                 0,
             );
             // New orders may mean that a source has gained the files, so ask all of them again.
@@ -247,13 +280,13 @@ impl Stager<'_> {
     /// Whether a worker can read the input directly from the path in the spec.
     fn is_on_disk(&self, kind: InputKind) -> bool {
         match kind {
-            InputKind::Network => self.spec.model.network_sha256().is_none(),
+            InputKind::Network => {
+                self.spec.python.is_none() && self.spec.model.network_sha256().is_none()
+            }
             InputKind::Weights => matches!(self.spec.model.init, Some(WeightsSource::File(_))),
             InputKind::Data => !self
                 .spec
-                .data
-                .files
-                .locations()
+                .data_locations()
                 .iter()
                 .any(|path| is_remote(path)),
         }
@@ -261,7 +294,7 @@ impl Stager<'_> {
 }
 
 fn missing_input_error(
-    kind: InputKind,
+    noun: &str,
     MissingInput {
         description,
         is_in_place,
@@ -270,11 +303,11 @@ fn missing_input_error(
 ) -> anyhow::Error {
     match is_in_place {
         true => anyhow!(
-            "the {kind} are not as the job pinned them, and no other node has the old files; put \
+            "the {noun} are not as the job pinned them, and no other node has the old files; put \
              them back and resume the job, or start a new one: {description}"
         ),
         false => anyhow!(
-            "no node has the {kind} of the job any more ({description}); submit the same files again from \
+            "no node has the {noun} of the job any more ({description}); submit the same files again from \
              the same folder, which also lets this job resume"
         ),
     }

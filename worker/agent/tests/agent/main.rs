@@ -11,6 +11,7 @@ mod load;
 mod logs;
 mod offering;
 mod processes;
+mod scripts;
 mod slices;
 mod status;
 mod workers;

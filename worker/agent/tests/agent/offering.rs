@@ -92,3 +92,13 @@ async fn node_without_the_address_for_its_workers_offers_nothing() {
         }
     }
 }
+
+#[tokio::test]
+async fn node_with_a_configured_python_offers_slots_without_libtorch() {
+    let mut coordinator = Coordinator::start().await;
+    let worker = fake_worker();
+    let flags = ["--worker-binary", worker.to_str().unwrap(), "--python=true"];
+    let check = "echo 'error while loading shared libraries: libtorch_cpu.so: no'; exit 127";
+    let _agent = Agent::start_with_env(&coordinator, &flags, &[("CHECK", Path::new(check))]);
+    wait_for_withheld(&mut coordinator.session().await, 0).await;
+}

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use convoy_process::python::EXTENSION_FILE;
 use convoy_process::{Child, ExitDescription, Signal, Spawner, die_with_parent};
 use convoy_proto::v1;
 use tempfile::TempDir;
@@ -83,6 +84,26 @@ impl Agent {
         fs::write(&file, text).unwrap();
         let mut command = bare_command(folder.path());
         command.arg("--config").arg(file);
+        Self {
+            child: spawn(command),
+            folder,
+        }
+    }
+
+    /// Starts an agent that has a dummy for the Python extension beside it.
+    pub(crate) fn with_extension(coordinator: &Coordinator, python: &Path) -> Self {
+        let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let (built, linked) = (
+            env!("CARGO_BIN_EXE_convoy-agent"),
+            folder.path().join("convoy-agent"),
+        );
+        fs::hard_link(built, &linked).unwrap();
+        fs::copy(fake_worker(), folder.path().join(EXTENSION_FILE)).unwrap();
+        let usual = command(&coordinator.url, folder.path(), Path::new("work"));
+        let flags = usual.get_args().skip_while(|word| *word != built).skip(1);
+        let mut command = Command::new(linked);
+        command.args(flags).arg("--python").arg(python);
+        command.current_dir(&folder).stderr(Stdio::null());
         Self {
             child: spawn(command),
             folder,

@@ -175,6 +175,9 @@ fn start_agent(
     if let Some(folder) = &paths.input_dir {
         command.env("CONVOY_CACHE", folder);
     }
+    if let Some(python) = paths.python {
+        command.arg("--python").arg(python);
+    }
     if let Some(key) = &launch.key_file {
         command.arg("--cluster-key").arg(key);
     }

@@ -272,6 +272,16 @@ fn plan_start(
         bail!(reason);
     }
     let (roster, mut assignments) = Roster::new(&hellos, random_u64(), reserve_job_number)?;
+    let other_code = hellos
+        .iter()
+        .find(|hello| hello.code_hash != own_hello.code_hash);
+    if let Some(other) = other_code.filter(|_| !roster.is_resume()) {
+        bail!(
+            "{} has other Python files in the script's folder than {}: copy them again, as with `rsync -a --checksum --delete`",
+            other.host,
+            own_hello.host
+        );
+    }
     if roster.slots == 0 && own_hello.slots_per_worker > 1 {
         bail!(
             "no node has the {} slots of one worker: give each task more GPUs, or lower training.gpus_per_worker",
