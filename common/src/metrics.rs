@@ -8,12 +8,12 @@ use crate::task::Task;
 
 /// The share of correct predictions, from 0 to 1. Only classifiers measure it.
 pub const ACCURACY: &str = "accuracy";
-/// The mean loss per sample, which every network measures.
+/// The mean loss per sample, which every network measures, but not every Python script.
 pub const LOSS: &str = "loss";
 
 /// Sentinel for an unmeasured training accuracy. Not NaN, which is unequal to itself.
 pub const NO_ACCURACY: f64 = -1.0;
-/// Sentinel for an unmeasured training loss. Not NaN, which means divergence.
+/// Sentinel for an unmeasured loss. Not NaN, which means divergence.
 pub const NO_LOSS: f64 = f64::NEG_INFINITY;
 
 /// One metric of an evaluation. The field names are part of the log format.
@@ -43,7 +43,7 @@ pub struct EvaluationCounts {
 pub struct Metrics {
     /// The ranking metric comes first, so that truncated views still show it.
     pub all: Vec<Metric>,
-    /// `None` if an older worker or cluster recorded only a score.
+    /// `None` if an older worker or cluster recorded only a score, or if nothing was measured.
     pub ranking: Option<RankingMetric>,
 }
 
@@ -60,6 +60,17 @@ pub struct EncodedEvaluation {
 
 impl From<EncodedEvaluation> for Metrics {
     fn from(encoded: EncodedEvaluation) -> Self {
+        let Self { mut all, ranking } = Self::with_unmeasured(encoded);
+        all.retain(|metric| is_measured(&metric.name, metric.value));
+        let ranking = ranking.filter(|_| !all.is_empty());
+        Self { all, ranking }
+    }
+}
+
+impl Metrics {
+    /// Keeps a loss of [`NO_LOSS`], as events must: coordinators of all builds store the same.
+    #[must_use]
+    pub fn with_unmeasured(encoded: EncodedEvaluation) -> Self {
         let from_counts = |name: &str, value: fn(EvaluationCounts) -> f64| Metric {
             name: name.to_owned(),
             value: value(encoded.test),
@@ -85,9 +96,7 @@ impl From<EncodedEvaluation> for Metrics {
         });
         Self { all, ranking }
     }
-}
 
-impl Metrics {
     /// Names and values on the test split.
     pub fn test(&self) -> impl Iterator<Item = (&str, f64)> {
         self.all
@@ -102,6 +111,12 @@ impl Metrics {
             .find(|metric| metric.0 == name)
             .map(|metric| metric.1)
     }
+}
+
+/// False for the loss of a script that evaluates none.
+#[must_use]
+pub fn is_measured(name: &str, value: f64) -> bool {
+    name != LOSS || value != NO_LOSS
 }
 
 /// The names of all metrics of a network. The first is the default ranking metric.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use convoy_checkpoint::{Digest, MANIFEST_FILE};
 use convoy_common::ids::JobId;
+use convoy_common::metrics::NO_LOSS;
 use convoy_common::summary::{Outcome, RunSummary, SUMMARY_FORMAT, SkippedSteps};
 use convoy_files::FileError;
 use convoy_proto::v1;
@@ -53,7 +54,9 @@ pub fn summarise(
         skipped_samples: status.skipped_samples.map(Into::into),
         coordinator_waits: progress.coordinator_waits,
         test_accuracy: status.test_accuracy,
-        test_loss: evaluation.map(|evaluation| evaluation.loss),
+        test_loss: evaluation
+            .map(|evaluation| evaluation.loss)
+            .filter(|loss| *loss != NO_LOSS),
         metrics: evaluation
             .map(|entry| entry.metrics.clone())
             .unwrap_or_default(),

@@ -27,7 +27,8 @@ pub struct Evaluation {
     /// The number of correct predictions; null for a network that declares inputs or targets.
     pub correct: Option<u64>,
     /// The mean loss per sample: cross-entropy, or the network's own loss if it declares inputs or
-    /// targets.
+    /// targets. Null if not finite, or if a script measures none.
+    #[serde(deserialize_with = "nan_for_null")]
     pub loss: f64,
     /// Accuracy on the validation split, from 0 to 1; null without that split.
     pub validation_accuracy: Option<f64>,
@@ -37,6 +38,10 @@ pub struct Evaluation {
     pub metrics: BTreeMap<String, Option<f64>>,
     /// The custom metrics on the validation split; empty without that split.
     pub validation_metrics: BTreeMap<String, Option<f64>>,
+}
+
+fn nan_for_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
+    Ok(Option::deserialize(deserializer)?.unwrap_or(f64::NAN))
 }
 
 /// One metric of an evaluation.
@@ -57,13 +62,16 @@ impl Evaluation {
         Some(self.correct? as f64 / self.samples.max(1) as f64)
     }
 
-    /// Formats the first `count` test metrics: `accuracy 87.31 %, loss 0.3491`.
+    /// Formats the first `count` test metrics: `accuracy 87.31 %, loss 0.3491`; `-` without any.
     #[must_use]
     pub fn test_text(&self, count: usize) -> String {
         self.text(count, |metric| metric.test)
     }
 
     fn text(&self, count: usize, value: fn(&Metric) -> Option<f64>) -> String {
+        if self.results.is_empty() {
+            return "-".to_owned();
+        }
         let first = self.results.iter().take(count);
         metrics::format_metrics(
             first.map(|metric| (metric.name.as_str(), value(metric).unwrap_or(f64::NAN))),
@@ -75,7 +83,7 @@ impl Evaluation {
 impl fmt::Display for Evaluation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.test_text(usize::MAX))?;
-        if self.validation_loss.is_some() {
+        if self.validation_loss.is_some() || !self.validation_metrics.is_empty() {
             write!(
                 f,
                 "; validation {}",
@@ -117,5 +125,21 @@ impl From<v1::Evaluation> for Evaluation {
                 .filter_map(|metric| Some((metric.name.clone(), finite(metric.validation?))))
                 .collect(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn evaluation_that_measured_nothing_has_no_results() {
+        let evaluation = Evaluation::from(v1::Evaluation {
+            loss: metrics::NO_LOSS,
+            without_accuracy: true,
+            ..Default::default()
+        });
+        assert_eq!(evaluation.to_string(), "-");
+        assert_eq!((evaluation.results, evaluation.best_by), (Vec::new(), None));
     }
 }

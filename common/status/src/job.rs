@@ -281,7 +281,7 @@ fn missing_best_note(
     state: JobState,
 ) -> Option<String> {
     let (step, newest) = (best.step, checkpoints.last()?.step);
-    if checkpoints.iter().any(|checkpoint| checkpoint.step == step) {
+    if best.results.is_empty() || checkpoints.iter().any(|checkpoint| checkpoint.step == step) {
         return None;
     }
     let reason = match step > newest && !state.has_ended() {

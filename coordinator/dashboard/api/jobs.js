@@ -88,7 +88,7 @@ export function metricPoints(evaluations, name, split = 'test') {
  * @returns {Evaluation | undefined}
  */
 export function bestEvaluation({ evaluations, best_step: best }) {
-  return evaluations.find(({ step }) => step === best);
+  return evaluations.find((evaluation) => evaluation.step === best && resultsOf(evaluation).length > 0);
 }
 
 function has(job, words) {

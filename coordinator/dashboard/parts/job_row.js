@@ -44,7 +44,7 @@ export const tested = {
   name: 'Test',
   class: 'cell-number',
   hint: 'The newest evaluation on the test split; the metric that ranks it comes first',
-  cell: ({ evaluation }) => evaluation?.results.slice(0, 2).map(({ name, test }) => h('span', { key: name, class: 'metric' }, h('span', { class: 'soft', title: name }, name), ' ', h('span', { class: 'whole' }, metric(name, test)))) ?? UNKNOWN,
+  cell: ({ evaluation }) => evaluation?.results.length ? evaluation.results.slice(0, 2).map(({ name, test }) => h('span', { key: name, class: 'metric' }, h('span', { class: 'soft', title: name }, name), ' ', h('span', { class: 'whole' }, metric(name, test)))) : UNKNOWN,
 };
 
 /** How long it has run, or ran, without its pauses. */

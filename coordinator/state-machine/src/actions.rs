@@ -122,7 +122,7 @@ pub fn describe_outcome(job: &Job) -> String {
             let last = job
                 .evaluations
                 .last()
-                .filter(|last| last.step >= *checkpoint);
+                .filter(|last| last.step >= *checkpoint && !last.all_metrics().all.is_empty());
             let test_results = last.map_or_else(String::new, |last| {
                 format!(
                     "; test {}",

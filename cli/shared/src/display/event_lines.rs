@@ -182,7 +182,10 @@ impl EventLines {
 
 fn evaluation_line(evaluation: &v1::Evaluation) -> String {
     let evaluation = Evaluation::from(evaluation.clone());
-    format!("evaluation after step {}: {evaluation}", evaluation.step)
+    match evaluation.results.is_empty() {
+        true => format!("an epoch ended after step {}", evaluation.step),
+        false => format!("evaluation after step {}: {evaluation}", evaluation.step),
+    }
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use convoy_common::metrics::{format_metrics, is_measured};
+
 use super::{EventSubject, Fact};
 use crate::text::{describe_slow_worker, pluralize};
 use crate::worker_set::format_workers;
@@ -104,6 +106,7 @@ pub(super) fn describe(fact: &Fact, subject: &EventSubject) -> String {
         Fact::GenerationStarted { .. } => {
             format!("generation {generation} trains from step {step}")
         }
+        Fact::Evaluated { samples: 0, .. } => format!("an epoch ended after step {step}"),
         Fact::Evaluated {
             correct,
             samples,
@@ -173,8 +176,6 @@ fn format_results(metrics: &[(String, u64)], counts: Option<(u64, u64)>) -> Opti
     let values = metrics
         .iter()
         .map(|(name, bits)| (name.as_str(), f64::from_bits(*bits)));
-    Some(format!(
-        "test {}",
-        convoy_common::metrics::format_metrics(values)
-    ))
+    let text = format_metrics(values.filter(|(name, value)| is_measured(name, *value)));
+    (!text.is_empty()).then(|| format!("test {text}"))
 }

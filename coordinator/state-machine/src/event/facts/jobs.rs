@@ -3,6 +3,7 @@
 
 use convoy_common::ids::{JobId, NodeId, SlotIndex, StepIndex, WorkerId, WorkerRef};
 use convoy_common::limits::MAX_METRIC_NAME_BYTES;
+use convoy_common::metrics::Metrics;
 
 use super::{EventContent, summary};
 use crate::Cluster;
@@ -22,7 +23,7 @@ pub(super) fn metrics(cluster: &Cluster, evaluation: Option<&Evaluation>) -> Vec
     }
     let all = evaluation
         .into_iter()
-        .flat_map(|evaluation| evaluation.all_metrics().all);
+        .flat_map(|evaluation| Metrics::with_unmeasured(evaluation.encoded()).all);
     all.take(MAX_EVENT_METRICS)
         .map(|metric| {
             (
