@@ -339,6 +339,10 @@ pub(crate) enum WorkerReport {
     Failed {
         reason: String,
     },
+    /// The job's own code raised an exception or broke a rule.
+    ScriptFailed {
+        reason: String,
+    },
 }
 
 #[derive(Clone, Debug)]

@@ -28,6 +28,11 @@ pub enum Cause {
         worker: WorkerId,
         reason: String,
     },
+    /// The job's own code failed in a worker, and would in any other.
+    Script {
+        worker: WorkerId,
+        reason: String,
+    },
     /// A worker's process exited before the job ended.
     Ended {
         worker: WorkerId,
@@ -59,6 +64,8 @@ pub enum Cause {
 /// How well a cause explains the failure, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum CauseRank {
+    /// The job's own code is at fault, whatever else has happened.
+    Script,
     /// A worker or the coordinator stated the reason.
     Explicit,
     /// A process exited or a node was lost.
@@ -115,10 +122,11 @@ impl Evidence {
         });
     }
 
-    /// Keeps only the coordinator's decisions. Call it once the job can survive the loss of
-    /// workers.
+    /// Keeps only the coordinator's decisions and the script's faults. Call it once the job can
+    /// survive the loss of workers.
     pub fn clear_worker_causes(&mut self) {
-        let is_decided = |cause: &Cause| matches!(cause, Cause::CoordinatorDecision(_));
+        let is_decided =
+            |cause: &Cause| matches!(cause, Cause::CoordinatorDecision(_) | Cause::Script { .. });
         self.causes.retain(|(_, cause)| is_decided(cause));
     }
 
@@ -128,7 +136,7 @@ impl Evidence {
         let (rank, _, best) = self.best()?;
         // The grace period starts with the first report of `lowest_rank` or better.
         let (lowest_rank, needed_ms) = match rank {
-            CauseRank::Explicit => return Some(best.describe(job)),
+            CauseRank::Script | CauseRank::Explicit => return Some(best.describe(job)),
             CauseRank::Exit | CauseRank::Silence => (CauseRank::Silence, grace.settle_ms),
             CauseRank::Consequence | CauseRank::Symptom => (CauseRank::Symptom, grace.symptom_ms),
         };
@@ -169,7 +177,7 @@ impl Evidence {
             Some(Cause::Broken { .. } | Cause::Detached { .. }) => {
                 self.top_suspect().into_iter().collect()
             }
-            Some(Cause::CoordinatorDecision(_)) | None => Vec::new(),
+            Some(Cause::CoordinatorDecision(_) | Cause::Script { .. }) | None => Vec::new(),
         }
     }
 
@@ -215,6 +223,7 @@ impl Evidence {
             }
         };
         match cause {
+            Cause::Script { .. } => CauseRank::Script,
             Cause::CoordinatorDecision(_) | Cause::Unusable { .. } => CauseRank::Explicit,
             Cause::Failed { worker, .. } => demote_after_break(worker, CauseRank::Explicit),
             Cause::Ended { worker, .. } => demote_after_break(worker, CauseRank::Exit),
@@ -244,6 +253,7 @@ impl Cause {
             Self::CoordinatorDecision(_) | Self::NodeLost { .. } => None,
             Self::Unusable { worker, .. }
             | Self::Failed { worker, .. }
+            | Self::Script { worker, .. }
             | Self::Ended { worker, .. }
             | Self::Silent { worker, .. }
             | Self::Broken { worker, .. }
@@ -251,14 +261,22 @@ impl Cause {
         }
     }
 
-    /// One sentence. For an exited worker, the last lines of its log follow.
+    /// One sentence, which a traceback or the last lines of the worker's log may follow.
     fn describe(&self, job: &Job) -> String {
         let log = |id| log_suffix(job.workers.get(id).map_or("", |worker| worker.log_path()));
         match self {
             Self::CoordinatorDecision(reason) | Self::Unusable { reason, .. } => reason.clone(),
-            Self::Failed { worker, reason } => {
+            Self::Script { worker, reason } => {
+                let (summary, traceback) = reason.split_at(first_line(reason).len());
                 format!(
-                    "{} failed: {reason}{}",
+                    "the script failed in worker {worker}: {summary}{}{traceback}",
+                    log(worker)
+                )
+            }
+            Self::Failed { worker, reason } => {
+                let (summary, traceback) = reason.split_at(first_line(reason).len());
+                format!(
+                    "{} failed: {summary}{}{traceback}",
                     worker_label(job, *worker),
                     log(worker)
                 )

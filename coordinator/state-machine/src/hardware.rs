@@ -198,8 +198,8 @@ impl<'a> HardwareSearch<'a> {
             format!("it moves there if none comes, or at once with `convoy resume {id}`")
         };
         Some(format!(
-            "waits for a node of its kind: node {node} computes other bits, and {hint}; the job ran on {}, the node has {other_kind}",
-            self.own_kind
+            "waits for a node of its kind: node {node} computes other bits, and {hint}; the job ran on {}",
+            self.own_kind.contrast("the node has", other_kind)
         ))
     }
 

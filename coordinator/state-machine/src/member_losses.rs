@@ -163,6 +163,11 @@ fn memory_hint(job: &Job, limit: MemoryLimit) -> String {
         true => "start the job again".to_owned(),
         false => format!("resume job {}", job.id),
     };
+    if job.runs_script() {
+        return format!(
+            "{remedy}, then {next_step}; or start it anew with a higher training.data_shards, or a lower training.global_batch or training.data_threads"
+        );
+    }
     format!(
         "{remedy}, then {next_step}; or start it anew with training.recompute = true, a higher training.data_shards or a lower training.global_batch: `convoy validate --device-memory GB` says which keys make it fit"
     )

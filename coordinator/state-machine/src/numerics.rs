@@ -9,8 +9,11 @@ use serde::{Deserialize, Serialize};
 use crate::job::Job;
 use crate::limits::MAX_CLASS_BYTES;
 use crate::records::{Checkpoint, Digest};
-use crate::text::truncate_text;
+use crate::text::{ELLIPSIS, truncate_text};
 use crate::version::ClusterVersion;
+
+/// For workers of a script that differ although their descriptions don't.
+pub const SCRIPT_HINT: &str = "the script's results may depend on its process, as on the time, its own random generator or the order of files: `convoy validate` checks that";
 
 /// Identifies the hardware and software that determine the exact bits of a worker's results.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +41,43 @@ impl NumericsClass {
     pub fn is_on_gpu(&self) -> bool {
         self.on_gpu
             .unwrap_or_else(|| !self.declared.contains("instruction set"))
+    }
+
+    /// Whether the worker runs a Python script.
+    #[must_use]
+    pub fn is_script(&self) -> bool {
+        self.declared.starts_with("Python ")
+    }
+
+    /// Describes this class and `other`, joined by `conjunction`. Of a script's many packages, only
+    /// those that differ are named.
+    pub(crate) fn contrast(&self, conjunction: &str, other: &Self) -> String {
+        if !self.is_script() {
+            return format!("{self}, {conjunction} {other}");
+        }
+        // The state holds only the start of a long description, so compare no more than that.
+        let cut = [self, other].map(|class| class.declared.strip_suffix(ELLIPSIS));
+        let whole_items = cut
+            .iter()
+            .flatten()
+            .map(|text| text.matches(", ").count())
+            .min();
+        let only_in = |class: &Self, other: &Self| {
+            let items = class.items().take(whole_items.unwrap_or(usize::MAX));
+            let own = items.filter(|item| !other.items().any(|known| known == *item));
+            Vec::from_iter(own).join(", ")
+        };
+        match (&*only_in(self, other), &*only_in(other, self)) {
+            ("", "") if whole_items.is_some() => format!("{self}, {conjunction} {other}"),
+            ("", "") => format!("{}, {conjunction} the same; {SCRIPT_HINT}", self.declared),
+            ("", theirs) => format!("no {theirs}, {conjunction} {theirs}"),
+            (ours, "") => format!("{ours}, {conjunction} no {ours}"),
+            (ours, theirs) => format!("{ours}, {conjunction} {theirs}"),
+        }
+    }
+
+    fn items(&self) -> impl Iterator<Item = &str> {
+        self.declared.split(", ")
     }
 
     /// Drops the fields that this cluster version does not store.
@@ -92,6 +132,12 @@ pub(crate) fn is_legacy_kind_mismatch(reason: &str) -> bool {
 }
 
 impl Job {
+    /// Whether the job has trained with a Python script.
+    #[must_use]
+    pub fn runs_script(&self) -> bool {
+        self.numerics.as_ref().is_some_and(NumericsClass::is_script)
+    }
+
     /// The job's exclusion of this node, if any.
     #[must_use]
     pub fn exclusion(&self, node: &NodeId) -> Option<&NodeExclusion> {

@@ -104,7 +104,7 @@ pub(crate) fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Reje
     })
 }
 
-const ELLIPSIS: &str = " ...";
+pub(crate) const ELLIPSIS: &str = " ...";
 
 /// Truncates to `max` bytes at a character boundary. Used for explanatory text, which is never
 /// rejected for its length.

@@ -92,6 +92,10 @@ pub fn startup_failure(job: &Job) -> Option<String> {
         .max_by_key(|(_, worker)| worker.incarnation)?;
     let description = last.exit_reason().unwrap_or_default();
     let hint = match &last.process {
+        WorkerProcess::Ended(exit_report) if job.runs_script() => {
+            let traceback = exit_report.last_lines.join("\n  ");
+            format!("{}\n  {traceback}", hint_suffix(job, exit_report.cause()))
+        }
         WorkerProcess::Ended(exit_report) => hint_suffix(job, exit_report.cause()),
         WorkerProcess::Assigned | WorkerProcess::Started { .. } | WorkerProcess::Evicted { .. } => {
             String::new()

@@ -211,6 +211,9 @@ pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerR
         FromWorker::NextReady(ready) => WorkerReport::Switch(switch::next_ready(&ready)?),
         FromWorker::Entered(entered) => WorkerReport::Switch(switch::entered(&entered)?),
         FromWorker::Left(left) => WorkerReport::Switch(switch::left(&left)?),
+        FromWorker::Failed(failed) if failed.is_script_fault => WorkerReport::ScriptFailed {
+            reason: failed.reason,
+        },
         FromWorker::Failed(failed) => WorkerReport::Failed {
             reason: failed.reason,
         },

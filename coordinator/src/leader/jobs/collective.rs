@@ -159,6 +159,18 @@ impl LiveJob {
         });
     }
 
+    /// Fails the job at once, since a replacement would run the same code.
+    pub(super) fn on_script_failed(
+        &mut self,
+        cx: &mut JobContext<'_>,
+        worker: &WorkerRef,
+        reason: String,
+    ) {
+        self.progress.record_now(cx);
+        let worker = worker.worker;
+        self.record_fault(cx, Cause::Script { worker, reason });
+    }
+
     /// A worker reported a fatal error and is about to exit. A job that survives worker loss fails
     /// only once all its members have reported one.
     pub(super) fn on_worker_failed(

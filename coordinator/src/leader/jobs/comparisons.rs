@@ -22,6 +22,7 @@ use convoy_state_machine::cause::Cause;
 use convoy_state_machine::digest_mismatch::DigestMismatch;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::membership::{FormationError, Rollback, WorkerLocation};
+use convoy_state_machine::numerics::SCRIPT_HINT;
 use convoy_state_machine::poll::Poll;
 use convoy_state_machine::records::{CheckpointKey, Digest, Member};
 use convoy_state_machine::time::MonotonicTime;
@@ -101,8 +102,12 @@ pub(super) fn exclude_incompatible(cx: &JobContext<'_>) -> Option<Command> {
     let job = cx.job;
     let numerics_of = |worker: &WorkerRef| cx.sessions.worker(worker)?.numerics.as_ref();
     let mut members = job.members();
-    let members_numerics = || members.find_map(|member| numerics_of(&member.worker));
-    let pinned = job.numerics.as_ref().or_else(members_numerics)?;
+    let members_numerics = members.find_map(|member| numerics_of(&member.worker));
+    let pinned = job.numerics.as_ref().or(members_numerics)?;
+    // A member has the whole description, of which the state may hold only the start.
+    let pinned = members_numerics
+        .filter(|class| class.matches(pinned))
+        .unwrap_or(pinned);
     job.live_workers().find_map(|worker| {
         let reported = numerics_of(&worker).filter(|reported| !reported.matches(pinned))?;
         let reason = FormationError::OtherNumerics {
@@ -184,9 +189,11 @@ impl LiveJob {
         match (faulty.is_empty(), mismatch) {
             (false, _) => self.roll_back_and_exclude(cx, &faulty, Some(verified)),
             (true, Some(mismatch)) => {
-                let text = format!(
-                    "{mismatch}; one of these machines computes wrong, and nothing tells which"
-                );
+                let hint = match cx.job.runs_script() {
+                    true => SCRIPT_HINT,
+                    false => "one of these machines computes wrong, and nothing tells which",
+                };
+                let text = format!("{mismatch}; {hint}");
                 self.record_fault(cx, Cause::CoordinatorDecision(text));
             }
             (true, None) => {

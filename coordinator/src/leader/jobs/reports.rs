@@ -72,6 +72,7 @@ impl LiveJob {
                 position,
             } => self.on_trained(cx, worker, generation, position),
             WorkerReport::Failed { reason } => self.on_worker_failed(cx, worker, reason),
+            WorkerReport::ScriptFailed { reason } => self.on_script_failed(cx, worker, reason),
         }
     }
 

@@ -279,6 +279,20 @@ fn reported_failure_fails_the_job_only_if_all_members_report_one() {
 }
 
 #[test]
+fn script_fault_of_one_member_fails_the_job_with_its_traceback_and_names_no_node() {
+    let mut fixture = training();
+    let traceback = "\n  File \"train.py\", line 7\nKeyError: 'boxes'";
+    let reason = format!("loss() raised KeyError{traceback}");
+    fixture.report(1, WorkerReport::ScriptFailed { reason });
+    fixture.assert_failed_with(&["worker 1: loss() raised KeyError"]);
+    let reason = fixture.reason();
+    assert!(
+        reason.ends_with(traceback) && !reason.contains("node"),
+        "{reason}"
+    );
+}
+
+#[test]
 fn repeatedly_unreachable_neighbour_is_evicted() {
     let mut fixture = training();
     let attempt = fixture.attempt;

@@ -222,3 +222,12 @@ fn job_avoids_a_node_with_a_full_disk_and_fails_if_no_other_is_left() {
         assert_eq!(job.exclusion(&node("n1")).is_none(), is_failed);
     }
 }
+
+#[test]
+fn script_fault_is_not_retried_on_another_node() {
+    let mut fixture = Fixture::attached();
+    fixture.attach_agent("n2", 2);
+    let reason = "NameError: torch".to_owned();
+    fixture.report(1, WorkerReport::ScriptFailed { reason });
+    fixture.assert_failed_with(&["the script failed in worker 1: NameError: torch"]);
+}

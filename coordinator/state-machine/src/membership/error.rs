@@ -13,6 +13,16 @@ use crate::time::Seconds;
 const NUMERICS_HINT: &str = "the workers of a job need one model of CPU or GPU and the same numerics in `convoy --version`: take the other \
                              nodes out with `convoy drain`, or ask for no more workers than one node has slots";
 
+fn numerics_hint(first: &NumericsClass, other: &NumericsClass) -> String {
+    match first.is_script() {
+        // The nodes are alike, and the contrast has the hint.
+        true if first.declared == other.declared => String::new(),
+        true => "; the workers of a job need the same versions of Python and its packages, and one model of CPU or GPU: install the \
+                 same on all nodes, or take the others out with `convoy drain`".to_owned(),
+        false => format!("; {NUMERICS_HINT}"),
+    }
+}
+
 /// A mismatch between candidates, with both values, or a timeout.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormationError {
@@ -36,7 +46,9 @@ pub enum FormationError {
         pinned: DatasetFingerprint,
     },
     #[error(
-        "{first} and {other} of job {job} compute other bits: {first_class}, and {other_class}; {NUMERICS_HINT}"
+        "{first} and {other} of job {job} compute other bits: {}{}",
+        first_class.contrast("and", other_class),
+        numerics_hint(first_class, other_class)
     )]
     Numerics {
         job: JobId,
@@ -46,7 +58,8 @@ pub enum FormationError {
         other_class: NumericsClass,
     },
     #[error(
-        "{worker} of job {job} computes other bits than its members: {given}, they are {pinned}"
+        "{worker} of job {job} computes other bits than its members: {}",
+        given.contrast("they are", pinned)
     )]
     OtherNumerics {
         job: JobId,

@@ -7,6 +7,7 @@ use super::fixtures::*;
 use crate::Rejection;
 use crate::command::{Command, Formation, Outcome, PlannedFormation};
 use crate::job::Job;
+use crate::numerics::NumericsClass;
 use crate::version::ClusterVersion;
 
 /// Two workers of one class train on node `a`; node `b` has a free slot.
@@ -161,4 +162,38 @@ fn restorable_checkpoint_is_the_newest_complete_one_up_to_a_step() {
     );
     assert_eq!(restorable_step(job, Some(19)), Some(10));
     assert_eq!(restorable_step(job, Some(9)), None);
+}
+
+fn script_class(packages: &str) -> NumericsClass {
+    NumericsClass {
+        declared: format!("Python 3.11, torch 2.11.0, {packages}"),
+        ..numerics_class(4)
+    }
+}
+
+#[test]
+fn mismatch_of_scripts_names_only_the_packages_that_differ() {
+    let contrast = |ours, theirs| script_class(ours).contrast("and", &script_class(theirs));
+    assert_eq!(
+        contrast("timm 1.0, yaml 6", "timm 1.1, yaml 6"),
+        "timm 1.0, and timm 1.1"
+    );
+    assert_eq!(
+        contrast("yaml 6", "timm 1.1, yaml 6"),
+        "no timm 1.1, and timm 1.1"
+    );
+    assert!(contrast("yaml 6", "yaml 6").contains("`convoy validate`"));
+}
+
+#[test]
+fn packages_cut_from_the_stored_description_are_not_reported_as_differences() {
+    let many = Vec::from_iter((0..40).map(|index| format!("package{index} 1.0"))).join(", ");
+    let stored = script_class(&many).truncated();
+    let early = script_class(&many.replace("package3 1.0", "package3 2.0"));
+    assert_eq!(
+        stored.contrast("and", &early),
+        "package3 1.0, and package3 2.0"
+    );
+    let late = script_class(&many.replace("package39 1.0", "package39 2.0"));
+    assert!(!stored.contrast("and", &late).contains("convoy validate"));
 }
