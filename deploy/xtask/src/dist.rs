@@ -16,7 +16,7 @@ use convoy_setup::staging::Staging;
 use convoy_setup::{commands, libtorch};
 
 use crate::steps::{StepOutcome, Steps};
-use crate::workspace::{PROGRAMS, Workspace};
+use crate::workspace::{PROGRAMS, Workspace, binaries};
 use crate::{python, quickstart, setup};
 
 pub(crate) use image::{Image, Variant};
@@ -26,9 +26,9 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SUMMARY: &str = "Distributed training of convolutional networks that survives lost workers";
 /// The Cargo profile of packaged binaries.
 const PROFILE: &str = "packaged";
-/// The size limit of the wheel and the .deb with all five programs, so that they install within
+/// The size limit of the wheel and the .deb with all six binaries, so that they install within
 /// seconds.
-const MAX_PACKAGE_BYTES: u64 = 60_000_000;
+const MAX_PACKAGE_BYTES: u64 = 75_000_000;
 
 /// Each shell's completion file, relative to `share`.
 const COMPLETIONS: [(&str, &str); 3] = [
@@ -139,7 +139,7 @@ fn build_programs(
     steps.run("build", "the programs, fully optimised", || {
         commands::run(&mut build, "the build")?;
         if !arguments.system_compiler {
-            for program in PROGRAMS {
+            for program in binaries() {
                 manylinux::check(&workspace.target.join(PROFILE).join(program))?;
             }
             // Check that the worker still loads libtorch when built with this toolchain.
@@ -191,7 +191,7 @@ const JPEG_CREDIT: &str =
 /// version that the binaries need.
 fn install_files(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32> {
     fs::create_dir_all(bin)?;
-    for program in PROGRAMS {
+    for program in binaries() {
         strip(
             &workspace.target.join(PROFILE).join(program),
             &bin.join(program),
@@ -214,7 +214,7 @@ fn install_files(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32>
         &share.join("doc").join(NAME).join("copyright"),
         &(read(workspace, "LICENSE-MIT")? + &read(workspace, "LICENSE-APACHE")? + JPEG_CREDIT),
     )?;
-    manylinux::oldest_glibc(&PROGRAMS.map(|program| bin.join(program)))
+    manylinux::oldest_glibc(&Vec::from_iter(binaries().map(|name| bin.join(name))))
 }
 
 /// Copies a binary without its symbols, which halves its size.

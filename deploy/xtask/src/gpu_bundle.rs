@@ -11,7 +11,7 @@ use convoy_setup::staging::Staging;
 
 use crate::setup;
 use crate::steps::{StepOutcome, Steps};
-use crate::workspace::{PROGRAMS, Workspace};
+use crate::workspace::{Workspace, binaries};
 
 /// The name of the `tests/gpu` executable inside the bundle.
 const TEST_BINARY: &str = "gpu-tests";
@@ -20,7 +20,7 @@ const SCRIPT: &str = "deploy/gpu/run";
 const EXAMPLES_FOLDER: &str = "deploy/examples/tasks";
 const BUNDLE_NAME: &str = "convoy-gpu";
 /// GPU machines are often reached over a slow connection.
-const MAX_BYTES: u64 = 64 << 20;
+const MAX_BYTES: u64 = 80 << 20;
 
 /// Builds everything and packs it into `target/convoy-gpu.tar.gz`.
 pub(crate) fn run(
@@ -32,7 +32,7 @@ pub(crate) fn run(
     setup::install_build_dependencies(workspace, custom_libtorch, steps)?;
     let mut build = workspace.cargo(&["build", "--locked", "--profile", profile]);
     // Build the whole workspace, as the test run does.
-    build.args(["--workspace", "--bins", "--test", "gpu"]);
+    build.args(["--workspace", "--lib", "--bins", "--test", "gpu"]);
     steps.run(
         "build",
         "the programs, optimised, and the tests for GPUs",
@@ -73,11 +73,8 @@ fn pack(workspace: &Workspace, build_folder: &Path, tests: &Path, archive: &Path
     let staging = Staging::new(archive)?;
     let folder = staging.subfolder(BUNDLE_NAME)?;
     let bin = staging.subfolder(&format!("{BUNDLE_NAME}/bin"))?;
-    let programs = PROGRAMS.map(|program| (build_folder.join(program), program));
-    for (from, name) in programs
-        .into_iter()
-        .chain([(tests.to_owned(), TEST_BINARY)])
-    {
+    let programs = binaries().map(|program| (build_folder.join(program), program));
+    for (from, name) in programs.chain([(tests.to_owned(), TEST_BINARY)]) {
         crate::dist::strip(&from, &bin.join(name))?;
     }
     fs::copy(workspace.root.join(SCRIPT), folder.join("run"))
@@ -119,7 +116,7 @@ mod tests {
     fn bundle_contains_programs_tests_and_examples() {
         let folder = tempfile::tempdir().unwrap();
         let any_program = Path::new("/bin/true");
-        for program in PROGRAMS {
+        for program in binaries() {
             fs::copy(any_program, folder.path().join(program)).unwrap();
         }
         let workspace = Workspace::at(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
@@ -131,6 +128,7 @@ mod tests {
             "run",
             "bin/convoy",
             "bin/gpu-tests",
+            "bin/libconvoy_python.so",
             "tasks/make_data.py",
             "tasks/detection/job.toml",
         ] {

@@ -14,7 +14,7 @@ use signal_hook::iterator::Signals;
 
 use crate::setup;
 use crate::steps::{StepOutcome, Steps};
-use crate::workspace::{BENCH_PROGRAM, PROGRAMS, Workspace};
+use crate::workspace::{BENCH_PROGRAM, EXTENSION_PACKAGE, PROGRAMS, Workspace};
 
 /// The exit codes of `convoy run` after SIGHUP, SIGINT and SIGTERM.
 const INTERRUPTED_EXIT_CODES: [u8; 3] = [129, 130, 143];
@@ -66,18 +66,19 @@ fn run_build(build: &mut Command, steps: &mut Steps) -> Result<()> {
     )
 }
 
-/// Builds only `programs`: a workspace build would enable test-only features in them.
+/// Builds only `programs` and the Python extension: a workspace build would enable test-only
+/// features in them.
 pub(crate) fn build_command(workspace: &Workspace, profile: &str, programs: &[&str]) -> Command {
     cargo_for_programs(
         workspace,
-        &["build", "--locked", "--profile", profile, "--bins"],
+        &["build", "--locked", "--profile", profile],
         programs,
     )
 }
 
 fn cargo_for_programs(workspace: &Workspace, arguments: &[&str], programs: &[&str]) -> Command {
     let mut command = workspace.cargo(arguments);
-    for program in programs {
+    for program in programs.iter().chain(&[EXTENSION_PACKAGE]) {
         command.args(["--package", program]);
     }
     command

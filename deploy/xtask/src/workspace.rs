@@ -18,6 +18,14 @@ pub(crate) const PROGRAMS: [&str; 5] = [
     "convoy-worker",
 ];
 
+/// Builds the worker for Python scripts, which is a library.
+pub(crate) const EXTENSION_PACKAGE: &str = "convoy-python";
+
+/// The files that are installed in one folder: the programs, and the worker for Python scripts.
+pub(crate) fn binaries() -> impl Iterator<Item = &'static str> {
+    PROGRAMS.into_iter().chain(["libconvoy_python.so"])
+}
+
 /// Runs the benchmarks for developers, which a first job does not need.
 pub(crate) const BENCH_PROGRAM: &str = "convoy-bench";
 

@@ -15,7 +15,7 @@ use convoy_setup::staging::Staging;
 use serde_json::{Value, json};
 
 use super::{SUMMARY, VERSION, strip, write};
-use crate::workspace::PROGRAMS;
+use crate::workspace::binaries;
 
 /// The user and group id. Must match `deploy/Containerfile` and the `fsGroup` of the Helm chart.
 const USER: u32 = 65_532;
@@ -58,7 +58,7 @@ impl Image<'_> {
         );
         let layout = staging.subfolder("layout")?;
         fs::create_dir_all(programs_layer.join("usr/local/bin"))?;
-        for program in PROGRAMS {
+        for program in binaries() {
             strip(
                 &self.programs.join(program),
                 &programs_layer.join("usr/local/bin").join(program),
@@ -104,7 +104,7 @@ impl Image<'_> {
         for part in ["lib", "version.py"] {
             link(&torch.join(part), &packages.join("torch").join(part))?;
         }
-        let mut binaries = Vec::from(PROGRAMS.map(|program| self.programs.join(program)));
+        let mut binaries = Vec::from_iter(binaries().map(|program| self.programs.join(program)));
         // The CPU image needs two NVIDIA packages too, unless libtorch was built without CUDA.
         let nvidia = fs::read_dir(torch.with_file_name("nvidia"));
         for package in nvidia.into_iter().flatten().flatten() {
