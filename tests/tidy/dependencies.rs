@@ -1,350 +1,16 @@
 //! Checks the workspace's dependency graph. Dependencies point one way: from binaries to libraries
 //! to leaf crates.
 
+mod allowed;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::process::Command;
 
 use serde_json::Value;
 
+use self::allowed::ALLOWED;
 use crate::tree::{self, Finding};
-
-/// Each workspace crate, with the workspace crates that it may depend on directly.
-const ALLOWED: &[(&str, &[&str])] = &[
-    ("convoy-common", &[]),
-    ("convoy-proto", &[]),
-    ("convoy-files", &[]),
-    ("convoy-output", &[]),
-    ("convoy-process", &[]),
-    ("convoy-skip", &[]),
-    ("convoy-telemetry", &[]),
-    ("convoy-documents", &["convoy-common"]),
-    (
-        "convoy-hub",
-        &[
-            "convoy-common",
-            "convoy-files",
-            "convoy-inputs",
-            "convoy-stores",
-        ],
-    ),
-    ("convoy-stores", &["convoy-common"]),
-    ("convoy-inputs", &["convoy-common", "convoy-files"]),
-    ("convoy-wire", &["convoy-common", "convoy-proto"]),
-    (
-        "convoy-status",
-        &["convoy-common", "convoy-proto", "convoy-wire"],
-    ),
-    // Only its tests use `convoy-proto`.
-    (
-        "convoy-access",
-        &["convoy-common", "convoy-files", "convoy-proto"],
-    ),
-    (
-        "convoy-client",
-        &[
-            "convoy-access",
-            "convoy-common",
-            "convoy-inputs",
-            "convoy-proto",
-            "convoy-wire",
-        ],
-    ),
-    ("convoy-state-machine", &["convoy-common"]),
-    ("convoy-journal", &["convoy-files"]),
-    (
-        "convoy-consensus",
-        &["convoy-common", "convoy-journal", "convoy-proto"],
-    ),
-    (
-        "convoy-coordinator",
-        &[
-            "convoy-access",
-            // Only for tests, which act as agents and workers (see `INDEPENDENT_PAIRS`).
-            "convoy-client",
-            "convoy-common",
-            "convoy-consensus",
-            "convoy-documents",
-            "convoy-files",
-            "convoy-journal",
-            "convoy-output",
-            "convoy-process",
-            "convoy-proto",
-            "convoy-state-machine",
-            "convoy-status",
-            "convoy-telemetry",
-            "convoy-wire",
-        ],
-    ),
-    ("convoy-membership", &["convoy-common"]),
-    (
-        "convoy-session",
-        &[
-            "convoy-checkpoint",
-            "convoy-common",
-            "convoy-membership",
-            "convoy-proto",
-            "convoy-wire",
-        ],
-    ),
-    ("convoy-gpu-stand-in", &[]),
-    ("convoy-collective", &["convoy-access", "convoy-common"]),
-    (
-        "convoy-data",
-        &[
-            "convoy-common",
-            "convoy-files",
-            "convoy-inputs",
-            "convoy-jpeg",
-            "convoy-stores",
-        ],
-    ),
-    (
-        "convoy-datasets",
-        &[
-            "convoy-common",
-            "convoy-data",
-            "convoy-files",
-            "convoy-inputs",
-        ],
-    ),
-    ("convoy-jpeg", &[]),
-    ("convoy-checkpoint", &["convoy-common", "convoy-files"]),
-    ("convoy-metrics", &["convoy-common"]),
-    (
-        "convoy-network",
-        &["convoy-checkpoint", "convoy-common", "convoy-metrics"],
-    ),
-    ("convoy-tensorboard", &["convoy-files"]),
-    (
-        "convoy-cleanup",
-        &[
-            "convoy-checkpoint",
-            "convoy-common",
-            "convoy-files",
-            "convoy-proto",
-        ],
-    ),
-    ("convoy-torch", &["convoy-network"]),
-    (
-        "convoy-training",
-        &[
-            "convoy-checkpoint",
-            "convoy-common",
-            "convoy-data",
-            "convoy-metrics",
-            "convoy-network",
-            "convoy-torch",
-        ],
-    ),
-    (
-        "convoy-agent",
-        &[
-            "convoy-access",
-            // Chaos tests corrupt checkpoints.
-            "convoy-checkpoint",
-            "convoy-cleanup",
-            "convoy-client",
-            "convoy-common",
-            "convoy-data",
-            "convoy-documents",
-            "convoy-files",
-            "convoy-hub",
-            "convoy-inputs",
-            "convoy-network",
-            "convoy-output",
-            "convoy-process",
-            "convoy-proto",
-            "convoy-setup",
-            "convoy-session",
-            "convoy-telemetry",
-            "convoy-wire",
-        ],
-    ),
-    (
-        "convoy-worker",
-        &[
-            "convoy-access",
-            "convoy-checkpoint",
-            "convoy-client",
-            "convoy-collective",
-            "convoy-common",
-            "convoy-data",
-            "convoy-files",
-            "convoy-inputs",
-            "convoy-membership",
-            "convoy-metrics",
-            "convoy-network",
-            "convoy-output",
-            "convoy-process",
-            "convoy-proto",
-            "convoy-session",
-            "convoy-telemetry",
-            "convoy-tensorboard",
-            "convoy-torch",
-            "convoy-training",
-            "convoy-wire",
-        ],
-    ),
-    (
-        "convoy-cli",
-        &[
-            "convoy-access",
-            "convoy-checkpoint",
-            "convoy-client",
-            "convoy-common",
-            "convoy-data",
-            "convoy-datasets",
-            "convoy-documents",
-            "convoy-files",
-            "convoy-hub",
-            "convoy-inputs",
-            "convoy-network",
-            "convoy-output",
-            "convoy-process",
-            "convoy-proto",
-            "convoy-setup",
-            "convoy-status",
-            "convoy-wire",
-        ],
-    ),
-    (
-        "convoy-launch",
-        &[
-            "convoy-access",
-            "convoy-checkpoint",
-            "convoy-cleanup",
-            "convoy-cli",
-            "convoy-client",
-            "convoy-common",
-            "convoy-coordinator",
-            "convoy-data",
-            "convoy-files",
-            "convoy-inputs",
-            "convoy-output",
-            "convoy-process",
-            "convoy-proto",
-            "convoy-setup",
-            "convoy-telemetry",
-        ],
-    ),
-    (
-        "convoy-testbed",
-        &[
-            "convoy-access",
-            "convoy-checkpoint",
-            "convoy-cli",
-            "convoy-client",
-            "convoy-common",
-            "convoy-data",
-            "convoy-documents",
-            "convoy-files",
-            "convoy-output",
-            "convoy-process",
-            "convoy-proto",
-            "convoy-status",
-            "convoy-telemetry",
-        ],
-    ),
-    (
-        "convoy-bench",
-        &[
-            "convoy-access",
-            "convoy-cli",
-            "convoy-client",
-            "convoy-common",
-            "convoy-data",
-            "convoy-datasets",
-            "convoy-files",
-            "convoy-network",
-            "convoy-output",
-            "convoy-process",
-            "convoy-proto",
-            "convoy-state-machine",
-            "convoy-status",
-            "convoy-testbed",
-        ],
-    ),
-    (
-        "convoy",
-        &[
-            "convoy-access",
-            "convoy-checkpoint",
-            "convoy-cleanup",
-            "convoy-cli",
-            "convoy-client",
-            "convoy-common",
-            "convoy-coordinator",
-            "convoy-data",
-            "convoy-datasets",
-            "convoy-documents",
-            "convoy-files",
-            "convoy-inputs",
-            "convoy-launch",
-            "convoy-metrics",
-            "convoy-network",
-            "convoy-output",
-            "convoy-process",
-            "convoy-proto",
-            "convoy-setup",
-            "convoy-status",
-            "convoy-stores",
-            "convoy-testbed",
-        ],
-    ),
-    ("convoy-setup", &["convoy-output"]),
-    ("xtask", &["convoy-output", "convoy-setup", "convoy-skip"]),
-    (
-        "cluster-tests",
-        &[
-            "convoy-bench",
-            "convoy-checkpoint",
-            "convoy-client",
-            "convoy-common",
-            "convoy-consensus",
-            // The simulation runs the production leader loop, session and membership code.
-            "convoy-coordinator",
-            "convoy-data",
-            "convoy-files",
-            "convoy-inputs",
-            "convoy-journal",
-            "convoy-membership",
-            "convoy-network",
-            "convoy-process",
-            "convoy-proto",
-            "convoy-session",
-            "convoy-skip",
-            "convoy-state-machine",
-            "convoy-status",
-            "convoy-tensorboard",
-            "convoy-testbed",
-            "convoy-wire",
-        ],
-    ),
-    (
-        "fuzz-targets",
-        &[
-            "convoy-access",
-            "convoy-checkpoint",
-            "convoy-collective",
-            "convoy-common",
-            "convoy-consensus",
-            "convoy-coordinator",
-            "convoy-data",
-            "convoy-datasets",
-            "convoy-inputs",
-            "convoy-journal",
-            "convoy-membership",
-            "convoy-network",
-            "convoy-output",
-            "convoy-proto",
-            "convoy-session",
-            "convoy-state-machine",
-            "convoy-stores",
-            "convoy-wire",
-        ],
-    ),
-];
 
 /// Crates without clock, randomness, I/O and runtime: time and ids come in as data.
 pub(crate) const PURE: [&str; 3] = ["convoy-common", "convoy-membership", "convoy-state-machine"];
@@ -365,7 +31,12 @@ const FORBIDDEN_IN_PURE: [&str; 9] = [
 const TEST_SUPPORT: [&str; 2] = ["convoy-gpu-stand-in", "convoy-skip"];
 
 /// The crates that link libtorch; everything else builds without it.
-const WITH_LIBTORCH: [&str; 3] = ["convoy-torch", "convoy-training", "convoy-worker"];
+const WITH_LIBTORCH: [&str; 4] = [
+    "convoy-graph",
+    "convoy-torch",
+    "convoy-training",
+    "convoy-worker",
+];
 
 /// Pairs of crates that must not depend on each other, even transitively.
 const INDEPENDENT_PAIRS: [(&str, &str); 5] = [
@@ -485,8 +156,7 @@ pub(crate) fn check_allowed(graph: &Graph) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (_, node) in graph.members() {
         let Some((_, allowed)) = ALLOWED.iter().find(|(name, _)| *name == node.name) else {
-            let message =
-                "is not on the list in tests/tidy/dependencies.rs: say there what it may know";
+            let message = "is not on the list in tests/tidy/dependencies/allowed.rs: say there what it may know";
             findings.push(Finding::new(&node.name, 0, message));
             continue;
         };
@@ -501,7 +171,7 @@ pub(crate) fn check_allowed(graph: &Graph) -> Vec<Finding> {
                 TEST_SUPPORT.contains(&dependency.name.as_str()) && !node.dependencies.contains(id);
             if !allowed.contains(&dependency.name.as_str()) && !only_for_tests {
                 let message = format!(
-                    "may not know {} (tests/tidy/dependencies.rs)",
+                    "may not know {} (tests/tidy/dependencies/allowed.rs)",
                     dependency.name
                 );
                 findings.push(Finding::new(&node.name, 0, message));

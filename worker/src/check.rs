@@ -1,11 +1,9 @@
 //! `--check`: whether the program can run here, before a job depends on it.
 
 use convoy_output::print_line;
+use convoy_runtime::BUILD;
 use convoy_torch::DeviceType;
 use serde_json::json;
-
-/// The build version, which is exchanged when a session opens.
-pub(crate) const BUILD: &str = env!("CARGO_PKG_VERSION");
 
 /// Loads libtorch with the libraries for this device type. Must precede any other use of libtorch.
 ///

@@ -19,12 +19,12 @@ use convoy_common::task::FieldKind;
 use convoy_common::trained::{PredictReply, SamplePrediction, TrainedModel};
 use convoy_data::{Drawing, ImageReader, ImageShape};
 use convoy_metrics::MetricAccumulator;
+use convoy_runtime::json_lines;
 use convoy_torch::DeviceType;
 use convoy_training::MetricSums;
 use convoy_training::model::{self, Inference, Model};
 use tch::Tensor;
 
-use crate::json_lines;
 use exchange::Exchange;
 use image_dir::ImageDir;
 use review::Reviewer;

@@ -3,9 +3,6 @@
 //! so this must be the only test in its binary.
 #![expect(clippy::unwrap_used, reason = "a test that can not go on should panic")]
 
-#[path = "../src/replica/reducer.rs"]
-mod reducer;
-
 use std::alloc::System;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Barrier};
@@ -23,9 +20,11 @@ use convoy_common::spec::{
 };
 use convoy_data::synthetic::write_idx_dataset;
 use convoy_data::{Pipeline, SampleOrdering, Splits, Transform, training_requests};
+use convoy_engine::GroupReducer;
+use convoy_graph::shared_reductions;
+use convoy_step::reduce::ReduceTag;
 use convoy_torch::DeviceType;
-use convoy_training::{LossFunction, ReduceTag, Trainer, TrainerSpec, layout};
-use reducer::GroupReducer;
+use convoy_training::{LossFunction, Trainer, TrainerSpec, layout};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, Stats, StatsAlloc};
 
 #[global_allocator]
@@ -101,7 +100,7 @@ fn run_member(
     tch::set_num_threads(1);
     let mut trainer = Trainer::new(spec).unwrap();
     let ring = ring(rank, listener, addresses);
-    let reducer = GroupReducer::new(Arc::new(ring), trainer.reductions());
+    let reducer = GroupReducer::new(Arc::new(ring), shared_reductions(&trainer));
     trainer.connect(Arc::new(reducer));
     let plan = EpochPlan::new(u64::from(SAMPLES), GLOBAL_BATCH, DATA_SHARDS).unwrap();
     let shards = owned_shards(DATA_SHARDS, WORLD_SIZE, Rank(rank));

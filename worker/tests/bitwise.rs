@@ -3,9 +3,6 @@
 //! weight averaging, and recomputed and skipped steps.
 #![expect(clippy::unwrap_used, reason = "a test that can not go on should panic")]
 
-#[path = "../src/replica/reducer.rs"]
-mod reducer;
-
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -21,12 +18,13 @@ use convoy_common::spec::{
 };
 use convoy_data::synthetic::write_idx_dataset;
 use convoy_data::{Batch, Pipeline, SampleOrdering, Splits, Transform, training_requests};
+use convoy_engine::GroupReducer;
+use convoy_graph::shared_reductions;
+use convoy_step::reduce::ReduceTag;
+use convoy_step::report::StepReport;
+use convoy_step::state::Accounting;
 use convoy_torch::DeviceType;
-use convoy_training::{
-    Accounting, BatchSource, LossFunction, ReduceTag, StepReport, Trainer, TrainerSpec,
-    TrainingError, layout,
-};
-use reducer::GroupReducer;
+use convoy_training::{BatchSource, LossFunction, Trainer, TrainerSpec, TrainingError, layout};
 
 const SEED: u64 = 23;
 const CLASSES: u32 = 4;
@@ -158,7 +156,7 @@ fn run_member(
 ) -> Outcome {
     tch::set_num_threads(1);
     let mut trainer = Trainer::new(trainer_spec(job, splits)).unwrap();
-    let reducer = GroupReducer::new(Arc::new(group), trainer.reductions());
+    let reducer = GroupReducer::new(Arc::new(group), shared_reductions(&trainer));
     trainer.connect(Arc::new(reducer));
     let plan = plan();
     let shards = owned_shards(DATA_SHARDS, group_size, rank);

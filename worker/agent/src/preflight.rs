@@ -31,7 +31,7 @@ const UNDEFINED_SYMBOL_PREFIX: &str = "undefined symbol: ";
 /// Precedes `UNDEFINED_SYMBOL_PREFIX`, or appears alone if the linker names no symbol.
 const SYMBOL_LOOKUP_PREFIX: &str = "symbol lookup error: ";
 
-/// Starts a worker's fatal error message (`worker/src/main.rs`).
+/// Starts a worker's fatal error message (`worker/runtime/src/lib.rs`).
 const ERROR_PREFIX: &str = "error: ";
 
 /// The variables that a worker gets in addition to the agent's environment.

@@ -15,6 +15,9 @@ const MODEL_KEY: &str = "convoy_model";
 /// file also serves as a network file.
 pub const NETWORK_KEY: &str = "convoy_network";
 
+/// The metadata key of the Python script that trained a model. Such a file has no description.
+pub const SCRIPT_KEY: &str = "convoy_script";
+
 /// A description with a version number. Only used if [`TrainedModel::has_newer_keys`]: older
 /// releases can't parse this wrapper, so they reject the file instead of ignoring the new keys.
 #[derive(Serialize, Deserialize)]
@@ -44,7 +47,7 @@ pub fn describe(model: &TrainedModel) -> BTreeMap<String, String> {
 pub(crate) fn model_entries(
     metadata: &BTreeMap<String, String>,
 ) -> impl Iterator<Item = (String, String)> {
-    let entries = [MODEL_KEY, NETWORK_KEY].map(|key| metadata.get_key_value(key));
+    let entries = [MODEL_KEY, NETWORK_KEY, SCRIPT_KEY].map(|key| metadata.get_key_value(key));
     let entries = entries.into_iter().flatten();
     entries.map(|(key, json)| (key.clone(), json.clone()))
 }

@@ -36,7 +36,7 @@ mod weights_file;
 mod tests;
 
 pub use deletion::{DeleteOutcome, delete, delete_slices};
-pub use description::{NETWORK_KEY, describe};
+pub use description::{NETWORK_KEY, SCRIPT_KEY, describe};
 pub use digest::Digest;
 pub use error::CheckpointError;
 pub use export::{ExportReport, Overwrite, export, export_stored};

@@ -62,7 +62,8 @@ impl Dtype {
     }
 
     /// Parses a safetensors type name. `None` if the type is unsupported.
-    pub(crate) fn from_name(name: &str) -> Option<Self> {
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
         let all = [
             Self::Bool,
             Self::U8,

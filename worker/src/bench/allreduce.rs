@@ -1,12 +1,14 @@
 //! One rank of `convoy bench allreduce` on a single machine.
 
+use convoy_engine::AllreduceTimer;
+use convoy_graph::AllreduceBench;
+use convoy_runtime::json_lines;
 use convoy_torch::DeviceType;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::arguments::MemberArguments;
-use super::{AllreduceBench, ring};
-use crate::json_lines;
+use super::ring;
 
 #[derive(Debug, Deserialize)]
 struct AllreduceRequest {
@@ -23,7 +25,7 @@ pub(super) fn serve(member: &MemberArguments) -> anyhow::Result<()> {
     let Some(ring) = ring::join(member)? else {
         return Ok(());
     };
-    json_lines::send(&json!({ "ready": { "version": crate::check::BUILD } }))?;
+    json_lines::send(&json!({ "ready": { "version": convoy_runtime::BUILD } }))?;
     while let Some(request) = json_lines::receive::<AllreduceRequest>()? {
         let mut bench = AllreduceBench::new(&ring, DeviceType::Cpu, request.elements);
         let mismatches = bench.check()?;

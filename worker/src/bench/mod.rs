@@ -8,11 +8,9 @@
 mod allreduce;
 mod arguments;
 mod ring;
-mod timed_allreduce;
 mod train;
 
 pub(crate) use arguments::BenchCommand;
-pub(crate) use timed_allreduce::AllreduceBench;
 
 /// Serves requests until standard input closes.
 ///

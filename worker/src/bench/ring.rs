@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use convoy_collective::{AbortHandle, Identity, Peer, RingListener, TcpRing, verify};
 use convoy_common::ids::{Attempt, Incarnation, JobId, Rank};
+use convoy_runtime::json_lines;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::arguments::MemberArguments;
-use crate::json_lines;
 
 /// The message that `convoy bench` sends to every member before the first request.
 #[derive(Debug, Deserialize)]

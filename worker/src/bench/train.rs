@@ -15,15 +15,19 @@ use convoy_common::spec::{
     AugmentSpec, DataSpec, MemoryFormat, ModelSpec, OptimizerSpec, Precision, Reproducibility,
 };
 use convoy_data::{ImageShape, Splits};
+use convoy_engine::GroupReducer;
+use convoy_graph::shared_reductions;
+use convoy_runtime::gpu_timeouts;
+use convoy_runtime::json_lines;
+use convoy_step::reduce::ReduceTag;
+use convoy_step::times::StepTimes;
 use convoy_torch::DeviceType;
-use convoy_training::{LossFunction, ReduceTag, StepTimes, Trainer, TrainerSpec};
+use convoy_training::{LossFunction, Trainer, TrainerSpec};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::arguments::MemberArguments;
 use super::ring;
-use crate::json_lines;
-use crate::replica::{GroupReducer, gpu_timeouts};
 use batches::{Batches, Source};
 
 #[derive(Clone, Debug, Args)]
@@ -92,9 +96,12 @@ pub(super) fn serve(arguments: &TrainArguments) -> anyhow::Result<()> {
     };
     group.connect_devices()?;
     let trainer = Trainer::new(config.trainer_spec())?;
-    trainer.connect(Arc::new(GroupReducer::new(group, trainer.reductions())));
+    trainer.connect(Arc::new(GroupReducer::new(
+        group,
+        shared_reductions(&trainer),
+    )));
     json_lines::send(&json!({ "ready": {
-        "version": crate::check::BUILD,
+        "version": convoy_runtime::BUILD,
         "libtorch": convoy_torch::library_version(),
         "memory_format": format!("{FORMAT:?}"),
     } }))?;

@@ -5,10 +5,10 @@ use anyhow::ensure;
 use convoy_common::order::SplitMix64;
 use convoy_common::trained::PredictReply;
 use convoy_output::eprint_line;
+use convoy_runtime::json_lines;
 use convoy_training::model::{ModelError, StartingWeightsError};
 
 use super::{PredictArguments, Predictor};
-use crate::json_lines;
 
 #[derive(Debug, thiserror::Error)]
 #[error(

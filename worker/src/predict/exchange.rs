@@ -8,11 +8,11 @@ use std::io::{Read, Write, stdin, stdout};
 use anyhow::Context;
 use clap::ValueEnum;
 use convoy_common::order::SplitMix64;
+use convoy_runtime::json_lines;
 use serde_json::json;
 
 use super::Predictor;
 use super::samples::Samples;
-use crate::json_lines;
 
 /// Enough to estimate activation ranges, yet quick to read.
 const CALIBRATION_SAMPLES: usize = 128;

@@ -8,6 +8,7 @@ mod aligned;
 mod on_gpu;
 
 use convoy_common::spec::MemoryFormat;
+use convoy_step::scales::power_of_two;
 use convoy_torch::{DeviceType, FlatBuffer};
 use tch::{Kind, TchError, Tensor};
 
@@ -16,7 +17,6 @@ use self::on_gpu::DeviceBufferSum;
 use crate::error::TrainingError;
 use crate::memory_format::strides;
 use crate::model::NamedTensor;
-use crate::scales::power_of_two;
 use crate::state::move_into;
 
 /// Fractional bits for values below 1. This resolution is far finer than BatchNorm's epsilon

@@ -1,14 +1,13 @@
 //! The error type of this crate.
 
-use convoy_common::ids::{EpochIndex, StepIndex};
 use convoy_data::DataError;
+use convoy_step::reduce::ReduceError;
+use convoy_step::runs::StepError;
 use convoy_torch::TorchError;
 use tch::TchError;
 
 use crate::model::ModelError;
-use crate::reduce::ReduceError;
 use crate::snapshot::RestoreError;
-use crate::state::Accounting;
 
 /// An error that stops training.
 #[derive(Debug, thiserror::Error)]
@@ -41,33 +40,8 @@ pub enum TrainingError {
     /// An all-reduce failed because the group broke.
     #[error(transparent)]
     Reduce(#[from] ReduceError),
-    /// Two members computed different results from the same data.
-    #[error(
-        "two workers computed different results for a data shard of step {step}: the step was not applied"
-    )]
-    ResultMismatch { step: StepIndex },
-    /// Recomputing the step gives different gradients each time.
-    #[error(
-        "the gradients of step {step} outgrew the scales that were measured from them, {runs} times in a row: the same \
-         batches give other gradients each time, so that this job can't be trained with training.reproducibility = \"bitwise\""
-    )]
-    NondeterministicGradients {
-        step: StepIndex,
-        /// How many times the step was computed.
-        runs: u32,
-    },
-    /// A sample was missed or used twice in an epoch.
-    #[error(
-        "the accounting of epoch {epoch} is off: {} samples with hash sum {:016x} were trained on, the dataset has {} with {:016x}; \
-         this is an error in Convoy, please report it with the job spec", found.samples, found.hash_sum, expected.samples, expected.hash_sum
-    )]
-    Accounting {
-        epoch: EpochIndex,
-        /// What was trained on.
-        found: Accounting,
-        /// What the dataset holds.
-        expected: Accounting,
-    },
+    #[error(transparent)]
+    Step(#[from] StepError),
 }
 
 impl TrainingError {

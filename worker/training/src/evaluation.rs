@@ -1,18 +1,19 @@
 //! Evaluates the model on this worker's batches and all-reduces the results across the group.
 
 use convoy_data::{Batch, NO_LABEL};
+use convoy_step::counts::Counts;
+use convoy_step::reduce::ReduceTag;
+use convoy_step::report::EvaluationCounts;
 use convoy_torch::{DeviceType, clear_autocast_cache};
 use tch::{TchError, Tensor};
 
 use crate::batch_source::BatchSource;
-use crate::counts::Counts;
 use crate::error::TrainingError;
 use crate::forward::{ForwardInputs, ForwardOutput};
 use crate::metrics::MetricSums;
 use crate::model::{Model, Pass};
 use crate::predictions::PredictionCounts;
-use crate::reduce::ReduceTag;
-use crate::trainer::{EvaluationCounts, Trainer};
+use crate::trainer::Trainer;
 
 /// What an evaluation accumulates in addition to [`Counts`].
 pub(crate) struct EvaluationSums {

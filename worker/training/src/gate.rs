@@ -8,11 +8,12 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use convoy_step::reduce::{ReduceError, ReduceTag, Reducer};
 use convoy_torch::{GradientHooks, Region, TorchError};
 
 use crate::gradients::GradientCollector;
 use crate::model::NamedTensor;
-use crate::reduce::{ReduceError, ReduceTag, Reducer, Reduction};
+use crate::reduction::Reduction;
 
 pub(crate) struct BucketGate {
     /// The bucket of each parameter.
@@ -55,7 +56,7 @@ impl BucketGate {
             .collect();
         let pending = Vec::with_capacity(reductions.len());
         let submission = Submission {
-            reducer: crate::reduce::noop_reducer(),
+            reducer: convoy_step::reduce::noop_reducer(),
             tag: ReduceTag::default(),
             next_bucket: 0,
             pending,

@@ -3,7 +3,7 @@
 //! In `"fast"` mode gradients stay floats. In `"bitwise"` mode they are added as 32-bit integers,
 //! which makes the sum independent of order at no extra traffic. A hook replaces autograd's
 //! accumulation: one pass adds `round(g * 2^s)` and finds the gradient's *magnitude*, its largest
-//! absolute value. `s` is derived from the magnitudes of recent steps ([`crate::scales`]), which
+//! absolute value. `s` is derived from the magnitudes of recent steps ([`convoy_step::scales`]), which
 //! are part of the state. If a gradient overflows its scale, all members recompute the step with
 //! new scales. This always happens in a job's first step.
 //!
@@ -18,17 +18,18 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use convoy_common::spec::Reproducibility;
+use convoy_step::buckets::clip_ranges;
+use convoy_step::runs::GradientStatus;
+use convoy_step::scales::Scales;
 use convoy_torch::{DeviceType, FixedSums, FlatBuffer, TorchError, set_gradient};
 use tch::{Kind, Tensor};
 
-use crate::buckets::clip_ranges;
 use crate::model::NamedTensor;
-use crate::reduce::Reduction;
-use crate::scales::Scales;
+use crate::reduction::Reduction;
 use crate::state::FlatParameters;
 
 pub(crate) use collector::GradientCollector;
-use fixed::{Accumulator, FixedGradients, magnitude};
+use fixed::{Accumulator, FixedGradients};
 
 /// How gradients are added up.
 pub(crate) enum GradientSums {
@@ -44,16 +45,6 @@ pub(crate) enum GradientSums {
     },
     /// Fixed-point integers, whose sum is independent of order.
     Integers(FixedGradients),
-}
-
-/// Whether a step's gradients are usable, judged from all-reduced values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum GradientStatus {
-    Valid,
-    /// Some gradients are NaN or infinite.
-    NotFinite,
-    /// Some gradients exceeded the fixed-point limit. The step must be recomputed with new scales.
-    ScaleOverflow,
 }
 
 impl GradientSums {
@@ -224,15 +215,9 @@ impl GradientSums {
     pub(crate) fn status(&mut self, memory: &mut FlatBuffer) -> GradientStatus {
         let finite = match self {
             Self::Integers(fixed) => return fixed.status(),
-            // The reduced sum has one term per member, and there are no more members than shards.
-            // So it is finite if that many terms of the largest magnitude are. The factor of 2 is a
-            // margin for rounding.
             Self::DeviceFloats {
                 scales, measured, ..
-            } => measured.with_i32(|measured| {
-                let sum_is_finite = |bits: &i32| scales.sum_is_finite(2.0 * magnitude(*bits));
-                measured.iter().all(sum_is_finite)
-            }),
+            } => measured.with_i32(|measured| scales.float_sums_are_finite(measured)),
             Self::Floats => memory.with_f32(|values| all_finite(values)),
         };
         if finite {

@@ -9,27 +9,13 @@
 
 use std::sync::Arc;
 
-use convoy_common::timeline::BestEvaluation;
+use convoy_step::state::StateCounts;
 use convoy_torch::{FlatBuffer, Region};
 
 use crate::backup::Backup;
 use crate::error::TrainingError;
 use crate::gradients::GradientSums;
-use crate::state::Accounting;
 use crate::trainer::Trainer;
-
-/// The scalar part of the replicated state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StateCounts {
-    /// Optimizer updates that were applied.
-    pub updates: u64,
-    /// The samples consumed in the current epoch.
-    pub accounting: Accounting,
-    /// See [`Trainer::best_evaluation`].
-    pub best: BestEvaluation,
-    /// The encoded loss scale; 0 if the loss is not scaled.
-    pub loss_scale: u64,
-}
 
 /// A replica's state from before a handover.
 pub struct StateBackup {

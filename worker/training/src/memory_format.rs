@@ -1,4 +1,4 @@
-//! Strides and element order of images and convolution weights in the two memory formats,
+//! Strides of images and convolution weights in the two memory formats,
 //! contiguous and channels-last.
 
 use convoy_common::spec::MemoryFormat;
@@ -21,59 +21,6 @@ pub(crate) fn channels_last(tensor: &Tensor) -> Result<Tensor, TchError> {
         .f_permute([0, 3, 1, 2])
 }
 
-/// The order of a dense tensor's elements in memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ElementOrder {
-    RowMajor,
-    /// Channels-last: the channels of each pixel are adjacent.
-    Interleaved(Interleaving),
-}
-
-/// The shape of a block (one image or one filter). Converting between the formats transposes each
-/// block.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Interleaving {
-    /// Channels per pixel; at least 2.
-    pub(crate) channels: usize,
-    /// Pixels per block; at least 2.
-    pub(crate) pixels: usize,
-}
-
-impl ElementOrder {
-    pub(crate) fn new(format: MemoryFormat, shape: &[usize]) -> Self {
-        match (format, Interleaving::from_shape(shape)) {
-            (MemoryFormat::ChannelsLast, Some(interleaving)) => Self::Interleaved(interleaving),
-            (MemoryFormat::ChannelsLast, None) | (MemoryFormat::Contiguous, _) => Self::RowMajor,
-        }
-    }
-}
-
-impl Interleaving {
-    /// Returns `None` for shapes that have the same element order in both formats.
-    pub(crate) fn from_shape(shape: &[usize]) -> Option<Self> {
-        let &[_, channels, height, width] = shape else {
-            return None;
-        };
-        let pixels = height * width;
-        (channels > 1 && pixels > 1).then_some(Self { channels, pixels })
-    }
-
-    pub(crate) fn block_len(self) -> usize {
-        self.channels * self.pixels
-    }
-}
-
-/// Writes the transpose of the row-major `matrix` to `out`.
-pub(crate) fn transpose(matrix: &[f32], columns: usize, out: &mut [f32]) {
-    let rows = matrix.len() / columns;
-    for (column, values) in out.chunks_exact_mut(rows).enumerate() {
-        let source = matrix[column..].iter().step_by(columns);
-        for (value, source) in values.iter_mut().zip(source) {
-            *value = *source;
-        }
-    }
-}
-
 /// [`strides`] for images of shape `[n, channels, height, width]`.
 pub(crate) fn image_strides(format: MemoryFormat, shape: [i64; 4]) -> [i64; 4] {
     let [_, channels, height, width] = shape;
@@ -94,6 +41,8 @@ pub(crate) fn row_major_strides(shape: &[i64]) -> Vec<i64> {
 
 #[cfg(test)]
 mod tests {
+    use convoy_step::element_order::*;
+
     use super::*;
 
     #[test]

@@ -3,12 +3,12 @@
 
 use convoy_common::trained::MetricResult;
 use convoy_network::Metric;
+use convoy_step::counts::{LOSS_FIXED_ONE, MAX_LOSS};
 use convoy_torch::{DeviceType, FlatBuffer};
 use tch::{Kind, TchError, Tensor};
 
-use crate::counts::{LOSS_FIXED_ONE, MAX_LOSS};
 use crate::model::Model;
-use crate::reduce::Reduction;
+use crate::reduction::Reduction;
 
 /// Each row holds three integers: numerator and denominator, both multiplied by [`LOSS_FIXED_ONE`],
 /// and the number of micro-batches that gave NaN or too large a value.

@@ -19,7 +19,7 @@ use tch::TchError;
 use self::lars::LarsStep;
 use self::segments::GroupSettings;
 pub(crate) use self::segments::Segment;
-use crate::buckets::clip_ranges;
+use convoy_step::buckets::clip_ranges;
 
 /// Added to the norm, as in PyTorch's `clip_grad_norm_`.
 const CLIP_EPSILON: f64 = 1e-6;

@@ -2,9 +2,9 @@
 //! all its shards, and are then downloaded in one copy: the only synchronization in a step.
 
 use convoy_data::Split;
+use convoy_step::counts::Counts;
 use tch::{Device, Kind, TchError, Tensor};
 
-use crate::counts::Counts;
 use crate::error::TrainingError;
 use crate::trainer::Trainer;
 

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 
 use convoy_checkpoint::{Dtype, MODEL_PREFIX, TensorView, weights_sha256};
 use convoy_common::timeline::BestEvaluation;
+use convoy_step::slice_copy::model_sha256;
+use convoy_step::state::Accounting;
 use tch::{Kind, TchError, Tensor};
 
 use self::items::{
@@ -16,10 +18,7 @@ use self::items::{
     UPDATES,
 };
 use crate::error::TrainingError;
-use crate::state::Accounting;
 use crate::trainer::Trainer;
-
-pub use self::slice_copy::{SliceContent, SliceCopy};
 
 /// A copy of one tensor on the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,14 +86,6 @@ impl Snapshot {
     pub fn state_sha256(&self) -> [u8; 32] {
         weights_sha256(self.tensors.iter().map(HostTensor::view))
     }
-}
-
-/// The digest of the `model.` tensors among `tensors`, named as in an exported file.
-fn model_sha256<'t>(tensors: impl Iterator<Item = TensorView<'t>>) -> [u8; 32] {
-    weights_sha256(tensors.filter_map(|tensor| {
-        let name = tensor.name.strip_prefix(MODEL_PREFIX)?;
-        Some(TensorView { name, ..tensor })
-    }))
 }
 
 /// A snapshot that doesn't fit the job's model, optimizer and reproducibility.

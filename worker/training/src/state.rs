@@ -1,12 +1,11 @@
-//! Two parts of the state that is replicated on all members: the flat parameters, and the epoch's
-//! sample accounting. Model buffers are in [`crate::buffers`].
+//! The flat parameters, which are replicated on all members. Model buffers are in
+//! [`crate::buffers`].
 
-use convoy_common::ids::EpochIndex;
 use convoy_common::spec::MemoryFormat;
+use convoy_step::buckets::{BucketLayout, GPU_BUCKET_ELEMENTS, RING_BUCKET_ELEMENTS};
 use convoy_torch::{DeviceType, FlatBuffer};
 use tch::{Kind, Tensor};
 
-use crate::buckets::{BucketLayout, GPU_BUCKET_ELEMENTS, RING_BUCKET_ELEMENTS};
 use crate::error::TrainingError;
 use crate::memory_format::strides;
 use crate::model::NamedTensor;
@@ -60,32 +59,4 @@ pub(crate) fn move_into(tensor: &mut Tensor, target: &Tensor) -> Result<(), Trai
     let mut target = target.shallow_clone();
     tch::no_grad(|| target.f_copy_(&tensor.detach())).map_err(torch_error)?;
     tensor.f_set_data(&target).map_err(torch_error)
-}
-
-/// The samples that all members have consumed in the current epoch.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Accounting {
-    pub samples: u64,
-    /// The wrapping sum of their [`convoy_common::order::sample_hash`].
-    pub hash_sum: u64,
-}
-
-impl Accounting {
-    pub(crate) fn add(&mut self, samples: u64, hash_sum: u64) {
-        self.samples += samples;
-        self.hash_sum = self.hash_sum.wrapping_add(hash_sum);
-    }
-
-    /// Checks a complete epoch against the dataset's own count and sum.
-    pub(crate) fn check(self, epoch: EpochIndex, expected: Self) -> Result<(), TrainingError> {
-        if self == expected {
-            Ok(())
-        } else {
-            Err(TrainingError::Accounting {
-                epoch,
-                found: self,
-                expected,
-            })
-        }
-    }
 }

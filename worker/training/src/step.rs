@@ -16,26 +16,23 @@ mod canary;
 mod counting;
 
 use convoy_data::Batch;
+use convoy_step::counts::Counts;
+use convoy_step::loss_scale::LossScale;
+use convoy_step::reduce::ReduceTag;
+use convoy_step::report::StepReport;
+use convoy_step::runs::{StepOutcome, StepRuns};
+use convoy_step::times::Stopwatch;
 use convoy_torch::{backward_on_this_thread, clear_autocast_cache};
 use tch::TchError;
 
 use crate::batch_source::BatchSource;
-use crate::counts::Counts;
 use crate::error::TrainingError;
 use crate::forward::ForwardOutput;
-use crate::gradients::GradientStatus;
-use crate::loss_scale::LossScale;
 use crate::model::{Pass, dropout_seed};
 use crate::optimizer::UpdateTime;
-use crate::reduce::ReduceTag;
+use crate::shard_clock::ShardMark;
 use crate::state::FlatParameters;
-use crate::times::{ShardMark, Stopwatch};
-use crate::trainer::{StepReport, Trainer};
-
-/// If gradients overflow their fixed-point scales, as in a job's first step, the step is rerun with
-/// scales measured from those gradients. Needing more runs than this means that the gradients are
-/// nondeterministic.
-const MAX_RUNS: u32 = 3;
+use crate::trainer::Trainer;
 
 /// Identifies a step and this member's share of it.
 #[derive(Clone, Copy)]
@@ -69,17 +66,6 @@ impl StepBatches<'_> {
         }
         self.fetched
     }
-}
-
-/// The result of a step after all reductions; the same on every member.
-struct StepOutcome {
-    counts: Counts,
-    /// Something was not finite, so no update is applied.
-    skipped: bool,
-    /// How many times the step was computed.
-    runs: u32,
-    /// The loss scale with which the gradients were computed.
-    scale: LossScale,
 }
 
 impl Trainer {
@@ -138,9 +124,10 @@ impl Trainer {
         batches: &mut StepBatches<'_>,
         stopwatch: &mut Stopwatch,
     ) -> Result<StepOutcome, TrainingError> {
-        let (mut scale, mut max_runs) = (self.loss_scale, MAX_RUNS);
-        for runs in 1.. {
-            self.begin_run(runs > 1, scale).map_err(step_error)?;
+        let mut runs = StepRuns::new(work.tag.step, self.loss_scale);
+        loop {
+            let scale = runs.scale();
+            self.begin_run(runs.is_retry(), scale).map_err(step_error)?;
             self.gate.begin(work.tag);
             let computed = self.compute_shards(work, scale, batches, stopwatch);
             // Drain the GPU first, so that any wait reported from here on is a wait for other
@@ -154,49 +141,11 @@ impl Trainer {
             computed?;
             synchronized.transpose()?;
             reduced?;
-            let counts = self.reduced_counts();
-            // Use only reduced data from here on, so that all members decide the same.
-            if counts.comparison != 0 {
-                let step = work.tag.step;
-                return Err(TrainingError::ResultMismatch { step });
+            let status = self.gradients.status(&mut self.parameters.gradients);
+            if let Some(outcome) = runs.finish_run(self.reduced_counts(), status)? {
+                return Ok(outcome);
             }
-            let gradients = &mut self.parameters.gradients;
-            let status = self.gradients.status(gradients);
-            // Non-finite gradients from a finite loss suggest that the f16 loss scale is too high.
-            let may_be_loss_scale_overflow =
-                status == GradientStatus::NotFinite && counts.not_finite == 0;
-            if may_be_loss_scale_overflow && let Some(lower) = scale.lowered() {
-                // Retry with a lower loss scale. This run's non-finite gradients give no
-                // fixed-point scales, so allow two more runs: one to measure, one to compute.
-                (scale, max_runs) = (lower, runs + 2);
-                continue;
-            }
-            let skipped = match status {
-                GradientStatus::NotFinite => true,
-                GradientStatus::Valid | GradientStatus::ScaleOverflow if counts.not_finite > 0 => {
-                    true
-                }
-                GradientStatus::ScaleOverflow if runs < max_runs => {
-                    tracing::debug!(
-                        step = work.tag.step.0,
-                        "gradients outgrew their scales: the step is computed again"
-                    );
-                    continue;
-                }
-                GradientStatus::ScaleOverflow => break,
-                GradientStatus::Valid => false,
-            };
-            return Ok(StepOutcome {
-                counts,
-                skipped,
-                runs,
-                scale,
-            });
         }
-        Err(TrainingError::NondeterministicGradients {
-            step: work.tag.step,
-            runs: max_runs,
-        })
     }
 
     fn begin_run(&mut self, is_retry: bool, scale: LossScale) -> Result<(), TchError> {
@@ -332,8 +281,8 @@ impl Trainer {
         let StepOutcome {
             counts,
             skipped,
-            runs,
             scale,
+            ..
         } = *outcome;
         if skipped {
             // Keep the loss scale: smaller ones were tried, so it was not the cause.
@@ -365,15 +314,7 @@ impl Trainer {
         }
         clear_autocast_cache()?;
         self.accounting.add(counts.samples, counts.hash_sum);
-        Ok(StepReport {
-            samples: counts.samples,
-            correct: self.task().is_classifier.then_some(counts.correct),
-            loss: counts.mean_loss(),
-            skipped,
-            runs,
-            writers: counts.writers,
-            next_generation_sum: counts.next_generation_sum,
-        })
+        Ok(outcome.report(self.task().is_classifier))
     }
 }
 

@@ -29,14 +29,13 @@ use convoy_data::{
     ImageShape, Layout, Pipeline, SampleOrdering, Splits, Transform, evaluation_requests,
     training_requests,
 };
-
+use convoy_step::reduce::ReduceTag;
+use convoy_step::report::{EvaluationCounts, StepReport};
+use convoy_step::state::Accounting;
 use convoy_torch::DeviceType;
 
 use self::group::{ThreadGroup, ThreadReducer};
-use crate::{
-    Accounting, BatchSource, EvaluationCounts, ReduceTag, Snapshot, StepReport, Trainer,
-    TrainerSpec, TrainingError,
-};
+use crate::{BatchSource, Snapshot, Trainer, TrainerSpec, TrainingError};
 
 const SAMPLES: u32 = 200;
 const TEST_SAMPLES: u32 = 53;
@@ -220,7 +219,10 @@ fn train(
                         samples: u64::from(SAMPLES),
                         hash_sum: dataset_hash_sum(u64::from(SAMPLES)),
                     };
-                    trainer.check_epoch(EpochIndex(0), full_epoch).unwrap();
+                    trainer
+                        .accounting()
+                        .check(EpochIndex(0), full_epoch)
+                        .unwrap();
                     trainer.begin_epoch();
                 }
             }
@@ -501,7 +503,8 @@ fn an_epoch_that_missed_samples_is_an_error_with_both_numbers() {
         hash_sum: dataset_hash_sum(u64::from(SAMPLES)),
     };
     let error = trainer
-        .check_epoch(EpochIndex(0), full_epoch)
+        .accounting()
+        .check(EpochIndex(0), full_epoch)
         .unwrap_err()
         .to_string();
     assert!(

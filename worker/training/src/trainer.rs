@@ -3,11 +3,16 @@
 
 use std::sync::Arc;
 
-use convoy_common::ids::{EpochIndex, Generation, StepIndex};
+use convoy_common::ids::{Generation, StepIndex};
 use convoy_common::spec::{Freeze, Precision};
 use convoy_common::task::Task;
 use convoy_common::timeline::BestEvaluation;
 use convoy_data::Batch;
+use convoy_step::counts::CONTROL_ELEMENTS;
+use convoy_step::loss_scale::LossScale;
+use convoy_step::reduce::Reducer;
+use convoy_step::state::Accounting;
+use convoy_step::times::StepTimes;
 use convoy_torch::{DeviceType, FlatBuffer, GradientHooks, TorchError, clear_autocast_cache};
 use tch::{Kind, TchError};
 
@@ -15,7 +20,6 @@ use crate::accuracy::Accuracy;
 use crate::adversary::Adversary;
 use crate::average::WeightAverage;
 use crate::buffers::ModelBuffers;
-use crate::counts::CONTROL_ELEMENTS;
 use crate::error::TrainingError;
 use crate::evaluation::EvaluationSums;
 use crate::features::FeatureCache;
@@ -23,50 +27,18 @@ use crate::gate::BucketGate;
 use crate::gradients::GradientSums;
 use crate::inputs::InputBuffers;
 use crate::loss::Loss;
-use crate::loss_scale::LossScale;
 use crate::metrics::MetricSums;
 use crate::mixing::Mixing;
 use crate::model::{Model, NamedTensor, StartingWeights};
 use crate::optimizer::{Optimizer, Segment};
 use crate::readback::Readback;
-use crate::reduce::{Reducer, Reduction};
-use crate::state::{Accounting, FlatParameters};
-use crate::times::{ShardClock, StepTimes};
+use crate::reduction::Reduction;
+use crate::shard_clock::ShardClock;
+use crate::state::FlatParameters;
 use crate::trainer_spec::TrainerSpec;
 
 /// The unfreezing step of a backbone that stays frozen for the whole job.
 const NEVER: StepIndex = StepIndex(u64::MAX);
-
-/// The result of a step, summed over all members.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct StepReport {
-    pub samples: u64,
-    /// Correct top-1 predictions; `None` unless the network is a classifier.
-    pub correct: Option<u64>,
-    /// Mean loss per sample.
-    pub loss: f64,
-    /// The gradients were not finite: the samples are consumed, nothing else changed.
-    pub skipped: bool,
-    /// How many times the step was computed: more than once if gradients overflowed their scales.
-    pub runs: u32,
-    /// Members that were still writing a checkpoint when the step began ([`Trainer::set_writing`]).
-    pub writers: u64,
-    /// The sum of the members' values from [`Trainer::set_next_generation`].
-    pub next_generation_sum: u64,
-}
-
-/// Exact counts of an evaluation, over all members.
-#[derive(Clone, Debug, PartialEq)]
-pub struct EvaluationCounts {
-    pub samples: u64,
-    /// Correct top-1 predictions.
-    pub correct: u64,
-    /// Mean per sample: cross-entropy without label smoothing for a classifier, otherwise the
-    /// task's loss.
-    pub loss: f64,
-    /// Values of the network's custom metrics ([`Trainer::metric_names`]).
-    pub metrics: Vec<f64>,
-}
 
 /// One replica of the job's state, and the step that advances it.
 pub struct Trainer {
@@ -303,7 +275,7 @@ impl Trainer {
 
     /// Leaves the group.
     pub fn disconnect(&self) {
-        self.gate.connect(crate::reduce::noop_reducer());
+        self.gate.connect(convoy_step::reduce::noop_reducer());
     }
 
     /// Sets whether this member is still writing a checkpoint. Step reports carry the count over
@@ -314,7 +286,7 @@ impl Trainer {
 
     /// Sets this member's term of a cross-check in the next step. Unless all members' terms sum to
     /// 0 (modulo 2^64), no member applies the step, and it fails with
-    /// [`TrainingError::ResultMismatch`].
+    /// [`convoy_step::runs::StepError::ResultMismatch`].
     pub fn set_comparison(&mut self, term: u64) {
         self.comparison = term;
     }
@@ -332,18 +304,6 @@ impl Trainer {
             feature_cache.clear();
         }
         Ok(clear_autocast_cache()?)
-    }
-
-    /// Checks that the completed epoch consumed every sample exactly once.
-    ///
-    /// # Errors
-    /// If the sample count or hash sum differs from `expected`.
-    pub fn check_epoch(
-        &self,
-        epoch: EpochIndex,
-        expected: Accounting,
-    ) -> Result<(), TrainingError> {
-        self.accounting.check(epoch, expected)
     }
 
     /// The samples consumed so far in this epoch.

@@ -11,11 +11,11 @@ use convoy_data::{
     AlignedFloats, Batch, BatchRequest, Pipeline, SampleOrdering, Split, Splits, Transform,
     training_requests,
 };
+use convoy_engine::{BATCHES_AHEAD_PER_SHARD, DATA_THREADS};
 use convoy_training::{BatchSource, TrainingError};
 
 use super::{Config, FORMAT};
 use crate::bench::arguments::MemberArguments;
-use crate::replica::{BATCHES_AHEAD_PER_SHARD, DATA_THREADS};
 
 /// More than a benchmark can run.
 const EPOCHS: u32 = 1_000_000;

@@ -5,11 +5,11 @@
 //! are exact in any order. The quantum follows the value's magnitude at the start of the step: it
 //! is 2^-40 for magnitudes below 2, 2^-39 below 4, and so on.
 
+use convoy_step::scales::power_of_two;
 use convoy_torch::{DeviceType, upload};
 use tch::{Kind, TchError, Tensor};
 
 use super::{FRACTION_BITS, MAX_SUM};
-use crate::scales::power_of_two;
 
 /// The exponent mask of an f32. Masking a value gives the largest power of two not above its
 /// absolute value.

@@ -5,10 +5,10 @@
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use convoy_step::buckets::{BucketLayout, clip_ranges};
 use convoy_torch::{DeviceSums, DeviceType, FlatBuffer, Magnitudes, TorchError};
 use tch::Tensor;
 
-use crate::buckets::{BucketLayout, clip_ranges};
 use crate::error::TrainingError;
 use crate::model::NamedTensor;
 use crate::state::FlatParameters;

@@ -4,11 +4,11 @@
 
 use std::sync::Arc;
 
+use convoy_step::scales::{Scales, magnitude, update_magnitudes};
 use convoy_torch::{FixedSums, FlatBuffer, TorchError};
 use tch::Kind;
 
 use super::{GradientCollector, GradientStatus};
-use crate::scales::{Scales, running_magnitude};
 
 /// Gradients in fixed point. Integer sums are independent of order, so the result depends neither
 /// on the group's members nor on which of them owns which shard.
@@ -19,7 +19,7 @@ pub(crate) struct FixedGradients {
     exponents: Vec<i32>,
     /// Whether the exponents come from measured magnitudes; false in a job's first run.
     has_scales: bool,
-    /// Each parameter's [`running_magnitude`] over all shards; infinite before the first step. Part
+    /// Each parameter's running magnitude over all shards; infinite before the first step. Part
     /// of the replicated state.
     pub(crate) magnitudes: FlatBuffer,
     /// The f32 bits of the current step's magnitudes: first over this worker's shards, then
@@ -63,12 +63,12 @@ impl FixedGradients {
         self.has_scales = if is_retry {
             self.measured.read(all, |measured: &[i32]| {
                 let magnitudes = measured.iter().map(|bits| magnitude(*bits));
-                set_exponents(scales, exponents, magnitudes)
+                scales.set_exponents(exponents, magnitudes)
             })
         } else {
             self.magnitudes.read(all, |magnitudes: &[f32]| {
                 let magnitudes = magnitudes.iter().map(|magnitude| magnitude * loss_scale);
-                set_exponents(scales, exponents, magnitudes)
+                scales.set_exponents(exponents, magnitudes)
             })
         };
         let limit = self.scales.limit();
@@ -90,22 +90,11 @@ impl FixedGradients {
     }
 
     pub(super) fn status(&self) -> GradientStatus {
-        let (scales, exponents) = (self.scales, &self.exponents);
-        let all = 0..exponents.len();
-        let (finite, fits) = self.measured.read(all, |measured: &[i32]| {
-            let magnitudes = || measured.iter().map(|bits| magnitude(*bits));
-            let finite = magnitudes().all(|magnitude| scales.sum_is_finite(magnitude));
-            let mut pairs = magnitudes().zip(exponents);
-            (
-                finite,
-                pairs.all(|(magnitude, exponent)| scales.fits(magnitude, *exponent)),
-            )
-        });
-        match (finite, fits && self.has_scales) {
-            (false, _) => GradientStatus::NotFinite,
-            (true, false) => GradientStatus::ScaleOverflow,
-            (true, true) => GradientStatus::Valid,
-        }
+        self.measured
+            .read(0..self.exponents.len(), |measured: &[i32]| {
+                self.scales
+                    .status(measured, &self.exponents, self.has_scales)
+            })
     }
 
     /// Converts the reduced sums to floats, and updates the running magnitudes, which exclude the
@@ -118,36 +107,9 @@ impl FixedGradients {
         let (magnitudes, measured) = (&mut self.magnitudes, &self.measured);
         magnitudes.with_f32(|magnitudes| {
             measured.read(0..measured.len(), |measured: &[i32]| {
-                let latest = || measured.iter().map(|bits| magnitude(*bits) / loss_scale);
-                let largest = latest().fold(0.0, f32::max);
-                for (running, latest) in magnitudes.iter_mut().zip(latest()) {
-                    *running = running_magnitude(*running, latest, largest);
-                }
+                update_magnitudes(magnitudes, measured, loss_scale);
             });
         });
         Ok(())
     }
-}
-
-/// Decodes an entry of [`FixedGradients::measured`].
-pub(super) fn magnitude(bits: i32) -> f32 {
-    f32::from_bits(bits.cast_unsigned())
-}
-
-/// Sets `exponents` to suit `magnitudes`. Returns whether all magnitudes are finite.
-fn set_exponents(
-    scales: Scales,
-    exponents: &mut [i32],
-    magnitudes: impl Iterator<Item = f32>,
-) -> bool {
-    let mut finite = true;
-    for (exponent, magnitude) in exponents.iter_mut().zip(magnitudes) {
-        if magnitude.is_finite() {
-            *exponent = scales.exponent(magnitude);
-        } else {
-            *exponent = 0;
-            finite = false;
-        }
-    }
-    finite
 }

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 
 use convoy_common::memory::DeviceMemory;
 use convoy_network::TensorRole;
+use convoy_step::buckets::RING_BUCKET_ELEMENTS;
 
 use super::activations::Activations;
 use super::{MemorySpec, subsample, tensor_bytes};
-use crate::buckets::RING_BUCKET_ELEMENTS;
 use crate::error::TrainingError;
 use crate::model::Model;
 use crate::trainer_spec::TrainerSpec;

@@ -1,11 +1,11 @@
 //! L2 norms of gradients and parameters, for clipping and LARS. The CPU results are bitwise equal
 //! on every machine.
 
+use convoy_step::buckets::clip_ranges;
 use convoy_torch::FlatBuffer;
 use tch::{Kind, TchError, Tensor};
 
 use super::{CLIP_EPSILON, Segment};
-use crate::buckets::clip_ranges;
 
 /// The number of partial sums: enough for the widest SIMD vectors. Changing it changes results.
 const LANES: usize = 16;

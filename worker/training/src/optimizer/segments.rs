@@ -4,8 +4,8 @@
 use std::ops::Range;
 
 use convoy_common::spec::OptimizerSpec;
+use convoy_step::buckets::BucketLayout;
 
-use crate::buckets::BucketLayout;
 use crate::model::NamedTensor;
 
 /// One parameter's range in the flat buffer.

@@ -2,11 +2,11 @@
 
 use convoy_checkpoint::Dtype;
 use convoy_common::digest::StateDigest;
+use convoy_step::element_order::ElementOrder;
 use twox_hash::XxHash3_128;
 
 use super::Snapshot;
 use super::items::{StateItem, visit_interleaved};
-use crate::memory_format::ElementOrder;
 use crate::trainer::Trainer;
 
 impl Trainer {

@@ -3,11 +3,12 @@
 
 use convoy_checkpoint::{Dtype, MODEL_PREFIX, OwnedTensor};
 use convoy_common::spec::MemoryFormat;
+use convoy_step::element_order::{ElementOrder, Interleaving, transpose};
 use convoy_torch::FlatBuffer;
 use tch::Tensor;
 
 use crate::gradients::GradientSums;
-use crate::memory_format::{ElementOrder, Interleaving, strides, transpose};
+use crate::memory_format::strides;
 use crate::model::NamedTensor;
 use crate::trainer::Trainer;
 

@@ -8,20 +8,20 @@ use convoy_common::order::{SplitMix64, mix};
 use convoy_common::partition::MIN_SHARD_SAMPLES;
 use convoy_common::spec::Precision;
 use convoy_data::{AlignedFloats, Batch, BatchRequest, Split};
+use convoy_step::counts::Counts;
+use convoy_step::reduce::ReduceTag;
+use convoy_step::times::Stopwatch;
 use convoy_torch::{FlatBuffer, clear_autocast_cache};
 use tch::Tensor;
 use twox_hash::XxHash3_128;
 
 use super::{StepWork, step_error};
 use crate::backup::Backup;
-use crate::counts::Counts;
 use crate::error::TrainingError;
 use crate::fields;
 use crate::inputs::layout;
 use crate::optimizer::UpdateTime;
-use crate::reduce::ReduceTag;
 use crate::state::FlatParameters;
-use crate::times::Stopwatch;
 use crate::trainer::Trainer;
 
 /// Arbitrary seeds for the fixed weights, images and gradients.

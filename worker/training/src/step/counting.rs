@@ -2,11 +2,11 @@
 //! once; a GPU defers that until its results are read back.
 
 use convoy_data::Batch;
+use convoy_step::counts::{CONTROL_ELEMENTS, Counts};
+use convoy_step::reduce::ReduceError;
 use tch::{TchError, Tensor};
 
-use crate::counts::{CONTROL_ELEMENTS, Counts};
 use crate::readback::{Readback, ReadbackKind};
-use crate::reduce::ReduceError;
 use crate::trainer::Trainer;
 
 impl Trainer {
@@ -71,7 +71,10 @@ impl Trainer {
         } else {
             0
         };
-        counts.add(batch, correct, loss)
+        counts.samples += batch.len() as u64;
+        counts.correct += correct;
+        counts.add_loss(loss.f_double_value(&[])?);
+        Ok(())
     }
 
     /// Submits the last reductions: the counts, and the one at index `other`, which is the gradient

@@ -132,7 +132,9 @@ fn failed_comparison_aborts_the_step_on_every_member() {
             assert!(
                 matches!(
                     result,
-                    Err(TrainingError::ResultMismatch { step: StepIndex(2) })
+                    Err(TrainingError::Step(
+                        convoy_step::runs::StepError::ResultMismatch { step: StepIndex(2) }
+                    ))
                 ),
                 "{result:?}"
             );

@@ -190,12 +190,18 @@ fn garbage_in_gradient_padding_is_cleared_after_a_failed_step() {
 
 struct FailingReducer;
 
-impl crate::Reducer for FailingReducer {
-    fn submit(&self, _region: usize, _tag: ReduceTag) -> Result<(), crate::ReduceError> {
+impl convoy_step::reduce::Reducer for FailingReducer {
+    fn submit(
+        &self,
+        _region: usize,
+        _tag: ReduceTag,
+    ) -> Result<(), convoy_step::reduce::ReduceError> {
         Ok(())
     }
 
-    fn wait(&self, _region: usize) -> Result<(), crate::ReduceError> {
-        Err(crate::ReduceError("rank 1 is gone".to_owned()))
+    fn wait(&self, _region: usize) -> Result<(), convoy_step::reduce::ReduceError> {
+        Err(convoy_step::reduce::ReduceError(
+            "rank 1 is gone".to_owned(),
+        ))
     }
 }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
 
 use convoy_gpu_stand_in::driver::run_kernel;
+use convoy_step::reduce::{ReduceError, ReduceTag, Reducer};
 use convoy_torch::{ElementType, Elements, Region};
 
-use crate::{ReduceError, ReduceOperation, ReduceTag, Reducer, Reduction};
+use crate::{ReduceOperation, Reduction};
 
 /// The members' contributions to one reduction so far.
 #[derive(Default)]

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use convoy_step::slice_copy::SliceCopy;
+
 use super::*;
-use crate::{HostTensor, SliceCopy};
+use crate::HostTensor;
 
 /// Every tensor that the ranks of a group copied into their slices, by name.
 fn slices(trainer: &Trainer, world: u32, copy: &mut SliceCopy) -> BTreeMap<String, HostTensor> {

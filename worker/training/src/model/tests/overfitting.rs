@@ -5,12 +5,13 @@ use convoy_checkpoint::Dtype;
 use convoy_common::ids::{EpochIndex, Generation, Phase, ShardIndex, StepIndex};
 use convoy_common::spec::{Freeze, ModelName, ModelSpec, OptimizerName, OptimizerSpec, Stem};
 use convoy_data::{Batch, BatchRequest, ImageShape, Layout, Split};
+use convoy_step::reduce::ReduceTag;
 use tch::Kind;
 
 use super::super::to_i64;
 use super::noise;
 use crate::tests::{build, trainer_for_model};
-use crate::{BatchSource, HostTensor, ReduceTag, Trainer, TrainingError};
+use crate::{BatchSource, HostTensor, Trainer, TrainingError};
 
 const IMAGES: usize = 8;
 const CLASSES: u32 = 4;

@@ -1,0 +1,189 @@
+//! The trait that engines implement, and its parameters.
+
+use std::sync::Arc;
+
+use convoy_checkpoint::TensorView;
+use convoy_collective::{CollectiveError, SharedBuffer};
+use convoy_common::digest::StateDigest;
+use convoy_common::ids::{Generation, Position, Rank, ShardIndex, StepIndex};
+use convoy_common::metrics::Metric;
+use convoy_common::spec::JobSpec;
+use convoy_data::{Files, Split};
+use convoy_step::reduce::{ReduceTag, Reducer};
+use convoy_step::report::{EvaluationCounts, StepReport};
+use convoy_step::slice_copy::SliceCopy;
+use convoy_step::state::StateCounts;
+use convoy_step::times::StepTimes;
+
+use crate::numerics::NumericsClass;
+use crate::{ClassResult, EngineError, Group, GroupVersion, JobDescription, SharedReduction};
+
+/// Makes the engine of a worker process.
+pub trait EngineLoader: Send + Sync {
+    fn is_on_gpu(&self) -> bool;
+
+    /// Opens the data, and builds the model and optimizer in their initial state.
+    fn load(
+        &self,
+        spec: &Arc<JobSpec>,
+        files: &Files,
+    ) -> Result<(Box<dyn Engine>, JobDescription), EngineError>;
+
+    /// Runs `replica`, which loads and uses the engine, on a thread that suits the engine, and
+    /// waits for it.
+    fn run(&self, replica: Box<dyn FnOnce() + Send>) {
+        replica();
+    }
+}
+
+/// One replica of a job's state, with its data and the computation that advances it.
+///
+/// A method that takes a [`Group`] or a [`CopyBuffers`] is called by all members together.
+pub trait Engine {
+    /// Identifies the bits that this worker computes, and warms it up. Called once, before any step.
+    fn numerics_class(&mut self) -> Result<NumericsClass, EngineError>;
+
+    /// The buffers that steps all-reduce. A [`Reducer`] knows them by their index.
+    fn reductions(&self) -> Vec<SharedReduction>;
+
+    /// Joins a group.
+    fn connect(&mut self, reducer: Arc<dyn Reducer>, version: GroupVersion);
+
+    /// Leaves the group, if there is one.
+    fn disconnect(&mut self);
+
+    /// Starts loading the batches of `shards`, for all steps and evaluations from `start` on.
+    fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError>;
+
+    /// Makes one optimizer update. If the group fails, the state is as before the step.
+    fn step(&mut self, request: StepRequest) -> Result<StepReport, EngineError>;
+
+    /// The timings of the latest step.
+    fn times(&self) -> StepTimes;
+
+    /// The learning rate of the latest step.
+    fn learning_rate(&self) -> f64;
+
+    /// The corrupt samples that all members skipped in the latest step or evaluation, if the group
+    /// counts them.
+    fn skipped_samples(&self) -> Option<u64>;
+
+    /// Evaluates a split. Leaves the state unchanged.
+    fn evaluate(
+        &mut self,
+        tag: ReduceTag,
+        split: Split,
+        group: &Group<'_>,
+    ) -> Result<EvaluationCounts, EngineError>;
+
+    /// The results by class of the latest evaluation. Only rank 0 gets them.
+    fn class_results(&mut self, _group: &Group<'_>) -> Result<Vec<ClassResult>, EngineError> {
+        Ok(Vec::new())
+    }
+
+    /// Records the evaluation after `step` steps, whose `score` is the higher the better, and
+    /// resets the sample accounting.
+    fn finish_epoch(
+        &mut self,
+        step: StepIndex,
+        score: u64,
+        metrics: &[Metric],
+    ) -> Result<(), EngineError>;
+
+    /// Digests one shard's contribution to a step, whichever member owns it. Leaves the state
+    /// unchanged.
+    fn shard_digest(
+        &mut self,
+        tag: ReduceTag,
+        shard: ShardIndex,
+    ) -> Result<StateDigest, EngineError>;
+
+    /// Fails with [`EngineError::Script`] if the members differ after `step` steps because of the
+    /// user's code. Other differences are left to the coordinator, which looks for a faulty node.
+    fn compare_members(
+        &mut self,
+        _comparison: Comparison,
+        _step: StepIndex,
+        _group: &Group<'_>,
+    ) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    fn state_counts(&self) -> StateCounts;
+
+    /// The digest of the whole replicated state, including its counts.
+    fn state_digest(&mut self) -> Result<StateDigest, EngineError>;
+
+    /// A size that must be equal on members that exchange their state.
+    fn state_len(&self) -> u64;
+
+    /// How many metrics besides accuracy and loss a group that is too old for
+    /// [`GroupVersion::HANDOVER_MESSAGE`] hands over. Engines newer than that meet no such group.
+    fn legacy_metric_count(&self, _version: GroupVersion) -> usize {
+        0
+    }
+
+    /// Does what it can of [`Engine::receive_state`] before the other members wait for it.
+    fn prepare_to_receive(&mut self) {}
+
+    fn send_state(&mut self, copy: &mut CopyBuffers<'_>) -> Result<(), EngineError>;
+
+    /// Returns the digest of the state that arrived. Keeps its own unless that is the announced one.
+    fn receive_state(
+        &mut self,
+        incoming: IncomingState,
+        copy: &mut CopyBuffers<'_>,
+    ) -> Result<StateDigest, EngineError>;
+
+    /// How many floats to reserve in advance for [`Engine::copy_slice`].
+    fn slice_len(&self, rank: Rank, world: u32) -> usize;
+
+    /// Copies what `rank` of `world` ranks writes of the checkpoint after `step` steps.
+    fn copy_slice(
+        &mut self,
+        step: StepIndex,
+        rank: Rank,
+        world: u32,
+        copy: &mut SliceCopy,
+    ) -> Result<(), EngineError>;
+
+    /// Takes the state from the tensors of a checkpoint. After [`EngineError::Restore`], nothing has
+    /// changed.
+    fn restore(&mut self, tensors: Vec<TensorView<'_>>) -> Result<(), EngineError>;
+}
+
+/// A member's part in a step.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StepRequest {
+    pub tag: ReduceTag,
+    /// How many data shards this member owns.
+    pub shards: usize,
+    /// Whether it is still writing a checkpoint.
+    pub is_writing: bool,
+    /// The generation that it is ready to switch to; 0 for none.
+    pub next_generation: Generation,
+    /// Its term of a cross-check. No member applies the step unless all terms sum to 0.
+    pub comparison: u64,
+}
+
+/// The occasion of [`Engine::compare_members`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    /// The coordinator is about to compare digests of the state or of the weights.
+    State,
+    /// Some members have just received the state.
+    Handover,
+    /// Two members got different results for this shard.
+    DisputedShard(ShardIndex),
+}
+
+/// Copies buffers from the members that hold the state to those that receive it. All members must
+/// pass buffers of the same lengths.
+pub type CopyBuffers<'a> = dyn FnMut(&[Arc<dyn SharedBuffer>]) -> Result<(), CollectiveError> + 'a;
+
+/// What the source of a handover has announced.
+#[derive(Clone, Copy, Debug)]
+pub struct IncomingState {
+    pub counts: StateCounts,
+    pub digest: StateDigest,
+}

@@ -1,0 +1,84 @@
+//! What an engine sees of the group of workers that it trains with.
+
+use std::time::Duration;
+
+use convoy_collective::{Collective, CollectiveError};
+use convoy_common::ids::{Rank, ShardIndex};
+
+use crate::EngineError;
+
+/// Every member holds what is gathered several times over.
+const MAX_GATHERED_BYTES: usize = 4 << 30;
+
+/// A member's view of its group, outside steps.
+pub struct Group<'a> {
+    pub rank: Rank,
+    pub world: u32,
+    /// The data shards of this member.
+    pub shards: &'a [ShardIndex],
+    pub version: GroupVersion,
+    /// Adds up vectors of equal length over all members.
+    pub sum: &'a dyn Fn(Vec<i64>) -> Result<Vec<i64>, CollectiveError>,
+}
+
+impl Group<'_> {
+    /// Returns every member's `bytes`, by rank. Each fills its own part of a sum.
+    pub fn all_gather(&self, bytes: &[u8]) -> Result<Vec<Vec<u8>>, EngineError> {
+        let rank = self.rank.0 as usize;
+        let mut lengths = vec![0; self.world as usize];
+        lengths[rank] = bytes.len() as i64;
+        let lengths = Vec::from_iter(
+            (self.sum)(lengths)?
+                .into_iter()
+                .map(|length| length as usize),
+        );
+        let total = lengths.iter().copied().fold(0, usize::saturating_add);
+        if total > MAX_GATHERED_BYTES {
+            return Err(EngineError::Script(format!(
+                "the states of the metrics have {total} bytes, but workers exchange at most {MAX_GATHERED_BYTES}: use metrics that add up, or fewer validation samples"
+            )));
+        }
+        let mut words = vec![0_i64; total.div_ceil(size_of::<i64>())];
+        let start: usize = lengths[..rank].iter().sum();
+        bytemuck::cast_slice_mut(&mut words)[start..][..bytes.len()].copy_from_slice(bytes);
+        let words = (self.sum)(words)?;
+        let mut rest: &[u8] = bytemuck::cast_slice(&words);
+        let parts = lengths
+            .into_iter()
+            .filter_map(|length| rest.split_off(..length));
+        Ok(parts.map(<[u8]>::to_vec).collect())
+    }
+}
+
+/// The feature level that all members support. Builds differ during an upgrade, so behaviour that
+/// must match across members is gated on this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct GroupVersion(pub i64);
+
+impl GroupVersion {
+    /// Evaluations add up results by class, and slices name the classes.
+    pub const CLASSES: Self = Self(1);
+    /// Evaluations of classifiers have standard metrics too.
+    pub const STANDARD_METRICS: Self = Self(2);
+    /// Steps and evaluations count skipped samples, and handovers carry the counts.
+    pub const SKIPPED_SAMPLES: Self = Self(2);
+    /// Results by class are added up beyond 1,000 classes too.
+    pub const MANY_CLASSES: Self = Self(2);
+    /// GPUs reduce all parts of a step by NCCL, and shrink their communicators after a loss.
+    pub const NCCL_STEPS: Self = Self(3);
+    /// The metadata of a handover is a protobuf message.
+    pub const HANDOVER_MESSAGE: Self = Self(4);
+    pub const NEWEST: Self = Self::HANDOVER_MESSAGE;
+}
+
+/// Times all-reduces of a buffer on a worker's device, for `convoy bench allreduce`.
+pub trait AllreduceTimer {
+    /// Adds up known values once, and returns how many sums are wrong.
+    fn check(&mut self) -> Result<usize, CollectiveError>;
+
+    /// Returns the total time of `iterations` all-reduces.
+    fn time(&mut self, iterations: u64) -> Result<Duration, CollectiveError>;
+}
+
+/// Makes a timer with a buffer of this many floats.
+pub type NewAllreduceTimer = Box<dyn Fn(&dyn Collective, usize) -> Box<dyn AllreduceTimer + '_>>;

@@ -1,0 +1,118 @@
+//! What is known of a job once its data and model are loaded.
+
+use std::collections::BTreeMap;
+use std::num::{NonZeroU32, NonZeroU64};
+
+use convoy_common::ids::{EpochIndex, Position, ShardIndex, StepIndex};
+use convoy_common::partition::EpochPlan;
+use convoy_common::spec::JobSpec;
+use convoy_common::timeline::JobTimeline;
+use convoy_data::{BatchRequest, EvaluationSizes, Fingerprint, Split, job_requests};
+
+use crate::{EngineError, NewAllreduceTimer};
+
+/// What an engine reports about the job that it has loaded.
+pub struct JobDescription {
+    pub plan: JobPlan,
+    pub dataset: Fingerprint,
+    /// The names of all evaluation metrics. The first ranks the epochs by default.
+    pub metric_names: Vec<String>,
+    /// Stored in every file that contains the model.
+    pub model_metadata: BTreeMap<String, String>,
+    /// Present if the engine can run the spec's `benchmark`.
+    pub allreduce_timer: Option<NewAllreduceTimer>,
+}
+
+/// How a job's samples are divided into steps, shards and evaluation batches.
+#[derive(Clone, Copy, Debug)]
+pub struct JobPlan {
+    pub epoch: EpochPlan,
+    pub timeline: JobTimeline,
+    /// No batch is larger than a data shard of a step, so evaluation fits into the memory in which
+    /// training does. The size follows from the spec alone, never from the number of workers.
+    pub evaluation: EvaluationSizes,
+}
+
+impl JobPlan {
+    /// `validation_samples` is 0 without such a split.
+    ///
+    /// # Errors
+    /// If there are too few samples, or a fork's differ from its parent's.
+    pub fn new(
+        spec: &JobSpec,
+        dataset: &Fingerprint,
+        validation_samples: u64,
+    ) -> Result<Self, EngineError> {
+        let (samples, batch) = (dataset.train_samples, spec.training.global_batch.into());
+        let epoch =
+            EpochPlan::new(samples, batch, spec.data_shards()).map_err(EngineError::fatal)?;
+        let steps_per_epoch = epoch.steps();
+        spec.check_fork(samples, steps_per_epoch)
+            .map_err(EngineError::fatal)?;
+        let timeline = JobTimeline {
+            steps_per_epoch,
+            epochs: spec.training.epochs,
+            checkpoint_every_epochs: spec.checkpoints.every_epochs,
+            checkpoint_every_steps: spec
+                .checkpoints
+                .every_steps
+                .and_then(|steps| NonZeroU64::new(steps.into())),
+            patience: spec.training.patience.and_then(NonZeroU32::new),
+        };
+        let evaluation = EvaluationSizes {
+            samples: dataset.test_samples,
+            validation_samples,
+            micro_batch: epoch.largest_shard(),
+        };
+        Ok(Self {
+            epoch,
+            timeline,
+            evaluation,
+        })
+    }
+
+    /// The samples of `step`, over all shards.
+    pub fn batch_samples(&self, step: StepIndex) -> u64 {
+        let positions = self.epoch.batch(step.0 % self.epoch.steps());
+        positions.end - positions.start
+    }
+
+    /// The batch of one data shard in `step`.
+    pub fn request(&self, step: StepIndex, shard: ShardIndex) -> BatchRequest {
+        let steps = self.epoch.steps();
+        BatchRequest {
+            split: Split::Train,
+            epoch: EpochIndex((step.0 / steps) as u32),
+            step,
+            shard,
+            positions: self.epoch.shard(step.0 % steps, shard),
+        }
+    }
+
+    /// The batches of `shards` from `start` to the end of the job: each epoch, then its evaluation.
+    pub fn requests(
+        &self,
+        shards: &[ShardIndex],
+        start: Position,
+    ) -> impl Iterator<Item = BatchRequest> + Send + use<> {
+        let epochs = EpochIndex(0)..EpochIndex(self.timeline.epochs);
+        job_requests(
+            &self.epoch,
+            epochs,
+            shards,
+            start.step,
+            start.phase,
+            self.evaluation,
+        )
+    }
+}
+
+/// The evaluation results of one class.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClassResult {
+    pub name: String,
+    pub samples: u64,
+    pub correct: u64,
+    /// The class that this one was most often mistaken for, and how often.
+    pub confused: Option<(String, u64)>,
+}

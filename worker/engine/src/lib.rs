@@ -1,0 +1,19 @@
+//! [`Engine`]: the interface between a worker and what computes its steps. `convoy-graph`
+//! implements it for built-in and exported networks, and `convoy-python` for a user's script.
+//!
+//! **Boundary:** the worker never asks which engine it has. **Absent:** libtorch and Python.
+
+mod engine;
+mod error;
+mod group;
+mod job;
+pub mod numerics;
+mod readers;
+mod reducer;
+
+pub use engine::{Comparison, CopyBuffers, Engine, EngineLoader, IncomingState, StepRequest};
+pub use error::EngineError;
+pub use group::{AllreduceTimer, Group, GroupVersion, NewAllreduceTimer};
+pub use job::{ClassResult, JobDescription, JobPlan};
+pub use readers::{BATCHES_AHEAD_PER_SHARD, DATA_THREADS, Readers, data_threads};
+pub use reducer::{GroupReducer, SharedReduction};

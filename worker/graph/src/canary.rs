@@ -1,0 +1,124 @@
+//! The *canary*: a digest of one micro-batch of fixed input, computed at the end of loading. It
+//! shows whether this worker computes the same bits as the others. It also warms the worker up, so
+//! that its first step does not delay the group.
+
+use std::time::Instant;
+
+use convoy_collective::{CollectiveError, describe_gpu};
+use convoy_common::digest::{NUMERICS_VERSION, StateDigest};
+use convoy_common::order::mix;
+use convoy_common::spec::{DataFiles, Reproducibility};
+use convoy_engine::numerics::{NumericsClass, cpu_model};
+use convoy_training::TrainingError;
+
+use crate::GraphEngine;
+
+/// Like [`NUMERICS_VERSION`], but for GPUs only. It also covers the reduced data, which NCCL does
+/// not check, so workers with different versions must never form a group.
+const GPU_STEP_VERSION: u8 = 2;
+
+/// The bytes of the canary into which the use of the feature cache and [`GPU_STEP_VERSION`] are
+/// XORed. All other properties are XORed in from byte 0.
+const FEATURE_CACHE_OFFSET: usize = 14;
+const GPU_STEP_OFFSET: usize = 15;
+
+/// Added to the description, which the coordinators display when canaries differ.
+const NONDETERMINISM_HINT: &str = "the network's gradients vary from run to run on this GPU: set training.reproducibility = \"fast\"";
+
+/// Computes the canary. `"fast"` needs it too, because each member applies updates itself and all
+/// must end up with the same weights.
+pub(super) fn numerics_class(engine: &mut GraphEngine) -> Result<NumericsClass, TrainingError> {
+    let gpu = engine.trainer.device_type().is_gpu().then(describe_gpu);
+    numerics_class_on(engine, gpu)
+}
+
+/// `gpu` is the description of the worker's GPU, if it computes on one.
+pub fn numerics_class_on(
+    engine: &mut GraphEngine,
+    gpu: Option<Result<String, CollectiveError>>,
+) -> Result<NumericsClass, TrainingError> {
+    let started_at = Instant::now();
+    let gpu_model = gpu.as_ref().map(|gpu| gpu.as_deref().unwrap_or_default());
+    let (mut canary, is_nondeterministic) = compute_canary(engine, gpu_model)?;
+    // The versions cover changes that the computation can't detect, such as in augmentation.
+    // Subtracting 1 makes version 1 leave the digest unchanged, as in builds without versions.
+    mix_in(&mut canary, 0, (NUMERICS_VERSION - 1).to_le_bytes());
+    if gpu.is_some() {
+        mix_in(&mut canary, GPU_STEP_OFFSET, [GPU_STEP_VERSION - 1]);
+    }
+    if let DataFiles::Images(_) = engine.readers.data.files {
+        // Different image decoding would lead to different weights.
+        mix_in(&mut canary, 0, convoy_data::decoding_digest());
+    }
+    let training = &engine.spec.training;
+    let device = match &gpu {
+        None => format!(
+            "{}, instruction set {}, threads {}",
+            cpu_model(),
+            convoy_torch::cpu_capability(),
+            training.threads_per_worker
+        ),
+        Some(Ok(gpu)) => format!("{gpu}, GPU step {GPU_STEP_VERSION}"),
+        Some(Err(error)) => format!("a GPU without NCCL: {error}, GPU step {GPU_STEP_VERSION}"),
+    };
+    let mut description = format!(
+        "libtorch {}, Convoy's numerics {NUMERICS_VERSION}, {device}, memory format {:?}, precision {:?}",
+        convoy_torch::library_version(),
+        training.memory_format,
+        training.precision,
+    );
+    if is_nondeterministic {
+        tracing::warn!("{NONDETERMINISM_HINT}");
+        description = format!("{NONDETERMINISM_HINT}; {description}");
+    }
+    tracing::info!(declared = description, %canary, took_ms = started_at.elapsed().as_millis(), "numerics class");
+    Ok(NumericsClass {
+        description,
+        canary,
+        on_gpu: gpu.is_some(),
+    })
+}
+
+/// Returns the digest and whether it varies between runs. Leaves libtorch configured with the job's
+/// kernels.
+fn compute_canary(
+    engine: &mut GraphEngine,
+    gpu_model: Option<&str>,
+) -> Result<(StateDigest, bool), TrainingError> {
+    let samples = usize::try_from(engine.plan.epoch.largest_shard()).unwrap_or(usize::MAX);
+    let trainer = &mut engine.trainer;
+    match (engine.spec.training.reproducibility, gpu_model) {
+        (Reproducibility::Bitwise, _) => {
+            let mut canary = trainer.canary(samples)?;
+            let is_nondeterministic = gpu_model.is_some() && trainer.canary(samples)? != canary;
+            // The cache pads short shards, which may change their bits.
+            let uses_cache = u8::from(trainer.caches_features_on_gpu());
+            mix_in(&mut canary, FEATURE_CACHE_OFFSET, [uses_cache]);
+            Ok((canary, is_nondeterministic))
+        }
+        // Use the job's own kernels: fused attention needs less memory, and cuDNN's autotuning
+        // finishes before any group waits for this worker.
+        (Reproducibility::Fast, Some(model)) => {
+            let mut canary = trainer.optimizer_canary(samples)?;
+            // The summation order of norms depends on the GPU model. The canary's two updates would
+            // rarely reveal that, so mix in the model's name.
+            let hash = model
+                .bytes()
+                .fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
+            mix_in(&mut canary, 0, hash.to_le_bytes());
+            Ok((canary, false))
+        }
+        (Reproducibility::Fast, None) => {
+            let canary = trainer.canary(samples)?;
+            convoy_torch::use_deterministic_kernels(false)?;
+            Ok((canary, false))
+        }
+    }
+}
+
+/// XORs `value` into the canary at `offset`. Zeros have no effect.
+fn mix_in(canary: &mut StateDigest, offset: usize, value: impl IntoIterator<Item = u8>) {
+    for (byte, value) in canary.0[offset..].iter_mut().zip(value) {
+        *byte ^= value;
+    }
+}

@@ -1,0 +1,211 @@
+//! Implements [`Engine`] with a [`Trainer`].
+
+use std::sync::Arc;
+
+use convoy_checkpoint::TensorView;
+use convoy_common::digest::StateDigest;
+use convoy_common::ids::{Position, Rank, ShardIndex, StepIndex};
+use convoy_common::metrics::Metric;
+use convoy_common::schedule::Schedule;
+use convoy_common::spec::JobSpec;
+use convoy_data::{Pipeline, Split};
+use convoy_engine::numerics::NumericsClass;
+use convoy_engine::{
+    ClassResult, CopyBuffers, Engine, EngineError, Group, GroupVersion, IncomingState, JobPlan,
+    Readers, SharedReduction, StepRequest,
+};
+use convoy_step::reduce::{ReduceTag, Reducer};
+use convoy_step::report::{EvaluationCounts, StepReport};
+use convoy_step::slice_copy::SliceCopy;
+use convoy_step::state::StateCounts;
+use convoy_step::times::StepTimes;
+use convoy_training::{BatchSource, StateBackup, Trainer, TrainingError};
+
+use crate::evaluation::metric_count;
+use crate::regions::{copy_state, shared_reductions};
+
+pub struct GraphEngine {
+    pub spec: Arc<JobSpec>,
+    pub readers: Readers,
+    pub plan: JobPlan,
+    pub trainer: Trainer,
+    pub(crate) schedule: Schedule,
+    /// Present from [`Engine::prefetch`] until the group is left.
+    pub(crate) batches: Option<Pipeline>,
+    /// The state from before a handover, which is received in place.
+    pub(crate) backup: Option<StateBackup>,
+    pub(crate) latest_step: StepIndex,
+}
+
+impl GraphEngine {
+    pub(crate) fn trainer_and_batches(&mut self) -> (&mut Trainer, &mut Pipeline) {
+        let Some(batches) = &mut self.batches else {
+            unreachable!("a worker prefetches before it trains");
+        };
+        (&mut self.trainer, batches)
+    }
+}
+
+impl Engine for GraphEngine {
+    fn numerics_class(&mut self) -> Result<NumericsClass, EngineError> {
+        crate::canary::numerics_class(self).map_err(engine_error)
+    }
+
+    fn reductions(&self) -> Vec<SharedReduction> {
+        shared_reductions(&self.trainer)
+    }
+
+    fn connect(&mut self, reducer: Arc<dyn Reducer>, version: GroupVersion) {
+        self.trainer.connect(reducer);
+        self.trainer
+            .count_skipped_samples(version >= GroupVersion::SKIPPED_SAMPLES);
+    }
+
+    fn disconnect(&mut self) {
+        self.trainer.disconnect();
+        (self.batches, self.backup) = (None, None);
+    }
+
+    fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError> {
+        self.batches = Some(self.readers.start(&self.plan, shards, start)?);
+        Ok(())
+    }
+
+    fn step(&mut self, request: StepRequest) -> Result<StepReport, EngineError> {
+        self.latest_step = request.tag.step;
+        let samples = self.plan.batch_samples(request.tag.step);
+        let (trainer, batches) = self.trainer_and_batches();
+        trainer.set_comparison(request.comparison);
+        trainer.set_next_generation(request.next_generation);
+        trainer.set_writing(request.is_writing);
+        trainer
+            .step(request.tag, request.shards, samples, batches)
+            .map_err(engine_error)
+    }
+
+    fn times(&self) -> StepTimes {
+        self.trainer.times()
+    }
+
+    fn learning_rate(&self) -> f64 {
+        self.schedule.at(self.latest_step.0)
+    }
+
+    fn skipped_samples(&self) -> Option<u64> {
+        self.trainer.skipped_samples()
+    }
+
+    fn evaluate(
+        &mut self,
+        tag: ReduceTag,
+        split: Split,
+        group: &Group<'_>,
+    ) -> Result<EvaluationCounts, EngineError> {
+        self.evaluate_split(tag, split, group)
+    }
+
+    fn class_results(&mut self, group: &Group<'_>) -> Result<Vec<ClassResult>, EngineError> {
+        self.sum_classes(group)
+    }
+
+    fn finish_epoch(&mut self, _: StepIndex, score: u64, _: &[Metric]) -> Result<(), EngineError> {
+        self.trainer.begin_epoch();
+        self.trainer.record_evaluation(score);
+        Ok(())
+    }
+
+    fn shard_digest(
+        &mut self,
+        tag: ReduceTag,
+        shard: ShardIndex,
+    ) -> Result<StateDigest, EngineError> {
+        let mut pipeline = self.readers.start_one(self.plan.request(tag.step, shard))?;
+        let batch = pipeline.next_batch().map_err(engine_error)?;
+        let samples = self.plan.batch_samples(tag.step);
+        self.trainer
+            .shard_digest(tag, &batch, samples)
+            .map_err(engine_error)
+    }
+
+    fn state_counts(&self) -> StateCounts {
+        self.trainer.state_counts()
+    }
+
+    fn state_digest(&mut self) -> Result<StateDigest, EngineError> {
+        Ok(self.trainer.state_digest())
+    }
+
+    fn state_len(&self) -> u64 {
+        let regions = self.trainer.state_regions();
+        regions.iter().map(|region| region.len() as u64).sum()
+    }
+
+    fn legacy_metric_count(&self, version: GroupVersion) -> usize {
+        metric_count(&self.trainer, version)
+    }
+
+    fn prepare_to_receive(&mut self) {
+        self.backup = Some(self.trainer.back_up_state());
+    }
+
+    fn send_state(&mut self, copy: &mut CopyBuffers<'_>) -> Result<(), EngineError> {
+        Ok(copy_state(&self.trainer, copy)?)
+    }
+
+    fn receive_state(
+        &mut self,
+        incoming: IncomingState,
+        copy: &mut CopyBuffers<'_>,
+    ) -> Result<StateDigest, EngineError> {
+        let trainer = &mut self.trainer;
+        let backup = self
+            .backup
+            .take()
+            .unwrap_or_else(|| trainer.back_up_state());
+        if let Err(error) = copy_state(trainer, copy) {
+            trainer.restore_backup(&backup).map_err(engine_error)?;
+            return Err(error.into());
+        }
+        trainer.adopt_state(incoming.counts).map_err(engine_error)?;
+        let actual = trainer.state_digest();
+        if actual != incoming.digest {
+            trainer.restore_backup(&backup).map_err(engine_error)?;
+        }
+        Ok(actual)
+    }
+
+    fn slice_len(&self, rank: Rank, world: u32) -> usize {
+        self.trainer.slice_len(rank, world)
+    }
+
+    fn copy_slice(
+        &mut self,
+        _: StepIndex,
+        rank: Rank,
+        world: u32,
+        copy: &mut SliceCopy,
+    ) -> Result<(), EngineError> {
+        self.trainer.copy_slice(rank, world, copy);
+        Ok(())
+    }
+
+    fn restore(&mut self, tensors: Vec<TensorView<'_>>) -> Result<(), EngineError> {
+        self.trainer
+            .restore_from(tensors.into_iter())
+            .map_err(engine_error)
+    }
+}
+
+pub(crate) fn engine_error(error: TrainingError) -> EngineError {
+    match error {
+        TrainingError::Reduce(error) => error.into(),
+        TrainingError::Step(error) => error.into(),
+        TrainingError::Restore(error) => EngineError::Restore(error.to_string()),
+        TrainingError::Data(_)
+        | TrainingError::NoMoreBatches
+        | TrainingError::Model(_)
+        | TrainingError::Memory(_)
+        | TrainingError::Torch { .. }
+        | TrainingError::Library(_) => EngineError::fatal(error),
+    }
+}

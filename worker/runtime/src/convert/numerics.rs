@@ -1,0 +1,48 @@
+//! Builds the reports with which the coordinator compares workers: the dataset fingerprint, and
+//! digests of the training state and of computed shards.
+
+use convoy_data::Fingerprint;
+use convoy_engine::numerics::NumericsClass;
+use convoy_proto::v1;
+use convoy_proto::v1::worker_report::Report;
+
+use crate::replica::{ShardDigestReport, StateDigestReport};
+
+pub(crate) fn loaded(dataset: v1::DatasetFingerprint, numerics: NumericsClass) -> Report {
+    Report::Loaded(v1::Loaded {
+        dataset: Some(dataset),
+        numerics: Some(v1::NumericsClass {
+            declared: numerics.description,
+            canary_digest: numerics.canary.0.to_vec(),
+            on_gpu: Some(numerics.on_gpu),
+        }),
+    })
+}
+
+pub(crate) fn state_digest(report: &StateDigestReport) -> Report {
+    Report::StateHeld(v1::StateHeld {
+        generation: report.generation.0,
+        step: report.step.0,
+        state_digest: report.state_digest.0.to_vec(),
+        verified_step: report.verified_step.0,
+    })
+}
+
+pub(crate) fn shard_digest(report: &ShardDigestReport) -> Report {
+    Report::ShardComputed(v1::ShardComputed {
+        generation: report.generation.0,
+        step: report.step.0,
+        shard: report.shard.0,
+        digest: report.digest.0.to_vec(),
+        before: report.first_digest.map(|before| before.0.to_vec()),
+        verified_step: report.verified_step.0,
+    })
+}
+
+pub(crate) fn fingerprint(dataset: &Fingerprint) -> v1::DatasetFingerprint {
+    v1::DatasetFingerprint {
+        train_samples: dataset.train_samples,
+        test_samples: dataset.test_samples,
+        index_hash: dataset.index_hash.to_vec(),
+    }
+}

@@ -1,0 +1,74 @@
+//! Builds the worker's progress and liveness reports for the coordinator.
+
+use std::time::Duration;
+
+use convoy_proto::v1;
+use convoy_proto::v1::worker_report::Report as WireReport;
+use convoy_step::times::StepTimes;
+use convoy_wire as common_wire;
+
+use crate::replica::{LivenessSample, Progress};
+
+pub(crate) fn liveness(sample: LivenessSample) -> WireReport {
+    WireReport::Pulse(v1::Pulse {
+        position: Some(common_wire::position(sample.position)),
+        waits_for_others: sample.waits_for_others,
+        shard_us: sample.shard_us,
+        // The protobuf field has an older name.
+        moves: sample.progress_ticks,
+        reductions: sample.reductions,
+        step_times: sample.step_times.map(step_times),
+    })
+}
+
+/// Reports output that could not be written. Sent in a heartbeat, since older coordinators would
+/// reject a new report type.
+pub(crate) fn unwritten(messages: Vec<String>) -> WireReport {
+    WireReport::Heartbeat(v1::Heartbeat {
+        withheld: None,
+        load: None,
+        unwritten: Some(v1::Unwritten {
+            sentences: messages,
+        }),
+        is_loading: false,
+    })
+}
+
+/// Reports that the worker is still loading. Sent in a heartbeat, like [`unwritten`].
+pub(crate) fn loading() -> WireReport {
+    WireReport::Heartbeat(v1::Heartbeat {
+        is_loading: true,
+        ..Default::default()
+    })
+}
+
+pub(crate) fn progress(progress: &Progress) -> WireReport {
+    let time = progress.time.goodput(progress.samples);
+    WireReport::Progress(v1::Progress {
+        position: Some(common_wire::position(progress.position)),
+        epoch: progress.epoch.0,
+        epochs: progress.epochs,
+        steps: progress.total_steps,
+        loss: progress.loss,
+        accuracy: progress.accuracy,
+        images_per_second: progress.images_per_second(),
+        samples: progress.samples,
+        step_seconds: time.steps_seconds,
+        other_seconds: time.evaluation_seconds + time.checkpoints_seconds,
+        skipped_steps: progress.first_skipped.to_vec(),
+        skipped: progress.skipped,
+        coordinator_waits: progress.coordinator_waits,
+        time: Some(common_wire::time_account(&progress.time)),
+    })
+}
+
+fn step_times(times: StepTimes) -> v1::StepTimes {
+    let us = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+    v1::StepTimes {
+        data_us: us(times.data),
+        forward_us: us(times.forward),
+        backward_us: us(times.backward),
+        reduction_us: us(times.reduction),
+        update_us: us(times.update),
+    }
+}

@@ -1,0 +1,78 @@
+//! One worker of a job, for any engine: its session with the coordinator and its training loop.
+//!
+//! `session` talks to the coordinator, `convoy_membership` makes the decisions (pure), and
+//! `replica` trains on its own thread. **Absent:** libtorch and Python.
+
+mod arguments;
+mod convert;
+pub mod json_lines;
+mod out_of_memory;
+mod relay_port;
+mod replica;
+mod session;
+mod write_retry;
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use convoy_engine::EngineLoader;
+use convoy_output::eprint_line;
+use convoy_process::{ShutdownRequest, ShutdownSignal, listen_for_shutdown};
+use convoy_telemetry::LogTarget;
+use tokio::sync::mpsc;
+
+pub use arguments::{WorkerArguments, read_spec};
+pub use replica::gpu_timeouts;
+
+/// The build version, which is exchanged when a session opens.
+pub const BUILD: &str = env!("CARGO_PKG_VERSION");
+
+/// Runs the worker until the coordinator orders it to finish or a signal arrives. `prepare` is
+/// called once logging works and signals are handled.
+///
+/// # Errors
+/// If the arguments are invalid, the coordinators are lost, or the worker fails.
+pub fn run(
+    arguments: WorkerArguments,
+    prepare: impl FnOnce() -> anyhow::Result<Arc<dyn EngineLoader>>,
+) -> anyhow::Result<()> {
+    let agent = arguments.parent_pid;
+    let config = arguments.config()?;
+    let label = convoy_telemetry::init(&LogTarget::Stderr, "info")?;
+    label.set(format!("worker {}", config.me.worker));
+    out_of_memory::watch_panics();
+    let signals = shutdown_signals(agent)?;
+    let loader = prepare()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .context("could not start the runtime of the session")?;
+    runtime.block_on(session::run(config, loader, signals, &label))
+}
+
+/// Prints the error with which the process ends, if any, and returns its exit code.
+pub fn report_exit(result: anyhow::Result<()>) -> u8 {
+    let Err(error) = result else {
+        return 0;
+    };
+    // The agent reports only the last lines of output, so they must contain the whole error.
+    eprint_line(format_args!("error: {error:#}"));
+    out_of_memory::exit_code(&format!("{error:#}"))
+}
+
+/// Returns the signals on which this worker shuts down. While its agent is alive, signals from
+/// other senders are left to the agent, which knows whether state must be saved first.
+fn shutdown_signals(agent: Option<u32>) -> anyhow::Result<mpsc::UnboundedReceiver<ShutdownSignal>> {
+    let (sender, signals) = mpsc::unbounded_channel();
+    let on_signal = move |request: ShutdownRequest| {
+        if request.applies_to_child_of(agent) {
+            // The session may have ended.
+            let _ = sender.send(request.signal);
+        } else {
+            tracing::info!(signal = %request.signal, "left to the agent");
+        }
+    };
+    listen_for_shutdown(on_signal).context("cannot listen for signals")?;
+    Ok(signals)
+}

@@ -1,0 +1,198 @@
+//! The workers' side of `convoy bench allreduce --nodes`: times all-reduces over the job's group,
+//! then between pairs of hosts. A ring runs at the speed of its slowest link, so only the pairs can
+//! identify that link.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use convoy_collective::{AbortHandle, Collective, CollectiveError};
+use convoy_common::ids::{Attempt, Rank};
+use convoy_common::spec::{AllreduceBenchmark, AllreduceReport};
+use convoy_engine::{AllreduceTimer, NewAllreduceTimer};
+use convoy_membership::Member;
+
+use super::exchange::{GroupExchange, Topic};
+use super::group::JoinedGroup;
+use super::next_group::GroupBuilder;
+
+/// The duration of one measurement, unless a single all-reduce takes longer.
+const TARGET_TIME: Duration = Duration::from_millis(200);
+const MAX_ITERATIONS: u64 = 300;
+/// Enough to fill a link of 400 Gbit/s.
+const MAX_LINK_BYTES: u64 = 64 << 20;
+/// Enough that each host is also paired with a host that is not slow.
+const MAX_PARTNERS: usize = 5;
+/// Marks the attempt counters of pair rings. A leader's counter never gets this high.
+const PAIR_ATTEMPT: u64 = 1 << 63;
+
+/// One worker's side of the benchmark.
+pub(super) struct Benchmark<'a> {
+    pub(super) joined: &'a JoinedGroup,
+    pub(super) builder: &'a GroupBuilder,
+    pub(super) new_timer: &'a NewAllreduceTimer,
+    pub(super) over_nccl: bool,
+}
+
+impl Benchmark<'_> {
+    pub(super) fn run(&self, config: &AllreduceBenchmark) -> Result<(), CollectiveError> {
+        let group = &*self.joined.ring;
+        let mut exchange = GroupExchange::new(Topic::Benchmark, group);
+        for &bytes in &config.sizes_bytes {
+            let mut bench = self.new_bench(group, bytes);
+            let mismatches =
+                exchange.all_reduce_max(vec![bench.check()? as i64])?[0].unsigned_abs();
+            let iterations = choose_iterations(&mut *bench, &mut exchange)?;
+            let mut seconds = Vec::new();
+            for _ in 0..config.rounds {
+                let slowest = exchange.all_reduce_max(vec![nanos(bench.time(iterations)?)])?[0];
+                seconds.push(slowest as f64 / 1e9 / iterations as f64);
+            }
+            self.report(&AllreduceReport::Size {
+                bytes,
+                iterations,
+                seconds,
+                wrong: mismatches,
+            });
+        }
+        let largest = config.sizes_bytes.iter().copied().max();
+        self.measure_links(largest.unwrap_or(0).min(MAX_LINK_BYTES), &mut exchange)?;
+        let over_nccl = self.over_nccl;
+        self.report(&AllreduceReport::Done { over_nccl });
+        Ok(())
+    }
+
+    /// Times all-reduces of `bytes` between pairs of hosts, and reports each pair's time.
+    fn measure_links(
+        &self,
+        bytes: u64,
+        exchange: &mut GroupExchange<'_>,
+    ) -> Result<(), CollectiveError> {
+        // The first member on each host represents it. Disjoint pairs are measured concurrently.
+        let mut hosts = BTreeSet::new();
+        let members = self.joined.members.iter();
+        let one_per_host = Vec::from_iter(members.filter(|member| {
+            hosts.insert(member.data_address.rsplit_once(':').map(|(host, _)| host))
+        }));
+        for (round, pairs) in (0..).zip(round_robin(one_per_host.len()).take(MAX_PARTNERS)) {
+            let pairs = Vec::from_iter(
+                pairs
+                    .iter()
+                    .map(|pair| pair.map(|index| one_per_host[index])),
+            );
+            let own_pair = pairs
+                .iter()
+                .find(|pair| pair.contains(&&self.joined.own_member));
+            let time = own_pair
+                .map(|pair| self.measure_pair(*pair, round, bytes))
+                .transpose()?;
+            let times = exchange.all_gather(time.map_or(0, nanos))?;
+            for pair in pairs {
+                let ranks = pair.map(|member| member.rank.0);
+                let [a, b] = ranks.map(|rank| times[rank as usize]);
+                let seconds = a.max(b) as f64 / 1e9;
+                self.report(&AllreduceReport::Link {
+                    ranks,
+                    bytes,
+                    seconds,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// The mean all-reduce time within `pair`, which must include this worker.
+    fn measure_pair(
+        &self,
+        pair: [&Member; 2],
+        round: u64,
+        bytes: u64,
+    ) -> Result<Duration, CollectiveError> {
+        let own_index = usize::from(*pair[1] == self.joined.own_member);
+        let members = (0..).zip(pair).map(|(rank, member)| Member {
+            rank: Rank(rank),
+            ..member.clone()
+        });
+        let attempt = Attempt {
+            counter: PAIR_ATTEMPT | round,
+            ..self.joined.attempt
+        };
+        let abort = AbortHandle::new();
+        let group =
+            self.builder
+                .build_collective(attempt, &Vec::from_iter(members), own_index, &abort)?;
+        group.connect_devices()?;
+        let mut bench = self.new_bench(&*group, bytes);
+        // Warm up.
+        bench.time(1)?;
+        let iterations = choose_iterations(
+            &mut *bench,
+            &mut GroupExchange::new(Topic::Benchmark, &*group),
+        )?;
+        let time = bench.time(iterations)?;
+        group.exit_barrier();
+        Ok(time.div_f64(iterations as f64))
+    }
+
+    fn new_bench<'g>(&self, group: &'g dyn Collective, bytes: u64) -> Box<dyn AllreduceTimer + 'g> {
+        (self.new_timer)(group, bytes as usize / size_of::<f32>())
+    }
+
+    /// Prints a result. All members have the same results, so only rank 0 prints them.
+    fn report(&self, report: &AllreduceReport) {
+        if self.joined.own_member.rank == Rank(0)
+            && let Err(error) = crate::json_lines::send(report)
+        {
+            tracing::error!(%error, "cannot write a benchmark result");
+        }
+    }
+}
+
+/// The number of iterations that take about [`TARGET_TIME`]. All members get the same result.
+fn choose_iterations(
+    bench: &mut dyn AllreduceTimer,
+    exchange: &mut GroupExchange<'_>,
+) -> Result<u64, CollectiveError> {
+    // A barrier, so that the timed all-reduce does not include waiting for other members.
+    exchange.all_reduce_max(vec![0])?;
+    let single_ns = exchange.all_reduce_max(vec![nanos(bench.time(1)?)])?[0];
+    Ok((nanos(TARGET_TIME) / single_ns.max(1))
+        .unsigned_abs()
+        .clamp(1, MAX_ITERATIONS))
+}
+
+fn nanos(time: Duration) -> i64 {
+    i64::try_from(time.as_nanos()).unwrap_or(i64::MAX)
+}
+
+/// Rounds of disjoint pairs in which each of `hosts` meets each other once, by the circle method.
+fn round_robin(hosts: usize) -> impl Iterator<Item = Vec<[usize; 2]>> {
+    // Hosts `0..circle` sit on a circle, and pair up with their mirror image about host `round`.
+    // That host meets the one off the circle, or has a bye if the number of hosts is odd.
+    let circle = hosts.next_multiple_of(2).saturating_sub(1);
+    (0..circle).filter(move |_| hosts > 1).map(move |round| {
+        let across = |step| [(round + step) % circle, (round + circle - step) % circle];
+        let last = (circle < hosts).then_some([round, circle]);
+        (1..=circle / 2).map(across).chain(last).collect()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_host_meets_each_other_once_and_one_at_a_time() {
+        for hosts in 0..9 {
+            let mut met = BTreeSet::new();
+            for round in round_robin(hosts) {
+                let busy = BTreeSet::from_iter(round.iter().flatten());
+                assert_eq!(busy.len(), 2 * round.len(), "{round:?}");
+                assert!(busy.iter().all(|host| **host < hosts));
+                for [a, b] in round {
+                    assert!(met.insert((a.min(b), a.max(b))));
+                }
+            }
+            assert_eq!(met.len(), hosts * hosts.saturating_sub(1) / 2);
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! Writes this worker's slice (its part) of each checkpoint on a background thread while training
+//! continues.
+//!
+//! Training waits only for a copy into a reused buffer; reordering, hashing and disk I/O happen in
+//! the background. Failed writes are reported to the user and retried until superseded.
+//!
+//! At most one checkpoint is in flight. If another is due while any member is still writing, all
+//! members skip it. They decide from the latest step's report, so they always agree.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+
+use convoy_checkpoint::probe::StorageMode;
+use convoy_checkpoint::{SliceIdentity, checkpoint_folder, write_slice};
+use convoy_collective::{AbortHandle, CollectiveError};
+use convoy_common::ids::{Attempt, JobId, Rank, StepIndex};
+use convoy_engine::EngineError;
+use convoy_membership::DueCheckpoint;
+use convoy_step::slice_copy::{SliceContent, SliceCopy};
+
+use super::background::Background;
+use super::events::EventQueue;
+use super::load::LoadedJob;
+use super::{Event, WrittenSlice};
+use crate::write_retry::WriteRetry;
+
+/// A checkpoint could not be started, or its thread failed. A permanent write error is reported as
+/// [`Event::Failed`] instead.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SaveError {
+    #[error("could not start the thread that writes checkpoints: {0}")]
+    NoThread(#[from] std::io::Error),
+    #[error("the thread that writes checkpoints panicked")]
+    Panicked,
+    /// The group was aborted during the wait for a checkpoint, which is still being written.
+    #[error(transparent)]
+    Interrupted(#[from] CollectiveError),
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+}
+
+impl From<SaveError> for Event {
+    fn from(error: SaveError) -> Self {
+        if let SaveError::Engine(error) = error {
+            return error.into();
+        }
+        let reason = error.to_string();
+        Self::Failed { reason }
+    }
+}
+
+/// Writes a job's checkpoints, one at a time.
+pub(super) struct CheckpointWriter {
+    root: PathBuf,
+    job: JobId,
+    attempt: Attempt,
+    storage_mode: StorageMode,
+    /// Describes how to use the model.
+    metadata: BTreeMap<String, String>,
+    /// Whether slices include `metadata`. This depends on the group's version, since both copies of
+    /// a checkpoint must be identical.
+    pub(super) writes_metadata: bool,
+    /// The slice to write, as (rank, world size). `None` if other ranks write full copies.
+    own_slice: Option<(Rank, u32)>,
+    state: WriterState,
+    /// The number of skipped checkpoints.
+    skipped: u64,
+}
+
+/// Tracks which thread owns the copy buffer.
+enum WriterState {
+    Idle(SliceCopy),
+    /// The buffer is being allocated.
+    Preparing(Background<SliceCopy>),
+    /// A checkpoint is being written, or has been.
+    Writing {
+        step: StepIndex,
+        thread: Background<SliceCopy>,
+        /// Dropped to stop the retries when a newer checkpoint supersedes this one.
+        retry_guard: Option<Sender<()>>,
+    },
+}
+
+/// The parameters of one background write.
+struct SliceTask {
+    folder: PathBuf,
+    identity: SliceIdentity,
+    is_final: bool,
+    copy_ranks: Vec<Rank>,
+    metadata: BTreeMap<String, String>,
+}
+
+impl CheckpointWriter {
+    pub(super) fn new(loaded: &LoadedJob) -> Self {
+        let root = loaded.spec.checkpoints.folder.clone();
+        Self {
+            metadata: loaded.job.model_metadata.clone(),
+            ..Self::with_root(root, loaded.me.job.clone())
+        }
+    }
+
+    fn with_root(root: PathBuf, job: JobId) -> Self {
+        Self {
+            root,
+            job,
+            attempt: Attempt::default(),
+            storage_mode: StorageMode::SharedFolder,
+            metadata: BTreeMap::new(),
+            writes_metadata: true,
+            own_slice: Some((Rank(0), 1)),
+            state: WriterState::Idle(SliceCopy::default()),
+            skipped: 0,
+        }
+    }
+
+    /// Sets the group for future checkpoints, and preallocates the buffer for this rank's slice.
+    pub(super) fn set_group(
+        &mut self,
+        attempt: Attempt,
+        (rank, world_size): (Rank, u32),
+        storage_mode: StorageMode,
+        slice_len: impl FnOnce(Rank, u32) -> usize,
+    ) -> Result<(), SaveError> {
+        (self.attempt, self.storage_mode) = (attempt, storage_mode);
+        self.own_slice = storage_mode.slice_of(rank, world_size);
+        if let (WriterState::Idle(copy), Some((rank, world_size))) =
+            (&mut self.state, self.own_slice)
+        {
+            let mut copy = std::mem::take(copy);
+            let values = slice_len(rank, world_size);
+            self.state = WriterState::Preparing(spawn(move || {
+                copy.reserve(values);
+                copy
+            })?);
+        }
+        Ok(())
+    }
+
+    /// Whether a checkpoint is still being written.
+    pub(super) fn is_writing(&self) -> bool {
+        match &self.state {
+            WriterState::Writing { thread, .. } => !thread.is_done(),
+            WriterState::Idle(_) | WriterState::Preparing(_) => false,
+        }
+    }
+
+    /// Copies this worker's slice and starts writing it. A regular checkpoint is skipped if any
+    /// member is still writing. The final one instead waits until the previous one is durable or,
+    /// after a write error, abandoned. `abort` ends the wait.
+    pub(super) fn save(
+        &mut self,
+        due: DueCheckpoint,
+        copy_slice: impl FnOnce(Rank, u32, &mut SliceCopy) -> Result<(), EngineError>,
+        event_queue: EventQueue,
+        abort: &AbortHandle,
+    ) -> Result<(), SaveError> {
+        if due.is_skipped() {
+            self.skip(due);
+            return Ok(());
+        }
+        let Some((rank, world_size)) = self.own_slice else {
+            return Ok(());
+        };
+        // Stop retrying the previous checkpoint: this one supersedes it.
+        if let WriterState::Writing { retry_guard, .. } = &mut self.state {
+            *retry_guard = None;
+        }
+        let mut copy = self.take_buffer(abort)?;
+        copy_slice(rank, world_size, &mut copy)?;
+        let step = due.position.step;
+        let identity = SliceIdentity {
+            job: self.job.clone(),
+            step,
+            epoch: due.epochs,
+            generation: due.position.generation,
+            attempt: self.attempt,
+            rank,
+            world: world_size,
+        };
+        let copy_ranks = match self.storage_mode {
+            StorageMode::SharedFolder => Vec::new(),
+            StorageMode::Copies(ranks) => ranks.to_vec(),
+        };
+        let slice = SliceTask {
+            folder: checkpoint_folder(&self.root, &self.job, step),
+            identity,
+            is_final: due.is_final,
+            copy_ranks,
+            metadata: if self.writes_metadata {
+                self.metadata.clone()
+            } else {
+                BTreeMap::new()
+            },
+        };
+        let label = format!("rank {rank}'s part of the checkpoint of step {step}");
+        let retry = event_queue.write_errors.track_write(label);
+        let (retry_guard, cancelled) = channel();
+        let write = move || {
+            // While this retries, training continues and further checkpoints are skipped.
+            if let Some(event) = write_with_retry(slice, &copy.content(), retry, &cancelled) {
+                event_queue.send(event);
+            }
+            copy
+        };
+        let (thread, retry_guard) = (spawn(write)?, Some(retry_guard));
+        self.state = WriterState::Writing {
+            step,
+            thread,
+            retry_guard,
+        };
+        Ok(())
+    }
+
+    fn skip(&mut self, due: DueCheckpoint) {
+        self.skipped += 1;
+        let last_step = match &self.state {
+            WriterState::Writing { step, .. } => Some(step.0),
+            WriterState::Idle(_) | WriterState::Preparing(_) => None,
+        };
+        tracing::warn!(
+            step = due.position.step.0,
+            newest_step = last_step,
+            still_writing = due.writers,
+            skipped = self.skipped,
+            "a checkpoint is left out: the one before is still being written; a faster checkpoints.folder, or a longer time \
+             between two checkpoints, would help"
+        );
+    }
+
+    /// Waits for the checkpoint in flight, or until `abort`. The write's result is sent as an
+    /// event.
+    pub(super) fn finish(&mut self, abort: &AbortHandle) -> Result<(), SaveError> {
+        let copy = self.take_buffer(abort)?;
+        self.state = WriterState::Idle(copy);
+        Ok(())
+    }
+
+    /// Takes the buffer once the background thread is done with it. `abort` ends the wait.
+    fn take_buffer(&mut self, abort: &AbortHandle) -> Result<SliceCopy, SaveError> {
+        match &self.state {
+            WriterState::Idle(_) => {}
+            WriterState::Preparing(thread) | WriterState::Writing { thread, .. } => {
+                thread.wait(abort)?
+            }
+        }
+        match std::mem::replace(&mut self.state, WriterState::Idle(SliceCopy::default())) {
+            WriterState::Idle(copy) => Ok(copy),
+            WriterState::Preparing(thread) | WriterState::Writing { thread, .. } => {
+                thread.join().map_err(|_| SaveError::Panicked)
+            }
+        }
+    }
+}
+
+fn spawn(
+    work: impl FnOnce() -> SliceCopy + Send + 'static,
+) -> std::io::Result<Background<SliceCopy>> {
+    Background::spawn("checkpoint", work)
+}
+
+/// Writes a slice, retrying disk errors until `cancelled` disconnects. Returns the event to send,
+/// or `None` if cancelled.
+fn write_with_retry(
+    slice: SliceTask,
+    content: &SliceContent<'_>,
+    mut retry: WriteRetry,
+    cancelled: &Receiver<()>,
+) -> Option<Event> {
+    let SliceTask {
+        folder,
+        identity,
+        is_final,
+        copy_ranks,
+        metadata,
+    } = slice;
+    let record = loop {
+        let error = match write_slice(&folder, &identity, &content.tensors, &metadata) {
+            Ok(record) => break record,
+            Err(error) => error,
+        };
+        let Some(pause) = retry.backoff_after(&error) else {
+            let reason = format!(
+                "rank {} could not write its slice of the checkpoint of step {}: {error}",
+                identity.rank, identity.step
+            );
+            return Some(Event::Failed { reason });
+        };
+        if cancelled.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+            tracing::warn!(
+                step = identity.step.0,
+                "abandoned a checkpoint in favour of a newer one"
+            );
+            return None;
+        }
+    };
+    Some(Event::SliceWritten(WrittenSlice {
+        generation: identity.generation,
+        attempt: identity.attempt,
+        step: identity.step,
+        epochs: identity.epoch,
+        slice: record,
+        weights_sha256: content.weights_sha256,
+        folder,
+        is_final,
+        copy_ranks,
+    }))
+}

@@ -1,0 +1,308 @@
+//! Consistency checks between the members of a group, which detect a machine that stores or
+//! computes wrong bits.
+//!
+//! Every member periodically reports its state digest, and the coordinator compares them. Less
+//! often, a second member recomputes one data shard before its step. The two digests are compared
+//! through the step's reduction, so on a mismatch all members notice in the same step and skip the
+//! update. Each member then computes the shard again and reports its digest.
+
+use std::time::Instant;
+
+use convoy_common::digest::StateDigest;
+use convoy_common::ids::{Generation, Phase, Position, Rank, ShardIndex, StepIndex};
+use convoy_common::spec::JobSpec;
+use convoy_engine::{Comparison, EngineError};
+use convoy_membership::Member;
+
+use super::group::JoinedGroup;
+use super::training::Training;
+use super::{Event, EventSender};
+
+/// This member's state digest after `step` steps.
+#[derive(Clone, Debug)]
+pub(crate) struct StateDigestReport {
+    pub(crate) generation: Generation,
+    pub(crate) step: StepIndex,
+    pub(crate) state_digest: StateDigest,
+    pub(crate) verified_step: StepIndex,
+}
+
+/// This member's digest of a data shard on which two members disagreed.
+#[derive(Clone, Debug)]
+pub(crate) struct ShardDigestReport {
+    pub(crate) generation: Generation,
+    pub(crate) step: StepIndex,
+    pub(crate) shard: ShardIndex,
+    pub(crate) digest: StateDigest,
+    /// Its original digest, if this member was one of the two.
+    pub(crate) first_digest: Option<StateDigest>,
+    pub(crate) verified_step: StepIndex,
+}
+
+/// The schedule of the checks.
+pub(super) struct ConsistencyChecks {
+    /// Steps between two digests of the state; 0 for none.
+    digest_every: u64,
+    /// Steps between two recomputations; 0 for none.
+    recompute_every: u64,
+    /// The current group, by rank.
+    members: Vec<Member>,
+    own_rank: Rank,
+    /// The last shard that was computed twice, with this member's digest if it took part.
+    last_recomputation: Option<(ShardIndex, Option<StateDigest>)>,
+}
+
+/// A data shard that is computed twice before a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Recomputation {
+    shard: ShardIndex,
+    owner: Rank,
+    verifier: Rank,
+}
+
+impl ConsistencyChecks {
+    pub(super) fn new(spec: &JobSpec) -> Self {
+        Self {
+            digest_every: spec.checks.digest_every_steps.into(),
+            recompute_every: spec.recompute_every_steps(),
+            members: Vec::new(),
+            own_rank: Rank(0),
+            last_recomputation: None,
+        }
+    }
+
+    pub(super) fn set_group(&mut self, members: &[Member], own_rank: Rank) {
+        self.members = members.to_vec();
+        self.own_rank = own_rank;
+    }
+
+    /// The recomputation that is due before `step`, if any. It cycles through the shards, and picks
+    /// a different verifier in each cycle.
+    fn recomputation(&self, step: StepIndex) -> Option<Recomputation> {
+        let world_size = self.members.len() as u64;
+        if world_size < 2 || step.0 == 0 || !is_due(step, self.recompute_every) {
+            return None;
+        }
+        let round = step.0 / self.recompute_every - 1;
+        let shards: u64 = self
+            .members
+            .iter()
+            .map(|peer| peer.shards.len() as u64)
+            .sum();
+        let shard = ShardIndex(u32::try_from(round % shards.max(1)).unwrap_or_default());
+        let mut members = self.members.iter();
+        let owner = members.find(|member| member.shards.contains(&shard))?.rank;
+        // The verifier is 1 to `world_size - 1` ranks after the owner, so never the owner itself.
+        let cycle = round / shards.max(1);
+        let distance = 1 + cycle % (world_size - 1);
+        let verifier = (u64::from(owner.0) + distance) % world_size;
+        Some(Recomputation {
+            shard,
+            owner,
+            verifier: Rank(u32::try_from(verifier).unwrap_or_default()),
+        })
+    }
+
+    /// The step of the last recomputation that passed before `step`, or `step` itself if
+    /// recomputation is disabled.
+    fn verified_step(&self, step: StepIndex) -> StepIndex {
+        match self.recompute_every {
+            0 => step,
+            every => StepIndex(step.0.saturating_sub(1) / every * every),
+        }
+    }
+}
+
+fn is_due(step: StepIndex, every: u64) -> bool {
+    every > 0 && step.0.is_multiple_of(every)
+}
+
+impl Training {
+    /// Before a step: if a recomputation is due and this member is the owner or verifier, computes
+    /// the shard's digest. Returns this member's term of the step's cross-check.
+    pub(super) fn compare_shard(&mut self) -> Result<u64, EngineError> {
+        let Some(due) = self.checks.recomputation(self.agenda.position().step) else {
+            return Ok(0);
+        };
+        let (own_rank, started_at) = (self.checks.own_rank, Instant::now());
+        let digest = if [due.owner, due.verifier].contains(&own_rank) {
+            Some(self.shard_digest(due.shard)?)
+        } else {
+            None
+        };
+        tracing::debug!(
+            step = self.agenda.position().step.0,
+            shard = due.shard.0,
+            took_us = started_at.elapsed().as_micros(),
+            "a data shard is computed twice"
+        );
+        // The owner adds its digest and the verifier subtracts its own, so the sum is zero if they
+        // match.
+        let word = digest.map_or(0, digest_word);
+        let contribution = if own_rank == due.owner {
+            word
+        } else {
+            word.wrapping_neg()
+        };
+        self.checks.last_recomputation = Some((due.shard, digest));
+        Ok(contribution)
+    }
+
+    /// After a step: reports the state digest if one is due. Before that and before a checkpoint,
+    /// whose digests the coordinator compares too, the engine may blame the user's code.
+    pub(super) fn check_state(
+        &mut self,
+        group: &JoinedGroup,
+        sender: &EventSender,
+    ) -> Result<(), EngineError> {
+        let Position {
+            generation,
+            step,
+            phase,
+        } = self.agenda.position();
+        let is_digest_due = is_due(step, self.checks.digest_every);
+        let save_every = self.loaded.spec.checkpoints.every_steps.unwrap_or(0);
+        if is_digest_due || phase == Phase::Evaluate || is_due(step, save_every.into()) {
+            self.compare_members(group, Comparison::State)?;
+        }
+        if !is_digest_due {
+            return Ok(());
+        }
+        let state_digest = self.state_digest()?;
+        sender.send_lossy(Event::StateDigest(StateDigestReport {
+            generation,
+            step,
+            state_digest,
+            verified_step: self.checks.verified_step(step),
+        }));
+        Ok(())
+    }
+
+    /// Returns the fault of the user's code that explains `dispute`, or else `dispute` itself.
+    pub(super) fn explain_dispute(
+        &mut self,
+        group: &JoinedGroup,
+        dispute: EngineError,
+    ) -> EngineError {
+        let Some((shard, _)) = self.checks.last_recomputation else {
+            return dispute;
+        };
+        let compared = self.compare_members(group, Comparison::DisputedShard(shard));
+        compared.err().unwrap_or(dispute)
+    }
+
+    pub(super) fn compare_members(
+        &mut self,
+        group: &JoinedGroup,
+        comparison: Comparison,
+    ) -> Result<(), EngineError> {
+        let step = self.agenda.position().step;
+        self.with_group(group, |engine, group| {
+            engine.compare_members(comparison, step, group)
+        })
+    }
+
+    /// After a mismatch, computes the disputed shard again and reports its digest. The member has
+    /// already left the group.
+    pub(super) fn report_disputed_shard(
+        &mut self,
+        sender: &EventSender,
+    ) -> Result<(), EngineError> {
+        let Some((shard, first_digest)) = self.checks.last_recomputation else {
+            return Ok(());
+        };
+        let digest = self.shard_digest(shard)?;
+        let Position {
+            generation, step, ..
+        } = self.agenda.position();
+        tracing::warn!(
+            step = step.0,
+            shard = shard.0,
+            %digest,
+            before = ?first_digest,
+            "two members computed different results for a data shard"
+        );
+        sender.send(Event::ShardDigest(ShardDigestReport {
+            generation,
+            step,
+            shard,
+            digest,
+            first_digest,
+            verified_step: self.checks.verified_step(step),
+        }));
+        Ok(())
+    }
+
+    fn shard_digest(&mut self, shard: ShardIndex) -> Result<StateDigest, EngineError> {
+        let tag = self.tag(Phase::Train);
+        self.loaded.engine.shard_digest(tag, shard)
+    }
+}
+
+/// The low 64 bits of a digest, which are the part that is reduced.
+fn digest_word(digest: StateDigest) -> u64 {
+    u128::from_le_bytes(digest.0) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use convoy_common::ids::{Incarnation, JobId, WorkerId, WorkerRef};
+    use convoy_common::partition::owned_shards;
+
+    use super::*;
+
+    fn checks(world_size: u32, data_shards: u32, every: u64) -> ConsistencyChecks {
+        let member = |rank| Member {
+            worker: WorkerRef {
+                job: JobId::try_from("tiny-1".to_owned()).unwrap(),
+                worker: WorkerId(rank),
+                incarnation: Incarnation(1),
+            },
+            rank: Rank(rank),
+            data_address: String::new(),
+            shards: owned_shards(data_shards, world_size, Rank(rank)),
+        };
+        ConsistencyChecks {
+            digest_every: 0,
+            recompute_every: every,
+            members: (0..world_size).map(member).collect(),
+            own_rank: Rank(0),
+            last_recomputation: None,
+        }
+    }
+
+    #[test]
+    fn every_shard_is_computed_by_every_other_member_in_turn() {
+        let checks = checks(3, 5, 10);
+        let due: BTreeSet<_> = (0..=100)
+            .filter_map(|step| checks.recomputation(StepIndex(step)))
+            .map(|due| {
+                let owner = &checks.members[due.owner.0 as usize];
+                assert!(owner.shards.contains(&due.shard) && due.owner != due.verifier);
+                (due.shard, due.verifier)
+            })
+            .collect();
+        assert_eq!(due.len(), 10, "5 shards with 2 partners each");
+    }
+
+    #[test]
+    fn no_recomputation_with_one_member_or_when_disabled() {
+        for checks in [checks(1, 5, 10), checks(3, 5, 0)] {
+            let mut steps = (0..100).map(StepIndex);
+            assert!(steps.all(|step| checks.recomputation(step).is_none()));
+        }
+    }
+
+    #[test]
+    fn verified_step_is_the_last_passed_recomputation() {
+        let verified_step =
+            |every: u64, step: u64| checks(2, 2, every).verified_step(StepIndex(step)).0;
+        assert_eq!(
+            [1, 10, 11, 20, 21].map(|step| verified_step(10, step)),
+            [0, 0, 10, 10, 20]
+        );
+        assert_eq!([0, 7].map(|step| verified_step(0, step)), [0, 7]);
+    }
+}

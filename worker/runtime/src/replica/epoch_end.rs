@@ -1,0 +1,67 @@
+//! The results of a finished epoch.
+
+use convoy_common::ids::StepIndex;
+use convoy_common::ledger::EpochSums;
+use convoy_common::metrics::{ACCURACY, LOSS, Metric};
+use convoy_common::skipped::SkippedSamples;
+use convoy_step::report::EvaluationCounts;
+
+/// An epoch's evaluation and sample accounting. The latest one is handed over with the state,
+/// because the workers that evaluated may be lost before a coordinator receives their report.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct EpochEnd {
+    /// The number of completed steps.
+    pub(crate) step: StepIndex,
+    /// The counts on the test split.
+    pub(crate) counts: EvaluationCounts,
+    /// The counts on the validation split, if there is one.
+    pub(crate) validation: Option<EvaluationCounts>,
+    /// `None` if no sample was skipped, or if the group did not count them.
+    pub(crate) skipped: Option<SkippedSamples>,
+    pub(crate) sums: EpochSums,
+}
+
+/// Skipped samples of the running epoch, over all members. Checkpoints don't hold them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct EpochSkips {
+    /// The total samples in the steps that were counted.
+    pub(crate) samples: u64,
+    pub(crate) skipped: u64,
+}
+
+impl EpochSkips {
+    pub(crate) fn add(&mut self, samples: u64, skipped: u64) {
+        self.samples += samples;
+        self.skipped += skipped;
+    }
+}
+
+impl EpochEnd {
+    /// The counts of the split by which the best epoch is chosen.
+    pub(crate) fn ranking_counts(&self) -> &EvaluationCounts {
+        self.validation.as_ref().unwrap_or(&self.counts)
+    }
+
+    /// Pairs the values with the network's metric [`names`](convoy_common::metrics::names).
+    /// Accuracy and loss have their own fields; the other names take their values from `metrics`,
+    /// in order.
+    pub(super) fn metrics(&self, names: &[String]) -> Vec<Metric> {
+        // A group with an older worker measures only a prefix of `names`.
+        let values = |counts: &EvaluationCounts| -> Vec<f64> {
+            let mut remaining = counts.metrics.iter().copied();
+            let value = |name: &String| match name.as_str() {
+                ACCURACY => Some(counts.correct as f64 / counts.samples.max(1) as f64),
+                LOSS => Some(counts.loss),
+                _ => remaining.next(),
+            };
+            names.iter().map_while(value).collect()
+        };
+        let mut validation = self.validation.iter().flat_map(values);
+        let metric = |(name, value): (&String, f64)| Metric {
+            name: name.clone(),
+            value,
+            validation: validation.next(),
+        };
+        names.iter().zip(values(&self.counts)).map(metric).collect()
+    }
+}

@@ -1,0 +1,106 @@
+//! Evaluates the model at the end of an epoch, sums the results over the group and reports them.
+
+use convoy_common::goodput::Activity;
+use convoy_common::ids::{EpochIndex, Phase};
+use convoy_common::ledger::EpochSums;
+use convoy_common::skipped::SkippedSamples;
+use convoy_data::Split;
+use convoy_engine::{ClassResult, EngineError};
+use convoy_step::report::EvaluationCounts;
+use convoy_step::state::Accounting;
+
+use super::epoch_end::{EpochEnd, EpochSkips};
+use super::group::JoinedGroup;
+use super::training::Training;
+use super::{EvaluationReport, Event, EventSender};
+
+impl Training {
+    /// Evaluates the validation and test splits, reports the results and advances the position.
+    pub(super) fn evaluate(
+        &mut self,
+        epoch: EpochIndex,
+        group: &JoinedGroup,
+        sender: &EventSender,
+    ) -> Result<(), EngineError> {
+        let (mut validation, mut validation_skipped) = (None, None);
+        if self.loaded.job.plan.evaluation.validation_samples > 0 {
+            validation = Some(self.evaluate_split(Split::Validation, group)?);
+            validation_skipped = self.loaded.engine.skipped_samples();
+        }
+        let counts = self.evaluate_split(Split::Test, group)?;
+        let skipped = self.skipped_samples(validation_skipped);
+        let classes = self.with_group(group, |engine, group| engine.class_results(group))?;
+        self.record_time(Activity::Evaluation);
+        // The group is not needed from here on, so the sample accounting is reset together with the
+        // position: equal positions have equal state, and any member can report the totals.
+        let Accounting { samples, hash_sum } = self.loaded.engine.state_counts().accounting;
+        self.progress.epoch_skips = EpochSkips::default();
+        let end = EpochEnd {
+            step: self.agenda.position().step,
+            counts,
+            validation,
+            skipped,
+            sums: EpochSums {
+                epoch,
+                samples,
+                hash_sum,
+            },
+        };
+        self.record_evaluation(&end)?;
+        sender.publish(&self.progress);
+        sender.send(self.evaluation_event(end, classes));
+        Ok(())
+    }
+
+    fn evaluate_split(
+        &mut self,
+        split: Split,
+        group: &JoinedGroup,
+    ) -> Result<EvaluationCounts, EngineError> {
+        let tag = self.tag(Phase::Evaluate);
+        self.with_group(group, |engine, group| engine.evaluate(tag, split, group))
+    }
+
+    /// The epoch's skipped samples. Call right after the test evaluation, with the validation
+    /// split's count.
+    fn skipped_samples(&self, validation: Option<u64>) -> Option<SkippedSamples> {
+        let (plan, sizes) = (self.loaded.job.plan.epoch, self.loaded.job.plan.evaluation);
+        let epoch = self.progress.epoch_skips;
+        let skipped = SkippedSamples {
+            train: epoch.skipped,
+            train_samples: plan.samples(),
+            test: self.loaded.engine.skipped_samples()?,
+            test_samples: sizes.samples,
+            validation: validation.unwrap_or(0),
+            validation_samples: sizes.validation_samples,
+            is_lower_bound: epoch.samples < plan.samples(),
+        };
+        skipped.any().then_some(skipped)
+    }
+
+    /// Ranks the evaluation and moves on to the next epoch, or to the end of the job.
+    fn record_evaluation(&mut self, end: &EpochEnd) -> Result<(), EngineError> {
+        let metrics = end.metrics(&self.loaded.job.metric_names);
+        let score = self.loaded.ranking.score(&metrics);
+        let score = score.unwrap_or(end.ranking_counts().correct);
+        self.loaded.engine.finish_epoch(end.step, score, &metrics)?;
+        self.digest = None;
+        self.agenda
+            .on_evaluated(self.loaded.engine.state_counts().best);
+        self.progress.position = self.agenda.position();
+        self.curves.record_evaluation(end.step, &metrics);
+        self.progress.epoch_end = Some(end.clone());
+        Ok(())
+    }
+
+    /// The event that reports an epoch's results to the coordinators.
+    pub(super) fn evaluation_event(&self, end: EpochEnd, classes: Vec<ClassResult>) -> Event {
+        Event::Evaluated(Box::new(EvaluationReport {
+            generation: self.agenda.position().generation,
+            metrics: end.metrics(&self.loaded.job.metric_names),
+            ranking: self.loaded.ranking.clone(),
+            end,
+            classes,
+        }))
+    }
+}

@@ -1,0 +1,381 @@
+//! Publishes the training thread's current activity, so that a stalled worker can be detected.
+//!
+//! A worker that still sends heartbeats may be stuck inside a step, blocking its whole group. The
+//! training thread therefore records its progress in a few atomics, at negligible cost, and the
+//! session reports them every half second.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
+
+use convoy_common::ids::{Generation, Phase, Position, StepIndex};
+use convoy_step::reduce::{ReduceError, ReduceTag, Reducer};
+use convoy_step::times::StepTimes;
+
+/// The latest step has a weight of 1/`SMOOTHING_STEPS` in the moving averages.
+const SMOOTHING_STEPS: u64 = 16;
+
+/// The training thread's activity. Fields are updated independently, so a sample may be briefly
+/// inconsistent.
+#[derive(Debug, Default)]
+pub(crate) struct Liveness {
+    is_training: AtomicBool,
+    generation: AtomicU64,
+    step: AtomicU64,
+    phase: AtomicU8,
+    is_waiting: AtomicBool,
+    progress_ticks: AtomicU64,
+    reductions: AtomicU64,
+    has_step_times: AtomicBool,
+    /// The time per data shard, then that of each part of a step, in the order of [`StepTimes`].
+    means: [MovingAverage; 6],
+}
+
+/// An exponential moving average in nanoseconds, since some phases take only microseconds. Only the
+/// training thread writes it.
+#[derive(Debug, Default)]
+struct MovingAverage(AtomicU64);
+
+/// A snapshot of [`Liveness`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LivenessSample {
+    /// The step or evaluation in progress.
+    pub(crate) position: Position,
+    /// Whether the worker has done its part and is waiting for other members.
+    pub(crate) waits_for_others: bool,
+    /// Increases with each completed part of a step or evaluation.
+    pub(crate) progress_ticks: u64,
+    /// Reductions completed in this generation, counting the initial rendezvous as the first.
+    /// Comparable across members.
+    pub(crate) reductions: u64,
+    /// The worker's compute time per data shard, or 0 if not yet known.
+    pub(crate) shard_us: u64,
+    /// Moving averages of the step phases, once a step has completed.
+    pub(crate) step_times: Option<StepTimes>,
+}
+
+/// Marks the thread as training until dropped.
+pub(super) struct TrainingGuard<'p>(&'p Liveness);
+
+impl Drop for TrainingGuard<'_> {
+    fn drop(&mut self) {
+        self.0.is_training.store(false, Ordering::Release);
+    }
+}
+
+impl Liveness {
+    pub(super) fn start_training(&self, position: Position) -> TrainingGuard<'_> {
+        self.set_position(position.generation, position.step, position.phase);
+        self.tick();
+        self.is_training.store(true, Ordering::Release);
+        TrainingGuard(self)
+    }
+
+    /// Like [`Liveness::start_training`], for a joining worker, which has completed no reduction in
+    /// this generation.
+    pub(super) fn start_following(&self, position: Position) -> TrainingGuard<'_> {
+        self.reductions.store(0, Ordering::Relaxed);
+        self.start_training(position)
+    }
+
+    /// Records the timing of a step in which this worker computed `shards` data shards.
+    pub(super) fn record_step(&self, times: StepTimes, shards: usize) {
+        let compute_time = times.data + times.forward + times.backward;
+        let shards = u32::try_from(shards.max(1)).unwrap_or(u32::MAX);
+        let StepTimes {
+            data,
+            forward,
+            backward,
+            reduction,
+            update,
+        } = times;
+        let latest = [
+            compute_time / shards,
+            data,
+            forward,
+            backward,
+            reduction,
+            update,
+        ];
+        let is_first = !self.has_step_times.load(Ordering::Relaxed);
+        for (mean, latest) in self.means.iter().zip(latest) {
+            mean.update(latest, is_first);
+        }
+        self.has_step_times.store(true, Ordering::Release);
+    }
+
+    /// Returns `None` while the thread is not training.
+    pub(crate) fn sample(&self) -> Option<LivenessSample> {
+        let phases = [Phase::Train, Phase::Evaluate, Phase::Finish];
+        let number = self.phase.load(Ordering::Relaxed);
+        let phase = phases.into_iter().find(|phase| *phase as u8 == number);
+        let has_step_times = self.has_step_times.load(Ordering::Acquire);
+        let [shard, data, forward, backward, reduction, update] =
+            self.means.each_ref().map(MovingAverage::get);
+        let sample = LivenessSample {
+            position: Position {
+                generation: Generation(self.generation.load(Ordering::Relaxed)),
+                step: StepIndex(self.step.load(Ordering::Relaxed)),
+                phase: phase.unwrap_or_default(),
+            },
+            waits_for_others: self.is_waiting.load(Ordering::Relaxed),
+            progress_ticks: self.progress_ticks.load(Ordering::Relaxed),
+            reductions: self.reductions.load(Ordering::Relaxed),
+            shard_us: u64::try_from(shard.as_micros()).unwrap_or(u64::MAX),
+            step_times: has_step_times.then_some(StepTimes {
+                data,
+                forward,
+                backward,
+                reduction,
+                update,
+            }),
+        };
+        self.is_training.load(Ordering::Acquire).then_some(sample)
+    }
+
+    /// Runs `rendezvous`, in which the members of a new `generation` wait for each other, and
+    /// counts it as that generation's first reduction.
+    pub(super) fn rendezvous<T>(
+        &self,
+        generation: Generation,
+        rendezvous: impl FnOnce() -> T,
+    ) -> T {
+        self.reductions.store(0, Ordering::Relaxed);
+        self.generation.store(generation.0, Ordering::Relaxed);
+        self.wait(rendezvous)
+    }
+
+    /// Sets the reduction count to the same value on all members, however they joined.
+    pub(super) fn on_group_entered(&self) {
+        self.reductions.store(1, Ordering::Relaxed);
+    }
+
+    /// Wraps `reducer` so that its calls are recorded here.
+    pub(super) fn instrument(
+        self: &Arc<Self>,
+        reducer: impl Reducer + 'static,
+    ) -> Arc<dyn Reducer> {
+        let liveness = Arc::clone(self);
+        Arc::new(InstrumentedReducer { liveness, reducer })
+    }
+
+    fn set_position(&self, generation: Generation, step: StepIndex, phase: Phase) {
+        self.generation.store(generation.0, Ordering::Relaxed);
+        self.step.store(step.0, Ordering::Relaxed);
+        self.phase.store(phase as u8, Ordering::Relaxed);
+    }
+
+    /// Waits for the others in a reduction that all members count.
+    fn wait<T>(&self, wait: impl FnOnce() -> T) -> T {
+        let result = self.wait_uncounted(wait);
+        self.reductions.fetch_add(1, Ordering::Relaxed);
+        result
+    }
+
+    /// Waits for the others in a reduction that older workers don't count. The wait must still be
+    /// reported: the leader detects a stalled member only through another that waits for it.
+    pub(super) fn wait_uncounted<T>(&self, wait: impl FnOnce() -> T) -> T {
+        self.is_waiting.store(true, Ordering::Relaxed);
+        let result = wait();
+        self.is_waiting.store(false, Ordering::Relaxed);
+        self.tick();
+        result
+    }
+
+    fn tick(&self) {
+        self.progress_ticks.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl MovingAverage {
+    fn update(&self, latest: Duration, is_first: bool) {
+        let latest = u64::try_from(latest.as_nanos()).unwrap_or(u64::MAX);
+        let mean = if is_first {
+            latest
+        } else {
+            let mean = self.0.load(Ordering::Relaxed);
+            mean - mean / SMOOTHING_STEPS + latest / SMOOTHING_STEPS
+        };
+        self.0.store(mean, Ordering::Relaxed);
+    }
+
+    fn get(&self) -> Duration {
+        Duration::from_nanos(self.0.load(Ordering::Relaxed))
+    }
+}
+
+/// Records reducer calls in [`Liveness`]. A step calls `check` between its parts and `wait` at its
+/// end.
+struct InstrumentedReducer<R> {
+    liveness: Arc<Liveness>,
+    reducer: R,
+}
+
+impl<R: Reducer> Reducer for InstrumentedReducer<R> {
+    fn submit(&self, region: usize, tag: ReduceTag) -> Result<(), ReduceError> {
+        self.liveness
+            .set_position(tag.generation, tag.step, tag.phase);
+        self.reducer.submit(region, tag)
+    }
+
+    fn wait(&self, region: usize) -> Result<(), ReduceError> {
+        self.liveness.wait(|| self.reducer.wait(region))
+    }
+
+    fn needs_confirmation(&self) -> bool {
+        self.reducer.needs_confirmation()
+    }
+
+    fn check(&self) -> Result<(), ReduceError> {
+        self.liveness.tick();
+        self.reducer.check()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{Receiver, Sender, channel};
+    use std::sync::{Mutex, PoisonError};
+
+    use super::*;
+
+    const POSITION: Position = Position {
+        generation: Generation(3),
+        step: StepIndex(7),
+        phase: Phase::Evaluate,
+    };
+
+    /// A reducer whose `wait` signals `entered` and then blocks until released.
+    struct Gate {
+        entered: Sender<()>,
+        open: Mutex<Receiver<()>>,
+    }
+
+    impl Reducer for Gate {
+        fn submit(&self, _region: usize, _tag: ReduceTag) -> Result<(), ReduceError> {
+            Ok(())
+        }
+
+        fn wait(&self, _region: usize) -> Result<(), ReduceError> {
+            self.entered.send(()).unwrap();
+            let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+            open.recv().unwrap();
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn sample_shows_position_and_waiting() {
+        let liveness = Arc::new(Liveness::default());
+        assert_eq!(liveness.sample(), None, "it does not train yet");
+        let guard = liveness.start_training(POSITION);
+        let initial = liveness.sample().unwrap();
+        assert_eq!(
+            (initial.position, initial.waits_for_others),
+            (POSITION, false)
+        );
+        let ((entered, entered_rx), (release, open)) = (channel(), channel());
+        let gate = Gate {
+            entered,
+            open: Mutex::new(open),
+        };
+        let reducer = liveness.instrument(gate);
+        reducer.check().unwrap();
+        let computed = liveness.sample().unwrap();
+        assert!(computed.progress_ticks > initial.progress_ticks);
+        let tag = ReduceTag {
+            generation: Generation(3),
+            step: StepIndex(8),
+            phase: Phase::Train,
+        };
+        reducer.submit(0, tag).unwrap();
+        let waiting = std::thread::spawn(move || reducer.wait(0));
+        entered_rx.recv().unwrap();
+        let inside = liveness.sample().unwrap();
+        assert!(inside.waits_for_others);
+        assert_eq!(
+            (inside.position.step, inside.progress_ticks),
+            (tag.step, computed.progress_ticks)
+        );
+        release.send(()).unwrap();
+        waiting.join().unwrap().unwrap();
+        let done = liveness.sample().unwrap();
+        assert!(!done.waits_for_others && done.progress_ticks > inside.progress_ticks);
+        assert_eq!((inside.reductions, done.reductions), (0, 1));
+        let summing = liveness.wait_uncounted(|| liveness.sample()).unwrap();
+        assert!(summing.waits_for_others);
+        assert_eq!(liveness.sample().unwrap().reductions, 1);
+        drop(guard);
+        assert_eq!(liveness.sample(), None);
+    }
+
+    #[test]
+    fn rendezvous_is_the_first_reduction_of_a_generation() {
+        let liveness = Liveness::default();
+        let guard = liveness.start_training(POSITION);
+        liveness.wait(|| ());
+        let during_rendezvous = liveness
+            .rendezvous(Generation(4), || liveness.sample())
+            .unwrap();
+        assert!(during_rendezvous.waits_for_others);
+        assert_eq!(
+            (
+                during_rendezvous.position.generation,
+                during_rendezvous.reductions
+            ),
+            (Generation(4), 0)
+        );
+        let after_rendezvous = liveness.sample().unwrap();
+        assert_eq!(
+            (
+                after_rendezvous.waits_for_others,
+                after_rendezvous.reductions
+            ),
+            (false, 1)
+        );
+        liveness.wait(|| ());
+        liveness.on_group_entered();
+        assert_eq!(liveness.sample().unwrap().reductions, 1);
+        drop(liveness.start_following(POSITION));
+        drop(guard);
+        assert_eq!(liveness.sample(), None);
+    }
+
+    #[test]
+    fn times_track_recent_steps_and_shard_time_excludes_waiting() {
+        let liveness = Liveness::default();
+        let _guard = liveness.start_training(POSITION);
+        let step = |compute_ms: u64| StepTimes {
+            data: Duration::from_micros(3),
+            forward: Duration::from_millis(compute_ms / 3),
+            backward: Duration::from_millis(compute_ms * 2 / 3),
+            reduction: Duration::from_secs(9),
+            ..StepTimes::default()
+        };
+        let unknown = liveness.sample().unwrap();
+        assert_eq!((unknown.shard_us, unknown.step_times), (0, None));
+        liveness.record_step(step(60), 3);
+        let first = liveness.sample().unwrap();
+        assert_eq!(first.shard_us, 20_001);
+        assert_eq!(first.step_times, Some(step(60)));
+        for _ in 0..100 {
+            liveness.record_step(step(120), 3);
+        }
+        let slow = liveness.sample().unwrap();
+        let times = slow.step_times.unwrap();
+        let cases = [
+            (Duration::from_micros(slow.shard_us), 40_001),
+            (times.data, 3),
+            (times.forward, 40_000),
+            (times.backward, 80_000),
+            (times.reduction, 9_000_000),
+            (times.update, 0),
+        ];
+        for (mean, latest_us) in cases {
+            let latest = Duration::from_micros(latest_us);
+            // Allow for the first step's remaining weight and for rounding.
+            let tolerance = latest / 100 + Duration::from_nanos(20);
+            assert!(mean.abs_diff(latest) <= tolerance, "{mean:?} of {latest:?}");
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Loads a job into an engine, so that the worker is ready to join a group.
+
+use std::sync::Arc;
+
+use convoy_common::best::RankingMetric;
+use convoy_common::ids::{Generation, StepIndex, WorkerRef};
+use convoy_common::metrics::LOSS;
+use convoy_common::order::dataset_hash_sum;
+use convoy_common::spec::JobSpec;
+use convoy_data::Files;
+use convoy_engine::numerics::NumericsClass;
+use convoy_engine::{Engine, EngineError, EngineLoader, JobDescription};
+use convoy_membership::Agenda;
+use convoy_step::state::{Accounting, StateCounts};
+
+/// Everything a job needs that does not depend on the group.
+pub(crate) struct LoadedJob {
+    pub(crate) spec: Arc<JobSpec>,
+    pub(crate) me: WorkerRef,
+    pub(crate) job: JobDescription,
+    /// The metric that selects the best epoch.
+    pub(crate) ranking: RankingMetric,
+    /// The expected sample count and hash sum of a complete epoch.
+    pub(crate) full_epoch: Accounting,
+    pub(crate) numerics: NumericsClass,
+    pub(crate) engine: Box<dyn Engine>,
+}
+
+impl LoadedJob {
+    /// Loads the job. A fork also gets its parent's state.
+    pub(super) fn load(
+        spec: JobSpec,
+        files: &Files,
+        me: WorkerRef,
+        loader: &dyn EngineLoader,
+    ) -> Result<Self, EngineError> {
+        let spec = Arc::new(spec);
+        let (mut engine, job) = loader.load(&spec, files)?;
+        super::restore::restore_fork(&spec, job.plan.timeline, &mut *engine)
+            .map_err(EngineError::fatal)?;
+        let samples = job.dataset.train_samples;
+        tracing::info!(
+            samples,
+            steps_per_epoch = job.plan.epoch.steps(),
+            threads = spec.training.threads_per_worker,
+            "data and model are loaded"
+        );
+        let ranking = match job.metric_names.as_slice() {
+            // Without a validation set nothing is measured, and all epochs rank alike.
+            [] => RankingMetric::from_spec(&spec.training, &[LOSS.to_owned()]),
+            names => RankingMetric::from_spec(&spec.training, names),
+        };
+        Ok(Self {
+            ranking: ranking.map_err(EngineError::fatal)?,
+            full_epoch: Accounting {
+                samples,
+                hash_sum: dataset_hash_sum(samples),
+            },
+            numerics: engine.numerics_class()?,
+            spec,
+            me,
+            job,
+            engine,
+        })
+    }
+
+    /// The agenda at the start of the job. A fork starts at its parent's step.
+    pub(super) fn agenda(&self) -> Agenda {
+        let mut agenda = Agenda::new(self.job.plan.timeline);
+        if let Some(fork) = &self.spec.fork {
+            let StateCounts {
+                accounting, best, ..
+            } = self.engine.state_counts();
+            agenda.restore(
+                Generation(0),
+                StepIndex(fork.step),
+                accounting.samples,
+                best,
+            );
+        }
+        agenda
+    }
+}

@@ -1,0 +1,310 @@
+//! The *replica*: the worker thread that owns the model. It receives commands from the session,
+//! trains, and sends back events.
+//!
+//! **Boundary:** the only thread of a worker that calls the engine. It reads no commands while it
+//! trains, so training is interrupted through the collective's abort handle, and the next group is
+//! passed through [`GroupBuilder`].
+
+mod background;
+mod benchmark;
+mod checkpoint_writer;
+mod consistency;
+mod curves;
+mod epoch_end;
+mod evaluation;
+mod events;
+mod exchange;
+mod folders;
+mod generations;
+mod group;
+mod handover;
+mod handshake;
+mod liveness;
+mod load;
+mod next_group;
+mod progress;
+mod restore;
+mod ring;
+mod stopwatch;
+#[cfg(test)]
+mod tests;
+mod training;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use convoy_checkpoint::SliceRecord;
+use convoy_collective::{AbortHandle, GpuTimeouts, RingListener, WorkerGpus};
+use convoy_common::best::RankingMetric;
+use convoy_common::ids::{Attempt, EpochIndex, Generation, Rank, StepIndex, WorkerRef};
+use convoy_common::metrics::Metric;
+use convoy_common::spec::JobSpec;
+use convoy_data::Fingerprint;
+use convoy_engine::numerics::NumericsClass;
+use convoy_engine::{ClassResult, EngineError, EngineLoader};
+use convoy_membership::Input;
+use tokio::sync::{mpsc, watch};
+
+use background::Background;
+pub(crate) use consistency::{ShardDigestReport, StateDigestReport};
+use epoch_end::EpochEnd;
+use events::{EventQueue, EventSender, WeakEventQueue};
+use folders::FolderDetector;
+pub(crate) use group::GroupSpec;
+pub(crate) use liveness::{Liveness, LivenessSample};
+use load::LoadedJob;
+use next_group::GroupBuilder;
+pub(crate) use next_group::SwitchPlan;
+pub(crate) use progress::Progress;
+pub(crate) use restore::Checkpoint;
+
+use crate::write_retry::WriteErrors;
+
+/// There is one command per membership change, so a longer backlog indicates a bug.
+const MAX_COMMANDS: usize = 64;
+/// There are only a few events per epoch.
+const MAX_EVENTS: usize = 64;
+
+/// An NCCL abort takes under a second, if it completes at all.
+const GPU_ABORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A command for the replica thread.
+#[derive(Debug)]
+pub(crate) enum Command {
+    /// Leave the current group, if any, and report the position and state digest.
+    Stop { attempt: Attempt },
+    /// Connect to a group and obtain its starting state.
+    Join {
+        group: Box<GroupSpec>,
+        abort: AbortHandle,
+    },
+    /// Train until the job or the group ends.
+    Train {
+        attempt: Attempt,
+        generation: Generation,
+    },
+    /// Wait in this attempt's next group for the running members, then train with them.
+    Follow {
+        attempt: Attempt,
+        generation: Generation,
+    },
+}
+
+/// An event from the replica thread.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// Data and model are loaded. Sent once, before any other event.
+    Loaded {
+        dataset: Fingerprint,
+        numerics: NumericsClass,
+    },
+    /// A command's result or a change of the group, as an input to the membership state machine.
+    Membership(Input<Checkpoint>),
+    /// All members evaluated an epoch.
+    Evaluated(Box<EvaluationReport>),
+    /// A periodic digest of the training state.
+    StateDigest(StateDigestReport),
+    /// This worker's digest of a data shard on which two members disagreed.
+    ShardDigest(ShardDigestReport),
+    /// This worker's slice of a checkpoint is durable.
+    SliceWritten(WrittenSlice),
+    /// A fatal error.
+    Failed { reason: String },
+    /// The user's code failed or broke a rule.
+    ScriptFailed { reason: String },
+}
+
+impl From<EngineError> for Event {
+    fn from(error: EngineError) -> Self {
+        let reason = error.to_string();
+        match matches!(error, EngineError::Script(_)) {
+            true => Self::ScriptFailed { reason },
+            false => Self::Failed { reason },
+        }
+    }
+}
+
+/// The results of an epoch.
+#[derive(Debug)]
+pub(crate) struct EvaluationReport {
+    /// The generation of the reporting worker.
+    pub(crate) generation: Generation,
+    pub(crate) end: EpochEnd,
+    /// The named metrics of `end`.
+    pub(crate) metrics: Vec<Metric>,
+    pub(crate) ranking: RankingMetric,
+    /// Per-class results. Only one member reports them.
+    pub(crate) classes: Vec<ClassResult>,
+}
+
+/// A slice that is durable.
+#[derive(Clone, Debug)]
+pub(crate) struct WrittenSlice {
+    pub(crate) generation: Generation,
+    pub(crate) attempt: Attempt,
+    pub(crate) step: StepIndex,
+    /// The number of completed epochs.
+    pub(crate) epochs: EpochIndex,
+    pub(crate) slice: SliceRecord,
+    pub(crate) weights_sha256: [u8; 32],
+    pub(crate) folder: PathBuf,
+    pub(crate) is_final: bool,
+    /// The ranks that each write a full copy. Empty if each rank writes only its own slice.
+    pub(crate) copy_ranks: Vec<Rank>,
+}
+
+/// The handle to the thread.
+pub(crate) struct Replica {
+    commands: mpsc::Sender<Command>,
+    thread: Option<JoinHandle<()>>,
+    builder: Arc<GroupBuilder>,
+    events: WeakEventQueue,
+}
+
+/// What the thread sends and publishes.
+pub(crate) struct ReplicaOutputs {
+    pub(crate) events: mpsc::Receiver<Event>,
+    /// The latest progress, updated after every step.
+    pub(crate) progress: watch::Receiver<Progress>,
+    /// The thread's current activity.
+    pub(crate) liveness: Arc<Liveness>,
+    /// Checkpoint writes that are currently failing.
+    pub(crate) write_errors: WriteErrors,
+}
+
+impl Replica {
+    /// Starts the thread, which loads the data and builds the model before it takes its first
+    /// command.
+    ///
+    /// # Errors
+    /// If the thread can't be started.
+    pub(crate) fn start(
+        spec: JobSpec,
+        files: convoy_data::Files,
+        me: WorkerRef,
+        listener: RingListener,
+        loader: Arc<dyn EngineLoader>,
+    ) -> std::io::Result<(Self, ReplicaOutputs)> {
+        let (commands, command_receiver) = mpsc::channel(MAX_COMMANDS);
+        let (event_sender, events) = mpsc::channel(MAX_EVENTS);
+        let (progress_sender, progress) = watch::channel(Progress::default());
+        let folder_detector = FolderDetector::new(spec.checkpoints.folder.clone(), me.job.clone());
+        let gpus = loader.is_on_gpu().then(|| {
+            WorkerGpus::new(
+                spec.training.gpus_per_worker() as usize,
+                gpu_timeouts(spec.elastic.step_timeout_s),
+            )
+        });
+        let liveness = Arc::new(Liveness::default());
+        let sender = EventSender::new(EventQueue::new(event_sender), progress_sender);
+        let write_errors = sender.events().write_errors;
+        let replica = Self {
+            commands,
+            thread: None,
+            builder: Arc::new(GroupBuilder::new(listener, folder_detector, gpus)),
+            events: sender.events().downgrade(),
+        };
+        let (builder, thread_liveness) = (Arc::clone(&replica.builder), Arc::clone(&liveness));
+        let runner = Arc::clone(&loader);
+        let body = move || match LoadedJob::load(spec, &files, me, &*loader) {
+            Ok(loaded) => {
+                let training = training::Training::new(loaded, builder, thread_liveness);
+                run(training, command_receiver, &sender);
+            }
+            Err(error) => sender.send(error.into()),
+        };
+        let thread = std::thread::Builder::new()
+            .name("replica".to_owned())
+            .spawn(move || runner.run(Box::new(body)))?;
+        let thread = Some(thread);
+        let outputs = ReplicaOutputs {
+            events,
+            progress,
+            liveness,
+            write_errors,
+        };
+        Ok((Self { thread, ..replica }, outputs))
+    }
+
+    /// Queues a command. If the thread has exited, it has already reported why in an event.
+    pub(crate) fn send(&self, command: Command) {
+        if let Err(error) = self.commands.try_send(command) {
+            tracing::warn!(%error, "cannot send a command to the replica");
+        }
+    }
+
+    /// Builds the next group on a background thread while training continues, and sends the result
+    /// as an event. Any earlier next group must have been aborted.
+    pub(crate) fn prepare_next(&self, plan: SwitchPlan, abort: AbortHandle) {
+        let Some(event_queue) = self.events.upgrade() else {
+            return tracing::warn!("cannot build the next group: the replica has exited");
+        };
+        let builder = Arc::clone(&self.builder);
+        let build = move || event_queue.send(Event::Membership(builder.build_next(plan, &abort)));
+        if let Err(error) = Background::spawn("next-group", build) {
+            tracing::warn!(%error, "cannot start the thread that builds the next group");
+        }
+    }
+
+    /// Records that this attempt's next group is committed as `generation`. The switch happens once
+    /// all members have armed it.
+    pub(crate) fn arm_switch(&self, attempt: Attempt, generation: Generation) {
+        self.builder.arm(attempt, generation);
+    }
+
+    /// Stops the thread and joins it. Abort the group first, or the thread keeps training.
+    pub(crate) fn shut_down(mut self) {
+        drop(self.commands);
+        if let Some(thread) = self.thread.take()
+            && thread.join().is_err()
+        {
+            tracing::error!("the replica thread panicked");
+        }
+    }
+}
+
+/// The timeouts of GPU collectives, given the job's step timeout.
+pub fn gpu_timeouts(step_timeout_s: u32) -> GpuTimeouts {
+    GpuTimeouts {
+        connect: convoy_process::STARTUP_TIMEOUT.get(),
+        // Longer than the step timeout, so that a stalled worker is evicted first.
+        operation: 2 * Duration::from_secs(step_timeout_s.into()),
+        abort: GPU_ABORT_TIMEOUT,
+        // Exit, so that the agent starts a new incarnation.
+        on_hang: Arc::new(|| {
+            if let Err(error) = convoy_process::force_exit_after(Duration::ZERO) {
+                tracing::error!(%error, "cannot force this worker to exit");
+            }
+        }),
+    }
+}
+
+/// Executes commands until their channel closes.
+fn run(
+    mut training: training::Training,
+    mut command_receiver: mpsc::Receiver<Command>,
+    sender: &EventSender,
+) {
+    sender.send(Event::Loaded {
+        dataset: training.loaded.job.dataset.clone(),
+        numerics: training.loaded.numerics.clone(),
+    });
+    while let Some(command) = command_receiver.blocking_recv() {
+        let event = match command {
+            Command::Stop { attempt } => training.stop(attempt),
+            Command::Join { group, abort } => training.join(*group, &abort),
+            Command::Train {
+                attempt,
+                generation,
+            } => training.train(attempt, generation, sender),
+            Command::Follow {
+                attempt,
+                generation,
+            } => training.follow(attempt, generation, sender),
+        };
+        sender.send(event);
+    }
+    training.curves.finish();
+}

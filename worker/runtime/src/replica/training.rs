@@ -1,0 +1,269 @@
+//! The training loop of the replica thread: steps and checkpoints. See `evaluation` for the end of
+//! an epoch, `group` for joining a group and `generations` for switching between groups.
+//!
+//! **Invariant:** state and position change together. A completed step advances both, a handover or
+//! restore sets both, and an interrupted step changes neither.
+
+use std::sync::Arc;
+
+use convoy_common::digest::StateDigest;
+use convoy_common::goodput::Activity;
+use convoy_common::ids::{Attempt, EpochIndex, Phase, Position};
+use convoy_engine::{EngineError, StepRequest};
+use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
+use convoy_step::reduce::ReduceTag;
+
+use super::checkpoint_writer::{CheckpointWriter, SaveError};
+use super::consistency::ConsistencyChecks;
+use super::curves::CurveWriter;
+use super::group::{JoinError, JoinedGroup};
+use super::liveness::Liveness;
+use super::load::LoadedJob;
+use super::next_group::{GroupBuilder, PreparedSwitch};
+use super::progress::{CompletedWork, Progress};
+use super::stopwatch::Stopwatch;
+use super::{Event, EventSender};
+
+/// Why training ended before the job did.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Interruption {
+    #[error(transparent)]
+    Training(#[from] EngineError),
+    #[error(transparent)]
+    Joining(#[from] JoinError),
+    #[error(transparent)]
+    Saving(#[from] SaveError),
+}
+
+impl Interruption {
+    /// Whether only the group failed, so that this worker can join another.
+    pub(super) fn is_group_failure(&self) -> bool {
+        match self {
+            Self::Joining(error) => error.is_group_failure(),
+            Self::Training(error) => error.is_group_failure(),
+            Self::Saving(error) => matches!(error, SaveError::Interrupted(_)),
+        }
+    }
+}
+
+impl From<Interruption> for Event {
+    fn from(error: Interruption) -> Self {
+        match error {
+            Interruption::Training(error) => error.into(),
+            Interruption::Joining(error) => error.into(),
+            Interruption::Saving(error) => error.into(),
+        }
+    }
+}
+
+/// The replica thread's state: the loaded job and its current group.
+pub(super) struct Training {
+    pub(super) loaded: LoadedJob,
+    /// Builds groups, and holds the next one until the switch.
+    pub(super) builder: Arc<GroupBuilder>,
+    /// The current position, which determines the next task.
+    pub(super) agenda: Agenda,
+    /// The cached digest of the current state.
+    pub(super) digest: Option<StateDigest>,
+    /// The connected group, while the replica is not training.
+    pub(super) group: Option<JoinedGroup>,
+    pub(super) progress: Progress,
+    /// Measures the time not yet attributed to an activity.
+    pub(super) stopwatch: Stopwatch,
+    pub(super) checkpoints: CheckpointWriter,
+    pub(super) checks: ConsistencyChecks,
+    pub(super) liveness: Arc<Liveness>,
+    pub(super) curves: CurveWriter,
+    /// Set once all members have armed the switch, which then happens before the next step.
+    switch: Option<PreparedSwitch>,
+}
+
+impl Training {
+    pub(super) fn new(
+        loaded: LoadedJob,
+        builder: Arc<GroupBuilder>,
+        liveness: Arc<Liveness>,
+    ) -> Self {
+        let checkpoints = CheckpointWriter::new(&loaded);
+        let checks = ConsistencyChecks::new(&loaded.spec);
+        let curves = CurveWriter::new(&loaded);
+        let agenda = loaded.agenda();
+        let timeline = loaded.job.plan.timeline;
+        let progress = Progress::new(timeline.epochs, timeline.total_steps());
+        Self {
+            loaded,
+            builder,
+            agenda,
+            digest: None,
+            group: None,
+            progress,
+            stopwatch: Stopwatch::start(),
+            checkpoints,
+            checks,
+            liveness,
+            curves,
+            switch: None,
+        }
+    }
+
+    /// Leaves the group, discards any next group, and reports the position and state digest.
+    pub(super) fn stop(&mut self, attempt: Attempt) -> Event {
+        self.leave();
+        self.switch = None;
+        drop(self.builder.take());
+        // The time since the last group ended counts as waiting.
+        self.record_time(Activity::Waiting);
+        let state_digest = match self.state_digest() {
+            Ok(digest) => digest,
+            Err(error) => return error.into(),
+        };
+        Event::Membership(Input::WorkerState {
+            attempt,
+            position: self.agenda.position(),
+            generation_start: self.agenda.training_position().generation_start,
+            state_digest,
+        })
+    }
+
+    /// Closes the ring, with its thread and connections.
+    pub(super) fn leave(&mut self) {
+        self.loaded.engine.disconnect();
+        self.group = None;
+    }
+
+    pub(super) fn state_digest(&mut self) -> Result<StateDigest, EngineError> {
+        match self.digest {
+            Some(digest) => Ok(digest),
+            None => Ok(*self.digest.insert(self.loaded.engine.state_digest()?)),
+        }
+    }
+
+    /// Trains until the job ends, or until a switch is due, which it then returns.
+    pub(super) fn train_generation(
+        &mut self,
+        group: &JoinedGroup,
+        sender: &EventSender,
+    ) -> Result<Option<PreparedSwitch>, Interruption> {
+        loop {
+            let successor = self.switch.as_ref().map(PreparedSwitch::successor);
+            match self.agenda.next_task(successor) {
+                WorkerTask::Step { epoch } => self.step(epoch, group, sender)?,
+                WorkerTask::Save(due) => {
+                    self.save(due, group, sender)?;
+                    self.record_time(Activity::Checkpoints);
+                }
+                WorkerTask::Evaluate { epoch } => self.evaluate(epoch, group, sender)?,
+                WorkerTask::Switch => return Ok(self.switch.take()),
+                WorkerTask::Done => return Ok(None),
+            }
+        }
+    }
+
+    /// Runs one training step, advances the position and publishes the progress.
+    fn step(
+        &mut self,
+        epoch: EpochIndex,
+        group: &JoinedGroup,
+        sender: &EventSender,
+    ) -> Result<(), EngineError> {
+        let comparison = self.compare_shard()?;
+        let members = group.ring.world();
+        let Position {
+            generation, step, ..
+        } = self.agenda.position();
+        // The step's reduction also tells all members who has armed a switch to the next group, and
+        // who is still writing a checkpoint.
+        let armed = self.builder.armed_generation();
+        let request = StepRequest {
+            tag: self.tag(Phase::Train),
+            shards: group.own_member.shards.len(),
+            is_writing: self.checkpoints.is_writing(),
+            next_generation: armed,
+            comparison,
+        };
+        let report = match self.loaded.engine.step(request) {
+            Err(error) if error.is_dispute() => return Err(self.explain_dispute(group, error)),
+            result => result?,
+        };
+        let times = self.loaded.engine.times();
+        self.liveness.record_step(times, request.shards);
+        self.advance(epoch, report.writers)?;
+        // Benchmarks rely on this log event.
+        tracing::trace!(
+            target: "convoy::step",
+            generation = generation.0,
+            step = step.0,
+            "step completed"
+        );
+        if all_ready_to_switch(armed, report.next_generation_sum, members) {
+            self.decide_to_switch();
+        }
+        let (completed, elapsed) = (self.completed(), self.stopwatch.lap());
+        self.progress
+            .record_step(completed, epoch, &report, members, elapsed);
+        if let Some(skipped) = self.loaded.engine.skipped_samples() {
+            self.progress.epoch_skips.add(report.samples, skipped);
+        }
+        self.curves
+            .record_step(&self.progress, self.loaded.engine.learning_rate());
+        sender.publish(&self.progress);
+        self.check_state(group, sender)
+    }
+
+    /// All members call this in the same step, since they decide from the same reduced values.
+    fn decide_to_switch(&mut self) {
+        let Some(next) = self.builder.take() else {
+            unreachable!("only a Stop discards an armed switch, and this thread handles it");
+        };
+        self.switch = Some(next);
+    }
+
+    /// Advances the position by one step. At the end of an epoch, verifies its sample accounting.
+    fn advance(&mut self, epoch: EpochIndex, writers: u64) -> Result<(), EngineError> {
+        self.digest = None;
+        self.agenda.on_step_completed(writers);
+        if self.agenda.position().phase == Phase::Evaluate {
+            let expected = self.loaded.full_epoch;
+            let found = self.loaded.engine.state_counts().accounting;
+            found.check(epoch, expected).map_err(EngineError::fatal)?;
+        }
+        Ok(())
+    }
+
+    fn save(
+        &mut self,
+        due: DueCheckpoint,
+        group: &JoinedGroup,
+        sender: &EventSender,
+    ) -> Result<(), SaveError> {
+        self.agenda.on_checkpoint_handled();
+        let (engine, step) = (&mut self.loaded.engine, due.position.step);
+        let fill = |rank, world, copy: &mut _| engine.copy_slice(step, rank, world, copy);
+        self.checkpoints
+            .save(due, fill, sender.events(), &group.abort)
+    }
+
+    pub(super) fn tag(&self, phase: Phase) -> ReduceTag {
+        let Position {
+            generation, step, ..
+        } = self.agenda.position();
+        ReduceTag {
+            generation,
+            step,
+            phase,
+        }
+    }
+
+    /// The job's totals, derived from the position and the state.
+    pub(super) fn completed(&self) -> CompletedWork {
+        let plan = self.loaded.job.plan.epoch;
+        let position = self.agenda.position();
+        let step = position.step.0;
+        let (epochs, step_in_epoch) = (step / plan.steps(), step % plan.steps());
+        CompletedWork {
+            position,
+            samples: epochs * plan.samples() + plan.batch(step_in_epoch).start,
+            updates: self.loaded.engine.state_counts().updates,
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! The worker's main loop. It receives the coordinator's directives, feeds them to the membership
+//! state machine, has the replica (the training thread) carry out the results, and sends reports
+//! back.
+
+mod groups;
+mod loading;
+mod perform;
+mod ring_keys;
+
+use std::net::SocketAddr;
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use convoy_checkpoint::{CheckpointError, Manifest};
+use convoy_client::{Link, LinkEvent, Reporter, WorkerSide};
+use convoy_collective::RingListener;
+use convoy_engine::EngineLoader;
+use convoy_membership::Membership;
+use convoy_process::ShutdownSignal;
+use convoy_proto::{PROTOCOL_VERSION, v1};
+use convoy_session::{Instruction, PROGRESS_PERIOD, SentReports};
+use convoy_telemetry::Label;
+use convoy_wire as common_wire;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::BUILD;
+use crate::arguments::WorkerConfig;
+use crate::convert;
+use crate::relay_port::RelayPort;
+use crate::replica::{Checkpoint, Event, Liveness, Progress, Replica, ReplicaOutputs};
+use crate::write_retry::WriteErrors;
+use groups::GroupHandle;
+use loading::LoadingMonitor;
+use ring_keys::RingKeys;
+
+/// Long, because training continues without a coordinator. The agent decides when to give up, and
+/// then terminates this process.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// A manifest and the result of writing it: its path, or an error.
+type WrittenManifest = (Manifest, Result<PathBuf, CheckpointError>);
+
+/// Why the main loop ended.
+enum ExitReason {
+    /// The coordinator ordered the worker to finish.
+    Finished { reason: String },
+    /// The process received a signal.
+    Terminated(ShutdownSignal),
+    /// A local failure, which must be reported to the coordinator.
+    Failed { reason: String },
+    /// Like `Failed`, but caused by the user's code.
+    ScriptFailed { reason: String },
+    /// The coordinators are unreachable, or reject this worker.
+    SessionLost { reason: String },
+}
+
+/// Runs the worker until the coordinator orders it to finish or a signal arrives.
+///
+/// # Errors
+/// If the coordinators are unreachable or reject this worker, or if the worker fails.
+pub(crate) async fn run(
+    args: WorkerConfig,
+    loader: Arc<dyn EngineLoader>,
+    mut signals: mpsc::UnboundedReceiver<ShutdownSignal>,
+    label: &Label,
+) -> anyhow::Result<()> {
+    let (files, loading) = LoadingMonitor::start()?;
+    let mut listener =
+        RingListener::bind_within(args.listen_host, args.data_ports.clone(), &args.access)
+            .context("cannot listen for other workers")?;
+    let relay_port = match args.relay {
+        Some(relay) => Some(RelayPort::open(relay, listener.local_addr()).await?),
+        None => None,
+    };
+    if let Some(relay) = args.relay {
+        listener = listener.with_relay(relay);
+    }
+    let port = relay_port
+        .as_ref()
+        .map_or(listener.local_addr().port(), |relay_port| relay_port.port);
+    let data_address = SocketAddr::new(args.advertised_host, port);
+    let hello = hello(&args.me, data_address);
+    let mut link = Link::<WorkerSide>::start(args.coordinators.clone(), hello, RECONNECT_TIMEOUT);
+    let reporter = tokio::select! {
+        opened = first_session(&mut link) => opened?,
+        Some(signal) = signals.recv() => {
+            tracing::info!(%signal, "ended by a signal before any coordinator answered");
+            return Ok(());
+        }
+    };
+    let ring_keys = RingKeys::new(&listener, &args.access);
+    let membership = Membership::new(args.me.clone());
+    let checkpoint_root = args.spec.checkpoints.folder.clone();
+    let (replica, outputs) = Replica::start(args.spec, files, args.me, listener, loader)
+        .context("could not start the replica")?;
+    let ReplicaOutputs {
+        events,
+        progress,
+        liveness,
+        write_errors,
+    } = outputs;
+    let mut worker = Worker {
+        membership,
+        replica,
+        ring_keys,
+        progress,
+        liveness,
+        write_errors,
+        reported_write_errors: Vec::new(),
+        checkpoint_root,
+        manifest_writes: JoinSet::new(),
+        reporter,
+        sent_reports: SentReports::default(),
+        dataset: None,
+        loading,
+        label,
+        current_group: GroupHandle::default(),
+        next_group: GroupHandle::default(),
+    };
+    let exit_reason = worker.event_loop(&mut link, events, signals).await?;
+    worker.finish(exit_reason, link).await
+}
+
+fn hello(worker: &convoy_common::ids::WorkerRef, data_address: SocketAddr) -> v1::WorkerHello {
+    v1::WorkerHello {
+        protocol_version: PROTOCOL_VERSION,
+        build: BUILD.to_owned(),
+        worker: Some(common_wire::worker_ref(worker)),
+        pid: std::process::id(),
+        data_address: data_address.to_string(),
+    }
+}
+
+async fn first_session(link: &mut Link<WorkerSide>) -> anyhow::Result<Reporter<WorkerSide>> {
+    match link.next().await {
+        LinkEvent::Opened {
+            coordinator,
+            reporter,
+        } => {
+            tracing::info!(%coordinator, "session opened");
+            Ok(reporter)
+        }
+        LinkEvent::Lost { reason } | LinkEvent::Failed { reason } => bail!(reason),
+        LinkEvent::Directive(_) => bail!("a directive came before the session was open"),
+    }
+}
+
+/// The state of the main loop.
+struct Worker<'a> {
+    membership: Membership,
+    replica: Replica,
+    ring_keys: RingKeys,
+    /// Written by the replica at every step.
+    progress: watch::Receiver<Progress>,
+    /// Written by the replica, also between steps.
+    liveness: Arc<Liveness>,
+    write_errors: WriteErrors,
+    /// The write errors last sent in the current session.
+    reported_write_errors: Vec<String>,
+    /// The folder that contains the checkpoints of all jobs.
+    checkpoint_root: PathBuf,
+    manifest_writes: JoinSet<WrittenManifest>,
+    /// Sends reports in the latest session, which may have been lost.
+    reporter: Reporter<WorkerSide>,
+    sent_reports: SentReports,
+    /// Set once the dataset is loaded.
+    dataset: Option<v1::DatasetFingerprint>,
+    loading: LoadingMonitor,
+    label: &'a Label,
+    /// The group that is running or being built.
+    current_group: GroupHandle,
+    /// The group that will replace the current one.
+    next_group: GroupHandle,
+}
+
+impl Worker<'_> {
+    async fn event_loop(
+        &mut self,
+        link: &mut Link<WorkerSide>,
+        mut events: mpsc::Receiver<Event>,
+        mut signals: mpsc::UnboundedReceiver<ShutdownSignal>,
+    ) -> anyhow::Result<ExitReason> {
+        let mut ticks = interval(PROGRESS_PERIOD);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let flow = tokio::select! {
+                event = link.next() => self.on_link_event(event).await?,
+                event = events.recv() => match event {
+                    Some(event) => self.on_replica_event(event).await,
+                    None => ControlFlow::Break(ExitReason::Failed { reason: "the replica thread ended".to_owned() }),
+                },
+                _ = ticks.tick() => {
+                    self.report_progress().await;
+                    self.report_liveness().await;
+                    self.report_write_errors().await;
+                    if self.dataset.is_none() && self.loading.has_progressed() {
+                        self.send(convert::loading()).await;
+                    }
+                    ControlFlow::Continue(())
+                }
+                Some(written) = self.manifest_writes.join_next() => match written {
+                    Ok(written) => self.on_manifest_written(written).await,
+                    Err(error) => ControlFlow::Break(ExitReason::Failed { reason: format!("a manifest was not written: {error}") }),
+                },
+                Some(signal) = signals.recv() => ControlFlow::Break(ExitReason::Terminated(signal)),
+            };
+            if let ControlFlow::Break(exit_reason) = flow {
+                return Ok(exit_reason);
+            }
+        }
+    }
+
+    async fn on_link_event(
+        &mut self,
+        event: LinkEvent<WorkerSide>,
+    ) -> anyhow::Result<ControlFlow<ExitReason>> {
+        match event {
+            LinkEvent::Directive(wire) => {
+                self.ring_keys.update_from(&wire);
+                let checkpoint = |stored| convert::checkpoint(stored, &self.checkpoint_root);
+                let instruction = convoy_session::parse_instruction(wire, checkpoint)?;
+                return Ok(self.on_instruction(instruction).await);
+            }
+            LinkEvent::Opened {
+                coordinator,
+                reporter,
+            } => {
+                tracing::info!(%coordinator, "session opened again");
+                self.reporter = reporter;
+                self.reported_write_errors.clear();
+                for report in self.sent_reports.to_resend() {
+                    self.send(report).await;
+                }
+                // Resend the progress: a new leader knows only a stale step, and the next step may
+                // take long.
+                if self.progress.borrow().total_steps > 0 {
+                    self.progress.mark_changed();
+                    self.report_progress().await;
+                }
+            }
+            LinkEvent::Lost { reason } => tracing::warn!(reason, "session lost, trying again"),
+            LinkEvent::Failed { reason } => {
+                return Ok(ControlFlow::Break(ExitReason::SessionLost { reason }));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    async fn on_instruction(
+        &mut self,
+        instruction: Instruction<Checkpoint>,
+    ) -> ControlFlow<ExitReason> {
+        match instruction {
+            Instruction::Welcome => {}
+            Instruction::Membership(input) => return self.step(input).await,
+            Instruction::WriteManifest(checkpoint) => self.write_manifest(checkpoint),
+            Instruction::DeleteCheckpoint(checkpoint) => self.delete_checkpoint(checkpoint).await,
+        }
+        ControlFlow::Continue(())
+    }
+
+    async fn on_replica_event(&mut self, event: Event) -> ControlFlow<ExitReason> {
+        match event {
+            Event::Loaded { dataset, numerics } => {
+                let dataset = convert::fingerprint(&dataset);
+                self.dataset = Some(dataset.clone());
+                self.report(convert::loaded(dataset, numerics)).await;
+            }
+            Event::Membership(input) => return self.step(input).await,
+            Event::Evaluated(evaluated) => self.report(convert::evaluated(*evaluated)).await,
+            Event::StateDigest(report) => self.report(convert::state_digest(&report)).await,
+            Event::ShardDigest(report) => self.report(convert::shard_digest(&report)).await,
+            Event::SliceWritten(written) => self.report(convert::slice_written(written)).await,
+            Event::ScriptFailed { reason } => {
+                return ControlFlow::Break(ExitReason::ScriptFailed { reason });
+            }
+            Event::Failed { reason } => return ControlFlow::Break(ExitReason::Failed { reason }),
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Reports a failure, if any, closes the session and then stops the replica, so that the
+    /// coordinator doesn't have to wait for the failure's reason.
+    async fn finish(
+        mut self,
+        exit_reason: ExitReason,
+        link: Link<WorkerSide>,
+    ) -> anyhow::Result<()> {
+        self.leave_groups("the worker ends");
+        // Running out of memory is reported through the exit code and the agent, like an OOM kill.
+        if let ExitReason::Failed { reason } | ExitReason::ScriptFailed { reason } = &exit_reason
+            && !crate::out_of_memory::has_occurred(reason)
+        {
+            let is_script_fault = matches!(exit_reason, ExitReason::ScriptFailed { .. });
+            self.report(convert::failed(reason.clone(), is_script_fault))
+                .await;
+        }
+        drop(self.reporter);
+        link.close().await;
+        self.replica.shut_down();
+        match exit_reason {
+            ExitReason::Finished { reason } => {
+                tracing::info!(reason, "finished");
+                Ok(())
+            }
+            ExitReason::Terminated(signal) => {
+                tracing::info!(%signal, "ended by a signal");
+                Ok(())
+            }
+            ExitReason::Failed { reason } | ExitReason::ScriptFailed { reason } => bail!(reason),
+            ExitReason::SessionLost { reason } => bail!("lost the coordinators: {reason}"),
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The counters that a group's members all-reduce at the end of each step or evaluation.
+
+use convoy_common::ids::Generation;
+
+/// The length of the *control vector*, the array of i64 in which the counters are all-reduced.
+pub const CONTROL_ELEMENTS: usize = 8;
+
+/// A loss of 1.0 in fixed point, which makes the sum independent of order. The resolution of 2^-20
+/// is finer than any display, and 2^43 samples with a loss of 1 fit.
+pub const LOSS_FIXED_ONE: f64 = 1_048_576.0;
+/// Each micro-batch's loss is clamped to this, to keep the total within i64.
+pub const MAX_LOSS: f64 = 1e9;
+
+/// Older workers expect exactly [`CONTROL_ELEMENTS`] words, so `skipped_samples` has no word of its
+/// own. It is stored in the word of `writers`, from this bit up.
+const SKIPPED_SHIFT: u32 = 24;
+
+/// One member's counters or, after the all-reduce, the group's totals.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    pub samples: u64,
+    /// The wrapping sum of the samples' hashes, which verifies that an epoch uses each sample once.
+    pub hash_sum: u64,
+    pub correct: u64,
+    /// The summed loss, in units of `1 / LOSS_FIXED_ONE`.
+    loss_fixed: i64,
+    /// Micro-batches that produced a non-finite loss or buffer.
+    pub not_finite: u64,
+    /// Members that are still writing a checkpoint.
+    pub writers: u64,
+    /// Corrupt samples; 0 in a group that is too old to count them.
+    pub skipped_samples: u64,
+    /// Sums to 0 if two cross-checking members agree.
+    pub comparison: u64,
+    /// The next generation's number, summed over the members that are ready to switch to it.
+    pub next_generation_sum: u64,
+}
+
+impl Counts {
+    /// A member's counters before its first micro-batch.
+    pub fn for_member(is_writing: bool, next_generation: Generation) -> Self {
+        Self {
+            writers: u64::from(is_writing),
+            next_generation_sum: next_generation.0,
+            ..Self::default()
+        }
+    }
+
+    /// Adds the summed loss of a micro-batch.
+    pub fn add_loss(&mut self, loss_sum: f64) {
+        if loss_sum.is_finite() {
+            self.loss_fixed +=
+                (loss_sum.clamp(-MAX_LOSS, MAX_LOSS) * LOSS_FIXED_ONE).round_ties_even() as i64;
+        } else {
+            self.not_finite += 1;
+        }
+    }
+
+    pub fn mean_loss(&self) -> f64 {
+        if self.not_finite > 0 {
+            f64::NAN
+        } else {
+            self.loss_fixed as f64 / LOSS_FIXED_ONE / self.samples.max(1) as f64
+        }
+    }
+
+    /// Packs the counters into the control vector, which is all-reduced by addition.
+    pub fn to_control(self) -> [i64; CONTROL_ELEMENTS] {
+        let bits = u64::cast_signed;
+        [
+            bits(self.samples),
+            bits(self.hash_sum),
+            bits(self.correct),
+            self.loss_fixed,
+            bits(self.not_finite),
+            bits(self.writers | self.skipped_samples << SKIPPED_SHIFT),
+            bits(self.next_generation_sum),
+            bits(self.comparison),
+        ]
+    }
+
+    pub fn from_control(values: &[i64]) -> Self {
+        let bits = |index: usize| values[index].cast_unsigned();
+        Self {
+            samples: bits(0),
+            hash_sum: bits(1),
+            correct: bits(2),
+            loss_fixed: values[3],
+            not_finite: bits(4),
+            writers: bits(5) % (1 << SKIPPED_SHIFT),
+            skipped_samples: bits(5) >> SKIPPED_SHIFT,
+            next_generation_sum: bits(6),
+            comparison: bits(7),
+        }
+    }
+}

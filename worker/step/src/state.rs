@@ -1,0 +1,59 @@
+//! The counters of the state that is replicated on all members.
+
+use convoy_common::ids::EpochIndex;
+use convoy_common::timeline::BestEvaluation;
+
+/// The scalar part of the replicated state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StateCounts {
+    /// Optimizer updates that were applied.
+    pub updates: u64,
+    /// The samples consumed in the current epoch.
+    pub accounting: Accounting,
+    /// The best evaluation so far; the default value without early stopping.
+    pub best: BestEvaluation,
+    /// The encoded loss scale; 0 if the loss is not scaled.
+    pub loss_scale: u64,
+}
+
+/// The samples that all members have consumed in the current epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Accounting {
+    pub samples: u64,
+    /// The wrapping sum of their [`convoy_common::order::sample_hash`].
+    pub hash_sum: u64,
+}
+
+impl Accounting {
+    pub fn add(&mut self, samples: u64, hash_sum: u64) {
+        self.samples += samples;
+        self.hash_sum = self.hash_sum.wrapping_add(hash_sum);
+    }
+
+    /// Checks a complete epoch against the dataset's own count and sum.
+    pub fn check(self, epoch: EpochIndex, expected: Self) -> Result<(), AccountingError> {
+        if self == expected {
+            Ok(())
+        } else {
+            Err(AccountingError {
+                epoch,
+                found: self,
+                expected,
+            })
+        }
+    }
+}
+
+/// A sample was missed or used twice in an epoch.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the accounting of epoch {epoch} is off: {} samples with hash sum {:016x} were trained on, the dataset has {} with {:016x}; \
+     this is an error in Convoy, please report it with the job spec", found.samples, found.hash_sum, expected.samples, expected.hash_sum
+)]
+pub struct AccountingError {
+    epoch: EpochIndex,
+    /// What was trained on.
+    found: Accounting,
+    /// What the dataset holds.
+    expected: Accounting,
+}

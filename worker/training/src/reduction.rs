@@ -1,0 +1,31 @@
+//! The parts of a trainer's memory that a group all-reduces.
+
+use std::sync::Arc;
+
+use convoy_torch::Region;
+
+/// How the members' values are combined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReduceOperation {
+    Sum,
+    Max,
+}
+
+/// A region to all-reduce, and the operation to use.
+#[derive(Clone, Debug)]
+pub struct Reduction {
+    pub region: Arc<Region>,
+    pub operation: ReduceOperation,
+}
+
+impl Reduction {
+    pub(crate) fn sum(region: Arc<Region>) -> Self {
+        let operation = ReduceOperation::Sum;
+        Self { region, operation }
+    }
+
+    pub(crate) fn max(region: Arc<Region>) -> Self {
+        let operation = ReduceOperation::Max;
+        Self { region, operation }
+    }
+}
