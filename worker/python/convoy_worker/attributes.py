@@ -1,0 +1,111 @@
+"""Walks through Python objects, to find their random generators and to compare their attributes."""
+
+import functools
+import hashlib
+import itertools
+import logging
+import numbers
+import re
+import sys
+import types
+from collections import deque
+from collections.abc import Iterable, Iterator
+from pathlib import PurePath
+from typing import Any
+
+import torch
+
+from .tensors import digest
+
+# Datasets hold millions of entries, or arrays that are mapped from disk. The first ones stand for the rest.
+MAX_ENTRIES = 256
+MAX_ELEMENTS = 1 << 20
+MAX_OBJECTS = 200_000
+
+PLAIN = (type(None), str, bytes, numbers.Number, PurePath)
+COLLECTIONS = (list, tuple, deque, set, frozenset)
+# Parameters, buffers, flags and optimizers are part of the state, and are compared as such.
+IGNORED = (types.ModuleType, logging.Logger, torch.nn.Parameter, torch.optim.Optimizer)
+MODULE_INTERNALS = frozenset(vars(torch.nn.Module()))
+
+Snapshot = dict[str, str]
+
+
+class Attributes:
+    """What can be reached from some named objects and from the globals of the job's code."""
+
+    def __init__(self, roots: dict[str, Any], modules: Iterable[types.ModuleType] = ()) -> None:
+        self.roots, self.modules = roots, {module.__name__: module for module in modules}
+
+    def walk(self) -> Iterator[tuple[str, Any]]:
+        """Yields each object once, under its shortest path from the first root that reaches it."""
+        names = [(f"{name}.{key}", value) for name, module in self.modules.items() for key, value in public_items(module)]
+        ignored = (*IGNORED, getattr(sys.modules.get("torchmetrics"), "Metric", ()))
+        seen: dict[int, Any] = {}
+        for root in [*self.roots.items(), *names]:
+            queue, visited = deque([root]), 0
+            while queue and visited < MAX_OBJECTS:
+                path, value = queue.popleft()
+                visited += 1
+                if issubclass(type(value), PLAIN):
+                    yield path, value
+                elif id(value) not in seen and not issubclass(type(value), ignored) and not str(type(value).__module__).startswith("convoy_worker"):
+                    seen[id(value)] = value
+                    yield path, value
+                    queue.extend((path + suffix, child) for suffix, child in self.children(value))
+
+    def children(self, value: Any) -> list[tuple[str, Any]]:
+        if isinstance(value, dict):
+            entries = enumerate(itertools.islice(dict.items(value), MAX_ENTRIES))
+            return [(f"[{key if isinstance(key, PLAIN) else index!r}]", item) for index, (key, item) in entries]
+        if isinstance(value, COLLECTIONS):
+            return [(f"[{index}]", item) for index, item in enumerate(itertools.islice(value, MAX_ENTRIES))]
+        return [(f".{name}", item) for name, item in self.members(value)]
+
+    def members(self, value: Any) -> list[tuple[str, Any]]:
+        if isinstance(value, torch.nn.Module):
+            return [*value._modules.items(), *((name, item) for name, item in vars(value).items() if name not in MODULE_INTERNALS)]
+        if isinstance(value, functools.partial):
+            return [("func", value.func), ("args", value.args), ("keywords", value.keywords)]
+        if isinstance(value, types.MethodType | types.BuiltinMethodType):
+            return [("__self__", value.__self__)]
+        if isinstance(value, type | types.FunctionType) and value.__module__ not in self.modules:
+            return []
+        if isinstance(value, types.FunctionType):
+            # An empty cell equals a new one, and has no contents.
+            cells = zip(value.__code__.co_freevars, value.__closure__ or (), strict=True)
+            closure = [(name, cell.cell_contents) for name, cell in cells if cell != types.CellType()]
+            return [*closure, ("__defaults__", value.__defaults__), *public_items(value)]
+        return public_items(value)
+
+    def snapshot(self) -> Snapshot:
+        """A short description of each value, by its path."""
+        return {path: description for path, value in self.walk() if (description := describe(value)) is not None}
+
+
+def public_items(value: Any) -> list[tuple[str, Any]]:
+    # The type is asked, since `__getattr__` of an object without attributes may do anything.
+    members = vars(value) if type(value).__dictoffset__ else {}
+    return [(name, item) for name, item in list(members.items()) if not str(name).startswith("__")]
+
+
+def describe(value: Any) -> str | None:
+    if isinstance(value, torch.Tensor):
+        is_readable = value.layout == torch.strided and not (value.is_meta or value.is_nested or value.is_quantized)
+        return digest([value.detach().reshape(-1)[:MAX_ELEMENTS]]) if is_readable else None
+    if "numpy" in sys.modules and isinstance(value, sys.modules["numpy"].ndarray) and not value.dtype.hasobject:
+        value = value.flat[:MAX_ELEMENTS].tobytes()
+    if isinstance(value, bytes):
+        return hashlib.sha256(value[:MAX_ELEMENTS]).hexdigest()
+    if isinstance(value, (dict, *COLLECTIONS)):
+        return f"{len(value)} entries"
+    return repr(value) if isinstance(value, PLAIN) else None
+
+
+def differences(first: Snapshot, second: Snapshot) -> list[str]:
+    return [path for path in {**first, **second} if first.get(path) != second.get(path)]
+
+
+def container_of(path: str) -> str:
+    """Names a list instead of each of its entries."""
+    return re.sub(r"(\[\d+\])+$", "", path)

@@ -1,0 +1,97 @@
+"""Keeps a model's buffers, such as BatchNorm's statistics, identical on all workers.
+
+Every data shard starts from the same values. A step adds the mean of the shards' changes, summed in fixed point. A value that no shard
+changes keeps its bits.
+"""
+
+import torch
+from torch import Tensor, nn
+
+from .errors import ScriptError
+
+# The bits kept below the leading bit of a value, or below 1 if it is smaller. The other 30 let it grow by a billion in one step.
+FRACTION_BITS = 32
+MAX_SUM = 2.0**62
+
+
+class BufferGroup:
+    """The buffers of one type, handled as one vector."""
+
+    def __init__(self, slots: dict[str, tuple[nn.Module, str]], device: torch.device) -> None:
+        self.slots = slots
+        buffers = [module._buffers[key] for module, key in slots.values()]
+        lengths = [buffer.numel() for buffer in buffers]
+        # The values at the start of the step, and room for those after a shard.
+        self.start, self.latest = (torch.empty(sum(lengths), dtype=buffers[0].dtype, device=device) for _ in range(2))
+        self.start_views, self.latest_views = (
+            [part.view(buffer.shape) for part, buffer in zip(vector.split(lengths), buffers, strict=True)] for vector in (self.start, self.latest)
+        )
+        self.sum = torch.zeros_like(self.start, dtype=torch.int64)
+
+    def live(self) -> list[Tensor]:
+        """Looked up each time, because `forward` may assign to a buffer."""
+        buffers = [module._buffers.get(key) for module, key in self.slots.values()]
+        for name, buffer, view in zip(self.slots, buffers, self.start_views, strict=True):
+            if buffer is None or buffer.shape != view.shape or buffer.dtype != view.dtype:
+                raise ScriptError(f"the buffer model.{name} changed its shape or type: give it its final ones, or make a cache a plain attribute")
+        return buffers
+
+    def begin(self) -> None:
+        torch._foreach_copy_(self.start_views, self.live())
+        self.base = self.start.double().nan_to_num(0.0, 0.0, 0.0)
+        # Clearing the fraction of a float leaves the power of two below it.
+        power = (self.base.abs().clamp_(min=1).view(torch.int64) >> 52 << 52).view(torch.float64)
+        self.unit = power * 2.0**-FRACTION_BITS
+        self.sum.zero_()
+
+    def add(self, share: float) -> Tensor:
+        torch._foreach_copy_(self.latest_views, self.live())
+        is_unchanged = (self.latest == self.start) | (self.latest.isnan() & self.start.isnan())
+        change = (self.latest.double() - self.base).masked_fill_(is_unchanged, 0)
+        self.sum += (change / self.unit).clamp_(-MAX_SUM, MAX_SUM).mul_(share).round_().long()
+        return change.isfinite().all()
+
+    def restore(self) -> None:
+        torch._foreach_copy_(self.live(), self.start_views)
+
+    def apply(self) -> None:
+        mean = self.base + self.sum * self.unit
+        mean = mean if self.start.is_floating_point() else mean.round_()
+        self.start.copy_(torch.where(self.sum == 0, self.start, mean.to(self.start.dtype)))
+        self.restore()
+
+
+class Buffers:
+    def __init__(self, model: nn.Module, device: torch.device) -> None:
+        slots: dict[torch.dtype, dict[str, tuple[nn.Module, str]]] = {}
+        for path, module in model.named_modules():
+            for key, buffer in module._buffers.items():
+                if buffer is None or not buffer.numel() or buffer.is_complex():
+                    continue
+                if 0 in buffer.stride():
+                    # An expanded tensor can't be written to.
+                    module._buffers[key] = buffer.contiguous()
+                slots.setdefault(buffer.dtype, {})[f"{path}.{key}".lstrip(".")] = module, key
+        self.groups = [BufferGroup(group, device) for group in slots.values()]
+
+    @torch.no_grad()
+    def begin(self) -> None:
+        """Makes the current values those that every shard starts from."""
+        for group in self.groups:
+            group.begin()
+
+    @torch.no_grad()
+    def add(self, share: float) -> list[Tensor]:
+        """Adds the changes of a shard with this share of the step's samples. Returns whether they are finite."""
+        return [group.add(share) for group in self.groups]
+
+    @torch.no_grad()
+    def restore(self) -> None:
+        for group in self.groups:
+            group.restore()
+
+    @torch.no_grad()
+    def apply(self) -> None:
+        """Adds the reduced changes."""
+        for group in self.groups:
+            group.apply()

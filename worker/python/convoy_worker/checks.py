@@ -1,0 +1,151 @@
+"""Finds code whose results depend on more than the state, the step and the shard, and names the attributes that are to blame.
+
+The basis is a *probe*: digests of one shard's batch and of what the model computes from it.
+"""
+
+import hashlib
+import json
+from collections.abc import Iterable
+from typing import Any
+
+import torch
+
+from . import packages
+from .attributes import Attributes, Snapshot, container_of, differences
+from .datasets import BatchSource
+from .encoding import Encoder
+from .errors import ScriptError, list_names
+from .replica import Replica
+from .tensors import digest
+
+Probe = dict[str, str]
+
+MODEL_CURE = "Compute such values from `progress`, or make them state: a buffer, or get_extra_state() and set_extra_state(), changed in after_step()."
+DATASET_CURE = "A sample may depend only on its index, on set_epoch() and on seeded generators: sort lists of files, and keep no history of loaded samples."
+RANDOMNESS_CURE = "Draw random numbers from torch, random, np.random or a generator made in __init__, not from a new default_rng(), the clock or the pid."
+GPU_CURE = 'If an operator has no deterministic GPU kernel, set training.reproducibility = "fast".'
+
+
+class Checks:
+    def __init__(self, replica: Replica) -> None:
+        self.replica, self.attributes = replica, replica.attributes
+        self.named: set[str] = set()
+        self.logged_warnings = 0
+
+    def probe(self, source: BatchSource, step: int, shard: int) -> Probe:
+        replica = self.replica
+        batch = replica.fetch(source)
+        samples = hash_of(Attributes({"batch": batch}).snapshot())
+        with replica.keeping_state():
+            loss = replica.forward(batch, step, shard)
+            if any(parameter.grad is not None for parameter in replica.gradients.parameters):
+                raise ScriptError("loss() calls backward(): only return the loss")
+            if loss.requires_grad:
+                loss.backward()
+            gradients = [parameter.grad.to_dense() for parameter in replica.gradients.parameters if parameter.grad is not None]
+            self.had_gradients = bool(gradients)
+            return {"batch": samples, "result": digest([loss, *gradients, *replica.model.buffers()])}
+
+    def state_digests(self) -> Snapshot:
+        weights, rest = self.replica.state.describe("")
+        entries = {**weights, **{f"model.{name}": value for name, value in {**rest.pop("buffers"), **rest.pop("extra")}.items()}, **rest}
+        return {name: digest([value] if isinstance(value, torch.Tensor) else Encoder(value).tensors.values()) for name, value in entries.items()}
+
+    def check_start(self, first: BatchSource, other: BatchSource, again: BatchSource) -> tuple[str, str]:
+        """Computes a shard, another batch, and the first again. Returns the versions in use, and a digest of them and of the results."""
+        state, step = self.state_digests(), 0
+        probe, after_first, had_gradients = self.probe(first, step, 0), self.attributes.snapshot(), self.had_gradients
+        self.probe(other, step, 0)
+        after_other = self.attributes.snapshot()
+        if not (had_gradients or self.had_gradients):
+            raise ScriptError("the loss has no gradient for any parameter of the optimizer: look for detach(), item() and no_grad() in loss()")
+        repeated, self.baseline = self.probe(again, step, 0), self.attributes.snapshot()
+        self.require_unchanged(state, "loss()")
+        counters = differences(after_first, self.baseline)
+        # Values such as the latest loss follow from the batch, so they rightly differ between workers.
+        self.recorded = set(differences(after_first, after_other)) - set(counters)
+        self.judge("when a data shard is computed twice", [probe, repeated], counters)
+        # In "fast", only the state and the order of the samples must be equal on all workers.
+        compared = ["batch", "result"] if self.replica.is_bitwise else ["batch"] if probe["batch"] == repeated["batch"] else []
+        self.start = {**state, **{f"the first {name}": probe[name] for name in compared}}
+        versions = packages.versions(self.replica.script)
+        if self.replica.device.type == "cpu":
+            versions.append(f"instruction set {torch.backends.cpu.get_cpu_capability()}")
+        return ", ".join(versions), hash_of([versions, self.start])
+
+    def require_unchanged(self, state: Snapshot, function: str) -> None:
+        if changed := differences(state, self.state_digests()):
+            raise ScriptError(f"{function} changes {list_names(changed)}, but workers call it for different batches: do that in model() or after_step()")
+
+    def judge(self, when: str, probes: list[Probe], suspects: list[str]) -> None:
+        """Refuses results that differ, and warns of attributes that differ without an effect so far."""
+        warnings = self.replica.script.warnings
+        if all_equal(probes):
+            if names := self.not_yet_named(suspects):
+                warnings.append(f"{names} will differ between workers. That is fine for a cache or a log, but no result may ever depend on it")
+        elif self.replica.is_bitwise:
+            raise self.fault(when, probes, suspects)
+        elif suspects:
+            warnings.append(str(self.fault(when, probes, suspects)))
+
+    def fault(self, when: str, probes: list[Probe], suspects: list[str]) -> ScriptError:
+        is_data = not all_equal(probe.get("batch") for probe in probes)
+        subject = "the samples of dataset()" if is_data else "the gradients of loss()" if "result" in probes[0] else "the weights or the optimizer's state"
+        related = [path for path in suspects if not path.startswith("model" if is_data else ("dataset", "validation_dataset"))]
+        cure = DATASET_CURE if is_data else MODEL_CURE
+        if related:
+            return ScriptError(f"{subject} differ {when}. Outside the job's state, this differs too: {list_names(map(container_of, related))}\n{cure}")
+        gpu_cure = f" {GPU_CURE}" if self.replica.device.type != "cpu" and not is_data else ""
+        return ScriptError(f"{subject} differ {when}: the script uses values outside the job's state\n{RANDOMNESS_CURE} {cure}{gpu_cure}")
+
+    def drift(self) -> Snapshot:
+        """The attributes that have changed since the start."""
+        now = self.attributes.snapshot()
+        return {path: now.get(path, "") for path in differences(self.baseline, now) if path not in self.recorded}
+
+    def new_warnings(self) -> list[str]:
+        """What the worker has not logged yet."""
+        warnings = self.replica.script.warnings
+        if names := self.not_yet_named(self.drift()):
+            warnings.append(f"{names} changed, but is in no checkpoint")
+        new, self.logged_warnings = warnings[self.logged_warnings :], len(warnings)
+        return new
+
+    def not_yet_named(self, paths: Iterable[str]) -> str:
+        names = [name for name in map(container_of, paths) if name not in self.named]
+        self.named.update(names)
+        return list_names(names)
+
+    def blame_state(self, step: int, probes: list[Probe], drifts: list[Snapshot]) -> None:
+        """The workers hold different states. A faulty node leaves all others equal, and changes no attribute."""
+        suspects = differing(drifts)
+        if suspects or 2 < len(probes) == len({hash_of(probe) for probe in probes}):
+            raise self.fault(f"between workers after step {step}", probes, suspects)
+
+    def blame_shard(self, when: str, probes: list[Probe], repeated: list[Probe], drifts: list[Snapshot], is_handover: bool) -> None:
+        """The workers got different results for one shard, which each computed twice. Returns if a node may be at fault."""
+        if all_equal(probes + repeated):
+            return
+        is_stable = [first == second for first, second in zip(probes, repeated, strict=True)]
+        suspects = differing(drifts)
+        is_data = not all_equal(probe["batch"] for probe in probes + repeated)
+        # A new worker has just proved that it computes the bits of the others.
+        if suspects or is_data or not any(is_stable) or (is_handover and all(is_stable)):
+            raise self.fault(when, probes + repeated, suspects)
+
+    def blame_restore(self, step: int, probes: list[Probe]) -> None:
+        fault = self.fault(f"from those before the checkpoint of step {step}", probes, [])
+        raise ScriptError(f"{fault}\nEarlier logs name the attributes that changed. Changed data have the same effect. `convoy fork` continues anyway.")
+
+
+def hash_of(value: object) -> str:
+    return hashlib.blake2b(json.dumps(value).encode(), digest_size=16).hexdigest()
+
+
+def all_equal(values: Iterable[Any]) -> bool:
+    first, *others = values
+    return all(other == first for other in others)
+
+
+def differing(snapshots: list[Snapshot]) -> list[str]:
+    return [path for other in snapshots[1:] for path in differences(snapshots[0], other)]

@@ -1,0 +1,77 @@
+"""Makes batches from the script's datasets or from Convoy's readers, and moves them to the device."""
+
+import dataclasses
+import os
+from collections.abc import Callable, MutableMapping
+from typing import Any
+
+import torch
+from torch.utils.data import DataLoader, IterableDataset, default_collate
+
+from .errors import ScriptError
+from .loading import Request
+from .script import Script
+from .seeding import Seeder
+from .tensors import Tensors
+
+# Returns a new copy of a batch with each call.
+BatchSource = Callable[[], Any]
+
+
+class Datasets:
+    def __init__(self, script: Script, seeder: Seeder) -> None:
+        self.script, self.seeder = script, seeder
+        self.training: Any = None if script.has_data else self.open("dataset")
+        self.validation = self.open("validation_dataset")
+
+    def open(self, name: str) -> Any:
+        # The same seed for both, so that two calls of `random_split` give the same split.
+        self.seeder.seed("dataset")
+        dataset = self.script.call(name)
+        if dataset is None and name != "dataset":
+            return None
+        if isinstance(dataset, DataLoader):
+            raise ScriptError(f"{name}() returns a DataLoader: return its dataset, and define collate() for its collate_fn")
+        if isinstance(dataset, IterableDataset) or not (hasattr(dataset, "__getitem__") and hasattr(dataset, "__len__")):
+            raise ScriptError(f"{name}() returns {type(dataset).__name__}, but workers load samples by index: return a Dataset with __getitem__ and __len__")
+        if not len(dataset):
+            raise ScriptError(f"{name}() has no samples: check its paths, which are relative to {os.getcwd()}")
+        return dataset
+
+    def load(self, request: Request) -> Any:
+        is_training, epoch, indexes = request
+        dataset = self.training if is_training else self.validation
+        if is_training and hasattr(dataset, "set_epoch"):
+            self.seeder.seed("epoch", epoch)
+            dataset.set_epoch(epoch)
+        # No other batch of the epoch has this sample. Validation batches are alike in all epochs.
+        self.seeder.seed("batch", epoch if is_training else None, indexes[0])
+        samples = dataset.__getitems__(indexes) if getattr(dataset, "__getitems__", None) else [dataset[index] for index in indexes]
+        collate = self.script.bound.get("collate", default_collate)
+        return (collate if is_training else self.script.bound.get("validation_collate", collate))(samples)
+
+
+def reader_batch(images: torch.Tensor, labels: torch.Tensor, fields: Tensors) -> BatchSource:
+    """A batch of Convoy's readers. Only a classifier's has no `fields`."""
+    return lambda: (images.clone(), {name: values.clone() for name, values in fields.items()} or labels.clone())
+
+
+def to_device(value: Any, device: torch.device) -> Any:
+    """Moves the tensors of a batch. Changes its containers in place where it can."""
+    if isinstance(value, torch.Tensor):
+        return value.to(device, non_blocking=True)
+    if isinstance(value, tuple):
+        items = [to_device(item, device) for item in value]
+        return type(value)(*items) if hasattr(value, "_fields") else type(value)(items)
+    if isinstance(value, MutableMapping):
+        for key in list(value):
+            value[key] = to_device(value[key], device)
+    elif isinstance(value, list):
+        value[:] = [to_device(item, device) for item in value]
+    elif callable(getattr(value, "to", None)):
+        moved = value.to(device)
+        return value if moved is None else moved
+    elif dataclasses.is_dataclass(value):
+        for field in dataclasses.fields(value):
+            object.__setattr__(value, field.name, to_device(getattr(value, field.name), device))
+    return value

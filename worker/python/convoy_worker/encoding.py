@@ -1,0 +1,89 @@
+"""Stores nested Python values as JSON beside named tensors. Unlike pickle, reading them runs no code."""
+
+import json
+import sys
+from collections import Counter, deque
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from .errors import StateMismatch
+from .tensors import DTYPE_NAMES, Tensors, from_text, host_bytes, to_text
+
+JSON_TYPES = (type(None), bool, int, float, str)
+ROOT = "state"
+JSON_NAME = f"{ROOT}.json"
+
+
+class Encoder:
+    """Each value that JSON lacks becomes a list that begins with its kind."""
+
+    def __init__(self, value: Any) -> None:
+        self.tensors: Tensors = {}
+        # Functions and other objects are not stored: a reader uses its own from the same path.
+        self.objects: dict[str, Any] = {}
+        self.tensors[JSON_NAME] = from_text(json.dumps(self.encode(value, ROOT)))
+
+    def encode(self, value: Any, path: str) -> Any:
+        if type(value) in JSON_TYPES:
+            return value
+        if isinstance(value, Tensor):
+            return self.encode_tensor(value, path)
+        if isinstance(value, dict):
+            items = [[self.encode(key, path), self.encode(item, f"{path}.{key}")] for key, item in value.items()]
+            return ["counter" if isinstance(value, Counter) else "dict", items]
+        for kind in (list, tuple, set, deque):
+            if isinstance(value, kind):
+                ordered = sorted(value, key=repr) if kind is set else value
+                return [kind.__name__, [self.encode(item, f"{path}.{index}") for index, item in enumerate(ordered)], getattr(value, "maxlen", None)]
+        if isinstance(value, bytes):
+            return ["bytes", value.hex()]
+        numpy = sys.modules.get("numpy")
+        if numpy and isinstance(value, numpy.ndarray | numpy.generic) and not value.dtype.hasobject:
+            return ["numpy", value.tobytes().hex(), value.dtype.str, value.shape]
+        self.objects[path] = value
+        # For example the scheduler inside a warm-up scheduler.
+        has_state = hasattr(value, "load_state_dict") and not isinstance(value, type | torch.optim.Optimizer)
+        return ["object", path, self.encode(value.state_dict(), path) if has_state else None]
+
+    def encode_tensor(self, tensor: Tensor, path: str) -> list[Any]:
+        name = f"{path}.{len(self.tensors)}" if path in self.tensors else path
+        self.tensors[name] = tensor if tensor.dtype in DTYPE_NAMES else host_bytes(tensor)
+        # Kernels are chosen by strides, so these can change the bits of an update.
+        strides = (tensor if tensor.is_contiguous() else torch.empty_like(tensor)).stride()
+        return ["tensor", name, str(tensor.dtype).removeprefix("torch."), tensor.shape, strides, tensor.is_cpu]
+
+
+class Decoder:
+    """The inverse of `Encoder`. The values share no memory with `tensors`."""
+
+    def __init__(self, tensors: Tensors, device: torch.device, objects: dict[str, Any]) -> None:
+        self.tensors, self.device, self.objects = tensors, device, objects
+        # Objects with a stored state, which the caller loads once it accepts the whole.
+        self.object_states: list[tuple[Any, Any]] = []
+        self.value = self.decode(json.loads(to_text(tensors[JSON_NAME])))
+
+    def decode(self, encoded: Any) -> Any:
+        match encoded:
+            case ["tensor", name, dtype, shape, strides, is_cpu]:
+                tensor = torch.empty_strided(shape, strides, dtype=getattr(torch, dtype), device="cpu" if is_cpu else self.device)
+                return tensor.copy_(self.tensors[name].view(tensor.dtype).view(shape))
+            case ["dict" | "counter" as kind, items]:
+                mapping = {self.decode(key): self.decode(item) for key, item in items}
+                return mapping if kind == "dict" else Counter(mapping)
+            case ["deque", items, max_length]:
+                return deque(map(self.decode, items), max_length)
+            case ["list" | "tuple" | "set" as kind, items, _]:
+                return {"list": list, "tuple": tuple, "set": set}[kind](map(self.decode, items))
+            case ["bytes", digits]:
+                return bytes.fromhex(digits)
+            case ["numpy", digits, dtype, shape]:
+                return sys.modules["numpy"].frombuffer(bytearray.fromhex(digits), dtype).reshape(shape)[()]
+            case ["object", path, state]:
+                if path not in self.objects:
+                    raise StateMismatch(f"{path} can't be stored without pickle: keep tensors, numbers, strings, lists and dicts there")
+                if state is not None:
+                    self.object_states.append((self.objects[path], self.decode(state)))
+                return self.objects[path]
+        return encoded

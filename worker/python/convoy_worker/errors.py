@@ -1,0 +1,57 @@
+"""Turns exceptions into the cause of a job's or a worker's end."""
+
+import re
+import sys
+import traceback
+from collections.abc import Iterable
+
+# The cause is stored in the coordinators' state. The log has the whole text.
+MAX_CAUSE_BYTES = 4000
+MAX_SUMMARY_BYTES = 1500
+MAX_LISTED_NAMES = 5
+
+# Failures that another node may not have.
+NODE_ERRORS = (OSError, ImportError, MemoryError)
+DEVICE_ERROR = re.compile(r"CUDA (driver )?error|CUDNN_STATUS|CUBLAS_STATUS|NVIDIA driver|No CUDA GPUs|out of memory|DefaultCPUAllocator")
+
+
+class ConvoyError(Exception):
+    """An error whose message says all; it is shown without a traceback."""
+
+
+class ScriptError(ConvoyError):
+    """The script breaks the contract or a rule."""
+
+
+class StateMismatch(ScriptError):
+    """A stored state does not fit the script."""
+
+
+class NodeError(ConvoyError):
+    """This worker can't go on, but another may."""
+
+
+def classify(error: BaseException) -> ConvoyError:
+    """Decides who is at fault, and puts a summary line and the traceback into the message."""
+    if isinstance(error, ConvoyError):
+        return error
+    report = traceback.TracebackException.from_exception(error)
+    print("".join(report.format()), file=sys.stderr)
+    user_frames = [frame for frame in report.stack if not frame.filename.startswith(("<convoy_worker", "<frozen"))]
+    report.stack[:] = user_frames or report.stack
+    summary = f"the script raised {type(error).__name__}: {error}".splitlines()[0]
+    if isinstance(error, SystemExit):
+        summary += '; put code that parses arguments or trains below `if __name__ == "__main__":`'
+    if isinstance(error, ModuleNotFoundError):
+        summary += f"; install it for {sys.executable}, or choose another Python with --python"
+    head = summary.encode(errors="replace")[:MAX_SUMMARY_BYTES] + b"\n"
+    tail = "".join(report.format()).rstrip().encode(errors="replace")[len(head) - MAX_CAUSE_BYTES :]
+    kind = NodeError if isinstance(error, NODE_ERRORS) or DEVICE_ERROR.search(str(error)) else ScriptError
+    return kind((head + tail).decode(errors="ignore"))
+
+
+def list_names(names: Iterable[str]) -> str:
+    """The first few names, for a message."""
+    unique = list(dict.fromkeys(names))
+    rest = len(unique) - MAX_LISTED_NAMES
+    return ", ".join(unique[:MAX_LISTED_NAMES]) + (f" and {rest} more" if rest > 0 else "")

@@ -1,0 +1,122 @@
+"""Measures the script's metrics for each data shard, and merges them in the order of the shards, whichever workers computed them."""
+
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from .encoding import Decoder, Encoder
+from .errors import ScriptError
+from .script import Script
+from .tensors import pack, unpack
+
+
+class Evaluation:
+    def __init__(self, script: Script, device: torch.device) -> None:
+        self.script, self.device = script, device
+        self.metrics = script.call("metrics")
+        if self.metrics is not None:
+            script.provided["metrics"] = self.metrics
+        if self.metrics is not None and "evaluate" not in script.functions:
+            raise ScriptError("metrics() needs evaluate(model, batch, metrics), which updates them")
+        self.named: dict[str, Any] = dict(self.metrics) if isinstance(self.metrics, dict) else {} if self.metrics is None else {"": self.metrics}
+        for metric in self.named.values():
+            if not (isinstance(metric, torch.nn.Module) and "torchmetrics" in sys.modules):
+                raise ScriptError(f"metrics() must return a Metric or MetricCollection of torchmetrics, or a dict of them, not {type(metric).__name__}")
+            metric.to(device)
+        self.begin()
+
+    def begin(self) -> None:
+        self.shards: dict[int, Any] = {}
+        self.shard: int | None = None
+        self.reset()
+
+    def reset(self) -> None:
+        self.sums: list[tuple[str, Any, Any]] = []
+        for metric in self.named.values():
+            metric.reset()
+
+    def all_metrics(self) -> list[Any]:
+        """Including those inside collections and wrappers."""
+        modules = [module for metric in self.named.values() for module in metric.modules()]
+        for module in modules:
+            if isinstance(module, sys.modules["torchmetrics"].MetricCollection):
+                # A collection updates one metric of each compute group; this gives the others their state.
+                module.values()
+        return [module for module in modules if isinstance(module, sys.modules["torchmetrics"].Metric)]
+
+    def add(self, results: Any, samples: int) -> None:
+        """Adds what `evaluate` returned for a batch."""
+        if not isinstance(results, Mapping | None):
+            raise ScriptError(f"evaluate() must return a dict of metrics or None, not {type(results).__name__}")
+        for name, value in (results or {}).items():
+            is_pair = isinstance(value, tuple | list) and len(value) == 2
+            total, count = (as_number(name, value[0]), as_number(name, value[1])) if is_pair else (as_number(name, value) * samples, samples)
+            self.sums.append((name, total, count))
+
+    def enter_shard(self, shard: int | None) -> None:
+        """Sets aside the results of the current shard if the next batch belongs to another."""
+        if self.shard is not None and self.shard != shard:
+            states = [{name: copy_state(state) for name, state in metric.metric_state.items()} for metric in self.all_metrics()]
+            self.shards[self.shard] = add_up(self.sums), states
+            self.reset()
+        self.shard = shard
+
+    def export(self) -> Tensor:
+        self.enter_shard(None)
+        return pack(Encoder(self.shards).tensors)
+
+    def merge(self, exports: list[Tensor]) -> dict[str, float]:
+        """The metrics over the shards of all workers."""
+        shards = {shard: result for packed in exports for shard, result in Decoder(unpack(packed), self.device, {}).value.items()}
+        sums, states = zip(*(shards[shard] for shard in sorted(shards)), strict=True)
+        results = {name: total / count if count else float("nan") for name, total, count in add_up([row for rows in sums for row in rows])}
+        for metric, *metric_states in zip(self.all_metrics(), *states, strict=True):
+            merge_states(metric, metric_states)
+        summary = self.script.call("summarize", self.metrics) if "summarize" in self.script.functions else self.scalars()
+        results.update((name, as_number(name, value)) for name, value in summary.items())
+        self.begin()
+        return {str(name).lower() if str(name).lower() in ("loss", "accuracy") else str(name): value for name, value in results.items()}
+
+    def scalars(self) -> dict[str, Any]:
+        results = {}
+        for name, metric in self.named.items():
+            value = metric.compute()
+            prefix = f"{name}." if len(self.named) > 1 else ""
+            results.update({prefix + key: item for key, item in value.items()} if isinstance(value, Mapping) else {name or type(metric).__name__: value})
+        # Mean average precision has lists by class, which look like scalars if there is one class.
+        return {name: value for name, value in results.items() if getattr(value, "ndim", None) == 0 and not name.endswith(("classes", "per_class"))}
+
+
+def as_number(name: str, value: Any) -> float:
+    try:
+        return float(value)
+    except (TypeError, ValueError, RuntimeError):
+        raise ScriptError(f"the metric {name!r} must be one number or a pair of sum and count, not {str(value)[:100]}") from None
+
+
+def add_up(rows: list[tuple[str, float, float]]) -> list[tuple[str, float, float]]:
+    """Adds the sums and the counts of rows with the same name."""
+    totals: dict[str, tuple[str, float, float]] = {}
+    for name, total, count in rows:
+        _, total_before, count_before = totals.get(name, (name, 0.0, 0.0))
+        totals[name] = name, total_before + total, count_before + count
+    return list(totals.values())
+
+
+def copy_state(state: Any) -> Any:
+    return state.clone() if isinstance(state, Tensor) else list(state)
+
+
+def merge_states(metric: Any, states: list[dict[str, Any]]) -> None:
+    """Combines the states of the shards as torchmetrics combines those of ranks."""
+    for name, reduction in metric._reductions.items():
+        values = [state[name] for state in states]
+        if isinstance(values[0], list):
+            setattr(metric, name, [item for value in values for item in value])
+        else:
+            stacked = torch.stack(values)
+            setattr(metric, name, reduction(stacked) if reduction else stacked)
+    metric._update_count, metric._computed, metric._to_sync, metric.sync_on_compute = len(states), None, False, False

@@ -1,0 +1,136 @@
+"""Adds up the gradients of a worker's data shards in one flat tensor, whose buckets are all-reduced during the last backward pass."""
+
+import functools
+import math
+from typing import Any
+
+import convoy_native
+import torch
+from torch import Tensor
+
+from .errors import ScriptError
+from .tensors import Tensors
+
+# The magnitude of a gradient that is None. It stays None only if it is so in all shards of all workers.
+ABSENT = -1.0
+
+
+class GradientSums:
+    """Parameters are known by their index. In "bitwise" the sums are integers, and Rust chooses their `scales`."""
+
+    def __init__(self, parameters: Tensors, device: torch.device, is_bitwise: bool) -> None:
+        self.names, self.parameters = list(parameters), list(parameters.values())
+        self.on_gpu, self.is_bitwise = device.type != "cpu", is_bitwise
+        offsets, self.bucket_of, lengths = convoy_native.bucket_layout([p.numel() for p in self.parameters], self.on_gpu)
+        self.sums = torch.zeros(sum(lengths), dtype=torch.int32 if is_bitwise else torch.float32, device=device)
+        # A CPU converts the sums in place.
+        self.floats = torch.zeros_like(self.sums, dtype=torch.float32) if self.on_gpu and is_bitwise else self.sums.view(torch.float32)
+        self.buckets, self.float_buckets = self.sums.split(lengths), self.floats.split(lengths)
+        self.members: list[list[int]] = [[] for _ in lengths]
+        # For each parameter: its part of `sums` as a vector, and of `floats` in its own shape.
+        self.parts: list[Tensor] = []
+        self.views: list[Tensor] = []
+        for index, (parameter, offset) in enumerate(zip(self.parameters, offsets, strict=True)):
+            self.members[self.bucket_of[index]].append(index)
+            self.parts.append(self.sums[offset : offset + parameter.numel()])
+            self.views.append(self.floats.as_strided(parameter.shape, torch.empty_like(parameter).stride(), offset))
+            # A frozen parameter may be unfrozen later, but takes no hook.
+            requires_grad = parameter.requires_grad
+            parameter.requires_grad_().register_post_accumulate_grad_hook(functools.partial(self.on_gradient, index))
+            parameter.requires_grad_(requires_grad)
+        # Set during a backward pass whose gradients are summed.
+        self.link: Any = None
+
+    def begin(self, scales: list[float], limit: float) -> None:
+        self.scales, self.limit = scales, limit
+        self.magnitudes = [ABSENT] * len(self.parameters)
+        self.gpu_magnitudes: list[tuple[int, Tensor]] = []
+        if self.on_gpu:
+            self.sums.zero_()
+
+    def backward(self, loss: Tensor, link: Any, is_last: bool) -> None:
+        """Adds the gradients of `loss`. For the last shard, submits each bucket to `link` as soon as it is complete."""
+        self.awaited = [{index for index in members if self.parameters[index].requires_grad} for members in self.members]
+        self.link, self.is_last, self.next_bucket = link, is_last, 0
+        try:
+            if loss.requires_grad:
+                loss.backward()
+            while self.next_bucket < len(self.buckets):
+                self.add_next_bucket()
+        finally:
+            self.link = None
+
+    def on_gradient(self, index: int, _: Tensor) -> None:
+        if self.link is None:
+            return
+        awaited = self.awaited[self.bucket_of[index]]
+        if index not in awaited:
+            raise ScriptError(f"model.{self.names[index]} got two gradients in one backward pass: pass use_reentrant=False to torch.utils.checkpoint")
+        awaited.remove(index)
+        # All workers submit the buckets in one order, however their gradients arrive.
+        while self.next_bucket < len(self.buckets) and not self.awaited[self.next_bucket]:
+            self.add_next_bucket()
+
+    def add_next_bucket(self) -> None:
+        self.link.check()
+        bucket = self.next_bucket
+        self.next_bucket += 1
+        gradients = {index: self.take_gradient(index) for index in self.members[bucket] if self.parameters[index].grad is not None}
+        if not self.on_gpu:
+            self.add_on_cpu(bucket, gradients)
+        elif gradients:
+            self.add_on_gpu(bucket, gradients)
+        if self.is_last:
+            self.link.submit(bucket)
+
+    def take_gradient(self, index: int) -> Tensor:
+        parameter, view = self.parameters[index], self.views[index]
+        gradient, parameter.grad = parameter.grad, None
+        if gradient.is_sparse or gradient.dtype != view.dtype or gradient.stride() != view.stride():
+            return torch.empty_like(view).copy_(gradient.to_dense())
+        return gradient
+
+    def add_on_cpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:
+        for index in self.members[bucket]:
+            part, is_first = self.parts[index], self.magnitudes[index] == ABSENT
+            if index in gradients:
+                rounding = (self.scales[index], self.limit) if self.is_bitwise else None
+                self.record(index, convoy_native.add_gradient(gradients[index].as_strided(part.shape, (1,)), part, rounding, is_first))
+            elif is_first and self.is_last:
+                part.zero_()
+
+    def add_on_gpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:
+        values, views = list(gradients.values()), [self.views[index] for index in gradients]
+        self.gpu_magnitudes.extend(zip(gradients, torch._foreach_norm(values, math.inf), strict=True))
+        if not self.is_bitwise:
+            torch._foreach_add_(views, values)
+            return
+        floats = self.float_buckets[bucket].zero_()
+        torch._foreach_copy_(views, values)
+        torch._foreach_mul_(views, [self.scales[index] for index in gradients])
+        self.buckets[bucket].add_(floats.clamp_(-self.limit, self.limit).round_().int())
+
+    def record(self, index: int, magnitude: float) -> None:
+        self.magnitudes[index] = math.inf if math.isnan(magnitude) else max(self.magnitudes[index], magnitude)
+
+    def read_magnitudes(self) -> list[float]:
+        """The largest absolute value of each parameter's gradients. Waits for a GPU."""
+        if self.gpu_magnitudes:
+            indexes, values = zip(*self.gpu_magnitudes, strict=True)
+            for index, magnitude in zip(indexes, torch.stack(values).tolist(), strict=True):
+                self.record(index, magnitude)
+        return self.magnitudes
+
+    def assign(self, is_present: list[bool], loss_scale: float) -> None:
+        """Makes the reduced sums the gradients of the parameters."""
+        if self.is_bitwise and self.on_gpu:
+            self.floats.copy_(self.sums)
+            torch._foreach_div_(self.views, self.scales)
+        elif self.is_bitwise:
+            for part, scale in zip(self.parts, self.scales, strict=True):
+                convoy_native.to_floats(part, 1 / scale)
+        if loss_scale != 1:
+            self.floats.div_(loss_scale)
+        for parameter, view, has_gradient in zip(self.parameters, self.views, is_present, strict=True):
+            # Detached, so that an optimizer that assigns to `grad.data` can't move the view.
+            parameter.grad = view.detach().to(parameter.dtype) if has_gradient else None

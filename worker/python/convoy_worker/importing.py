@@ -1,0 +1,45 @@
+"""Imports a script as `python script.py` would run it, except that `__name__` is not "__main__"."""
+
+import importlib.util
+import sys
+import types
+from importlib import machinery
+from pathlib import Path
+from typing import Any
+
+from torch.optim.optimizer import register_optimizer_step_pre_hook
+
+from .errors import ScriptError
+
+
+class UncachedLoader(machinery.SourceFileLoader):
+    def set_data(self, *arguments: Any, **options: Any) -> None:
+        """Writes no .pyc files, since the pinned code is shared with other workers."""
+
+
+def is_job_code(file: str, script: Path) -> bool:
+    """An environment may lie inside the script's folder."""
+    is_installed = "/site-packages" in file or file.startswith((f"{sys.prefix}/lib", f"{sys.base_prefix}/lib"))
+    return f"{file}/".startswith(f"{script.parent}/") and not is_installed
+
+
+def import_script(path: Path) -> types.ModuleType:
+    def find_in(folder: str) -> machinery.FileFinder:
+        if not (is_job_code(folder, path) and Path(folder).is_dir()):
+            raise ImportError
+        return machinery.FileFinder(folder, (machinery.ExtensionFileLoader, machinery.EXTENSION_SUFFIXES), (UncachedLoader, machinery.SOURCE_SUFFIXES))
+
+    def refuse_training(*_: Any) -> None:
+        raise ScriptError(f'{path.name} trains while it is imported: put its training loop below `if __name__ == "__main__":`')
+
+    name = path.stem if path.stem.isidentifier() and path.stem not in sys.modules else "convoy_script"
+    loader = UncachedLoader(name, str(path))
+    spec = importlib.util.spec_from_file_location(name, path, loader=loader)
+    assert spec is not None
+    sys.argv = [str(path)]
+    sys.path_hooks.insert(0, find_in)
+    sys.path.insert(0, str(path.parent))
+    module = sys.modules[name] = importlib.util.module_from_spec(spec)
+    with register_optimizer_step_pre_hook(refuse_training):
+        loader.exec_module(module)
+    return module

@@ -1,0 +1,376 @@
+"""Supplies the functions of a script from its LightningModule. Lightning's Trainer never runs."""
+
+import ast
+import fcntl
+import inspect
+import os
+import re
+import sys
+import tempfile
+from collections.abc import Callable
+from functools import cached_property
+from types import SimpleNamespace
+from typing import Any
+
+import torch
+from torch.utils import data
+from torchmetrics import Metric, MetricCollection
+
+from .attributes import MODULE_INTERNALS, Attributes, Snapshot, differences
+from .errors import ScriptError, list_names
+from .script import Script
+
+BATCH_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
+SUPPORTED_HOOKS = (*BATCH_HOOKS, "configure_model", "configure_optimizers", "on_validation_epoch_start", "on_validation_epoch_end")
+HOOK_NAME = re.compile(r"(on|configure|optimizer)_.*|backward|lr_scheduler_step|teardown|test_step|predict_step")
+LOSS_NAME = re.compile(r"val(id|idation)?[_/]loss|loss[_/]val")
+# What takes the place of a hook or of an argument of the Trainer.
+REPLACEMENTS = {
+    "max_epochs|max_steps": "training.epochs",
+    "precision": "training.precision",
+    "accumulate_grad_batches": "training.data_shards",
+    "gradient_clip_val|configure_gradient_clipping": "python.clip_norm",
+    "on_fit_start|on_train_start": "setup()",
+    "on_train_(batch|epoch)_(start|end)": "after_step(model, progress)",
+}
+REDUCTIONS: dict[str, Callable[[list[float]], float]] = {"sum": sum, "min": min, "max": max}
+
+
+def adapt(script: Script) -> None:
+    """Adds the functions that `script` lacks. Those that it defines take precedence over hooks."""
+    adapter, functions = Adapter(script), script.functions
+    functions.update(model=adapter.model, loss=adapter.loss)
+    functions.setdefault("optimizer", adapter.optimizer)
+    if not script.has_data:
+        functions.update(dataset=lambda: adapter.train_loader.dataset, validation_dataset=adapter.validation_dataset)
+        if "collate" not in functions:
+            functions["collate"] = lambda samples: adapter.train_loader.collate_fn(samples)
+            functions.setdefault("validation_collate", lambda samples: adapter.validation_loader.collate_fn(samples))
+    if "evaluate" not in functions:
+        if "metrics" in functions or "summarize" in functions:
+            raise ScriptError("metrics() and summarize() need evaluate(model, batch, metrics): define it, or keep the metrics in the LightningModule")
+        functions.update(evaluate=adapter.evaluate, metrics=adapter.metrics, summarize=adapter.summarize)
+
+
+class Trainer(SimpleNamespace):
+    """What hooks see as `self.trainer`: one device, so that nothing depends on the workers."""
+
+    world_size = num_devices = num_nodes = accumulate_grad_batches = 1
+    global_rank = local_rank = node_rank = current_epoch = global_step = 0
+    is_global_zero = training = True
+    validating = sanity_checking = testing = predicting = fast_dev_run = False
+    logger = progress_bar_callback = None
+    loggers = callbacks = ()
+
+    def __getattr__(self, name: str) -> Any:
+        raise AttributeError(f"self.trainer.{name} is not available here, since Convoy runs no Trainer: pass the value to the constructor")
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name == "should_stop":
+            raise ScriptError("self.trainer.should_stop can't stop a job: set training.patience")
+        super().__setattr__(name, value)
+
+
+class Records(Metric):
+    """What each validation step logged and collected. As a metric, it is merged across workers."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.add_state("batches", default=[], dist_reduce_fx=None)
+
+    def update(self, logged: list[Any], collected: dict[str, list[Any]]) -> None:
+        self.batches.append((logged, collected))
+
+    def compute(self) -> None:
+        """Unused: `Adapter.summarize` reads the state."""
+
+
+class Adapter:
+    """Builds the module and its data on first use, since the module may be the one that has the data."""
+
+    def __init__(self, script: Script) -> None:
+        self.script, self.records = script, Records()
+        packages = [sys.modules[name] for name in ("lightning.pytorch", "pytorch_lightning") if name in sys.modules]
+        self.module_types = tuple(package.LightningModule for package in packages)
+        self.data_types = tuple(package.LightningDataModule for package in packages)
+        self.calls = [node for node in ast.walk(ast.parse(inspect.getsource(script.module))) if isinstance(node, ast.Call)]
+        self.build_module = self.find_builder("model", self.module_types)
+        self.build_data = self.find_builder("dataset", () if script.has_data else self.data_types)
+        self.build_validation = self.find_builder("validation_dataset", ())
+        self.utilities = packages[0].utilities
+        self.has_evaluate = "evaluate" in script.functions
+        self.trainer = Trainer(datamodule=None, optimizers=[], strategy=SimpleNamespace(all_gather=lambda tensor, **_: tensor, barrier=lambda *_: None))
+        self.logged: list[Any] = []
+        for module_type in self.module_types:
+            module_type.log = self.log  # On the class, to cover nested and copied modules.
+        for call in self.calls_of("Trainer"):
+            arguments = [with_replacement(keyword.arg or "", ast.unparse(keyword)) for keyword in call.keywords]
+            self.warn(f"the Trainer in line {call.lineno} is not run, so these have no effect", arguments)
+        self.warn("LightningCLI and its configuration are not used; set [python.parameters]", [f"line {call.lineno}" for call in self.calls_of("LightningCLI")])
+        script.notes.append("Lightning: values logged in training_step are not recorded, and batch_idx is always 0 in validation_step")
+
+    def warn(self, problem: str, subjects: list[str]) -> None:
+        warning = f"{problem}: {', '.join(subjects)}"
+        if subjects and warning not in self.script.warnings:
+            self.script.warnings.append(warning)
+
+    def calls_of(self, name: str) -> list[ast.Call]:
+        return [call for call in self.calls if name in ast.unparse(call.func).split(".")[-2:]]
+
+    def find_builder(self, function: str, bases: tuple[type, ...]) -> Callable[[], Any]:
+        """The script's `function`, else its only subclass of `bases`, else a function that returns None."""
+        if function in self.script.functions:
+            return self.script.bind(self.script.functions[function])
+        found = {value for value in vars(self.script.module).values() if isinstance(value, type) and set(bases) & set(value.__mro__[1:])}
+        leaves = [value for value in found if not found & set(value.__mro__[1:])]
+        if not leaves:
+            return lambda: None
+        names = sorted(leaf.__name__ for leaf in leaves)
+        if len(leaves) > 1:
+            raise ScriptError(f"the script has several {bases[0].__name__}s ({', '.join(names)}): choose one with `def {function}(): return {names[0]}(...)`")
+        calls = [f"{ast.unparse(call)} in line {call.lineno}" for call in self.calls_of(names[0]) if call.args or call.keywords]
+        self.warn(f"without {function}(), {names[0]} is built from its defaults and [python.parameters], not by", calls)
+        return self.script.bind(leaves[0])
+
+    def overrides(self, owner: Any, hook: str) -> bool:
+        base = next((base for base in self.module_types + self.data_types if isinstance(owner, base)), None)
+        return hasattr(base, hook) and getattr(type(owner), hook) is not getattr(base, hook)
+
+    def set_up(self, owner: Any) -> None:
+        name = type(owner).__name__
+        hooks = [hook for hook in dir(type(owner)) if HOOK_NAME.fullmatch(hook) and hook not in SUPPORTED_HOOKS and self.overrides(owner, hook)]
+        self.warn(f"these hooks of {name} are not run", [with_replacement(hook, hook) for hook in hooks])
+        self.trainer.max_epochs = self.script.provided["epochs"]
+        owner.trainer = self.trainer
+        if not self.overrides(owner, "prepare_data"):
+            owner.setup("fit")
+            return
+        self.script.notes.append(f"{name}.prepare_data runs in every process, one at a time on a node: it must leave finished files alone")
+        path = os.path.join(tempfile.gettempdir(), f"convoy-{os.getuid()}-{name}.lock")
+        with open(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_NOFOLLOW, 0o600), "w") as lock:
+            fcntl.lockf(lock, fcntl.LOCK_EX)
+            # Only the first process has work to do, and its random numbers must not differ for that.
+            with self.utilities.seed.isolate_rng(include_cuda=False):
+                owner.prepare_data()
+            owner.setup("fit")
+
+    @cached_property
+    def source(self) -> Any:
+        """A LightningDataModule, DataLoader or Dataset; None if the module or the spec has the data."""
+        source = self.build_data()
+        if isinstance(source, self.data_types):
+            self.trainer.datamodule = source
+            self.set_up(source)
+        return source
+
+    @cached_property
+    def module(self) -> Any:
+        module = self.build_module()
+        if not isinstance(module, self.module_types):
+            raise ScriptError("the script has no loss: define loss(model, batch, progress), or a model() that returns a LightningModule")
+        self.trainer.model = self.trainer.lightning_module = module
+        self.set_up(module)
+        module.configure_model()
+        if not module.automatic_optimization or not self.overrides(module, "training_step") or takes(module.training_step, "dataloader_iter"):
+            raise ScriptError(
+                f"{type(module).__name__} needs a training_step(batch, batch_idx) that returns the loss. Manual optimization is not supported, since Convoy "
+                "sums the gradients and steps: remove `automatic_optimization = False`, manual_backward() and the optimizer's step()"
+            )
+        if self.overrides(module, "configure_callbacks"):
+            self.warn("these callbacks are not run", [type(callback).__name__ for callback in as_list(module.configure_callbacks())])
+        return module
+
+    def loader(self, source: Any, hook: str) -> Any:
+        """The DataLoader of `source`, or of the data module's or module's `hook`; None if there is none."""
+        if source is None or isinstance(source, self.data_types):
+            owner = self.source if self.overrides(self.source, hook) else self.module
+            loaders = as_list(getattr(owner, hook)()) if self.overrides(owner, hook) else []
+            if not loaders:
+                return None
+            if len(loaders) > 1 or not isinstance(loaders[0], data.DataLoader):
+                raise ScriptError(f"{hook}() must return one DataLoader: join several data sets with ConcatDataset or StackDataset")
+            source = loaders[0]
+        if not isinstance(source, data.DataLoader):
+            return SimpleNamespace(dataset=source, collate_fn=data.default_collate if hook == "train_dataloader" else self.train_loader.collate_fn)
+        vars(self.script.module)[f"{hook}().collate_fn"] = source.collate_fn  # Generators are searched for among the globals.
+        if source.batch_sampler is None:
+            raise ScriptError(f"{hook}() has batch_size=None, but Convoy forms the batches: let the data set return single samples, and set a batch_size")
+        sampler = source.batch_sampler.sampler if type(source.batch_sampler) is data.BatchSampler else source.batch_sampler
+        if isinstance(sampler, data.SubsetRandomSampler):
+            # Ignoring a split by samplers would train on the validation samples.
+            return SimpleNamespace(dataset=data.Subset(source.dataset, sampler.indices), collate_fn=source.collate_fn)
+        is_plain = type(sampler) in (data.SequentialSampler, data.RandomSampler, data.DistributedSampler) and len(sampler) == len(source.dataset)
+        unused = [] if is_plain and not getattr(sampler, "replacement", False) else [f"{type(sampler).__name__} (select or repeat samples with Subset)"]
+        self.warn(f"Convoy takes every sample of {hook}() once an epoch, and does not run", unused + ["worker_init_fn"] * bool(source.worker_init_fn))
+        self.script.notes.append(f"{hook}(): only dataset and collate_fn are used; training.global_batch replaces batch_size={source.batch_size}")
+        return source
+
+    @cached_property
+    def train_loader(self) -> Any:
+        loader = self.loader(self.source, "train_dataloader")
+        if loader is None:
+            raise ScriptError("the script has no data: define a LightningDataModule, train_dataloader() in the module, or dataset()")
+        return loader
+
+    @cached_property
+    def validation_loader(self) -> Any:
+        return self.loader(self.build_validation(), "val_dataloader")
+
+    def validation_dataset(self) -> Any:
+        return None if self.validation_loader is None else self.validation_loader.dataset
+
+    def model(self, steps_per_epoch: int, epochs: int) -> Any:
+        self.trainer.num_training_batches = steps_per_epoch
+        self.trainer.max_steps = self.trainer.estimated_stepping_batches = steps_per_epoch * epochs
+        if self.has_evaluate or (not self.script.has_data and self.validation_loader is None):
+            reason = "the script defines evaluate()" if self.has_evaluate else "there is no val_dataloader() or validation_dataset()"
+            self.warn(f"not run, since {reason}", [hook for hook in ("validation_step", "on_validation_epoch_end") if self.overrides(self.module, hook)])
+        return self.module
+
+    def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
+        entries = as_list(model.configure_optimizers())
+        if len(entries) == 2 and isinstance(entries[0], list | tuple):
+            entries = [{"optimizer": optimizer, "lr_scheduler": entries[1]} for optimizer in entries[0]]
+        if len(entries) != 1:
+            raise ScriptError(f"configure_optimizers() returns {len(entries)} optimizers, but a job has one: return one, with a parameter group for each part")
+        entry = entries[0] if isinstance(entries[0], dict) else {"optimizer": entries[0]}
+        self.warn("these keys of configure_optimizers() have no effect", sorted(entry.keys() - {"optimizer", "lr_scheduler", "monitor"}))
+        schedulers = []
+        for given in as_list(entry.get("lr_scheduler")):
+            defaults = {"scheduler": given, "interval": "epoch", "frequency": 1, "monitor": entry.get("monitor")}
+            options = defaults | (given if isinstance(given, dict) else {})
+            self.warn("these keys of lr_scheduler have no effect", sorted(options.keys() - defaults.keys()))
+            schedulers.append({key: options[key] for key in defaults} | {"monitor": metric_name(options["monitor"] or "loss")})
+        self.trainer.optimizers = self.trainer.strategy._lightning_optimizers = [entry["optimizer"]]
+        self.trainer.lr_scheduler_configs = [SimpleNamespace(**options) for options in schedulers]
+        return entry["optimizer"], schedulers
+
+    @cached_property
+    def module_metrics(self) -> dict[str, Any]:
+        for child in self.module.modules():
+            if isinstance(child, MetricCollection):
+                # Members of a compute group share one state, which can't be merged member by member.
+                child._enable_compute_groups, child._groups_checked, child._groups = False, False, {}
+        return {path: child for path, child in self.module.named_modules() if isinstance(child, Metric)}
+
+    def metrics(self) -> dict[str, Any]:
+        return {"self.log": self.records, **self.module_metrics}
+
+    def enter(self, progress: Any, training: bool) -> None:
+        vars(self.trainer).update(current_epoch=progress.epoch, global_step=progress.step + (not training), is_last_batch=progress.ends_epoch)
+        self.trainer.training, self.trainer.validating, self.logged = training, not training, []
+
+    def run_step(self, step: Callable[..., Any], batch: Any, index: int) -> Any:
+        owners = [self.source if self.overrides(self.source, hook) else self.module for hook in BATCH_HOOKS]
+        if self.overrides(owners[0], BATCH_HOOKS[0]):
+            batch = owners[0].on_before_batch_transfer(self.utilities.move_data_to_device(batch, "cpu"), 0)
+        batch = owners[2].on_after_batch_transfer(owners[1].transfer_batch_to_device(batch, self.module.device, 0), 0)
+        return step(batch) if len(inspect.signature(step).parameters) == 1 and not takes(step, "args") else step(batch, index)
+
+    def loss(self, model: Any, batch: Any, progress: Any) -> Any:
+        self.enter(progress, training=True)
+        output = self.run_step(model.training_step, batch, progress.step % progress.steps_per_epoch)
+        self.trainer.global_step += 1  # As Lightning's schedulers see it.
+        for metric in self.module_metrics.values():
+            if metric.update_called:
+                metric.reset()  # It would keep growing, with the shards of this worker only.
+        loss = output.get("loss") if isinstance(output, dict) else output
+        if loss is None:
+            raise ScriptError('training_step returned no loss: return a tensor or {"loss": tensor}; to skip a batch, multiply it by 0')
+        return loss
+
+    def log(self, name: str, value: Any, *_: Any, reduce_fx: Any = "mean", batch_size: int | None = None, **_options: Any) -> None:
+        if self.trainer.training:
+            return
+        reduction = getattr(reduce_fx, "__name__", reduce_fx)
+        if isinstance(value, Metric):
+            paths = [path for path, metric in self.module_metrics.items() if metric is value]
+            if not paths:
+                raise ScriptError(f"the metric logged as {name!r} is not part of the module: assign it to an attribute in __init__ or setup")
+            self.logged.append((name, "metric", paths[0], 1))
+        elif reduction in ("mean", *REDUCTIONS):
+            self.logged.append((name, reduction, float(value), batch_size))
+        else:
+            raise ScriptError(f"{name!r} is logged with reduce_fx={reduction}: use mean, {', '.join(REDUCTIONS)}, or a torchmetrics Metric")
+
+    def own_attributes(self) -> Snapshot:
+        return Attributes({f"self.{name}": value for name, value in vars(self.module).items() if name not in MODULE_INTERNALS}).snapshot()
+
+    def evaluate(self, model: Any, batch: Any, progress: Any) -> None:
+        self.enter(progress, training=False)
+        starts_shard = not self.records.batches
+        if starts_shard:
+            model.on_validation_epoch_start()
+        before = self.own_attributes() if starts_shard and self.overrides(model, "on_validation_epoch_end") else None
+        lists = [name for name, value in vars(model).items() if isinstance(value, list) and not value]
+        self.run_step(model.validation_step, batch, 0)
+        size = self.utilities.data.extract_batch_size
+        logged = [(name, reduction, value, weight or size(batch)) for name, reduction, value, weight in self.logged]
+        self.records.update(logged, {name: getattr(model, name) for name in lists})
+        vars(model).update({name: [] for name in lists})
+        if before and (changed := differences(before, self.own_attributes())):
+            raise ScriptError(
+                f"validation_step changes {list_names(changed)}, but on_validation_epoch_end would see only one worker's part: "
+                "use self.log, a torchmetrics Metric, or append to a list attribute that starts empty"
+            )
+
+    def summarize(self, metrics: Any, progress: Any) -> dict[str, Any]:
+        self.enter(progress, training=False)
+        results = self.reduce([entry for logged, _ in self.records.batches for entry in logged])
+        if self.overrides(self.module, "on_validation_epoch_end"):
+            self.trainer.callback_metrics = {name: torch.as_tensor(value) for name, value in results.items()}
+            self.end_validation(self.module)
+        return {metric_name(name): value for name, value in (results | self.reduce(self.logged)).items()}
+
+    def end_validation(self, module: Any) -> None:
+        """Runs the hook on what all workers collected, and checks that it only reports."""
+
+        def state() -> list[Any]:
+            rates = [group.get("lr") for optimizer in self.trainer.optimizers for group in optimizer.param_groups]
+            return [rates, *((tensor._version, tensor.requires_grad) for tensor in (*module.parameters(), *module.buffers()))]
+
+        lists = [collected for _, collected in self.records.batches]
+        names = sorted({name for collected in lists for name in collected if collected[name]})
+        state_before, attributes, modes = state(), self.own_attributes(), {child: child.training for child in module.modules()}
+        updates = {path: metric.update_count for path, metric in self.module_metrics.items()}
+        vars(module).update({name: [item for collected in lists for item in collected.get(name, ())] for name in names})
+        with torch.no_grad():
+            module.eval()
+            module.on_validation_epoch_end()
+            module.train()
+        vars(module).update({name: [] for name in names})
+        for child, mode in modes.items():
+            child.training = mode
+        if state() != state_before:
+            raise ScriptError("on_validation_epoch_end changes the model or the learning rate: do that in after_step(model, progress), or with a scheduler")
+        updated = [f"self.{path}" for path, metric in self.module_metrics.items() if metric.update_count > updates[path]]
+        changed = differences(attributes, self.own_attributes()) + updated
+        self.warn("on_validation_epoch_end must not rely on these to last until the next epoch (training.best_by tracks the best one)", changed)
+
+    def reduce(self, logged: list[Any]) -> dict[str, Any]:
+        results = {}
+        for name, (reduction, last) in {entry[0]: entry[1:3] for entry in logged}.items():
+            pairs = [(value, weight or 1) for other, _, value, weight in logged if other == name]
+            if reduction == "metric":
+                results[name] = self.module_metrics[last].compute()
+            elif reduction == "mean":
+                results[name] = sum(value * weight for value, weight in pairs) / sum(weight for _, weight in pairs)
+            else:
+                results[name] = REDUCTIONS[reduction]([value for value, _ in pairs])
+        return results
+
+
+def takes(function: Callable[..., Any], argument: str) -> bool:
+    return argument in inspect.signature(function).parameters
+
+
+def as_list(value: Any) -> list[Any]:
+    return list(value) if isinstance(value, list | tuple) else [] if value is None else [value]
+
+
+def metric_name(logged_name: str) -> str:
+    return "loss" if LOSS_NAME.fullmatch(logged_name) else logged_name
+
+
+def with_replacement(name: str, text: str) -> str:
+    return next((f"{text} (use {replacement})" for pattern, replacement in REPLACEMENTS.items() if re.fullmatch(pattern, name)), text)

@@ -1,0 +1,125 @@
+"""Loads batches ahead in forked processes.
+
+Unlike a DataLoader, the processes take any request at any time, so they outlast a change of the worker's shards.
+"""
+
+import itertools
+import os
+import signal
+import socket
+from collections import deque
+from collections.abc import Callable
+from multiprocessing.connection import Connection
+from typing import Any, NamedTuple, NoReturn
+
+import convoy_native
+import torch
+
+from .batch_file import read_batch, write_batch
+from .errors import ConvoyError, NodeError, classify
+from .process import SHUTDOWN_SIGNALS
+
+
+class Request(NamedTuple):
+    is_training: bool
+    epoch: int
+    indexes: list[int]
+
+
+class Batch:
+    """A batch that is being loaded. Each call waits for it and returns a new copy, since a step may change it and then run again."""
+
+    def __init__(self, wait: Callable[["Batch"], None]) -> None:
+        self.wait = wait
+        self.file: int | None = None
+
+    def __call__(self) -> Any:
+        while self.file is None:
+            self.wait(self)
+        batch = read_batch(self.file)
+        if isinstance(batch, ConvoyError):
+            raise batch
+        return batch
+
+    def __del__(self, close: Callable[[int], None] = os.close) -> None:
+        # `os` may be gone already when Python exits.
+        if self.file is not None:
+            close(self.file)
+
+
+class Loader:
+    """Spreads requests over its processes. Without any, it loads in this one when the batch is needed."""
+
+    def __init__(self, load: Callable[[Request], Any], processes: int) -> None:
+        self.load = load
+        self.processes = itertools.cycle([LoaderProcess(load) for _ in range(processes)])
+
+    def submit(self, request: Request) -> Batch:
+        def load_here(batch: Batch) -> None:
+            batch.file = write_batch(self.load(request))
+
+        process = next(self.processes, None)
+        return process.submit(request) if process else Batch(load_here)
+
+
+class LoaderProcess:
+    # The process blocks if its socket is full of replies, which happens at a few hundred.
+    MAX_PENDING = 128
+
+    def __init__(self, load: Callable[[Request], Any]) -> None:
+        self.replies, child_socket = socket.socketpair()
+        self.replies.setblocking(True)
+        parent, self.pid = os.getpid(), os.fork()
+        if self.pid == 0:
+            serve(load, child_socket, parent)
+        child_socket.close()
+        self.requests = Connection(os.dup(self.replies.fileno()))
+        self.pending: deque[Batch] = deque()
+
+    def submit(self, request: Request) -> Batch:
+        if len(self.pending) >= self.MAX_PENDING:
+            self.receive()
+        try:
+            self.requests.send(request)
+        except ConnectionError:
+            self.report_exit()
+        self.pending.append(Batch(lambda _: self.receive()))
+        return self.pending[-1]
+
+    def receive(self) -> None:
+        """Waits for the oldest pending batch."""
+        try:
+            message, files, _, _ = socket.recv_fds(self.replies, 1, 1)
+        except ConnectionError:
+            self.report_exit()
+        if not message:
+            self.report_exit()
+        if not files:
+            raise NodeError("the worker has too many open files to receive a batch: raise `ulimit -n`")
+        self.pending.popleft().file = files[0]
+
+    def report_exit(self) -> NoReturn:
+        code = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+        how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
+        raise NodeError(f"the process that loads data (pid {self.pid}) {how}; if memory is short, lower training.data_threads")
+
+
+def serve(load: Callable[[Request], Any], replies: socket.socket, parent: int) -> NoReturn:
+    try:
+        convoy_native.die_with_parent(parent)
+        # The worker may need more batches before it can stop.
+        for number in SHUTDOWN_SIGNALS:
+            signal.signal(number, lambda *_: None)
+        torch.set_num_threads(1)
+        replies.setblocking(True)
+        requests = Connection(os.dup(replies.fileno()))
+        while True:
+            request = requests.recv()
+            try:
+                file = write_batch(load(request))
+            except BaseException as error:  # noqa: BLE001 - the worker raises it
+                file = write_batch(classify(error))
+            socket.send_fds(replies, [b"b"], [file])
+            os.close(file)
+    finally:
+        os._exit(1)

@@ -1,0 +1,231 @@
+"""One worker's copy of a script's model, and the parts of a step that Rust asks it to compute."""
+
+import contextlib
+import json
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from .attributes import Attributes
+from .buffers import Buffers
+from .datasets import BatchSource, Datasets, to_device
+from .errors import ScriptError, list_names
+from .evaluation import Evaluation
+from .gradients import GradientSums
+from .loading import Batch, Loader, Request
+from .optimization import Optimization
+from .script import Script
+from .seeding import Seeder
+from .state import State
+
+AUTOCAST_TYPES = {"bf16": torch.bfloat16, "f16": torch.float16}
+
+
+@dataclass(frozen=True)
+class Progress:
+    """Where the job is. `step` and `epoch` count from 0."""
+
+    step: int
+    epoch: int
+    ends_epoch: bool
+    steps: int
+    steps_per_epoch: int
+    epochs: int
+
+
+class Replica:
+    def __init__(self, spec_json: str, on_gpu: bool, classes: int | None) -> None:
+        """Imports the script and opens its datasets. `classes` is given if Convoy's readers replace them."""
+        spec = json.loads(spec_json)
+        self.python, self.training = spec["python"], spec["training"]
+        self.is_bitwise = self.training["reproducibility"] == "bitwise"
+        self.device = torch.device("cuda:0" if on_gpu else "cpu")
+        self.configure_torch()
+        join_world_of_one()
+        if on_gpu:
+            torch.cuda.init()
+        self.seeder = Seeder(self.training["seed"])
+        self.seeder.seed("import")
+        provided = {"epochs": self.training["epochs"], "global_batch": self.training["global_batch"], "device": self.device}
+        self.script = Script(Path(self.python["script"]).absolute(), self.python.get("parameters", {}), provided | ({"classes": classes} if classes else {}))
+        self.datasets = Datasets(self.script, self.seeder)
+
+    def configure_torch(self) -> None:
+        torch.set_num_threads(self.training["threads_per_worker"])
+        if self.device.type != "cpu":
+            torch.backends.cuda.matmul.allow_tf32 = torch.backends.cudnn.allow_tf32 = self.training["precision"] == "tf32"
+        if self.is_bitwise:
+            # An operator without such a kernel may still give equal results, which the checks find out.
+            torch.use_deterministic_algorithms(True, warn_only=True)
+            torch.utils.deterministic.fill_uninitialized_memory = False
+            torch.backends.cudnn.benchmark = False
+
+    def sample_counts(self) -> list[int]:
+        return [0 if dataset is None else len(dataset) for dataset in (self.datasets.training, self.datasets.validation)]
+
+    def build(self, steps_per_epoch: int, loader_processes: int) -> list[Tensor]:
+        """Builds everything else. Returns the tensors that a step all-reduces: the buckets of gradients, then the changes of buffers."""
+        script, datasets = self.script, self.datasets
+        self.steps_per_epoch = script.provided["steps_per_epoch"] = steps_per_epoch
+        steps = self.progress(0).steps
+        self.seeder.seed("model")
+        self.model = build_model(script).to(self.device)
+        # The names of a compiled model's weights have a prefix that the plain model lacks.
+        plain = getattr(self.model, "_orig_mod", self.model)
+        self.optimization = Optimization(script, plain, steps, self.python.get("clip_norm"))
+        self.evaluation = Evaluation(script, self.device)
+        # The script may have changed the settings.
+        self.configure_torch()
+        modules = script.modules()
+        self.attributes = Attributes({"model": plain, "dataset": datasets.training, "validation_dataset": datasets.validation}, modules)
+        self.seeder.find_generators(self.attributes)
+        self.loader = Loader(datasets.load, loader_processes)
+        self.buffers = Buffers(plain, self.device)
+        self.gradients = GradientSums(self.optimization.trained, self.device, self.is_bitwise)
+        self.state = State(plain, self.optimization, self.device, steps_per_epoch, [script.parameters, steps])
+        return [*self.gradients.buckets, *(group.sum for group in self.buffers.groups)]
+
+    def trained_sizes(self) -> list[int]:
+        return [parameter.numel() for parameter in self.gradients.parameters]
+
+    def request_batch(self, is_training: bool, epoch: int, indexes: list[int]) -> Batch:
+        return self.loader.submit(Request(is_training, epoch, indexes))
+
+    def fetch(self, source: BatchSource) -> Any:
+        return source() if self.device.type == "cpu" else to_device(source(), self.device)
+
+    def progress(self, step: int) -> Progress:
+        length, epochs = self.steps_per_epoch, self.training["epochs"]
+        return Progress(step, step // length, (step + 1) % length == 0, length * epochs, length, epochs)
+
+    def autocast(self) -> contextlib.AbstractContextManager[Any]:
+        dtype = AUTOCAST_TYPES.get(self.training["precision"])
+        return torch.autocast(self.device.type, dtype) if dtype else contextlib.nullcontext()
+
+    def begin_run(self, scales: list[float], limit: float) -> None:
+        self.gradients.begin(scales, limit)
+        self.buffers.begin()
+        self.losses: list[Tensor] = []
+        self.buffers_are_finite: list[Tensor] = []
+
+    def forward(self, batch: Any, step: int, shard: int) -> Tensor:
+        self.clear_gradients()
+        self.state.restore_flags()
+        self.seeder.seed("shard", step, shard)
+        with self.autocast():
+            loss = self.script.call("loss", self.model, batch, self.progress(step))
+        if not isinstance(loss, Tensor) or loss.numel() != 1:
+            found = f"one of shape {list(loss.shape)}" if isinstance(loss, Tensor) else type(loss).__name__
+            raise ScriptError(f"loss() must return a tensor with one number, the mean over its batch, not {found}")
+        return loss.float().reshape(())
+
+    def backward(self, loss: Tensor, share: float, loss_scale: float, link: Any, is_last: bool) -> None:
+        """Adds what a shard with this share of the step's samples contributes. The last one submits all sums to `link`."""
+        self.gradients.backward(loss * (share * loss_scale), link, is_last)
+        self.losses.append(loss.detach().to(self.device))
+        self.buffers_are_finite += self.buffers.add(share)
+        self.buffers.restore()
+        for group in range(len(self.buffers.groups) if is_last else 0):
+            link.submit(len(self.gradients.buckets) + group)
+
+    def read_results(self) -> tuple[list[float], list[float], bool]:
+        """The magnitudes of the gradients, the loss of each shard, and whether the buffers are finite."""
+        values = torch.stack(self.losses + self.buffers_are_finite).tolist()
+        return self.gradients.read_magnitudes(), values[: len(self.losses)], all(values[len(self.losses) :])
+
+    def apply(self, step: int, is_present: list[bool] | None, loss_scale: float) -> float:
+        """Updates the state from the reduced sums, or only its schedule if the step is skipped. Returns the learning rate that applied."""
+        learning_rate = self.optimization.learning_rate()
+        self.seeder.seed("update", step)
+        self.clear_gradients()
+        if is_present is not None:
+            self.gradients.assign(is_present, loss_scale)
+            self.buffers.apply()
+            self.optimization.update()
+        self.optimization.advance("step", step + 1, {})
+        with torch.no_grad():
+            self.script.call("after_step", self.model, self.progress(step))
+        self.state.steps = step + 1
+        self.state.save_flags()
+        return learning_rate
+
+    def clear_gradients(self) -> None:
+        for parameter in self.state.parameters:
+            parameter.grad = None
+
+    def roll_back(self) -> None:
+        """Undoes what a pass did to the state."""
+        self.clear_gradients()
+        self.buffers.restore()
+        self.state.restore_flags()
+
+    @contextlib.contextmanager
+    def keeping_state(self) -> Iterator[None]:
+        self.buffers.begin()
+        yield
+        self.roll_back()
+
+    def begin_evaluation(self, steps: int) -> None:
+        self.script.provided["progress"] = self.progress(max(steps - 1, 0))
+        self.evaluation.begin()
+
+    def evaluate(self, source: BatchSource, shard: int, first_sample: int, samples: int) -> None:
+        """Adds a validation batch to the evaluation."""
+        script, batch = self.script, self.fetch(source)
+        progress = script.provided["progress"]
+        self.evaluation.enter_shard(shard)
+        self.seeder.seed("evaluate", first_sample)
+        with self.keeping_state(), torch.no_grad(), self.autocast():
+            self.model.eval()
+            has_function = "evaluate" in script.functions
+            results = script.call("evaluate", self.model, batch) if has_function else {"loss": script.call("loss", self.model, batch, progress)}
+            # A module may do more in `train` and `eval` than set its flag.
+            self.model.train()
+        self.evaluation.add(results, samples)
+
+    def merge_evaluations(self, exports: list[Tensor]) -> list[tuple[str, float]]:
+        self.seeder.seed("summarize")
+        results = self.evaluation.merge(exports)
+        self.check_monitors(list(results))
+        return list(results.items())
+
+    def check_monitors(self, names: list[str]) -> None:
+        for schedule in self.optimization.schedules:
+            if schedule.monitor and schedule.monitor not in names:
+                cure = f'set its "monitor" to one of {", ".join(names)}' if names else "define validation_dataset()"
+                raise ScriptError(f"the scheduler follows the metric {schedule.monitor!r}, which is not measured: {cure}")
+
+    def finish_epoch(self, steps: int, metrics: dict[str, float]) -> None:
+        self.state.epochs = steps // self.steps_per_epoch
+        self.seeder.seed("schedule", steps)
+        self.optimization.advance("epoch", self.state.epochs, metrics)
+
+
+def build_model(script: Script) -> nn.Module:
+    model = script.call("model")
+    if isinstance(model, nn.parallel.DistributedDataParallel | nn.DataParallel):
+        model = model.module
+    if not isinstance(model, nn.Module):
+        raise ScriptError(f"model() must return a torch.nn.Module, not {type(model).__name__}")
+    if lazy := [name for name, parameter in model.named_parameters() if nn.parameter.is_lazy(parameter)]:
+        raise ScriptError(f"the shape of {list_names(lazy)} is not known yet: call the model once in model()")
+    if any(isinstance(module, nn.SyncBatchNorm) for module in model.modules()):
+        script.warnings.append("SyncBatchNorm sees one data shard, like BatchNorm")
+    in_eval_mode = [f"model.{name}" for name, module in model.named_modules() if not module.training]
+    if model.training and in_eval_mode:
+        script.warnings.append(f"{list_names(in_eval_mode)} will train in eval mode; unless that is meant, return model.train()")
+    else:
+        model.train()
+    return model
+
+
+def join_world_of_one() -> None:
+    """Code written for DDP may call `all_reduce` or `get_rank`. Each shard then counts as the whole world, whatever the number of workers."""
+    if torch.distributed.is_available():
+        os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+        torch.distributed.init_process_group("gloo", store=torch.distributed.HashStore(), rank=0, world_size=1)

@@ -1,0 +1,127 @@
+"""Imports the user's script, and calls the functions of its contract with their parameters."""
+
+import copy
+import difflib
+import inspect
+import json
+import sys
+import types
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from torch import nn
+
+from .errors import ScriptError
+from .importing import import_script, is_job_code
+
+# The functions of the contract, with their positional arguments.
+CONTRACT = {
+    "model": (),
+    "dataset": (),
+    "loss": ("model", "batch", "progress"),
+    "optimizer": ("model", "steps"),
+    "collate": ("samples",),
+    "after_step": ("model", "progress"),
+    "validation_dataset": (),
+    "validation_collate": ("samples",),
+    "evaluate": ("model", "batch"),
+    "metrics": (),
+    "summarize": ("metrics",),
+}
+# Arguments that Convoy fills in. All others are parameters.
+PROVIDED = ("epochs", "global_batch", "device", "steps_per_epoch", "progress", "metrics")
+
+
+class Script:
+    def __init__(self, path: Path, parameters: dict[str, Any], provided: dict[str, Any]) -> None:
+        self.path, self.parameters, self.provided = path, parameters, provided
+        # Only the spec's [data] tell the number of classes.
+        self.has_data = "classes" in provided
+        self.defaults: dict[str, Any] = {}
+        self.notes: list[str] = []
+        self.warnings: list[str] = []
+        self.module = import_script(path)
+        self.functions: dict[str, Callable[..., Any]] = {name: value for name, value in vars(self.module).items() if name in CONTRACT and is_function(value)}
+        if "loss" not in self.functions and {"lightning", "pytorch_lightning"} & set(sys.modules):
+            from .lightning import adapt
+
+            adapt(self)
+        self.check_functions()
+        self.bound = {name: self.bind(function, len(CONTRACT[name])) for name, function in self.functions.items()}
+        self.check_parameters()
+
+    def call(self, name: str, *arguments: Any) -> Any:
+        """Calls a function of the contract. One that the script lacks returns None."""
+        return self.bound[name](*arguments) if name in self.bound else None
+
+    def bind(self, function: Callable[..., Any], positional: int = 0) -> Callable[..., Any]:
+        """Registers the arguments of `function` after the first `positional` as parameters, and returns a function that fills them in."""
+        named = [a for a in list(inspect.signature(function).parameters.values())[positional:] if a.kind in (a.POSITIONAL_OR_KEYWORD, a.KEYWORD_ONLY)]
+        for argument in named:
+            if argument.name not in (*PROVIDED, *self.provided):
+                default = as_json(argument.default)
+                # `convoy new` writes defaults into the spec, which would override a different one.
+                self.defaults[argument.name] = default if self.defaults.get(argument.name, default) == default else None
+
+        def bound(*arguments: Any) -> Any:
+            return function(*arguments, **{argument.name: self.value_of(argument, function) for argument in named})
+
+        return bound
+
+    def value_of(self, argument: inspect.Parameter, function: Callable[..., Any]) -> Any:
+        name = argument.name
+        if name in self.provided:
+            return self.provided[name]
+        if name in self.parameters:
+            # TOML has no tuples, so an unchanged value keeps the type of its default.
+            value = self.parameters[name]
+            if isinstance(value, list | dict):
+                return argument.default if value == as_json(argument.default) else copy.deepcopy(value)
+            return value
+        if argument.default is not argument.empty:
+            return argument.default
+        subject = f"{self.path.name}: {getattr(function, '__name__', function)}() needs `{name}`"
+        if name in PROVIDED:
+            raise ScriptError(f"{subject}, which is not known when it is called: remove the argument")
+        raise ScriptError(f"{subject}: give the argument a default, or pass `--set python.parameters.{name}=VALUE`")
+
+    def check_functions(self) -> None:
+        required = ["model", "loss", "optimizer"] if self.has_data else ["model", "dataset", "loss", "optimizer"]
+        if missing := [f"{name}({', '.join(CONTRACT[name])})" for name in required if name not in self.functions]:
+            raise ScriptError(f"{self.path.name} must define {', '.join(missing)}; see docs/reference/python.md")
+        if self.has_data and (unused := [name for name in self.functions if name.endswith(("dataset", "collate"))]):
+            raise ScriptError(f"{self.path.name} defines {unused[0]}(), but the job spec has [data]: remove one of them")
+        for name, function in self.functions.items():
+            try:
+                inspect.signature(function).bind_partial(*CONTRACT[name])
+            except TypeError:
+                raise ScriptError(f"{self.path.name}: {name}() must take the arguments ({', '.join(CONTRACT[name])})") from None
+        for name, value in vars(self.module).items():
+            similar = difflib.get_close_matches(name, [known for known in CONTRACT if known not in self.functions], n=1, cutoff=0.75)
+            if similar and name not in CONTRACT and inspect.isfunction(value) and value.__module__ == self.module.__name__:
+                self.warnings.append(f"Convoy does not call {name}(); if it should, name it {similar[0]}()")
+
+    def check_parameters(self) -> None:
+        for name in self.parameters:
+            if name not in self.defaults:
+                known = f"its parameters are {', '.join(sorted(self.defaults))}" if self.defaults else "it has no parameters"
+                raise ScriptError(f"python.parameters.{name} is no parameter of a function in {self.path.name}; {known}")
+
+    def modules(self) -> list[types.ModuleType]:
+        """The imported modules of the job's code, beginning with the script."""
+        modules = [module for _, module in sorted(sys.modules.items()) if type(module) is types.ModuleType and module is not self.module]
+        return [self.module, *(module for module in modules if is_job_code(str(vars(module).get("__file__")), self.path))]
+
+
+def is_function(value: object) -> bool:
+    """A global such as `model = Net()` is callable too, but no function of the contract."""
+    return callable(value) and not isinstance(value, nn.Module)
+
+
+def as_json(value: object) -> Any:
+    """The value as a job spec would hold it, or None if it can't."""
+    try:
+        return json.loads(json.dumps(value, allow_nan=False))
+    except (TypeError, ValueError):
+        return None

@@ -1,0 +1,50 @@
+"""Seeds every random generator from the job's seed and the place in the job, so that no draw depends on the worker."""
+
+import hashlib
+import random
+import sys
+from typing import Any
+
+import torch
+
+from .attributes import Attributes
+
+try:
+    import numpy.random as numpy_random
+except ImportError:
+    numpy_random = None
+
+NUMPY_GENERATORS = (numpy_random.Generator, numpy_random.RandomState) if numpy_random else ()
+
+
+class Seeder:
+    def __init__(self, job_seed: int) -> None:
+        self.job_seed = job_seed
+        self.found: dict[str, Any] = {}
+
+    def find_generators(self, attributes: Attributes) -> None:
+        """From now on, also seeds the generators that the script holds itself."""
+        self.found = {path: value for path, value in attributes.walk() if isinstance(value, (random.Random, torch.Generator, *NUMPY_GENERATORS))}
+
+    def seed(self, *place: object) -> None:
+        def derive(name: str) -> int:
+            return int.from_bytes(hashlib.blake2b(repr((self.job_seed, name, place)).encode(), digest_size=8).digest(), "little")
+
+        torch.default_generator.manual_seed(derive("torch"))
+        # False in a forked loader, which must not touch the GPU.
+        has_gpu = torch.cuda.is_initialized()
+        if has_gpu:
+            torch.cuda.manual_seed(derive("cuda"))
+        random.seed(derive("random"))
+        if numpy_random:
+            numpy_random.seed(derive("numpy") % 2**32)
+        if "cv2" in sys.modules:
+            sys.modules["cv2"].setRNGSeed(derive("cv2") % 2**31)
+        for path, generator in self.found.items():
+            if isinstance(generator, torch.Generator):
+                if has_gpu or generator.device.type == "cpu":
+                    generator.manual_seed(derive(path))
+            elif hasattr(generator, "bit_generator"):
+                generator.bit_generator.state = type(generator.bit_generator)(derive(path)).state
+            else:
+                generator.seed(derive(path) % 2**32)

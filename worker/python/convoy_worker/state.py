@@ -1,0 +1,112 @@
+"""The state that all workers replicate, as named tensors: the model's `state_dict` as `model.*`, and all else as `state.*`."""
+
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from .encoding import JSON_NAME, Decoder, Encoder
+from .errors import ScriptError, StateMismatch, list_names
+from .optimization import Optimization
+from .tensors import DTYPE_NAMES, Tensors, digest
+
+# Raised when the content of `State.describe` changes; stored checkpoints must stay readable.
+VERSION = 1
+MODEL_PREFIX = "model."
+
+
+class State:
+    def __init__(self, model: nn.Module, optimization: Optimization, device: torch.device, steps_per_epoch: int, settings: object) -> None:
+        self.model, self.optimization, self.device, self.steps_per_epoch = model, optimization, device, steps_per_epoch
+        self.modules, self.parameters = list(model.modules()), list(model.parameters())
+        self.steps = self.epochs = 0
+        self.save_flags()
+        # Tells whether a fork has another schedule than its parent. A lambda may depend on any of the `settings`, but a scheduler
+        # that follows a metric can't be run again, so it starts anew only if it has changed itself.
+        follows_metric = any(schedule.monitor for schedule in optimization.schedules)
+        recipe = Encoder([optimization.state_dict(), None if follows_metric else settings])
+        self.recipe = digest([recipe.tensors[JSON_NAME]])
+        self.initial_flags = self.flags
+
+    def save_flags(self) -> None:
+        """Makes the modes of the modules and `requires_grad` part of the state, as a step has left them."""
+        self.flags = bytes([module.training for module in self.modules] + [parameter.requires_grad for parameter in self.parameters])
+
+    def restore_flags(self) -> None:
+        for module, flag in zip(self.modules, self.flags, strict=False):
+            if module.training != flag:
+                module.training = bool(flag)
+        for parameter, flag in zip(self.parameters, self.flags[len(self.modules) :], strict=True):
+            parameter.requires_grad = bool(flag)
+
+    def describe(self, engine: str) -> tuple[Tensors, dict[str, Any]]:
+        """The tensors of the model, and the rest. `engine` is the part of the state that Rust holds."""
+        entries = self.model.state_dict()
+        weights = {MODEL_PREFIX + name: value for name, value in entries.items() if isinstance(value, Tensor)}
+        for name, tensor in weights.items():
+            if tensor.dtype not in DTYPE_NAMES:
+                raise ScriptError(f"{name} is {tensor.dtype}, which checkpoints can't hold: use one of {', '.join(map(str, DTYPE_NAMES))}")
+        return weights, {
+            "version": VERSION,
+            "engine": engine,
+            "steps": self.steps,
+            "epochs": self.epochs,
+            # Relative to the start, so that a fork may begin with other layers frozen.
+            "changed_flags": {index: flag for index, flag in enumerate(self.flags) if flag != self.initial_flags[index]},
+            "recipe": self.recipe,
+            "order": [type(self.optimization.optimizer).__name__, *self.optimization.order],
+            "extra": {name: value for name, value in entries.items() if not isinstance(value, Tensor)},
+            "buffers": {name: buffer for name, buffer in self.model.named_buffers() if name not in entries},
+            **self.optimization.state_dict(),
+        }
+
+    def tensors(self, engine: str) -> Tensors:
+        weights, rest = self.describe(engine)
+        return {**weights, **Encoder(rest).tensors}
+
+    @torch.no_grad()
+    def load(self, tensors: Tensors, is_fork: bool) -> str:
+        """Takes the state, and returns Rust's part of it. After a `StateMismatch`, nothing has changed."""
+        if JSON_NAME not in tensors:
+            raise StateMismatch("the state to restore is not that of a Python script")
+        weights, own = self.describe("")
+        decoder = Decoder(tensors, self.device, Encoder(own).objects)
+        stored = decoder.value
+        if stored["version"] != VERSION:
+            raise StateMismatch(f"the state to restore has version {stored['version']}, but this worker reads {VERSION}: upgrade Convoy")
+        check_shapes({**weights, **own["buffers"]}, {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)} | stored["buffers"])
+        check_order(own["order"], stored["order"])
+        # A state_dict also carries the versions of its modules.
+        entries = self.model.state_dict()
+        for name, value in entries.items():
+            entries[name] = tensors[MODEL_PREFIX + name] if isinstance(value, Tensor) else stored["extra"][name]
+            if isinstance(value, Tensor) and name.endswith("_extra_state"):
+                entries[name] = entries[name].to(value.device, copy=True)
+        self.model.load_state_dict(entries)
+        for name, buffer in own["buffers"].items():
+            buffer.copy_(stored["buffers"][name])
+        self.steps, self.epochs = stored["steps"], stored["epochs"]
+        self.flags = bytes(stored["changed_flags"].get(index, flag) for index, flag in enumerate(self.initial_flags))
+        self.restore_flags()
+        if is_fork and stored["recipe"] != self.recipe:
+            self.optimization.load_with_own_schedule(stored, self.steps, self.epochs, self.steps_per_epoch)
+        else:
+            self.optimization.load_state_dict(stored)
+            for owner, state in decoder.object_states:
+                owner.load_state_dict(state)
+        return stored["engine"]
+
+
+def check_shapes(own: Tensors, stored: Tensors) -> None:
+    if names := sorted(own.keys() ^ stored.keys()):
+        raise StateMismatch(f"only one of the stored state and the script's model has {list_names(names)}: create all parameters and buffers in model()")
+    for name, tensor in own.items():
+        if tensor.shape != stored[name].shape and not name.endswith("_extra_state"):
+            raise StateMismatch(f"{name} has the shape {list(stored[name].shape)} in the stored state, but {list(tensor.shape)} in the script's model")
+
+
+def check_order(own: list[str], stored: list[str]) -> None:
+    if names := sorted(set(own) ^ set(stored)):
+        raise StateMismatch(f"the stored optimizer and the script's differ in {list_names(names)}: keep its class and its parameters")
+    if own != stored:
+        raise StateMismatch("the order of the optimizer's parameters differs between processes: collect them in a list, not in a set")

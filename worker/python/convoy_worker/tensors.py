@@ -1,0 +1,86 @@
+"""Converts between tensors and bytes."""
+
+import json
+from collections.abc import Iterable
+
+import convoy_native
+import torch
+from torch import Tensor
+
+# The types that a checkpoint holds, by their names in safetensors.
+DTYPES = {
+    "BOOL": torch.bool,
+    "U8": torch.uint8,
+    "I32": torch.int32,
+    "I64": torch.int64,
+    "F16": torch.float16,
+    "BF16": torch.bfloat16,
+    "F32": torch.float32,
+    "F64": torch.float64,
+}
+DTYPE_NAMES = {dtype: name for name, dtype in DTYPES.items()}
+# Groups exchange 64-bit integers.
+WORD_BYTES = 8
+
+Tensors = dict[str, Tensor]
+
+
+def host_bytes(tensor: Tensor) -> Tensor:
+    """The elements in row-major order as bytes in main memory; a view if they are there already."""
+    dense = tensor.detach().cpu().resolve_conj().contiguous()
+    return dense.as_strided((dense.numel(),), (1,)).view(torch.uint8)
+
+
+def from_bytes(data: bytearray, dtype: str, shape: list[int]) -> Tensor:
+    return torch.frombuffer(data, dtype=DTYPES[dtype]).view(shape) if data else torch.empty(shape, dtype=DTYPES[dtype])
+
+
+def from_text(text: str) -> Tensor:
+    return from_bytes(bytearray(text.encode()), "U8", [-1])
+
+
+def to_text(tensor: Tensor) -> str:
+    return convoy_native.to_bytes(tensor).decode()
+
+
+def digest(tensors: Iterable[Tensor]) -> str:
+    """32 hexadecimal digits."""
+    return convoy_native.digest(map(host_bytes, tensors))
+
+
+def describe(tensors: Tensors) -> list[tuple[str, str, list[int]]]:
+    """The name, type and shape of each."""
+    return [(name, DTYPE_NAMES[tensor.dtype], list(tensor.shape)) for name, tensor in tensors.items()]
+
+
+def pack(tensors: Tensors) -> Tensor:
+    """One vector of words: the length of a header, the header, and the tensors. Each begins at a word."""
+    header = from_text(json.dumps(describe(tensors)))
+    parts = [torch.tensor(header.numel(), device="cpu"), header, *tensors.values()]
+    lengths = [words_for(part.nbytes) for part in parts]
+    packed = zero_words(sum(lengths))
+    for part, words in zip(parts, packed.split(lengths), strict=True):
+        words.view(torch.uint8)[: part.nbytes] = host_bytes(part)
+    return packed
+
+
+def unpack(packed: Tensor) -> Tensors:
+    """The inverse of `pack`, as views."""
+    offset = 1
+
+    def take(dtype: torch.dtype, shape: list[int]) -> Tensor:
+        nonlocal offset
+        count = torch.Size(shape).numel()
+        start, offset = offset, offset + words_for(count * dtype.itemsize)
+        return packed[start:offset].view(dtype)[:count].view(shape)
+
+    header = json.loads(to_text(take(torch.uint8, [int(packed[0])])))
+    return {name: take(DTYPES[dtype], shape) for name, dtype, shape in header}
+
+
+def zero_words(count: int) -> Tensor:
+    return torch.zeros(count, dtype=torch.int64, device="cpu")
+
+
+def words_for(byte_count: int) -> int:
+    return -(-byte_count // WORD_BYTES)

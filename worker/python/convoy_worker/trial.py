@@ -1,0 +1,65 @@
+"""The check of `convoy new` and `convoy validate`: one process trains a step, and a fresh one must continue from its state with the same bits."""
+
+import json
+import os
+import sys
+from typing import Any, NoReturn
+
+from .attributes import container_of, differences
+from .batch_file import read_batch, write_batch
+from .checks import RANDOMNESS_CURE, Checks, Probe
+from .errors import ScriptError, list_names
+from .process import START_ENVIRONMENT, START_FOLDER
+from .tensors import pack, unpack
+
+WHEN = "in a fresh process that continues from the same state"
+
+
+class Trial:
+    def __init__(self, checks: Checks) -> None:
+        self.checks, self.replica = checks, checks.replica
+
+    def save_state(self, engine: str) -> None:
+        self.packed = pack(self.replica.state.tensors(engine))
+        self.saved = self.checks.state_digests()
+
+    def observe(self, probe: Probe) -> dict[str, Any]:
+        checks = self.checks
+        return {"start": checks.start, "probe": probe, "state": checks.state_digests(), "attributes": checks.attributes.snapshot(), "drift": checks.drift()}
+
+    def start_fresh_process(self, probe: Probe) -> NoReturn:
+        """Replaces this process, which also frees its memory."""
+        file = write_batch((self.packed, self.saved, self.observe(probe)))
+        os.set_inheritable(file, True)
+        os.chdir(START_FOLDER)
+        os.execve(sys.executable, [*sys.orig_argv, f"--earlier-results={file}"], START_ENVIRONMENT)
+
+    def load_state(self, file: int) -> str:
+        """Takes the earlier process's state, and returns Rust's part of it."""
+        packed, saved, self.earlier = read_batch(file)
+        engine = self.replica.state.load(unpack(packed), is_fork=False)
+        if lost := differences(saved, self.checks.state_digests()):
+            raise ScriptError(f"load_state_dict() does not restore what state_dict() returned for {list_names(lost)}: make the two match")
+        return engine
+
+    def compare(self, probe: Probe) -> None:
+        checks, earlier, fresh = self.checks, self.earlier, self.observe(probe)
+        different = differences(earlier["attributes"], fresh["attributes"])
+        # Others, such as a start time, are suspected only if nothing has changed.
+        changed = [path for path in different if path in earlier["drift"] or path in fresh["drift"]]
+        is_equal = earlier["probe"] == probe
+        checks.judge(WHEN, [earlier["probe"], probe], changed if is_equal else changed or different)
+        # In "fast", a GPU may give other gradients each time.
+        if is_equal and earlier["state"] != fresh["state"] and (self.replica.is_bitwise or self.replica.device.type == "cpu"):
+            raise checks.fault(WHEN, [{}], changed or different)
+        if names := differences(earlier["start"], fresh["start"]):
+            raise ScriptError(f"two processes start with different values for {list_names([*names, *map(container_of, different)])}\n{RANDOMNESS_CURE}")
+
+    def report(self) -> tuple[str, list[str], list[str]]:
+        """The script's parameters as JSON, notes and warnings."""
+        script = self.replica.script
+        if found := self.replica.seeder.found:
+            script.notes.append(f"Convoy seeds {list_names(found)} for each batch")
+        if extra := self.replica.state.describe("")[1]["extra"]:
+            script.warnings.append(f"`convoy fetch` leaves out {list_names(extra)}: return a tensor from get_extra_state(), or load with strict=False")
+        return json.dumps(script.defaults), script.notes, script.warnings

@@ -1,0 +1,22 @@
+"""Imports the package `convoy_worker` from the sources inside the extension, so that nothing must be installed."""
+
+import importlib.abc
+import importlib.machinery
+import sys
+import types
+
+
+class Importer(importlib.abc.MetaPathFinder, importlib.abc.Loader):
+    def __init__(self, sources: dict[str, str]) -> None:
+        self.sources = sources
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> importlib.machinery.ModuleSpec | None:
+        return importlib.machinery.ModuleSpec(name, self, is_package="." not in name) if name in self.sources else None
+
+    def exec_module(self, module: types.ModuleType) -> None:
+        exec(compile(self.sources[module.__name__], f"<{module.__name__}>", "exec"), vars(module))  # noqa: S102 - the embedded sources
+
+
+def install(native: types.ModuleType, sources: dict[str, str]) -> None:
+    sys.modules["convoy_native"] = native
+    sys.meta_path.insert(0, Importer(sources))

@@ -1,0 +1,181 @@
+//! Supplies batches in the order in which a worker needs them, from the script's datasets or from
+//! Convoy's readers. The order of the samples and their accounting stay in Rust.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use convoy_checkpoint::{Dtype, TensorView};
+use convoy_common::ids::{Position, ShardIndex};
+use convoy_common::order::{SampleOrder, sample_hash};
+use convoy_common::task::Task;
+use convoy_data::{BatchRequest, Pipeline, Split};
+use convoy_engine::{BATCHES_AHEAD_PER_SHARD, EngineError, JobPlan, Readers};
+
+use crate::interpreter::{Object, call, module};
+use crate::state::to_tensor;
+
+/// Each batch that is loaded ahead may hold a file descriptor.
+const MAX_BATCHES_AHEAD: usize = 64;
+
+/// A batch that is ready or being loaded.
+pub(crate) struct Batch {
+    pub(crate) request: BatchRequest,
+    /// See [`convoy_data::Batch::sample_hash_sum`].
+    pub(crate) hash_sum: u64,
+    /// Broken samples that were replaced by blank ones.
+    pub(crate) skipped: u64,
+    /// A Python function that returns a copy of the batch.
+    pub(crate) source: Object,
+}
+
+impl Batch {
+    pub(crate) fn samples(&self) -> u64 {
+        self.request.positions.end - self.request.positions.start
+    }
+}
+
+pub(crate) trait Batches {
+    /// Starts loading [`JobPlan::requests`].
+    fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError>;
+
+    /// The next of the prefetched batches.
+    fn next(&mut self) -> Result<Batch, EngineError>;
+
+    /// Any batch, out of order.
+    fn load(&self, request: BatchRequest) -> Result<Batch, EngineError>;
+}
+
+/// The script's own datasets, read by loader processes.
+pub(crate) struct ScriptBatches {
+    pub(crate) replica: Object,
+    pub(crate) plan: JobPlan,
+    pub(crate) seed: u64,
+    pub(crate) processes: usize,
+    pub(crate) requests: Box<dyn Iterator<Item = BatchRequest>>,
+    pub(crate) ahead: VecDeque<Batch>,
+}
+
+impl Batches for ScriptBatches {
+    fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError> {
+        let mut earlier = std::mem::take(&mut self.ahead);
+        let mut requests = self.plan.requests(shards, start);
+        let depth = (BATCHES_AHEAD_PER_SHARD * shards.len()).max(2 * self.processes);
+        for request in requests.by_ref().take(depth.min(MAX_BATCHES_AHEAD)) {
+            let known = earlier.iter().position(|batch| batch.request == request);
+            let batch = known.and_then(|index| earlier.remove(index));
+            self.ahead
+                .push_back(batch.map_or_else(|| self.load(request), Ok)?);
+        }
+        self.requests = Box::new(requests);
+        Ok(())
+    }
+
+    fn next(&mut self) -> Result<Batch, EngineError> {
+        if let Some(request) = self.requests.next() {
+            self.ahead.push_back(self.load(request)?);
+        }
+        self.ahead.pop_front().ok_or_else(ended_early)
+    }
+
+    fn load(&self, request: BatchRequest) -> Result<Batch, EngineError> {
+        let is_training = request.split == Split::Train;
+        let order = SampleOrder::new(self.seed, request.epoch, self.plan.epoch.samples());
+        let indexes = Vec::from_iter(request.positions.clone().map(|position| match is_training {
+            true => order.sample_at(position),
+            false => position,
+        }));
+        Ok(Batch {
+            hash_sum: indexes
+                .iter()
+                .copied()
+                .map(sample_hash)
+                .fold(0, u64::wrapping_add),
+            skipped: 0,
+            source: call(
+                &self.replica,
+                "request_batch",
+                (is_training, request.epoch.0, indexes),
+            )?,
+            request,
+        })
+    }
+}
+
+/// The spec's `[data]`.
+pub(crate) struct ReaderBatches {
+    pub(crate) readers: Readers,
+    pub(crate) task: Option<Task>,
+    pub(crate) plan: JobPlan,
+    pub(crate) pipeline: Option<Pipeline>,
+}
+
+impl Batches for ReaderBatches {
+    fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError> {
+        self.pipeline = Some(self.readers.start(&self.plan, shards, start)?);
+        Ok(())
+    }
+
+    fn next(&mut self) -> Result<Batch, EngineError> {
+        let mut pipeline = self.pipeline.take().ok_or_else(ended_early)?;
+        let batch = self.take_from(&mut pipeline);
+        self.pipeline = Some(pipeline);
+        batch
+    }
+
+    fn load(&self, request: BatchRequest) -> Result<Batch, EngineError> {
+        self.take_from(&mut self.readers.start_one(request)?)
+    }
+}
+
+impl ReaderBatches {
+    fn take_from(&self, pipeline: &mut Pipeline) -> Result<Batch, EngineError> {
+        let batch = pipeline
+            .next()
+            .ok_or_else(ended_early)?
+            .map_err(EngineError::fatal)?;
+        let tensor = |dtype, sample_shape: &[usize], bytes| {
+            let shape = &[&[batch.len()], sample_shape].concat();
+            to_tensor(TensorView {
+                name: "",
+                dtype,
+                shape,
+                bytes,
+            })
+        };
+        let image = self.readers.splits.train.shape();
+        let shape = [image.channels, image.height, image.width];
+        let images = tensor(Dtype::F32, &shape, bytemuck::cast_slice(&batch.images))?;
+        let labels = tensor(Dtype::I64, &[], bytemuck::cast_slice(&batch.labels))?;
+        let mut fields = BTreeMap::new();
+        if let Some(task) = &self.task {
+            for (field, values) in task.fields().zip(&batch.fields) {
+                let floats = tensor(
+                    Dtype::F32,
+                    &task.shape(&field.kind),
+                    bytemuck::cast_slice(values),
+                )?;
+                let conversion = if field.kind.is_integer() {
+                    "long"
+                } else {
+                    "float"
+                };
+                fields.insert(&field.name, call::<Object>(&floats, conversion, ())?);
+            }
+        }
+        let converted = Batch {
+            request: batch.request.clone(),
+            hash_sum: batch.sample_hash_sum,
+            skipped: batch.skipped,
+            source: call(
+                &module("datasets")?,
+                "reader_batch",
+                (images, labels, fields),
+            )?,
+        };
+        pipeline.recycle(batch);
+        Ok(converted)
+    }
+}
+
+fn ended_early() -> EngineError {
+    EngineError::fatal("the data pipeline ended early")
+}

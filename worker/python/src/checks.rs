@@ -1,0 +1,195 @@
+//! When a script's results are compared: at the start, between members, and across a checkpoint.
+//! `convoy_worker.checks` judges the differences.
+
+use std::collections::BTreeMap;
+
+use convoy_common::digest::NUMERICS_VERSION;
+use convoy_common::ids::{ShardIndex, StepIndex};
+use convoy_engine::numerics::{NumericsClass, cpu_model};
+use convoy_engine::{Engine, EngineError, Group};
+use serde::{Deserialize, Serialize};
+
+use crate::engine::ScriptEngine;
+use crate::interpreter::{call, invoke};
+use crate::state::digest_of_text;
+
+/// Short descriptions by name: the digests of a probe, or the values of attributes.
+pub(crate) type Snapshot = BTreeMap<String, String>;
+
+/// What a checkpoint records, so that the worker that restores it can tell whether it continues
+/// with the same results. The names are part of the checkpoint format.
+#[derive(Serialize, Deserialize)]
+struct StoredProbe {
+    /// Workers of another kind get other bits anyway.
+    canary: String,
+    step: u64,
+    probe: Snapshot,
+}
+
+impl ScriptEngine {
+    /// Digests a shard's batch and what the model computes from it. Leaves the state unchanged.
+    pub(crate) fn probe(
+        &self,
+        step: StepIndex,
+        shard: ShardIndex,
+    ) -> Result<Snapshot, EngineError> {
+        let batch = self.batches.load(self.plan.request(step, shard))?;
+        call(&self.checks, "probe", (batch.source, step.0, shard.0))
+    }
+
+    /// Probes the last of the completed `steps`, so that the script never sees a step too early.
+    fn probe_latest(&self, steps: StepIndex) -> Result<Snapshot, EngineError> {
+        self.probe(StepIndex(steps.0.saturating_sub(1)), ShardIndex(0))
+    }
+
+    /// Computes the canary from the job's first shard, twice.
+    pub(crate) fn check_start(&mut self) -> Result<NumericsClass, EngineError> {
+        let load = |step| {
+            Ok::<_, EngineError>(
+                self.batches
+                    .load(self.plan.request(StepIndex(step), ShardIndex(0)))?
+                    .source,
+            )
+        };
+        let (versions, results): (String, String) =
+            call(&self.checks, "check_start", (load(0)?, load(1)?, load(0)?))?;
+        let mut description = format!("{versions}, Convoy's numerics {NUMERICS_VERSION}");
+        if self.on_gpu {
+            let gpu = convoy_collective::describe_gpu().map_err(EngineError::fatal)?;
+            description = format!("{description}, {gpu}");
+        }
+        let canary = digest_of_text(&format!("{description} {results}"));
+        if !self.on_gpu {
+            // Not in the canary: many models of CPU compute the same bits.
+            description = format!("{description}, {}", cpu_model());
+        }
+        tracing::info!(declared = description, %canary, "numerics class");
+        self.log_warnings()?;
+        self.canary = Some(canary);
+        Ok(NumericsClass {
+            description,
+            canary,
+            on_gpu: self.on_gpu,
+        })
+    }
+
+    pub(crate) fn compare_states(
+        &mut self,
+        step: StepIndex,
+        group: &Group<'_>,
+    ) -> Result<(), EngineError> {
+        let own = Snapshot::from([("state".to_owned(), self.state_digest()?.to_string())]);
+        let states = gather(group, &own)?;
+        if states.iter().all(|state| *state == own) {
+            return Ok(());
+        }
+        invoke(
+            &self.checks,
+            "blame_state",
+            (step.0, states, self.gather_drift(group)?),
+        )
+    }
+
+    /// A new worker lacks whatever the script keeps outside the state, so all compute one shard.
+    pub(crate) fn compare_after_handover(
+        &self,
+        step: StepIndex,
+        group: &Group<'_>,
+    ) -> Result<(), EngineError> {
+        if self.spec.recompute_every_steps() == 0 {
+            return Ok(());
+        }
+        let when = format!("on a worker that received the state of step {step}");
+        self.compare_probes(&when, true, group, || self.probe_latest(step))
+    }
+
+    pub(crate) fn compare_disputed(
+        &self,
+        step: StepIndex,
+        shard: ShardIndex,
+        group: &Group<'_>,
+    ) -> Result<(), EngineError> {
+        let when = format!("between workers for data shard {} of step {step}", shard.0);
+        self.compare_probes(&when, false, group, || self.probe(step, shard))
+    }
+
+    fn compare_probes(
+        &self,
+        when: &str,
+        is_handover: bool,
+        group: &Group<'_>,
+        probe: impl Fn() -> Result<Snapshot, EngineError>,
+    ) -> Result<(), EngineError> {
+        let probes = gather(group, &probe()?)?;
+        if is_handover && probes.iter().all(|other| *other == probes[0]) {
+            return Ok(());
+        }
+        let repeated = gather(group, &probe()?)?;
+        invoke(
+            &self.checks,
+            "blame_shard",
+            (
+                when,
+                probes,
+                repeated,
+                self.gather_drift(group)?,
+                is_handover,
+            ),
+        )
+    }
+
+    fn log_warnings(&self) -> Result<(), EngineError> {
+        for warning in call::<Vec<String>>(&self.checks, "new_warnings", ())? {
+            tracing::warn!("{warning}");
+        }
+        Ok(())
+    }
+
+    fn gather_drift(&self, group: &Group<'_>) -> Result<Vec<Snapshot>, EngineError> {
+        gather(group, &call(&self.checks, "drift", ())?)
+    }
+
+    /// A [`StoredProbe`] as JSON, unless results are not compared or nothing follows `step`.
+    pub(crate) fn checkpoint_probe(&self, step: StepIndex) -> Result<Option<String>, EngineError> {
+        self.log_warnings()?;
+        let is_due =
+            self.spec.recompute_every_steps() > 0 && step.0 < self.plan.timeline.total_steps();
+        let Some(canary) = self.canary.filter(|_| is_due) else {
+            return Ok(None);
+        };
+        let stored = StoredProbe {
+            canary: canary.to_string(),
+            step: step.0,
+            probe: self.probe_latest(step)?,
+        };
+        serde_json::to_string(&stored)
+            .map(Some)
+            .map_err(EngineError::fatal)
+    }
+
+    pub(crate) fn compare_after_restore(&self, json: &[u8]) -> Result<(), EngineError> {
+        let stored: StoredProbe = serde_json::from_slice(json).map_err(EngineError::fatal)?;
+        if self
+            .canary
+            .is_none_or(|canary| canary.to_string() != stored.canary)
+        {
+            return Ok(());
+        }
+        match self.probe_latest(StepIndex(stored.step))? {
+            probe if probe == stored.probe => Ok(()),
+            probe => invoke(
+                &self.checks,
+                "blame_restore",
+                (stored.step, [stored.probe, probe]),
+            ),
+        }
+    }
+}
+
+/// Every member's snapshot, by rank.
+fn gather(group: &Group<'_>, own: &Snapshot) -> Result<Vec<Snapshot>, EngineError> {
+    let all = group.all_gather(&serde_json::to_vec(own).map_err(EngineError::fatal)?)?;
+    all.iter()
+        .map(|json| serde_json::from_slice(json).map_err(EngineError::fatal))
+        .collect()
+}

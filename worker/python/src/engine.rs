@@ -1,0 +1,200 @@
+//! Implements [`Engine`] with a user's script.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use convoy_checkpoint::TensorView;
+use convoy_collective::{HostBuffer, ReduceOp};
+use convoy_common::digest::StateDigest;
+use convoy_common::ids::{Position, Rank, ShardIndex, StepIndex};
+use convoy_common::metrics::Metric;
+use convoy_common::spec::JobSpec;
+use convoy_data::{Fingerprint, Split};
+use convoy_engine::numerics::NumericsClass;
+use convoy_engine::{
+    Comparison, CopyBuffers, Engine, EngineError, Group, GroupVersion, IncomingState, JobPlan,
+    SharedReduction, StepRequest,
+};
+use convoy_step::reduce::{ReduceTag, Reducer, noop_reducer};
+use convoy_step::report::{EvaluationCounts, StepReport};
+use convoy_step::slice_copy::SliceCopy;
+use convoy_step::state::{Accounting, StateCounts};
+use convoy_step::times::StepTimes;
+
+use crate::batches::Batches;
+use crate::interpreter::{Object, invoke};
+use crate::state::{EngineState, digest_of_tensors, digest_of_text};
+use crate::tensor::TensorBuffer;
+
+pub(crate) struct ScriptEngine {
+    pub(crate) spec: Arc<JobSpec>,
+    pub(crate) on_gpu: bool,
+    pub(crate) plan: JobPlan,
+    pub(crate) dataset: Fingerprint,
+    /// A `convoy_worker.replica.Replica`.
+    pub(crate) replica: Object,
+    /// A `convoy_worker.checks.Checks`.
+    pub(crate) checks: Object,
+    pub(crate) batches: Box<dyn Batches>,
+    /// The elements of the optimizer's parameters.
+    pub(crate) trained_values: u64,
+    pub(crate) metric_names: Vec<String>,
+    /// The reductions that Python fills and submits: gradients and buffers.
+    pub(crate) sums: Vec<Arc<TensorBuffer>>,
+    /// The next reduction: each gradient's [`magnitude`](convoy_step::scales::magnitude).
+    pub(crate) measured: Arc<HostBuffer<i32>>,
+    /// The last reduction: the [`Counts`](convoy_step::counts::Counts).
+    pub(crate) control: Arc<HostBuffer<i64>>,
+    pub(crate) reducer: Arc<dyn Reducer>,
+    pub(crate) state: EngineState,
+    /// Set by [`Engine::numerics_class`].
+    pub(crate) canary: Option<StateDigest>,
+    pub(crate) latest: LatestStep,
+}
+
+#[derive(Default)]
+pub(crate) struct LatestStep {
+    pub(crate) times: StepTimes,
+    pub(crate) learning_rate: f64,
+    /// Also set by an evaluation.
+    pub(crate) skipped_samples: u64,
+}
+
+impl Engine for ScriptEngine {
+    fn numerics_class(&mut self) -> Result<NumericsClass, EngineError> {
+        self.check_start()
+    }
+
+    fn reductions(&self) -> Vec<SharedReduction> {
+        let sums = self
+            .sums
+            .iter()
+            .map(|sum| (Arc::clone(sum) as _, ReduceOp::Sum));
+        let measured = (Arc::clone(&self.measured) as _, ReduceOp::Max);
+        let control = (Arc::clone(&self.control) as _, ReduceOp::Sum);
+        sums.chain([measured, control]).collect()
+    }
+
+    fn connect(&mut self, reducer: Arc<dyn Reducer>, _: GroupVersion) {
+        self.reducer = reducer;
+    }
+
+    fn disconnect(&mut self) {
+        self.reducer = noop_reducer();
+    }
+
+    fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError> {
+        self.batches.prefetch(shards, start)
+    }
+
+    fn step(&mut self, request: StepRequest) -> Result<StepReport, EngineError> {
+        self.train_step(request)
+    }
+
+    fn times(&self) -> StepTimes {
+        self.latest.times
+    }
+
+    fn learning_rate(&self) -> f64 {
+        self.latest.learning_rate
+    }
+
+    fn skipped_samples(&self) -> Option<u64> {
+        Some(self.latest.skipped_samples)
+    }
+
+    fn evaluate(
+        &mut self,
+        tag: ReduceTag,
+        split: Split,
+        group: &Group<'_>,
+    ) -> Result<EvaluationCounts, EngineError> {
+        self.evaluate_split(tag, split, group)
+    }
+
+    fn finish_epoch(
+        &mut self,
+        step: StepIndex,
+        score: u64,
+        metrics: &[Metric],
+    ) -> Result<(), EngineError> {
+        self.state.accounting = Accounting::default();
+        if self.spec.training.patience.is_some() {
+            self.state.best.record(score);
+        }
+        let values = metrics
+            .iter()
+            .map(|metric| (&metric.name, metric.validation.unwrap_or(metric.value)));
+        invoke(
+            &self.replica,
+            "finish_epoch",
+            (step.0, BTreeMap::from_iter(values)),
+        )
+    }
+
+    fn shard_digest(
+        &mut self,
+        tag: ReduceTag,
+        shard: ShardIndex,
+    ) -> Result<StateDigest, EngineError> {
+        let probe = self.probe(tag.step, shard)?;
+        Ok(digest_of_text(&String::from_iter(probe.into_values())))
+    }
+
+    fn compare_members(
+        &mut self,
+        comparison: Comparison,
+        step: StepIndex,
+        group: &Group<'_>,
+    ) -> Result<(), EngineError> {
+        match comparison {
+            _ if group.world == 1 => Ok(()),
+            Comparison::State => self.compare_states(step, group),
+            Comparison::Handover => self.compare_after_handover(step, group),
+            Comparison::DisputedShard(shard) => self.compare_disputed(step, shard, group),
+        }
+    }
+
+    fn state_counts(&self) -> StateCounts {
+        self.state.counts()
+    }
+
+    fn state_digest(&mut self) -> Result<StateDigest, EngineError> {
+        digest_of_tensors(&self.state_tensors()?)
+    }
+
+    fn state_len(&self) -> u64 {
+        self.trained_values
+    }
+
+    fn send_state(&mut self, copy: &mut CopyBuffers<'_>) -> Result<(), EngineError> {
+        self.send_packed(copy)
+    }
+
+    fn receive_state(
+        &mut self,
+        incoming: IncomingState,
+        copy: &mut CopyBuffers<'_>,
+    ) -> Result<StateDigest, EngineError> {
+        self.receive_packed(incoming.digest, copy)
+    }
+
+    /// Optimizers create their state in the first step, so its size is not known in advance.
+    fn slice_len(&self, _: Rank, _: u32) -> usize {
+        0
+    }
+
+    fn copy_slice(
+        &mut self,
+        step: StepIndex,
+        rank: Rank,
+        world: u32,
+        copy: &mut SliceCopy,
+    ) -> Result<(), EngineError> {
+        self.copy_checkpoint(step, rank, world, copy)
+    }
+
+    fn restore(&mut self, tensors: Vec<TensorView<'_>>) -> Result<(), EngineError> {
+        self.restore_checkpoint(&tensors)
+    }
+}

@@ -1,0 +1,159 @@
+//! Evaluates a script's model, and gathers the results of all members for Python to merge.
+
+use std::sync::Arc;
+
+use convoy_checkpoint::{Dtype, TensorView};
+use convoy_common::best::{RankingMetric, is_reserved};
+use convoy_common::ids::ShardIndex;
+use convoy_common::limits::{MAX_METRIC_NAME_BYTES, MAX_METRICS};
+use convoy_common::metrics::{ACCURACY, LOSS, NO_LOSS};
+use convoy_data::{Split, evaluation_requests};
+use convoy_engine::{EngineError, Group};
+use convoy_step::counts::Counts;
+use convoy_step::reduce::ReduceTag;
+use convoy_step::report::EvaluationCounts;
+
+use crate::batches::Batch;
+use crate::engine::ScriptEngine;
+use crate::interpreter::{Object, call, invoke};
+use crate::link::Link;
+use crate::state::to_tensor;
+use crate::tensor::TensorMemory;
+
+type NamedValues = Vec<(String, f64)>;
+
+impl ScriptEngine {
+    /// Evaluates one batch to learn the names of the metrics. That also finds mistakes in the
+    /// evaluation before an epoch is spent.
+    pub(crate) fn find_metric_names(&self) -> Result<Vec<String>, EngineError> {
+        let sizes = self.plan.evaluation;
+        let first =
+            evaluation_requests(sizes.samples, 1, &[ShardIndex(0)], sizes.micro_batch).next();
+        let mut results = NamedValues::new();
+        if let Some(request) = first {
+            let state: Object = call(&self.checks, "state_digests", ())?;
+            invoke(&self.replica, "begin_evaluation", (0,))?;
+            self.evaluate_batch(&self.batches.load(request)?)?;
+            let export: Object = call(&self.replica, "evaluation.export", ())?;
+            results = call(&self.replica, "merge_evaluations", ([export],))?;
+            invoke(&self.checks, "require_unchanged", (state, "evaluate()"))?;
+        }
+        accuracy(&results)?;
+        let mut names = Vec::from_iter(results.into_iter().map(|(name, _)| name));
+        invoke(&self.replica, "check_monitors", (&names,))?;
+        names.sort_by_key(|name| (name != ACCURACY, name != LOSS));
+        self.check_metric_names(&names)
+            .map_err(EngineError::Script)?;
+        Ok(names)
+    }
+
+    fn check_metric_names(&self, names: &[String]) -> Result<(), String> {
+        let training = &self.spec.training;
+        let count = names.iter().filter(|name| !is_reserved(name)).count();
+        if count > MAX_METRICS {
+            return Err(format!(
+                "the script reports {count} metrics, but at most {MAX_METRICS} are kept: choose among them in summarize(metrics)"
+            ));
+        }
+        if let Some(name) = names
+            .iter()
+            .find(|name| !(1..=MAX_METRIC_NAME_BYTES).contains(&name.len()))
+        {
+            return Err(format!(
+                "the metric {name:?} needs a name of 1 to {MAX_METRIC_NAME_BYTES} bytes"
+            ));
+        }
+        let uses_ranking = training
+            .patience
+            .or(self.spec.checkpoints.keep_best)
+            .is_some();
+        match names.first() {
+            None if uses_ranking || training.best_by.is_some() => Err("training.patience, training.best_by and checkpoints.keep_best need a metric: define validation_dataset()".to_owned()),
+            None => Ok(()),
+            // Nothing tells whether more of a custom metric is better.
+            Some(first) if uses_ranking && training.best_by.is_none() && !is_reserved(first) => Err(format!("set training.best_by to one of {names:?}, and training.best_is if its lowest value is best")),
+            Some(_) => RankingMetric::from_spec(training, names).map(drop).map_err(|error| error.to_string()),
+        }
+    }
+
+    pub(crate) fn evaluate_split(
+        &mut self,
+        tag: ReduceTag,
+        split: Split,
+        group: &Group<'_>,
+    ) -> Result<EvaluationCounts, EngineError> {
+        invoke(&self.replica, "begin_evaluation", (tag.step.0,))?;
+        let (plan, mut counts) = (self.plan, Counts::default());
+        for _ in 0..plan.evaluation.batches(&plan.epoch, group.shards, split) {
+            self.reducer.check()?;
+            let batch = self.batches.next()?;
+            self.evaluate_batch(&batch)?;
+            counts.samples += batch.samples();
+            counts.skipped_samples += batch.skipped;
+        }
+        let totals = self.reduce_counts(counts, &Link::new(Arc::clone(&self.reducer), tag))?;
+        self.latest.skipped_samples = totals.skipped_samples;
+        let results = match totals.samples {
+            0 => NamedValues::new(),
+            _ => self.merge_results(group)?,
+        };
+        for (name, _) in results
+            .iter()
+            .filter(|(name, _)| !self.metric_names.contains(name))
+        {
+            tracing::warn!(
+                name,
+                "a metric is left out, because the first validation batch did not have it"
+            );
+        }
+        let custom = self.metric_names.iter().filter(|name| !is_reserved(name));
+        Ok(EvaluationCounts {
+            samples: totals.samples,
+            correct: (accuracy(&results)? * totals.samples as f64).round() as u64,
+            loss: value_of(&results, LOSS).unwrap_or(NO_LOSS),
+            metrics: custom
+                .map(|name| value_of(&results, name).unwrap_or(f64::NAN))
+                .collect(),
+        })
+    }
+
+    fn evaluate_batch(&self, batch: &Batch) -> Result<(), EngineError> {
+        let (shard, first_sample) = (batch.request.shard.0, batch.request.positions.start);
+        invoke(
+            &self.replica,
+            "evaluate",
+            (&batch.source, shard, first_sample, batch.samples()),
+        )
+    }
+
+    fn merge_results(&self, group: &Group<'_>) -> Result<NamedValues, EngineError> {
+        let own: TensorMemory = call(&self.replica, "evaluation.export", ())?;
+        let mut exports = Vec::new();
+        for bytes in &group.all_gather(own.values())? {
+            let (dtype, shape) = (Dtype::I64, &[bytes.len() / size_of::<i64>()]);
+            exports.push(to_tensor(TensorView {
+                name: "",
+                dtype,
+                shape,
+                bytes,
+            })?);
+        }
+        call(&self.replica, "merge_evaluations", (exports,))
+    }
+}
+
+fn value_of(results: &NamedValues, wanted: &str) -> Option<f64> {
+    results
+        .iter()
+        .find_map(|(name, value)| (name == wanted).then_some(*value))
+}
+
+/// Jobs record it as a number of correct samples, so it must be a share.
+fn accuracy(results: &NamedValues) -> Result<f64, EngineError> {
+    match value_of(results, ACCURACY).unwrap_or(0.0) {
+        value if value.is_nan() || (0.0..=1.0).contains(&(value as f32)) => Ok(value),
+        value => Err(EngineError::Script(format!(
+            "the metric \"accuracy\" is {value}, but must be the share of correct samples, from 0 to 1: scale it or rename it"
+        ))),
+    }
+}

@@ -1,0 +1,66 @@
+//! Adds a gradient to its sum on a CPU and measures it, in one pass where torch would need six.
+#![expect(
+    unsafe_code,
+    reason = "AVX2 is chosen at run time, and a checked conversion would not vectorize"
+)]
+
+/// How a gradient becomes integers.
+#[derive(Clone, Copy)]
+pub(crate) struct Rounding {
+    /// A power of two.
+    pub(crate) scale: f32,
+    /// The largest integer that one shard may contribute.
+    pub(crate) limit: f32,
+}
+
+/// Adds `gradient` to `sums`, or replaces them if it `is_first`. Without `rounding`, the sums are
+/// the bits of floats. Returns the largest absolute value of the gradient, which may be NaN.
+pub(crate) fn add_gradient(
+    gradient: &[f32],
+    sums: &mut [i32],
+    rounding: Option<Rounding>,
+    is_first: bool,
+) -> f32 {
+    #[target_feature(enable = "avx2")]
+    fn with_avx2(gradient: &[f32], sums: &mut [i32], rounding: Option<Rounding>, keep: i32) -> u32 {
+        add(gradient, sums, rounding, keep)
+    }
+
+    assert_eq!(gradient.len(), sums.len());
+    let keep = if is_first { 0 } else { !0 };
+    f32::from_bits(match is_x86_feature_detected!("avx2") {
+        // SAFETY: the CPU has AVX2.
+        true => unsafe { with_avx2(gradient, sums, rounding, keep) },
+        false => add(gradient, sums, rounding, keep),
+    })
+}
+
+/// `keep` masks the earlier sums. The bits of absolute values sort like the values, with NaN last.
+#[inline(always)]
+fn add(gradient: &[f32], sums: &mut [i32], rounding: Option<Rounding>, keep: i32) -> u32 {
+    let mut largest = 0;
+    let Some(Rounding { scale, limit }) = rounding else {
+        for (value, sum) in gradient.iter().zip(sums) {
+            largest = largest.max(value.abs().to_bits());
+            *sum = (f32::from_bits((*sum & keep).cast_unsigned()) + value)
+                .to_bits()
+                .cast_signed();
+        }
+        return largest;
+    };
+    assert!((0.0..-(i32::MIN as f32)).contains(&limit));
+    for (value, sum) in gradient.iter().zip(sums) {
+        largest = largest.max(value.abs().to_bits());
+        let whole = (value * scale).min(limit).max(-limit).round_ties_even();
+        // SAFETY: `min` and `max` leave no NaN, and the limit is within the range of i32.
+        *sum = (*sum & keep).wrapping_add(unsafe { whole.to_int_unchecked() });
+    }
+    largest
+}
+
+/// Replaces integers by the bits of floats that are `factor` times as large.
+pub(crate) fn to_floats(sums: &mut [i32], factor: f32) {
+    for sum in sums {
+        *sum = (*sum as f32 * factor).to_bits().cast_signed();
+    }
+}

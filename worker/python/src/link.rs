@@ -1,0 +1,69 @@
+//! The connection through which a backward pass in Python starts the reductions of its step.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use convoy_step::reduce::{ReduceError, ReduceTag, Reducer};
+use pyo3::exceptions::PyBaseException;
+use pyo3::prelude::*;
+
+pyo3::create_exception!(
+    convoy_native,
+    GroupBroken,
+    PyBaseException,
+    "Ends a backward pass whose group has failed."
+);
+
+/// The reductions of one run of a step. Clones are the same; autograd may use any thread.
+#[pyclass(frozen)]
+#[derive(Clone)]
+pub(crate) struct Link {
+    reducer: Arc<dyn Reducer>,
+    tag: ReduceTag,
+    pending: Arc<Mutex<Vec<usize>>>,
+}
+
+#[pymethods]
+impl Link {
+    fn check(&self) -> PyResult<()> {
+        self.reducer.check().map_err(group_broken)
+    }
+
+    #[pyo3(name = "submit")]
+    fn submit_from_python(&self, index: usize) -> PyResult<()> {
+        self.submit(index).map_err(group_broken)
+    }
+}
+
+impl Link {
+    pub(crate) fn new(reducer: Arc<dyn Reducer>, tag: ReduceTag) -> Self {
+        Self {
+            reducer,
+            tag,
+            pending: Arc::default(),
+        }
+    }
+
+    /// Starts the reduction with this index. Its buffer must not be used until [`Link::finish`].
+    pub(crate) fn submit(&self, index: usize) -> Result<(), ReduceError> {
+        self.reducer.submit(index, self.tag)?;
+        self.pending().push(index);
+        Ok(())
+    }
+
+    /// Waits for all submitted reductions, even if one of them fails.
+    pub(crate) fn finish(&self) -> Result<(), ReduceError> {
+        let mut outcome = Ok(());
+        for index in self.pending().drain(..) {
+            outcome = outcome.and(self.reducer.wait(index));
+        }
+        outcome
+    }
+
+    fn pending(&self) -> MutexGuard<'_, Vec<usize>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn group_broken(error: ReduceError) -> PyErr {
+    GroupBroken::new_err(error.0)
+}

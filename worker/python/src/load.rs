@@ -1,0 +1,177 @@
+//! Loads a job's script, with its data, model and optimizer.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, mpsc};
+
+use convoy_checkpoint::SCRIPT_KEY;
+use convoy_collective::HostBuffer;
+use convoy_common::spec::{JobSpec, Precision};
+use convoy_data::{Files, Fingerprint};
+use convoy_engine::{
+    Engine, EngineError, EngineLoader, JobDescription, JobPlan, Readers, data_threads,
+};
+use convoy_step::counts::CONTROL_ELEMENTS;
+use convoy_step::loss_scale::LossScale;
+use convoy_step::reduce::noop_reducer;
+
+use crate::batches::{Batches, ReaderBatches, ScriptBatches};
+use crate::engine::{LatestStep, ScriptEngine};
+use crate::interpreter::{Object, call, invoke, module, with_python};
+use crate::state::EngineState;
+use crate::tensor::TensorBuffer;
+
+pub(crate) struct ScriptLoader {
+    pub(crate) on_gpu: bool,
+    /// Takes work for Python's main thread.
+    pub(crate) main_thread: mpsc::Sender<Box<dyn FnOnce() + Send>>,
+}
+
+impl EngineLoader for ScriptLoader {
+    fn is_on_gpu(&self) -> bool {
+        self.on_gpu
+    }
+
+    fn load(
+        &self,
+        spec: &Arc<JobSpec>,
+        files: &Files,
+    ) -> Result<(Box<dyn Engine>, JobDescription), EngineError> {
+        let processes = data_threads(spec, self.on_gpu);
+        let engine = ScriptEngine::load(Arc::clone(spec), files, self.on_gpu, processes)?;
+        let script = spec
+            .python
+            .iter()
+            .filter_map(|python| python.script.file_name());
+        let description = JobDescription {
+            plan: engine.plan,
+            dataset: engine.dataset.clone(),
+            metric_names: engine.metric_names.clone(),
+            model_metadata: script
+                .map(|name| (SCRIPT_KEY.to_owned(), name.display().to_string()))
+                .collect(),
+            allreduce_timer: None,
+        };
+        Ok((Box::new(engine), description))
+    }
+
+    fn run(&self, replica: Box<dyn FnOnce() + Send>) {
+        let (running, ended) = mpsc::channel::<()>();
+        let task = move || {
+            replica();
+            drop(running);
+        };
+        if self.main_thread.send(Box::new(task)).is_ok() {
+            // Nothing is ever sent: this returns when the task has dropped its end.
+            let _ = ended.recv();
+        }
+    }
+}
+
+/// A script that is imported, and its data.
+struct OpenedScript {
+    replica: Object,
+    dataset: Fingerprint,
+    plan: JobPlan,
+    batches: Box<dyn Batches>,
+}
+
+impl ScriptEngine {
+    /// With 0 `processes`, the script's datasets are read in this one.
+    pub(crate) fn load(
+        spec: Arc<JobSpec>,
+        files: &Files,
+        on_gpu: bool,
+        processes: usize,
+    ) -> Result<Self, EngineError> {
+        invoke(&module("process")?, "require_torch", (on_gpu,))?;
+        let (opened, processes) = match spec.data {
+            Some(_) => (open_with_readers(&spec, files, on_gpu)?, 0),
+            None => (open_with_datasets(&spec, on_gpu, processes)?, processes),
+        };
+        let (replica, plan) = (opened.replica, opened.plan);
+        let sums: Vec<TensorBuffer> = call(&replica, "build", (plan.epoch.steps(), processes))?;
+        let sizes: Vec<u64> = call(&replica, "trained_sizes", ())?;
+        let loss_scale = LossScale::new(spec.training.precision == Precision::F16);
+        let mut engine = Self {
+            checks: call(&module("checks")?, "Checks", (&replica,))?,
+            spec,
+            on_gpu,
+            plan,
+            replica,
+            dataset: opened.dataset,
+            batches: opened.batches,
+            trained_values: sizes.iter().sum(),
+            metric_names: Vec::new(),
+            sums: sums.into_iter().map(Arc::new).collect(),
+            measured: Arc::new(HostBuffer::new(vec![0; sizes.len()])),
+            control: Arc::new(HostBuffer::new(vec![0; CONTROL_ELEMENTS])),
+            reducer: noop_reducer(),
+            state: EngineState::new(sizes.len(), loss_scale),
+            canary: None,
+            latest: LatestStep::default(),
+        };
+        engine.metric_names = engine.find_metric_names()?;
+        Ok(engine)
+    }
+}
+
+fn import_script(
+    spec: &JobSpec,
+    on_gpu: bool,
+    classes: Option<u32>,
+) -> Result<Object, EngineError> {
+    let json = spec.to_json().map_err(EngineError::fatal)?;
+    call(&module("replica")?, "Replica", (json, on_gpu, classes))
+}
+
+fn open_with_datasets(
+    spec: &JobSpec,
+    on_gpu: bool,
+    processes: usize,
+) -> Result<OpenedScript, EngineError> {
+    let replica = import_script(spec, on_gpu, None)?;
+    let [train_samples, test_samples] = call(&replica, "sample_counts", ())?;
+    // A script's datasets have no index. The canary covers the content of a batch.
+    let dataset = Fingerprint {
+        train_samples,
+        test_samples,
+        index_hash: [0; 32],
+    };
+    let plan =
+        JobPlan::new(spec, &dataset, 0).map_err(|error| EngineError::Script(error.to_string()))?;
+    let batches = Box::new(ScriptBatches {
+        replica: with_python(|py| Ok(replica.clone_ref(py)))?,
+        plan,
+        seed: spec.training.seed,
+        processes,
+        requests: Box::new(std::iter::empty()),
+        ahead: VecDeque::new(),
+    });
+    Ok(OpenedScript {
+        replica,
+        dataset,
+        plan,
+        batches,
+    })
+}
+
+fn open_with_readers(
+    spec: &JobSpec,
+    files: &Files,
+    on_gpu: bool,
+) -> Result<OpenedScript, EngineError> {
+    let task = convoy_network::model_task(&spec.model).map_err(EngineError::fatal)?;
+    let readers = Readers::open(spec, files, task.as_ref(), on_gpu)?;
+    let plan = readers.plan(spec)?;
+    Ok(OpenedScript {
+        replica: import_script(spec, on_gpu, Some(readers.splits.train.classes()))?,
+        dataset: readers.splits.fingerprint(),
+        plan,
+        batches: Box::new(ReaderBatches {
+            readers,
+            task,
+            plan,
+            pipeline: None,
+        }),
+    })
+}

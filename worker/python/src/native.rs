@@ -1,0 +1,69 @@
+//! The functions that `convoy_worker` calls as `convoy_native`.
+
+use convoy_process::Signal;
+use convoy_step::buckets::{BucketLayout, GPU_BUCKET_ELEMENTS, RING_BUCKET_ELEMENTS};
+use pyo3::exceptions::PyOSError;
+use pyo3::prelude::*;
+use twox_hash::XxHash3_128;
+
+use crate::kernels::{self, Rounding};
+use crate::tensor::TensorMemory;
+
+pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(add_gradient, module)?)?;
+    module.add_function(wrap_pyfunction!(bucket_layout, module)?)?;
+    module.add_function(wrap_pyfunction!(die_with_parent, module)?)?;
+    module.add_function(wrap_pyfunction!(digest, module)?)?;
+    module.add_function(wrap_pyfunction!(to_bytes, module)?)?;
+    module.add_function(wrap_pyfunction!(to_floats, module)?)
+}
+
+/// See [`kernels::add_gradient`]; `rounding` is scale and limit.
+#[pyfunction]
+fn add_gradient(
+    gradient: TensorMemory,
+    mut sums: TensorMemory,
+    rounding: Option<(f32, f32)>,
+    is_first: bool,
+) -> f32 {
+    let rounding = rounding.map(|(scale, limit)| Rounding { scale, limit });
+    kernels::add_gradient(gradient.values(), sums.values_mut(), rounding, is_first)
+}
+
+#[pyfunction]
+fn to_floats(mut sums: TensorMemory, factor: f32) {
+    kernels::to_floats(sums.values_mut(), factor);
+}
+
+/// The offset and the bucket of each parameter, and the length of each bucket.
+#[pyfunction]
+fn bucket_layout(sizes: Vec<usize>, on_gpu: bool) -> (Vec<usize>, Vec<usize>, Vec<usize>) {
+    let bucket_elements = match on_gpu {
+        true => GPU_BUCKET_ELEMENTS,
+        false => RING_BUCKET_ELEMENTS,
+    };
+    let layout = BucketLayout::new(&sizes, &vec![0; sizes.len()], bucket_elements);
+    let lengths = layout.buckets.iter().map(|bucket| bucket.len()).collect();
+    (layout.offsets, layout.bucket_of, lengths)
+}
+
+/// Hashes the bytes of the tensors that an iterator yields, one at a time.
+#[pyfunction]
+fn digest(tensors: &Bound<'_, PyAny>) -> PyResult<String> {
+    let mut hasher = XxHash3_128::new();
+    for tensor in tensors.try_iter()? {
+        hasher.write(tensor?.extract::<TensorMemory>()?.values());
+    }
+    Ok(format!("{:032x}", hasher.finish_128()))
+}
+
+#[pyfunction]
+fn to_bytes(tensor: TensorMemory) -> Vec<u8> {
+    tensor.values().to_vec()
+}
+
+#[pyfunction]
+fn die_with_parent(parent: u32) -> PyResult<()> {
+    convoy_process::die_with_parent(parent, Signal::KILL)
+        .map_err(|error| PyOSError::new_err(error.to_string()))
+}

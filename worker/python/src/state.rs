@@ -1,0 +1,237 @@
+//! Digests, hands over, saves and restores the state of a script's job. Python lists it as named
+//! tensors (`convoy_worker.state`), with Rust's part inside.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use convoy_checkpoint::{Dtype, TensorView};
+use convoy_collective::{HostBuffer, SharedBuffer};
+use convoy_common::digest::StateDigest;
+use convoy_common::ids::{Rank, StepIndex};
+use convoy_common::timeline::BestEvaluation;
+use convoy_engine::{CopyBuffers, Engine, EngineError};
+use convoy_step::element_order::ElementOrder;
+use convoy_step::loss_scale::LossScale;
+use convoy_step::slice_copy::{SliceCopy, select};
+use convoy_step::state::{Accounting, StateCounts};
+use pyo3::types::PyByteArray;
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_128;
+
+use crate::engine::ScriptEngine;
+use crate::interpreter::{Object, call, invoke, module, with_python};
+use crate::tensor::{TensorBuffer, TensorMemory};
+
+/// The tensor of a checkpoint with [`ScriptEngine::checkpoint_probe`]. It is no part of the state.
+const PROBE_NAME: &str = "state.probe";
+
+/// The part of the replicated state that Rust holds.
+pub(crate) struct EngineState {
+    pub(crate) updates: u64,
+    pub(crate) accounting: Accounting,
+    pub(crate) best: BestEvaluation,
+    pub(crate) loss_scale: LossScale,
+    /// Each parameter's running magnitude; infinite before the first step.
+    pub(crate) magnitudes: Vec<f32>,
+}
+
+/// [`EngineState`] as JSON. The names are part of the checkpoint format.
+#[derive(Serialize, Deserialize)]
+struct StoredState {
+    updates: u64,
+    epoch_samples: u64,
+    epoch_hash_sum: u64,
+    best_score: u64,
+    evaluations_since_best: u64,
+    loss_scale: Option<u64>,
+    magnitude_bits: Vec<u32>,
+}
+
+impl EngineState {
+    pub(crate) fn new(parameters: usize, loss_scale: LossScale) -> Self {
+        Self {
+            updates: 0,
+            accounting: Accounting::default(),
+            best: BestEvaluation::default(),
+            loss_scale,
+            magnitudes: vec![f32::INFINITY; parameters],
+        }
+    }
+
+    pub(crate) fn counts(&self) -> StateCounts {
+        StateCounts {
+            updates: self.updates,
+            accounting: self.accounting,
+            best: self.best,
+            loss_scale: self.loss_scale.encode().unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn to_json(&self) -> Result<String, EngineError> {
+        let stored = StoredState {
+            updates: self.updates,
+            epoch_samples: self.accounting.samples,
+            epoch_hash_sum: self.accounting.hash_sum,
+            best_score: self.best.score,
+            evaluations_since_best: self.best.evaluations_since,
+            loss_scale: self.loss_scale.encode(),
+            magnitude_bits: bytemuck::cast_slice(&self.magnitudes).to_vec(),
+        };
+        serde_json::to_string(&stored).map_err(EngineError::fatal)
+    }
+
+    pub(crate) fn load_json(&mut self, json: &str) -> Result<(), EngineError> {
+        let stored: StoredState = serde_json::from_str(json).map_err(EngineError::fatal)?;
+        self.updates = stored.updates;
+        self.accounting = Accounting {
+            samples: stored.epoch_samples,
+            hash_sum: stored.epoch_hash_sum,
+        };
+        self.best = BestEvaluation {
+            score: stored.best_score,
+            evaluations_since: stored.evaluations_since_best,
+        };
+        if let Some(loss_scale) = stored.loss_scale {
+            self.loss_scale.restore(loss_scale);
+        }
+        for (magnitude, bits) in self.magnitudes.iter_mut().zip(stored.magnitude_bits) {
+            *magnitude = f32::from_bits(bits);
+        }
+        Ok(())
+    }
+}
+
+impl ScriptEngine {
+    /// A dict of the live tensors.
+    pub(crate) fn state_tensors(&self) -> Result<Object, EngineError> {
+        call(&self.replica, "state.tensors", (self.state.to_json()?,))
+    }
+
+    fn load_tensors(&mut self, tensors: &Object, is_fork: bool) -> Result<(), EngineError> {
+        let json: String = call(&self.replica, "state.load", (tensors, is_fork))?;
+        self.state.load_json(&json)
+    }
+
+    /// Sends the state's length first, because a fresh optimizer has none to receive into.
+    pub(crate) fn send_packed(&self, copy: &mut CopyBuffers<'_>) -> Result<(), EngineError> {
+        let packed: TensorBuffer = call(&module("tensors")?, "pack", (self.state_tensors()?,))?;
+        copy(&[Arc::new(HostBuffer::new(vec![packed.len() as i64]))])?;
+        Ok(copy(&[Arc::new(packed)])?)
+    }
+
+    pub(crate) fn receive_packed(
+        &mut self,
+        announced: StateDigest,
+        copy: &mut CopyBuffers<'_>,
+    ) -> Result<StateDigest, EngineError> {
+        let (functions, length) = (module("tensors")?, Arc::new(HostBuffer::new(vec![0_i64])));
+        copy(&[Arc::clone(&length) as _])?;
+        let packed: Arc<TensorBuffer> =
+            Arc::new(call(&functions, "zero_words", (length.values()[0],))?);
+        copy(&[Arc::clone(&packed) as _])?;
+        // A header that was damaged on its way is no fault of the script.
+        let tensors: Object =
+            call(&functions, "unpack", (packed.tensor(),)).map_err(EngineError::fatal)?;
+        let actual = digest_of_tensors(&tensors)?;
+        if actual != announced {
+            return Ok(actual);
+        }
+        match self.load_tensors(&tensors, false) {
+            // The source runs the same script.
+            Err(EngineError::Restore(reason)) => return Err(EngineError::Script(reason)),
+            loaded => loaded?,
+        }
+        if self.state_digest()? != announced {
+            let reason = "load_state_dict() of the model, the optimizer or a scheduler does not restore what state_dict() returned: make the two match";
+            return Err(EngineError::Script(reason.to_owned()));
+        }
+        Ok(actual)
+    }
+
+    pub(crate) fn copy_checkpoint(
+        &self,
+        step: StepIndex,
+        rank: Rank,
+        world: u32,
+        copy: &mut SliceCopy,
+    ) -> Result<(), EngineError> {
+        let probe = self.checkpoint_probe(step)?;
+        let (functions, tensors) = (module("tensors")?, self.state_tensors()?);
+        if let Some(probe) = probe {
+            let tensor: Object = call(&functions, "from_text", (probe,))?;
+            invoke(&tensors, "__setitem__", (PROBE_NAME, tensor))?;
+        }
+        let mut items = Vec::new();
+        for (name, dtype, shape) in
+            call::<Vec<(String, String, Vec<usize>)>>(&functions, "describe", (&tensors,))?
+        {
+            let Some(dtype) = Dtype::from_name(&dtype) else {
+                unreachable!("`describe` names only the types of checkpoints");
+            };
+            items.push((name, (dtype, shape)));
+        }
+        let bytes =
+            |(dtype, shape): &(Dtype, Vec<usize>)| dtype.bytes() * shape.iter().product::<usize>();
+        let selection = select(items, bytes, rank, world);
+        let floats = selection
+            .iter()
+            .filter(|selected| selected.item.0 == Dtype::F32);
+        copy.begin(
+            floats
+                .map(|selected| bytes(&selected.item) / size_of::<f32>())
+                .sum(),
+        );
+        for selected in &selection {
+            let (name, (dtype, shape)) = (&selected.name, &selected.item);
+            let tensor: Object = call(&tensors, "get", (name,))?;
+            let memory: TensorMemory = call(&functions, "host_bytes", (tensor,))?;
+            let view = TensorView {
+                name,
+                dtype: *dtype,
+                shape,
+                bytes: memory.values(),
+            };
+            copy.push(view, ElementOrder::RowMajor, selected.in_slice);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn restore_checkpoint(
+        &mut self,
+        stored: &[TensorView<'_>],
+    ) -> Result<(), EngineError> {
+        let mut tensors = BTreeMap::new();
+        for tensor in stored {
+            tensors.insert(tensor.name, to_tensor(*tensor)?);
+        }
+        // Only a fork is given a state before its canary.
+        let is_fork = self.canary.is_none();
+        self.load_tensors(
+            &with_python(|py| pyo3::IntoPyObjectExt::into_py_any(tensors, py))?,
+            is_fork,
+        )?;
+        let probe = stored.iter().find(|tensor| tensor.name == PROBE_NAME);
+        probe.map_or(Ok(()), |probe| self.compare_after_restore(probe.bytes))
+    }
+}
+
+/// A copy as a tensor of torch.
+pub(crate) fn to_tensor(tensor: TensorView<'_>) -> Result<Object, EngineError> {
+    let bytes = with_python(|py| Ok(PyByteArray::new(py, tensor.bytes).unbind()))?;
+    call(
+        &module("tensors")?,
+        "from_bytes",
+        (bytes, tensor.dtype.name(), tensor.shape),
+    )
+}
+
+/// Digests the values of a dict.
+pub(crate) fn digest_of_tensors(tensors: &Object) -> Result<StateDigest, EngineError> {
+    let values: Object = call(tensors, "values", ())?;
+    let digits: String = call(&module("tensors")?, "digest", (values,))?;
+    Ok(digest_of_text(&digits))
+}
+
+pub(crate) fn digest_of_text(text: &str) -> StateDigest {
+    StateDigest(XxHash3_128::oneshot(text.as_bytes()).to_be_bytes())
+}

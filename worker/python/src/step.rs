@@ -1,0 +1,180 @@
+//! The training step of a script. It follows the rules of `convoy_step`, like that of a graph.
+//!
+//! **Invariant:** the state changes only after all reductions of the step are complete.
+
+use std::sync::Arc;
+
+use convoy_common::spec::Reproducibility;
+use convoy_engine::{EngineError, StepRequest};
+use convoy_step::counts::Counts;
+use convoy_step::reduce::ReduceError;
+use convoy_step::report::StepReport;
+use convoy_step::runs::{GradientStatus, StepOutcome, StepRuns};
+use convoy_step::scales::{Scales, magnitude, power_of_two, update_magnitudes};
+use convoy_step::times::Stopwatch;
+
+use crate::batches::Batch;
+use crate::engine::ScriptEngine;
+use crate::interpreter::{Object, call, invoke};
+use crate::link::Link;
+
+/// A step in progress.
+struct Step {
+    request: StepRequest,
+    /// Kept until the outcome is known, because the step may be run again.
+    batches: Vec<Batch>,
+    runs: StepRuns,
+    stopwatch: Stopwatch,
+}
+
+impl ScriptEngine {
+    pub(crate) fn train_step(&mut self, request: StepRequest) -> Result<StepReport, EngineError> {
+        let mut step = Step {
+            request,
+            batches: Vec::new(),
+            runs: StepRuns::new(request.tag.step, self.state.loss_scale),
+            stopwatch: Stopwatch::start(),
+        };
+        let outcome = loop {
+            match self.run(&mut step) {
+                Ok(Some(outcome)) => break outcome,
+                Ok(None) => {}
+                Err(error) if error.is_group_failure() => {
+                    return invoke(&self.replica, "roll_back", ()).and(Err(error));
+                }
+                Err(error) => return Err(error),
+            }
+        };
+        self.apply(request, &outcome)?;
+        step.stopwatch.lap(|times| &mut times.update);
+        self.latest.times = step.stopwatch.times();
+        Ok(outcome.report(false))
+    }
+
+    /// Computes and reduces the step once. Returns `None` if it must be run again.
+    fn run(&mut self, step: &mut Step) -> Result<Option<StepOutcome>, EngineError> {
+        let scales = Scales::new(self.spec.data_shards());
+        let mut exponents = vec![0; self.state.magnitudes.len()];
+        let has_scales = if step.runs.is_retry() {
+            scales.set_exponents(
+                &mut exponents,
+                self.measured.values().iter().copied().map(magnitude),
+            )
+        } else {
+            let loss_scale = step.runs.scale().factor() as f32;
+            let recent = self.state.magnitudes.iter();
+            scales.set_exponents(
+                &mut exponents,
+                recent.map(|magnitude| magnitude * loss_scale),
+            )
+        };
+        let factors = Vec::from_iter(exponents.iter().copied().map(power_of_two));
+        invoke(&self.replica, "begin_run", (factors, scales.limit()))?;
+
+        let link = Link::new(Arc::clone(&self.reducer), step.request.tag);
+        let counts = match self.compute_shards(step, &link) {
+            Ok(counts) => self.reduce_counts(counts, &link)?,
+            // A worker that goes on needs its buffers back. One that fails must not wait for others.
+            Err(error) if error.is_group_failure() => {
+                return link.finish().map_err(Into::into).and(Err(error));
+            }
+            Err(error) => return Err(error),
+        };
+        step.stopwatch.lap(|times| &mut times.reduction);
+
+        let measured = self.measured.values();
+        let status = match self.spec.training.reproducibility {
+            Reproducibility::Bitwise => scales.status(&measured, &exponents, has_scales),
+            Reproducibility::Fast if scales.float_sums_are_finite(&measured) => {
+                GradientStatus::Valid
+            }
+            Reproducibility::Fast => GradientStatus::NotFinite,
+        };
+        Ok(step.runs.finish_run(counts, status)?)
+    }
+
+    /// Computes this member's shards, and submits all reductions but the counts, which it returns.
+    fn compute_shards(&mut self, step: &mut Step, link: &Link) -> Result<Counts, EngineError> {
+        let request = step.request;
+        for index in 0..request.shards {
+            if index == step.batches.len() {
+                step.batches.push(self.batches.next()?);
+            }
+            self.compute_shard(step, index, link)?;
+        }
+        let (magnitudes, losses, are_buffers_finite): (Vec<f32>, Vec<f64>, bool) =
+            call(&self.replica, "read_results", ())?;
+        step.stopwatch.lap(|times| &mut times.backward);
+        self.measured
+            .values()
+            .copy_from_slice(bytemuck::cast_slice(&magnitudes));
+        link.submit(self.sums.len())?;
+
+        let mut counts = Counts::for_member(request.is_writing, request.next_generation);
+        counts.comparison = request.comparison;
+        counts.not_finite = u64::from(!are_buffers_finite);
+        for (batch, loss) in step.batches.iter().zip(losses) {
+            counts.samples += batch.samples();
+            counts.hash_sum = counts.hash_sum.wrapping_add(batch.hash_sum);
+            counts.skipped_samples += batch.skipped;
+            counts.add_loss(loss * batch.samples() as f64);
+        }
+        Ok(counts)
+    }
+
+    fn compute_shard(&self, step: &mut Step, index: usize, link: &Link) -> Result<(), EngineError> {
+        let (batch, number) = (&step.batches[index], step.request.tag.step);
+        let inputs: Object = call(&self.replica, "fetch", (&batch.source,))?;
+        step.stopwatch.lap(|times| &mut times.data);
+        self.reducer.check()?;
+        let loss: Object = call(
+            &self.replica,
+            "forward",
+            (inputs, number.0, batch.request.shard.0),
+        )?;
+        step.stopwatch.lap(|times| &mut times.forward);
+        self.reducer.check()?;
+        let share = batch.samples() as f64 / self.plan.batch_samples(number) as f64;
+        let (loss_scale, is_last) = (step.runs.scale().factor(), index + 1 == step.request.shards);
+        invoke(
+            &self.replica,
+            "backward",
+            (loss, share, loss_scale, link.clone(), is_last),
+        )?;
+        step.stopwatch.lap(|times| &mut times.backward);
+        Ok(())
+    }
+
+    /// Adds up `counts` over the group, and waits for all reductions of `link`.
+    pub(crate) fn reduce_counts(&self, counts: Counts, link: &Link) -> Result<Counts, ReduceError> {
+        if self.reducer.needs_confirmation() {
+            link.finish()?;
+        }
+        self.control.values().copy_from_slice(&counts.to_control());
+        let submitted = link.submit(self.sums.len() + 1);
+        link.finish().and(submitted)?;
+        Ok(Counts::from_control(&self.control.values()))
+    }
+
+    fn apply(&mut self, request: StepRequest, outcome: &StepOutcome) -> Result<(), EngineError> {
+        let (measured, state) = (self.measured.values(), &mut self.state);
+        let loss_scale = outcome.scale.factor();
+        let has_gradient =
+            (!outcome.skipped).then(|| Vec::from_iter(measured.iter().map(|bits| *bits >= 0)));
+        self.latest.learning_rate = call(
+            &self.replica,
+            "apply",
+            (request.tag.step.0, has_gradient, loss_scale),
+        )?;
+        if !outcome.skipped {
+            update_magnitudes(&mut state.magnitudes, &measured, loss_scale as f32);
+            state.loss_scale = outcome.scale.after_step();
+            state.updates += 1;
+        }
+        state
+            .accounting
+            .add(outcome.counts.samples, outcome.counts.hash_sum);
+        self.latest.skipped_samples = outcome.counts.skipped_samples;
+        Ok(())
+    }
+}
