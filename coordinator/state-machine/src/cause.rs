@@ -268,10 +268,7 @@ impl Cause {
             Self::CoordinatorDecision(reason) | Self::Unusable { reason, .. } => reason.clone(),
             Self::Script { worker, reason } => {
                 let (summary, traceback) = reason.split_at(first_line(reason).len());
-                format!(
-                    "the script failed in worker {worker}: {summary}{}{traceback}",
-                    log(worker)
-                )
+                format!("worker {worker}: {summary}{}{traceback}", log(worker))
             }
             Self::Failed { worker, reason } => {
                 let (summary, traceback) = reason.split_at(first_line(reason).len());

@@ -233,7 +233,9 @@ fn member(member: &Member) -> v1::Member {
 
 pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
     let view = &numbered.view;
-    let best = best_checkpoint(&view.checkpoints, &view.evaluations);
+    // A script without a validation set evaluates no samples.
+    let is_ranked = view.evaluations.iter().any(|entry| entry.samples > 0);
+    let best = best_checkpoint(&view.checkpoints, &view.evaluations).filter(|_| is_ranked);
     v1::JobView {
         job_id: view.id.to_string(),
         name: view.name.clone(),

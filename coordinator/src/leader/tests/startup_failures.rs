@@ -229,5 +229,5 @@ fn script_fault_is_not_retried_on_another_node() {
     fixture.attach_agent("n2", 2);
     let reason = "NameError: torch".to_owned();
     fixture.report(1, WorkerReport::ScriptFailed { reason });
-    fixture.assert_failed_with(&["the script failed in worker 1: NameError: torch"]);
+    fixture.assert_failed_with(&["worker 1: NameError: torch"]);
 }
