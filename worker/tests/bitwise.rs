@@ -184,7 +184,7 @@ fn run_member(
                 hash_sum: dataset_hash_sum(u64::from(SAMPLES)),
             };
             let epoch = EpochIndex(u32::try_from(epoch).unwrap());
-            trainer.check_epoch(epoch, full_epoch).unwrap();
+            trainer.accounting().check(epoch, full_epoch).unwrap();
             trainer.begin_epoch();
         }
     }

@@ -63,6 +63,9 @@ class Attributes:
         return [(f".{name}", item) for name, item in self.members(value)]
 
     def members(self, value: Any) -> list[tuple[str, Any]]:
+        if isinstance(value, torch.utils.data.ConcatDataset):
+            # Each part may have its own generator, however many there are.
+            return [*((f"datasets[{index}]", part) for index, part in enumerate(value.datasets)), *public_items(value)]
         if isinstance(value, torch.nn.Module):
             return [*value._modules.items(), *((name, item) for name, item in vars(value).items() if name not in MODULE_INTERNALS)]
         if isinstance(value, functools.partial):
@@ -78,9 +81,9 @@ class Attributes:
             return [*closure, ("__defaults__", value.__defaults__), *public_items(value)]
         return public_items(value)
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self, max_elements: int | None = MAX_ELEMENTS) -> Snapshot:
         """A short description of each value, by its path."""
-        return {path: description for path, value in self.walk() if (description := describe(value)) is not None}
+        return {path: description for path, value in self.walk() if (description := describe(value, max_elements)) is not None}
 
 
 def public_items(value: Any) -> list[tuple[str, Any]]:
@@ -89,14 +92,14 @@ def public_items(value: Any) -> list[tuple[str, Any]]:
     return [(name, item) for name, item in list(members.items()) if not str(name).startswith("__")]
 
 
-def describe(value: Any) -> str | None:
+def describe(value: Any, max_elements: int | None) -> str | None:
     if isinstance(value, torch.Tensor):
         is_readable = value.layout == torch.strided and not (value.is_meta or value.is_nested or value.is_quantized)
-        return digest([value.detach().reshape(-1)[:MAX_ELEMENTS]]) if is_readable else None
+        return digest([value.detach().reshape(-1)[:max_elements]]) if is_readable else None
     if "numpy" in sys.modules and isinstance(value, sys.modules["numpy"].ndarray) and not value.dtype.hasobject:
-        value = value.flat[:MAX_ELEMENTS].tobytes()
+        value = value.flat[:max_elements].tobytes()
     if isinstance(value, bytes):
-        return hashlib.sha256(value[:MAX_ELEMENTS]).hexdigest()
+        return hashlib.sha256(value[:max_elements]).hexdigest()
     if isinstance(value, (dict, *COLLECTIONS)):
         return f"{len(value)} entries"
     return repr(value) if isinstance(value, PLAIN) else None

@@ -12,6 +12,9 @@ from .errors import ScriptError
 # The bits kept below the leading bit of a value, or below 1 if it is smaller. The other 30 let it grow by a billion in one step.
 FRACTION_BITS = 32
 MAX_SUM = 2.0**62
+# Changes of an infinite value, such as a running minimum, count from here. No f32 equals it, so
+# they are never zero.
+NOT_FINITE_BASE = 0.5 + 2.0**-25
 
 
 class BufferGroup:
@@ -37,8 +40,9 @@ class BufferGroup:
         return buffers
 
     def begin(self) -> None:
-        torch._foreach_copy_(self.start_views, self.live())
-        self.base = self.start.double().nan_to_num(0.0, 0.0, 0.0)
+        self.originals = self.live()
+        torch._foreach_copy_(self.start_views, self.originals)
+        self.base = self.start.double().nan_to_num(NOT_FINITE_BASE, NOT_FINITE_BASE, NOT_FINITE_BASE)
         # Clearing the fraction of a float leaves the power of two below it.
         power = (self.base.abs().clamp_(min=1).view(torch.int64) >> 52 << 52).view(torch.float64)
         self.unit = power * 2.0**-FRACTION_BITS
@@ -52,7 +56,11 @@ class BufferGroup:
         return change.isfinite().all()
 
     def restore(self) -> None:
-        torch._foreach_copy_(self.live(), self.start_views)
+        # An assigned tensor may be in use elsewhere, and must not be overwritten.
+        for (module, key), original in zip(self.slots.values(), self.originals, strict=True):
+            # Changed in place by a value with a gradient, it would keep that pass's graph.
+            module._buffers[key] = original.detach() if original.grad_fn else original
+        torch._foreach_copy_(self.originals, self.start_views)
 
     def apply(self) -> None:
         mean = self.base + self.sum * self.unit

@@ -21,7 +21,7 @@ from .tensors import digest
 Probe = dict[str, str]
 
 MODEL_CURE = "Compute such values from `progress`, or make them state: a buffer, or get_extra_state() and set_extra_state(), changed in after_step()."
-DATASET_CURE = "A sample may depend only on its index, on set_epoch() and on seeded generators: sort lists of files, and keep no history of loaded samples."
+DATASET_CURE = "A sample may depend only on its index, the latest set_epoch() and seeded generators: sort lists of files, and keep no history."
 RANDOMNESS_CURE = "Draw random numbers from torch, random, np.random or a generator made in __init__, not from a new default_rng(), the clock or the pid."
 GPU_CURE = 'If an operator has no deterministic GPU kernel, set training.reproducibility = "fast".'
 
@@ -35,7 +35,7 @@ class Checks:
     def probe(self, source: BatchSource, step: int, shard: int) -> Probe:
         replica = self.replica
         batch = replica.fetch(source)
-        samples = hash_of(Attributes({"batch": batch}).snapshot())
+        samples = batch_digest(batch)
         with replica.keeping_state():
             loss = replica.forward(batch, step, shard)
             if any(parameter.grad is not None for parameter in replica.gradients.parameters):
@@ -44,7 +44,7 @@ class Checks:
                 loss.backward()
             gradients = [parameter.grad.to_dense() for parameter in replica.gradients.parameters if parameter.grad is not None]
             self.had_gradients = bool(gradients)
-            return {"batch": samples, "result": digest([loss, *gradients, *replica.model.buffers()])}
+            return {"batch": samples, "result": digest([*gradients, *replica.model.buffers()])}
 
     def state_digests(self) -> Snapshot:
         weights, rest = self.replica.state.describe("")
@@ -93,10 +93,11 @@ class Checks:
         subject = "the samples of dataset()" if is_data else "the gradients of loss()" if "result" in probes[0] else "the weights or the optimizer's state"
         related = [path for path in suspects if not path.startswith("model" if is_data else ("dataset", "validation_dataset"))]
         cure = DATASET_CURE if is_data else MODEL_CURE
+        if self.replica.device.type != "cpu" and not is_data:
+            cure += f" {GPU_CURE}"
         if related:
             return ScriptError(f"{subject} differ {when}. Outside the job's state, this differs too: {list_names(map(container_of, related))}\n{cure}")
-        gpu_cure = f" {GPU_CURE}" if self.replica.device.type != "cpu" and not is_data else ""
-        return ScriptError(f"{subject} differ {when}: the script uses values outside the job's state\n{RANDOMNESS_CURE} {cure}{gpu_cure}")
+        return ScriptError(f"{subject} differ {when}: the script uses values outside the job's state\n{RANDOMNESS_CURE} {cure}")
 
     def drift(self) -> Snapshot:
         """The attributes that have changed since the start."""
@@ -118,7 +119,7 @@ class Checks:
 
     def blame_state(self, step: int, probes: list[Probe], drifts: list[Snapshot]) -> None:
         """The workers hold different states. A faulty node leaves all others equal, and changes no attribute."""
-        suspects = differing(drifts)
+        suspects = explaining(drifts, probes)
         if suspects or 2 < len(probes) == len({hash_of(probe) for probe in probes}):
             raise self.fault(f"between workers after step {step}", probes, suspects)
 
@@ -127,15 +128,19 @@ class Checks:
         if all_equal(probes + repeated):
             return
         is_stable = [first == second for first, second in zip(probes, repeated, strict=True)]
-        suspects = differing(drifts)
         is_data = not all_equal(probe["batch"] for probe in probes + repeated)
         # A new worker has just proved that it computes the bits of the others.
-        if suspects or is_data or not any(is_stable) or (is_handover and all(is_stable)):
-            raise self.fault(when, probes + repeated, suspects)
+        is_systematic = all(is_stable) and (is_handover or explaining(drifts, probes))
+        if is_systematic or is_data or not any(is_stable):
+            raise self.fault(when, probes + repeated, differing(drifts) or list(drifts[0]))
 
     def blame_restore(self, step: int, probes: list[Probe]) -> None:
         fault = self.fault(f"from those before the checkpoint of step {step}", probes, [])
         raise ScriptError(f"{fault}\nEarlier logs name the attributes that changed. Changed data have the same effect. `convoy fork` continues anyway.")
+
+
+def batch_digest(batch: Any) -> str:
+    return hash_of(Attributes({"batch": batch}).snapshot(max_elements=None))
 
 
 def hash_of(value: object) -> str:
@@ -145,6 +150,15 @@ def hash_of(value: object) -> str:
 def all_equal(values: Iterable[Any]) -> bool:
     first, *others = values
     return all(other == first for other in others)
+
+
+def explaining(drifts: list[Snapshot], probes: list[Probe]) -> list[str]:
+    """The attributes that divide the workers as their results do. A log differs on all of them."""
+
+    def groups(values: list[Any]) -> list[int]:
+        return [values.index(value) for value in values]
+
+    return [path for path in dict.fromkeys(differing(drifts)) if groups([drift.get(path) for drift in drifts]) == groups(probes)]
 
 
 def differing(snapshots: list[Snapshot]) -> list[str]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, MutableMapping
 from typing import Any
 
 import torch
-from torch.utils.data import DataLoader, IterableDataset, default_collate
+from torch.utils.data import ConcatDataset, DataLoader, IterableDataset, Subset, default_collate
 
 from .errors import ScriptError
 from .loading import Request
@@ -23,6 +23,9 @@ class Datasets:
         self.script, self.seeder = script, seeder
         self.training: Any = None if script.has_data else self.open("dataset")
         self.validation = self.open("validation_dataset")
+        self.samples, self.validation_samples = (0 if dataset is None else len(dataset) for dataset in (self.training, self.validation))
+        self.epoch_aware = with_set_epoch(self.training)
+        self.epoch: int | None = None
 
     def open(self, name: str) -> Any:
         # The same seed for both, so that two calls of `random_split` give the same split.
@@ -38,17 +41,36 @@ class Datasets:
             raise ScriptError(f"{name}() has no samples: check its paths, which are relative to {os.getcwd()}")
         return dataset
 
+    def set_epoch(self, epoch: int) -> None:
+        if epoch == self.epoch or not self.epoch_aware:
+            return
+        self.seeder.seed("epoch", epoch)
+        for dataset in self.epoch_aware:
+            dataset.set_epoch(epoch)
+        if len(self.training) != self.samples:
+            raise ScriptError(f"set_epoch({epoch}) changes the number of samples from {self.samples} to {len(self.training)}: keep it the same")
+        self.epoch = epoch
+        # It may have built new transforms.
+        self.seeder.find_again()
+
     def load(self, request: Request) -> Any:
         is_training, epoch, indexes = request
         dataset = self.training if is_training else self.validation
-        if is_training and hasattr(dataset, "set_epoch"):
-            self.seeder.seed("epoch", epoch)
-            dataset.set_epoch(epoch)
+        # Also for validation, whose samples may come from the same object.
+        self.set_epoch(epoch)
         # No other batch of the epoch has this sample. Validation batches are alike in all epochs.
         self.seeder.seed("batch", epoch if is_training else None, indexes[0])
         samples = dataset.__getitems__(indexes) if getattr(dataset, "__getitems__", None) else [dataset[index] for index in indexes]
         collate = self.script.bound.get("collate", default_collate)
         return (collate if is_training else self.script.bound.get("validation_collate", collate))(samples)
+
+
+def with_set_epoch(dataset: Any) -> list[Any]:
+    """The datasets that want to know the epoch, also inside a Subset or a ConcatDataset."""
+    if hasattr(dataset, "set_epoch"):
+        return [dataset]
+    parts = [dataset.dataset] if isinstance(dataset, Subset) else dataset.datasets if isinstance(dataset, ConcatDataset) else []
+    return [found for part in parts for found in with_set_epoch(part)]
 
 
 def reader_batch(images: torch.Tensor, labels: torch.Tensor, fields: Tensors) -> BatchSource:

@@ -1,6 +1,7 @@
 """Imports a script as `python script.py` would run it, except that `__name__` is not "__main__"."""
 
 import importlib.util
+import os
 import sys
 import types
 from importlib import machinery
@@ -10,6 +11,7 @@ from typing import Any
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from .errors import ScriptError
+from .process import START_FOLDER
 
 
 class UncachedLoader(machinery.SourceFileLoader):
@@ -25,6 +27,10 @@ def is_job_code(file: str, script: Path) -> bool:
 
 def import_script(path: Path) -> types.ModuleType:
     def find_in(folder: str) -> machinery.FileFinder:
+        # The working directory is the original of the pinned copy, which `sys.path.append("src")` means.
+        absolute = Path(os.path.abspath(folder))
+        if not is_job_code(folder, path) and is_job_code(str(absolute), Path(START_FOLDER, path.name)):
+            folder = str(path.parent / absolute.relative_to(START_FOLDER))
         if not (is_job_code(folder, path) and Path(folder).is_dir()):
             raise ImportError
         return machinery.FileFinder(folder, (machinery.ExtensionFileLoader, machinery.EXTENSION_SUFFIXES), (UncachedLoader, machinery.SOURCE_SUFFIXES))

@@ -74,6 +74,8 @@ class Trainer(SimpleNamespace):
 class Records(Metric):
     """What each validation step logged and collected. As a metric, it is merged across workers."""
 
+    __hash__ = object.__hash__  # That of a Metric fails on nested lists.
+
     def __init__(self) -> None:
         super().__init__()
         self.add_state("batches", default=[], dist_reduce_fx=None)
@@ -331,7 +333,7 @@ class Adapter:
 
         lists = [collected for _, collected in self.records.batches]
         names = sorted({name for collected in lists for name in collected if collected[name]})
-        state_before, attributes, modes = state(), self.own_attributes(), {child: child.training for child in module.modules()}
+        state_before, attributes, modes = state(), self.own_attributes(), [(child, child.training) for child in module.modules()]
         updates = {path: metric.update_count for path, metric in self.module_metrics.items()}
         vars(module).update({name: [item for collected in lists for item in collected.get(name, ())] for name in names})
         with torch.no_grad():
@@ -339,7 +341,7 @@ class Adapter:
             module.on_validation_epoch_end()
             module.train()
         vars(module).update({name: [] for name in names})
-        for child, mode in modes.items():
+        for child, mode in modes:
             child.training = mode
         if state() != state_before:
             raise ScriptError("on_validation_epoch_end changes the model or the learning rate: do that in after_step(model, progress), or with a scheduler")

@@ -119,6 +119,8 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
         raise ScriptError(f"the scheduler from optimizer() needs step(), state_dict() and load_state_dict(), and is returned as it is or as {SCHEDULER_FORM}")
     if isinstance(scheduler, lr_scheduler.ReduceLROnPlateau):
         return Schedule(**{**options, "interval": "epoch", "monitor": options.get("monitor") or "loss"})
+    if name == "PlateauLRScheduler":
+        raise ScriptError("timm's PlateauLRScheduler does not save its whole state: use torch.optim.lr_scheduler.ReduceLROnPlateau")
     if getattr(scheduler, "t_in_epochs", False):
         options = {"interval": "epoch", **options}
     if "interval" not in options and (isinstance(scheduler, EPOCH_SCHEDULERS) or getattr(scheduler, "T_max", steps) <= steps // 2):

@@ -11,6 +11,8 @@ from .script import Script
 
 # They decide the bits of most samples, also where only a library imports them.
 ALWAYS = ("torch", "numpy", "PIL")
+# So do these, if anything has imported them.
+IF_LOADED = ("torchvision", "cv2", "scipy", "timm")
 # Import names of common packages that differ from the distribution's, which spares a slow search.
 DISTRIBUTIONS = {"PIL": "pillow", "sklearn": "scikit-learn", "yaml": "PyYAML"}
 
@@ -21,6 +23,7 @@ def versions(script: Script) -> list[str]:
     """Goes by import statements. What a process has imported also depends on its node, as when only the first worker downloads weights."""
     modules = script.modules()
     imported = {name for module in modules if str(module.__file__).endswith(".py") for name in imported_names(Path(str(module.__file__)))}
+    imported |= sys.modules.keys() & IF_LOADED
     imported -= {*sys.stdlib_module_names, *ALWAYS, *(module.__name__.partition(".")[0] for module in modules)}
     found = [f"{name} {version}" for name in [*ALWAYS, *sorted(imported)] if (version := version_of(name))]
     return [f"Python {sys.version_info.major}.{sys.version_info.minor}", *found]

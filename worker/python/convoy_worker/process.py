@@ -1,12 +1,16 @@
 """Prepares the Python process for being a worker. It runs before torch is imported."""
 
+import atexit
 import contextlib
+import gc
 import importlib.util
+import io
 import os
 import signal
 import socket
 import stat
 import sys
+from typing import NoReturn
 
 from .errors import NodeError
 
@@ -46,6 +50,16 @@ def is_network_socket(descriptor: int) -> bool:
     with socket.socket(fileno=os.dup(descriptor)) as duplicate:
         socket.setdefaulttimeout(timeout)
         return duplicate.family in (socket.AF_INET, socket.AF_INET6)
+
+
+def exit_quickly(code: int) -> NoReturn:
+    """Python's own exit takes seconds with torch, and waits for any thread that the script has left."""
+    atexit._run_exitfuncs()
+    for candidate in gc.get_objects():
+        if type(candidate) in (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom):
+            with contextlib.suppress(OSError, ValueError):
+                candidate.flush()
+    os._exit(code)
 
 
 def require_torch(on_gpu: bool) -> None:

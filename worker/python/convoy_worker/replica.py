@@ -64,9 +64,14 @@ class Replica:
             torch.use_deterministic_algorithms(True, warn_only=True)
             torch.utils.deterministic.fill_uninitialized_memory = False
             torch.backends.cudnn.benchmark = False
+        if self.is_bitwise and self.device.type != "cpu":
+            os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
+            # With `warn_only`, fused attention would keep its nondeterministic backward pass.
+            for enable in (torch.backends.cuda.enable_flash_sdp, torch.backends.cuda.enable_mem_efficient_sdp, torch.backends.cuda.enable_cudnn_sdp):
+                enable(False)
 
     def sample_counts(self) -> list[int]:
-        return [0 if dataset is None else len(dataset) for dataset in (self.datasets.training, self.datasets.validation)]
+        return [self.datasets.samples, self.datasets.validation_samples]
 
     def build(self, steps_per_epoch: int, loader_processes: int) -> list[Tensor]:
         """Builds everything else. Returns the tensors that a step all-reduces: the buckets of gradients, then the changes of buffers."""

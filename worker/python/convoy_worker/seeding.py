@@ -24,7 +24,11 @@ class Seeder:
 
     def find_generators(self, attributes: Attributes) -> None:
         """From now on, also seeds the generators that the script holds itself."""
-        self.found = {path: value for path, value in attributes.walk() if isinstance(value, (random.Random, torch.Generator, *NUMPY_GENERATORS))}
+        self.attributes = attributes
+        self.find_again()
+
+    def find_again(self) -> None:
+        self.found = {path: value for path, value in self.attributes.walk() if isinstance(value, (random.Random, torch.Generator, *NUMPY_GENERATORS))}
 
     def seed(self, *place: object) -> None:
         def derive(name: str) -> int:

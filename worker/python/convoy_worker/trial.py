@@ -7,12 +7,16 @@ from typing import Any, NoReturn
 
 from .attributes import container_of, differences
 from .batch_file import read_batch, write_batch
-from .checks import RANDOMNESS_CURE, Checks, Probe
+from .checks import RANDOMNESS_CURE, Checks, Probe, batch_digest
 from .errors import ScriptError, list_names
+from .loading import Request
 from .process import START_ENVIRONMENT, START_FOLDER
 from .tensors import pack, unpack
 
 WHEN = "in a fresh process that continues from the same state"
+# Recipes change their augmentation in their first or last epochs.
+CHECKED_EPOCHS = 25
+CHECKED_SAMPLES = 8
 
 
 class Trial:
@@ -54,6 +58,19 @@ class Trial:
             raise checks.fault(WHEN, [{}], changed or different)
         if names := differences(earlier["start"], fresh["start"]):
             raise ScriptError(f"two processes start with different values for {list_names([*names, *map(container_of, different)])}\n{RANDOMNESS_CURE}")
+        self.check_set_epoch()
+
+    def check_set_epoch(self) -> None:
+        """Loaders work ahead and are then sent back, so `set_epoch` must be able to go back too."""
+        datasets, epochs = self.replica.datasets, range(self.replica.training["epochs"])
+        if not datasets.epoch_aware:
+            return
+        request = Request(True, 0, list(range(min(datasets.samples, CHECKED_SAMPLES))))
+        before, attributes = batch_digest(datasets.load(request)), self.checks.attributes.snapshot()
+        for epoch in sorted({*epochs[:CHECKED_EPOCHS], *epochs[-CHECKED_EPOCHS:]}):
+            datasets.set_epoch(epoch)
+        probes = [{"batch": before}, {"batch": batch_digest(datasets.load(request))}]
+        self.checks.judge("when set_epoch() returns to epoch 0 from later ones", probes, differences(attributes, self.checks.attributes.snapshot()))
 
     def report(self) -> tuple[str, list[str], list[str]]:
         """The script's parameters as JSON, notes and warnings."""

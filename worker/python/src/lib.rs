@@ -26,7 +26,6 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use convoy_process::{Signal, die_with_parent};
 use convoy_runtime::WorkerArguments;
-use pyo3::exceptions::PySystemExit;
 use pyo3::prelude::*;
 
 use crate::load::ScriptLoader;
@@ -66,7 +65,9 @@ fn run_worker(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let arguments = Arguments::parse_from(words.into_iter().skip(1));
     interpreter::install_package(module)?;
     let code = py.detach(|| convoy_runtime::report_exit(run(arguments)));
-    Err(PySystemExit::new_err(code))
+    py.import("convoy_worker.process")?
+        .call_method1("exit_quickly", (code,))
+        .map(drop)
 }
 
 fn run(arguments: Arguments) -> anyhow::Result<()> {
@@ -102,7 +103,7 @@ fn work(arguments: WorkerArguments) -> anyhow::Result<()> {
     result.unwrap_or_else(|_| anyhow::bail!("the session thread panicked"))
 }
 
-/// Ends the process even if the script goes on, or has left a thread that Python would wait for.
+/// Ends the process even if the script goes on, or one of its exit handlers hangs.
 fn exit_soon() {
     if let Err(error) = convoy_process::force_exit_after(EXIT_TIMEOUT) {
         tracing::warn!(%error, "cannot limit the time that this worker takes to exit");

@@ -159,13 +159,18 @@ impl LiveJob {
         });
     }
 
-    /// Fails the job at once, since a replacement would run the same code.
+    /// Fails the job at once, since a replacement would run the same code. But if the script works
+    /// on the members, a joiner lacks something on its node, such as the data.
     pub(super) fn on_script_failed(
         &mut self,
         cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         reason: String,
     ) {
+        let is_member = cx.job.members().any(|member| member.worker == *worker);
+        if !is_member && cx.job.live_members().next().is_some() {
+            return self.on_worker_failed(cx, worker, reason);
+        }
         self.progress.record_now(cx);
         let worker = worker.worker;
         self.record_fault(cx, Cause::Script { worker, reason });

@@ -293,6 +293,20 @@ fn script_fault_of_one_member_fails_the_job_with_its_traceback_and_names_no_node
 }
 
 #[test]
+fn script_fault_of_a_loading_replacement_does_not_end_the_job() {
+    let mut fixture = training();
+    fixture.crash(1, KILLED);
+    fixture.form_next_generation(&[(0, position(1, 5, Phase::Train))]);
+    fixture.expect_replacement(1);
+    fixture.attach_loading(1);
+    let reason = "dataset() has no samples".to_owned();
+    fixture.report(1, WorkerReport::ScriptFailed { reason });
+    fixture.report_exit(1, "exit code 1");
+    fixture.advance_ms(3_000, &[0]);
+    assert_eq!(fixture.phase(), JobPhase::Training);
+}
+
+#[test]
 fn repeatedly_unreachable_neighbour_is_evicted() {
     let mut fixture = training();
     let attempt = fixture.attempt;
