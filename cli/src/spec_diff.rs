@@ -13,6 +13,11 @@ pub(crate) fn flatten_spec(spec: &JobSpec) -> anyhow::Result<FlatSpec> {
     // Round-trip through text, since `to_value` widens the f32 0.1 to 0.10000000149011612.
     let json = serde_json::to_string(spec)?;
     flatten_into(serde_json::from_str(&json)?, String::new(), &mut keys);
+    if spec.python.is_some() {
+        // These defaults are written only along with other keys of `[model]`, as in a fork.
+        keys.remove("model.stem");
+        keys.remove("model.dropout");
+    }
     Ok(keys)
 }
 
@@ -36,4 +41,22 @@ pub(crate) fn differing_keys<'a>(specs: &[&'a FlatSpec]) -> BTreeSet<&'a str> {
     };
     let all_keys = specs.iter().flat_map(|spec| spec.keys());
     all_keys.filter(differs).map(String::as_str).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use convoy_common::spec::WeightsSource;
+
+    use super::*;
+
+    #[test]
+    fn starting_state_of_a_script_is_one_difference() {
+        let text = "name = 'a'\npython.script = 'a.py'\ncheckpoints.folder = 'c'\n\
+                    training = { epochs = 1, global_batch = 4 }";
+        let mut spec = JobSpec::parse(text, "a.toml").unwrap();
+        let parent = flatten_spec(&spec).unwrap();
+        spec.model.init = Some(WeightsSource::File("state.safetensors".into()));
+        let fork = flatten_spec(&spec).unwrap();
+        assert_eq!(differing_keys(&[&parent, &fork]), ["model.init"].into());
+    }
 }
