@@ -66,10 +66,11 @@ pub(crate) fn print_report(report: &ScriptReport) {
 }
 
 /// For example, `50,000 training and 10,000 validation`.
-pub(crate) fn describe_splits(report: &ScriptReport) -> String {
+pub(crate) fn describe_splits(spec: &JobSpec, report: &ScriptReport) -> String {
     let train = grouped(report.train_samples);
     match report.validation_samples {
         0 => format!("{train} training and no validation"),
+        samples if spec.data.is_some() => format!("{train} training and {} test", grouped(samples)),
         samples => format!("{train} training and {} validation", grouped(samples)),
     }
 }

@@ -94,7 +94,7 @@ fn validate_script(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Res
     let report = script_check::check(spec, arguments.python.as_deref(), arguments.gpus)?;
     let batch = spec.training.global_batch.into();
     let plan = EpochPlan::new(report.train_samples, batch, spec.data_shards())?;
-    let splits = script_check::describe_splits(&report);
+    let splits = script_check::describe_splits(spec, &report);
     print_verdict(arguments, spec, Some((plan, splits)));
     script_check::print_report(&report);
     Ok(ExitCode::SUCCESS)

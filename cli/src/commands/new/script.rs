@@ -100,7 +100,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     print_line(format_args!(
         "{} has {} samples, for {} of {} with a global batch of {batch}",
         out.display(),
-        script_check::describe_splits(&report),
+        script_check::describe_splits(&spec, &report),
         count(spec.training.epochs.into(), "epoch"),
         count(plan.steps(), "step"),
     ));
