@@ -15,4 +15,10 @@ const bool is_loaded = [] {
 }();
 
 }  // namespace
+
+// For python/gpu_stand_in.py.
+extern "C" void stand_in_seed(uint64_t seed) {
+  at::Generator(device_generator()).set_current_seed(seed);
+}
+
 }  // namespace stand_in

@@ -14,6 +14,9 @@ def _load() -> ctypes.CDLL:
     package = importlib.util.find_spec("torch")
     if package is None or package.origin is None:
         raise ImportError("the GPU stand-in needs torch 2.11.0 for CUDA")
+    # Workers get the first library of this name, the stand-in's. PyTorch needs more symbols to load.
+    ctypes.CDLL("libnccl.so.2")
+    ctypes.CDLL(str(Path(package.origin).parents[1] / "nvidia/nccl/lib/libnccl.so.2"), ctypes.RTLD_GLOBAL)
     # PyTorch links to the real library, so that comes first, and the stand-in replaces its kernels.
     ctypes.CDLL(str(Path(package.origin).parent / "lib/libtorch_cuda.so"))
     stand_in = ctypes.CDLL(os.environ["GPU_STAND_IN_LIBRARY"])
@@ -23,6 +26,18 @@ def _load() -> ctypes.CDLL:
 
 
 _STAND_IN = _load()
+
+
+def replace_runtime() -> None:
+    """Answers what a worker asks `torch.cuda`, which would call CUDA's runtime."""
+    pid = os.getpid()
+    vars(importlib.import_module("torch.cuda")).update(
+        is_available=lambda: True,
+        is_initialized=lambda: os.getpid() == pid,
+        is_current_stream_capturing=lambda: False,
+        current_device=lambda: 0,
+        manual_seed=lambda seed: _STAND_IN.stand_in_seed(ctypes.c_uint64(seed)),
+    )
 
 
 def end_step() -> None:
