@@ -14,6 +14,7 @@ mod gpus;
 mod inference;
 mod options;
 mod pixels;
+mod python;
 mod pytorch;
 mod stages;
 mod startup;

@@ -9,6 +9,7 @@ mod daemon;
 mod hosted_cluster;
 pub mod linearizability;
 mod network;
+pub mod python;
 pub mod random;
 mod site;
 mod team;

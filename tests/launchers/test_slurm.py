@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import statistics
 import subprocess
 import sys
@@ -72,6 +73,23 @@ class Slurm(unittest.TestCase):
         wait_for(log, "node n2 shows the progress")
         self.assertEqual(srun.wait(sandbox.TIMEOUT_S), 0, log.read_text())
         self.assertEqual(weights(self.path / "summary.json"), self.reference(), log.read_text())
+
+    def test_python_script_outlives_a_worker_and_ends_with_the_weights_of_one_machine(self):
+        shutil.copytree(ROOT / "deploy/examples/python", self.path, dirs_exist_ok=True)
+        shutil.copy(ROOT / "tests/harness/python/kills.py", self.path)
+        with open(self.path / "lightning_classifier.py", "a") as script:
+            script.write("import kills\nkills.install(globals())\n")
+        packages = os.pathsep.join(str(ROOT / ".tools" / name) for name in ("lightning", "example-packages", "torchvision"))
+        options = {"cwd": self.path, "env": {**os.environ, "PYTHONPATH": packages}}
+        job = "lightning_classifier.toml --set training.data_shards=4" + SUMMARY
+        run(f"convoy run {job} --workers 1", **options)
+        reference = weights(self.path / "summary.json")
+        (self.path / "20.kill").touch()
+        output = run(documented("srun -N3 $GPUS convoy run").replace("job.toml", job) + " 2>&1", **options)
+        self.assertFalse((self.path / "20.kill").exists(), output)
+        for words in ("3 workers", "exactly once", reference):
+            self.assertIn(words, output)
+        print(f"\nweights {reference}", end=" ")
 
     def submit(self, epochs, line):
         write_job(self.path, epochs)

@@ -30,6 +30,7 @@ mod machine;
 mod memory;
 mod node_disks;
 mod numerics;
+mod python;
 mod recovery;
 mod removal;
 mod rendezvous;

@@ -40,6 +40,41 @@ pub(crate) const TORCHVISION: Packages = Packages {
             import importlib.metadata as m; assert m.version('torch').startswith('2.11.0')",
 };
 
+/// What `deploy/examples/python` needs besides [`TORCHVISION`]. Packages that depend on torch are
+/// a separate set without dependencies, or pip would install torch again.
+pub(crate) const EXAMPLE_PACKAGES: [Packages; 2] = [
+    Packages {
+        name: "example-packages",
+        description: "transformers and what the Python examples need, into .tools",
+        requirements: &[
+            "transformers==5.27.1",
+            "lightning-utilities",
+            "pycocotools",
+            "scipy",
+        ],
+        check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/transformers-5.27.1.dist-info')",
+    },
+    Packages {
+        name: "lightning",
+        description: "Lightning under both its names, and torchmetrics, into .tools",
+        requirements: &[
+            "--no-deps",
+            "lightning==2.6.6",
+            "pytorch-lightning==2.6.6",
+            "torchmetrics==1.9.0",
+        ],
+        check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/lightning-2.6.6.dist-info')",
+    },
+];
+
+/// The oldest torch that scripts may use.
+pub(crate) const OLDEST_TORCH: Packages = Packages {
+    name: "oldest-torch",
+    description: "torch 2.5, into .tools; several GB",
+    requirements: &["torch==2.5.1"],
+    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/torch-2.5.1.dist-info')",
+};
+
 /// Just enough of TensorBoard to run both of its event file readers.
 pub(crate) const TENSORBOARD: Packages = Packages {
     name: "tensorboard",

@@ -178,6 +178,19 @@ impl LongStep {
         !matches!(self, Self::Simulation | Self::Fuzz | Self::Advisories)
     }
 
+    /// Installs the Python packages that only slow steps need.
+    fn install_packages(self, workspace: &Workspace, steps: &mut Steps) -> Result<()> {
+        if matches!(self, Self::ProcessTests | Self::Slurm) {
+            for packages in &python::EXAMPLE_PACKAGES {
+                packages.ensure(workspace, steps)?;
+            }
+        }
+        if self == Self::ProcessTests {
+            python::OLDEST_TORCH.ensure(workspace, steps)?;
+        }
+        Ok(())
+    }
+
     fn suite(self) -> Option<&'static Suite> {
         match self {
             Self::UnitTests => Some(&LONG_UNIT_TESTS),
@@ -261,16 +274,19 @@ fn run_long(
     environment: &TestEnvironment,
     steps: &mut Steps,
 ) -> Result<()> {
-    let run = |step: &LongStep| match step.suite() {
-        Some(suite) => run_suite(workspace, suite, environment, steps),
-        None if *step == LongStep::Slurm => {
-            launchers::test_slurm(workspace, &environment.torchvision, steps)
+    let run = |step: &LongStep| {
+        step.install_packages(workspace, steps)?;
+        match step.suite() {
+            Some(suite) => run_suite(workspace, suite, environment, steps),
+            None if *step == LongStep::Slurm => {
+                launchers::test_slurm(workspace, &environment.torchvision, steps)
+            }
+            None if *step == LongStep::Kubernetes => launchers::test_kubernetes(workspace, steps),
+            None if *step == LongStep::Fuzz => {
+                fuzz::run(workspace, &fuzz::FuzzOptions::all_targets(), steps)
+            }
+            None => lint::check_advisories(workspace, steps),
         }
-        None if *step == LongStep::Kubernetes => launchers::test_kubernetes(workspace, steps),
-        None if *step == LongStep::Fuzz => {
-            fuzz::run(workspace, &fuzz::FuzzOptions::all_targets(), steps)
-        }
-        None => lint::check_advisories(workspace, steps),
     };
     combine_errors(selected_steps.iter().map(run).collect())
 }

@@ -1,0 +1,52 @@
+//! Tests of jobs that train a Python script on GPUs.
+
+use std::env;
+
+use convoy_gpu_stand_in::StandIn;
+use harness::python::{SMALL_EXAMPLE, ScriptJob};
+
+use crate::gpus::{Gpus, skip_on_real_gpus};
+
+/// Makes the job's Python load the stand-in as it starts.
+fn on_stand_in(job: Option<ScriptJob>) -> Option<(ScriptJob, Gpus)> {
+    if skip_on_real_gpus() {
+        return None;
+    }
+    let (mut job, stand_in) = (job?, StandIn::new().devices(3));
+    let mut variables = stand_in.python_environment();
+    let paths = job.variables.get("PYTHONPATH").into_iter();
+    let folders = paths
+        .chain([&variables["PYTHONPATH"]])
+        .flat_map(env::split_paths);
+    let path = env::join_paths(folders.chain([job.path("data")])).unwrap();
+    variables.insert("PYTHONPATH".to_owned(), path);
+    job.variables = variables;
+    job.write(
+        "data/sitecustomize.py",
+        "import gpu_stand_in\ngpu_stand_in.replace_runtime()\n",
+    );
+    Some((job, Gpus::stand_in(stand_in)?))
+}
+
+const REQUIRE_GPU: &str = "
+def after_step(model, progress):
+    assert all(parameter.is_cuda for parameter in model.parameters())
+";
+
+#[test]
+fn script_learns_on_two_gpus_that_compute_the_same_bits() {
+    if let Some((job, _gpus)) = on_stand_in(ScriptJob::tiny(REQUIRE_GPU)) {
+        let checks = "--set checks.digest_every_steps=2 --set checks.recompute_every_steps=3";
+        let summary = job.train(&format!("--gpus --workers 2 {checks}"));
+        assert!(summary["test_accuracy"].as_f64() > Some(0.25), "{summary}");
+    }
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_example_on_gpus_is_unchanged_by_faults() {
+    if let Some((job, _gpus)) = on_stand_in(ScriptJob::example("lightning_classifier")) {
+        job.append("train.py", REQUIRE_GPU);
+        job.assert_faults_change_nothing(&format!("--gpus {SMALL_EXAMPLE}"));
+    }
+}

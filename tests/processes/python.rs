@@ -1,0 +1,165 @@
+//! Tests that jobs which train the user's Python script keep every promise.
+
+mod frameworks;
+mod rules;
+
+use std::fs;
+
+use harness::Site;
+use harness::python::ScriptJob;
+use serde_json::Value;
+
+#[test]
+fn script_ends_with_the_same_weights_after_kills_and_a_pause() {
+    let Some(job) = ScriptJob::tiny("") else {
+        return;
+    };
+    let checks = "--set checks.digest_every_steps=2 --set checks.recompute_every_steps=3";
+    let summary = job.assert_faults_change_nothing(checks);
+    assert!(
+        summary["test_accuracy"].as_f64() > Some(0.25),
+        "{summary:#}"
+    );
+}
+
+#[test]
+fn fetched_weights_load_strictly_and_equal_those_of_a_plain_loop() {
+    let code = "
+def model():
+    torch.manual_seed(0)
+    return Network(dropout=0.0)
+
+quiet_loss = loss
+def loss(model, batch, progress):
+    print(f'batch of step {progress.step}: {batch[2].tolist()}')
+    return quiet_loss(model, batch, progress)";
+    let Some(job) = ScriptJob::tiny(code) else {
+        return;
+    };
+    job.train(
+        "--workers 1 --set training.data_shards=1 --set training.reproducibility=fast \
+         --set python.parameters.noise=0.0",
+    );
+    job.expect("fetch train-1 --out model.safetensors", 0, &[]);
+    job.run_python(include_str!("python/plain_loop.py"));
+}
+
+#[test]
+fn traceback_is_the_cause_of_the_failure_and_prints_reach_the_log() {
+    let code = "
+def after_step(model, progress):
+    if progress.step == 7:
+        print('about to fail')
+        raise ValueError('no such box')";
+    let Some(job) = ScriptJob::tiny(code) else {
+        return;
+    };
+    let phrases = [
+        "train.py\", line",
+        "in after_step",
+        "ValueError: no such box",
+    ];
+    job.expect("run train.toml --workers 1", 1, &phrases);
+    job.expect("describe train-1", 0, &phrases);
+    let logs = job.logs();
+    assert_eq!(logs.matches("about to fail").count(), 1, "{logs}");
+}
+
+#[test]
+#[ignore = "starts PyTorch eight times"]
+fn long_script_in_bf16_is_unchanged_by_faults() {
+    let code = "
+def loss(model, batch, progress):
+    logits = model.layers(batch[0])
+    assert logits.dtype == torch.bfloat16
+    return nn.functional.cross_entropy(logits, batch[1])";
+    if let Some(job) = ScriptJob::tiny(code) {
+        job.assert_faults_change_nothing("--set training.precision=bf16");
+    }
+}
+
+#[test]
+#[ignore = "starts PyTorch eight times"]
+fn long_script_fed_by_built_in_readers_is_unchanged_by_faults() {
+    let code = "
+del dataset, validation_dataset, evaluate
+
+def model(classes):
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, classes))
+
+def loss(model, batch, progress):
+    images, labels = batch
+    return nn.functional.cross_entropy(model(images), labels)
+
+def optimizer(model, steps):
+    return torch.optim.SGD(model.parameters(), 0.1, momentum=0.9)";
+    let Some(job) = ScriptJob::tiny(code) else {
+        return;
+    };
+    let spec = harness::spec(1);
+    let data = &spec[spec.find("[data]").unwrap()..spec.find("[training]").unwrap()];
+    job.append("train.toml", &format!("{data}augment.crop_padding = 1\n"));
+    let summary = job.assert_faults_change_nothing("--set training.global_batch=48");
+    let chance = 4f64.ln();
+    assert!(
+        summary["test_loss"].as_f64().unwrap() < chance,
+        "{summary:#}"
+    );
+}
+
+#[test]
+#[ignore = "starts PyTorch seven times"]
+fn long_submitted_script_is_unchanged_by_resizing_and_preemption() {
+    // Slows the job down while a file exists, so that it lasts for as long as the test needs it.
+    let code = "
+import os, time
+def after_step(model, progress, brake=''):
+    if os.path.exists(brake):
+        time.sleep(1)";
+    let Some(job) = ScriptJob::tiny(code) else {
+        return;
+    };
+    let size = "--set python.parameters.samples=800";
+    let reference = job.train(&format!("--workers 1 {size}"));
+    let site = Site::start(&["n1", "n2"]);
+    for file in ["train.py", "train.toml"] {
+        fs::copy(job.path(file), site.laptop().join(file)).unwrap();
+    }
+    let convoy = |line: &str| site.convoy(line).unwrap();
+    let wait_for_size = |size: usize| {
+        site.wait_for_job("train-1", "another size", |view| {
+            let workers = view["workers"].as_array().into_iter().flatten();
+            workers
+                .filter(|worker| worker["state"] == "training")
+                .count()
+                == size
+        })
+    };
+    let is_finished = |view: &Value| view["state"] == "finished";
+    job.write("brake", "");
+    let brake = format!(
+        "--set python.parameters.brake={}",
+        job.path("brake").display()
+    );
+    convoy(&format!("submit train.toml --workers 1 {size} {brake}"));
+    wait_for_size(1);
+    convoy("scale train-1 2");
+    wait_for_size(2);
+    convoy("submit train.toml --workers 2 --priority high");
+    fs::write(
+        site.laptop().join("train.py"),
+        "raise SystemExit('not pinned')",
+    )
+    .unwrap();
+    site.wait_for_job("train-1", "the preemption", |view| {
+        view["reason"].to_string().contains("queued after step")
+    });
+    convoy("scale train-1 1");
+    fs::remove_file(job.path("brake")).unwrap();
+    site.wait_for_job("train-2", "the end of the urgent job", is_finished);
+    let view = site.wait_for_job("train-1", "the end", is_finished);
+    let last = view["checkpoints"].as_array().unwrap().last().unwrap();
+    assert_eq!(last["weights_sha256"], reference["weights_sha256"]);
+    println!("weights_sha256: {}", last["weights_sha256"]);
+    assert_eq!(site.json("audit train-1")["clean"], true);
+}
