@@ -119,6 +119,59 @@ fn long_end_to_end_benchmark_trains_on_the_dataset() {
     assert_positive_samples(&outcome["step_seconds"][0], 2);
 }
 
+/// Runs `convoy bench` with the packages of `CONVOY_PYTHON`. Reports a skip without `package`.
+fn run_bench_with_package(package: &str, arguments: &str) -> Option<(Value, String)> {
+    // Benchmarks ignore PYTHONPATH, so a virtual environment must name its folders.
+    let create = format!(
+        "import pathlib, sys, venv, {package}; venv.create('.', symlinks=True); \
+         site = next(pathlib.Path().glob('lib/*/site-packages')); \
+         (site / 'packages.pth').write_text('\\n'.join(sys.path))"
+    );
+    let venv = tempfile::tempdir().unwrap();
+    let has_package = std::env::var_os("CONVOY_PYTHON").is_some_and(|python| {
+        let mut python = Command::new(python);
+        python.args(["-c", &create]).current_dir(venv.path());
+        python.output().unwrap().status.success()
+    });
+    if !has_package {
+        harness::report_skipped(&format!("set CONVOY_PYTHON to a Python with {package}"));
+        return None;
+    }
+    let python = format!("--python={}/bin/python", venv.path().display());
+    let arguments = arguments.split(' ').chain([python.as_str()]);
+    Some(run_bench(&Vec::from_iter(arguments)))
+}
+
+#[test]
+#[ignore = "only changes of `convoy bench` need it"]
+fn long_training_benchmark_runs_a_script_as_a_job_and_under_ddp() {
+    let arguments =
+        "train --script --workers 2 --shards 4 --batch 8 --steps 2 --reproducibility bitwise";
+    let Some((report, text)) = run_bench_with_package("torchvision", arguments) else {
+        return;
+    };
+    let outcomes = &report["cases"][0]["outcomes"];
+    for (index, program) in ["convoy", "pytorch", "pytorch"].into_iter().enumerate() {
+        assert_eq!(outcomes[index]["contender"]["program"], program);
+        assert_eq!(outcomes[index]["contender"]["micro_batches"], 2);
+        assert_positive_samples(&outcomes[index]["step_seconds"][0], 2);
+    }
+    assert!(text.contains("resnet18.py, batch 8, 2 workers"), "{text}");
+}
+
+#[test]
+#[ignore = "only changes of `convoy bench` need it"]
+fn long_recovery_benchmark_kills_a_worker_of_a_script() {
+    let arguments =
+        "recovery --script --kills 1 --silences 0 --cuts 0 --leader-kills 0 --heartbeats-ms 1000";
+    let Some((report, _)) = run_bench_with_package("torchft", arguments) else {
+        return;
+    };
+    assert_eq!(report["script"], true);
+    let outcome = &report["killed"][0]["turns"][0];
+    assert_eq!(outcome["disturbed"][0]["members"], 2, "{outcome}");
+}
+
 const TINY_COORDINATOR: [&str; 8] = [
     "coordinator",
     "--without-etcd",

@@ -21,7 +21,7 @@ use serde_json::json;
 
 const SCRIPT: &str = include_str!("data.py");
 /// The release that matches the benchmarked PyTorch version.
-const TORCHVISION: (&str, &str) = ("torchvision", "0.26.0");
+pub(super) const TORCHVISION: (&str, &str) = ("torchvision", "0.26.0");
 /// The baseline loader for tar archives.
 const WEBDATASET: (&str, &str) = ("webdataset", "1.0.2");
 const BATCH: u64 = 32;

@@ -1,7 +1,7 @@
 //! A local Convoy cluster with one long-running job, shared by several benchmarks. Each agent has
 //! one slot, and step times are read from the workers' logs.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -10,6 +10,7 @@ use convoy_common::ids::JobId;
 use convoy_proto::v1;
 use convoy_status::JobState;
 use convoy_testbed::agents::Node;
+use convoy_testbed::bench::python::Python;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::child_process::ChildProcess;
 use convoy_testbed::coordinators::LocalCoordinators;
@@ -17,6 +18,7 @@ use convoy_testbed::hosts::Hosts;
 use convoy_testbed::polling::eventually;
 use convoy_testbed::small_job::{SmallJob, SyntheticDataset};
 use convoy_testbed::steps::{StepFormat, StepReader};
+use serde_json::{Value, json};
 
 use crate::processes::children;
 use crate::timeline::Timeline;
@@ -30,15 +32,36 @@ pub(super) const DATA_SHARDS: u32 = 12;
 const TRAIN_IMAGES: u32 = 60_000;
 const SIDE_PX: u32 = 28;
 /// Enough to outlast any benchmark.
-const EPOCHS: u32 = 100_000;
+pub(super) const EPOCHS: u32 = 100_000;
 /// How long an agent may take to replace a killed worker.
 const WORKER_RESTART_TIMEOUT: Duration = Duration::from_secs(60);
-/// The process name in `/proc`.
+/// The process name in `/proc`, unless the job has a script.
 const WORKER_NAME: &str = "convoy-worker";
 
 /// Writes the synthetic dataset that all jobs of a benchmark share.
 pub(super) fn write_dataset(folder: &Path) -> anyhow::Result<SyntheticDataset> {
     SyntheticDataset::write(folder, TRAIN_IMAGES, SIDE_PX)
+}
+
+/// Adds a file to the code of the job in `folder`, and returns its path. The code has a subfolder,
+/// because a job pins everything beside its script.
+pub(super) fn write_code(folder: &Path, name: &str, text: &str) -> anyhow::Result<PathBuf> {
+    let code = folder.join("code");
+    convoy_files::ensure_folder(&code)?;
+    let file = code.join(name);
+    std::fs::write(&file, text).with_context(|| format!("can't write {}", file.display()))?;
+    Ok(file)
+}
+
+/// The spec of a long-running job that trains `script`.
+pub(super) fn script_spec(folder: &Path, script: &Path, batch: u32, data_shards: u32) -> Value {
+    json!({
+        "name": "script",
+        "python": { "script": script },
+        "training": { "epochs": EPOCHS, "global_batch": batch, "data_shards": data_shards },
+        "elastic": { "max_workers": data_shards },
+        "checkpoints": { "folder": folder.join("checkpoints"), "every_epochs": EPOCHS },
+    })
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +79,7 @@ pub(super) struct ElasticJob {
     jobs: JobsClient,
     job: JobId,
     steps: StepReader,
+    worker_name: String,
 }
 
 impl ElasticJob {
@@ -67,6 +91,19 @@ impl ElasticJob {
         dataset: &SyntheticDataset,
         config: ClusterConfig,
     ) -> anyhow::Result<Self> {
+        let spec_json = spec(folder, dataset, config.workers);
+        Self::start_spec(hosts, folder, spec_json, None, config).await
+    }
+
+    /// Like [`Self::start`], for any job. `python` is for those with a script.
+    pub(super) async fn start_spec(
+        hosts: &Hosts,
+        folder: &Path,
+        spec_json: String,
+        python: Option<&Python>,
+        config: ClusterConfig,
+    ) -> anyhow::Result<Self> {
+        let python_flag = python.map(|python| format!("--python={}", python.program().display()));
         let coordinators = LocalCoordinators::start(
             hosts.hub(),
             folder,
@@ -76,7 +113,7 @@ impl ElasticJob {
         );
         let coordinators = coordinators.await?;
         let jobs = JobsClient::new(coordinators.caller());
-        let job = jobs.submit(spec(folder, dataset, config.workers), config.workers);
+        let job = jobs.submit(spec_json, config.workers);
         let job = job.await.context("the job was rejected")?;
         let (mut agents, mut logs) = (Vec::new(), Vec::new());
         for index in 0..config.workers as usize {
@@ -89,7 +126,7 @@ impl ElasticJob {
                 host: hosts.node(index),
                 folder,
             };
-            agents.push(node.start(&coordinators, &[])?);
+            agents.push(node.start(&coordinators, python_flag.as_deref().as_slice())?);
             logs.push(folder.join(name).join(job.as_str()).join("logs"));
         }
         Ok(Self {
@@ -98,6 +135,7 @@ impl ElasticJob {
             jobs,
             job,
             steps: StepReader::new(logs, StepFormat::Log),
+            worker_name: python.map_or_else(|| WORKER_NAME.to_owned(), Python::process_name),
         })
     }
 
@@ -115,7 +153,7 @@ impl ElasticJob {
         let goal = "a worker in an agent's slot";
         eventually(goal, WORKER_RESTART_TIMEOUT, async || {
             // An exiting worker and its replacement may briefly coexist.
-            let workers = children(agent.pid(), WORKER_NAME)?;
+            let workers = children(agent.pid(), &self.worker_name)?;
             Ok((workers.len() == 1).then(|| workers[0]))
         })
         .await

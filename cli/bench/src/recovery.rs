@@ -23,7 +23,9 @@ use convoy_testbed::statistics::rotation;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::elastic_job::{BATCH, ClusterConfig, DATA_SHARDS, ElasticJob, write_dataset};
+use crate::elastic_job::{
+    BATCH, ClusterConfig, DATA_SHARDS, ElasticJob, script_spec, write_code, write_dataset,
+};
 use crate::timeline::Join;
 use turn::{RecoverySample, TurnOutcome, WorkerFault};
 
@@ -133,6 +135,8 @@ struct RecoveryBench<'a> {
     root: &'a Path,
     rounds: u32,
     with_tls: bool,
+    /// Whether Convoy trains a script rather than its built-in network.
+    with_script: bool,
 }
 
 /// Runs the requested measurements, prints tables and writes the JSON report.
@@ -151,6 +155,7 @@ pub(super) async fn run(arguments: &RecoveryArguments) -> anyhow::Result<()> {
         root: folder.path(),
         rounds: arguments.common.rounds.get(),
         with_tls: arguments.tls,
+        with_script: arguments.script,
     };
     let killed = bench
         .run_rounds(
@@ -163,18 +168,7 @@ pub(super) async fn run(arguments: &RecoveryArguments) -> anyhow::Result<()> {
         print_line(table::recoveries("a worker is killed (SIGKILL)", &killed));
         table::joins(&killed).into_iter().for_each(print_line);
     }
-    let silenced = bench
-        .run_rounds(
-            WorkerFault::Silenced,
-            arguments.silences,
-            &[HEARTBEAT_TIMEOUT_MS],
-        )
-        .await?;
-    if arguments.silences > 0 {
-        let title =
-            format!("a worker falls silent (SIGSTOP), with a timeout of {HEARTBEAT_TIMEOUT_MS} ms");
-        print_line(table::recoveries(&title, &silenced));
-    }
+    let silenced = bench.run_silences(arguments.silences).await?;
     let cut = bench.run_partitions(arguments.cuts).await?;
     let mut leaders = None;
     if arguments.leader_kills > 0 {
@@ -188,6 +182,7 @@ pub(super) async fn run(arguments: &RecoveryArguments) -> anyhow::Result<()> {
         "coordinators": COORDINATORS,
         "batch": BATCH,
         "data_shards": DATA_SHARDS,
+        "script": arguments.script,
         "torchft": report.python().map(|_| TORCHFT_VERSION),
         "killed": killed,
         "silenced": silenced,
@@ -214,6 +209,20 @@ fn ensure_convoy_recovered<'a>(
 }
 
 impl RecoveryBench<'_> {
+    /// Measures workers that fall silent.
+    async fn run_silences(&self, fault_count: u32) -> anyhow::Result<Vec<CompetitorResults>> {
+        let silenced = self
+            .run_rounds(WorkerFault::Silenced, fault_count, &[HEARTBEAT_TIMEOUT_MS])
+            .await?;
+        if fault_count > 0 {
+            let title = format!(
+                "a worker falls silent (SIGSTOP), with a timeout of {HEARTBEAT_TIMEOUT_MS} ms"
+            );
+            print_line(table::recoveries(&title, &silenced));
+        }
+        Ok(silenced)
+    }
+
     /// Measures network partitions. Skipped if network namespaces can't be created.
     async fn run_partitions(&self, fault_count: u32) -> anyhow::Result<Vec<CompetitorResults>> {
         if fault_count == 0 {
@@ -320,7 +329,13 @@ impl RecoveryBench<'_> {
             coordinators: COORDINATORS,
             workers: WORKERS as u32,
         };
-        ElasticJob::start(self.hosts, folder, self.dataset, config).await
+        if !self.with_script {
+            return ElasticJob::start(self.hosts, folder, self.dataset, config).await;
+        }
+        write_code(folder, "small_cnn.py", include_str!("small_cnn.py"))?;
+        let script = write_code(folder, "job.py", include_str!("recovery/job.py"))?;
+        let spec = script_spec(folder, &script, BATCH, DATA_SHARDS);
+        ElasticJob::start_spec(self.hosts, folder, spec.to_string(), self.python, config).await
     }
 }
 

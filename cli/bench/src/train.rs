@@ -1,12 +1,14 @@
-//! `convoy bench train`: compares training speed with PyTorch, either on batches in memory or end
-//! to end from files. In each round, every competitor gets one *turn* of timed steps.
+//! `convoy bench train`: compares training speed with PyTorch, on batches in memory, end to end
+//! from files, or with a script. In each round, every competitor gets one *turn* of timed steps.
 
 mod competitor;
+mod gated_job;
 mod groups;
 mod table;
 mod workload;
 
-use std::path::absolute;
+use std::path::{Path, absolute};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
@@ -16,20 +18,30 @@ use convoy_testbed::bench::arguments::developer::{ModelArgument, TrainArguments}
 use convoy_testbed::bench::group::{StepBreakdown, TurnResult};
 use convoy_testbed::bench::python::{self, Python, StderrMode};
 use convoy_testbed::bench::report::BenchReport;
+use convoy_testbed::scratch_folder::ScratchFolder;
 use convoy_testbed::statistics::{median, rotation, slowest};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use self::competitor::{Competitor, end_to_end_competitors, pytorch_variants, step_competitors};
+use self::competitor::{
+    Competitor, end_to_end_competitors, pytorch_variants, script_competitors, step_competitors,
+};
 use self::groups::CompetitorGroups;
 use self::workload::Workload;
+use crate::data::TORCHVISION;
+use crate::elastic_job::write_code;
 
 /// Untimed steps at the start of a turn, when caches still hold the previous competitor's data.
 const WARM_UP_STEPS: u32 = 1;
 /// A longer warm-up. End-to-end runs must first use up prefetched batches, which would cost no
 /// time, and GPUs must choose their kernels.
 const LONG_WARM_UP_STEPS: u32 = 10;
+/// DDP rebuilds its buckets in the second step, and a DataLoader has two batches ready.
+const SCRIPT_WARM_UP_STEPS: u32 = 2;
+const DEFAULT_SCRIPT: &str = include_str!("train/resnet18.py");
 const END_TO_END_STEPS: u32 = 60;
+/// Ample for a few ResNet steps on a slow core, or for one compilation.
+const TURN_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The results for one workload and worker count.
 #[derive(Debug, Serialize)]
@@ -65,7 +77,8 @@ struct CompetitorResults {
 
 /// Runs the requested cases, prints their tables and writes the JSON report.
 pub(super) async fn run(arguments: &TrainArguments) -> anyhow::Result<()> {
-    let workloads = workloads(arguments)?;
+    let folder = ScratchFolder::create(&std::env::temp_dir(), "convoy-bench-train")?;
+    let workloads = workloads(arguments, folder.path())?;
     if arguments.gpu {
         // Check for a usable GPU before installing PyTorch.
         let mut check = WorkerProgram::find_with_libtorch()?.command();
@@ -73,6 +86,9 @@ pub(super) async fn run(arguments: &TrainArguments) -> anyhow::Result<()> {
         python::run(check, &[], StderrMode::Capture).await?;
     }
     let report = BenchReport::start(&arguments.common).await?;
+    if let (Some(None), Some(python)) = (&arguments.script, report.python()) {
+        python.ensure_package(TORCHVISION, "pillow").await?;
+    }
     let mut cases = Vec::new();
     for workload in workloads {
         for workers in &arguments.workers {
@@ -85,8 +101,8 @@ pub(super) async fn run(arguments: &TrainArguments) -> anyhow::Result<()> {
 }
 
 /// The workloads that the arguments select. Fails unless each batch divides evenly into data
-/// shards, and those among the workers.
-fn workloads(arguments: &TrainArguments) -> anyhow::Result<Vec<Workload>> {
+/// shards, and those among the workers. The default script is written into `folder`.
+fn workloads(arguments: &TrainArguments, folder: &Path) -> anyhow::Result<Vec<Workload>> {
     let default: &[ModelArgument] = if arguments.end_to_end {
         &[ModelArgument::SmallCnn]
     } else if arguments.gpu {
@@ -106,9 +122,14 @@ fn workloads(arguments: &TrainArguments) -> anyhow::Result<Vec<Workload>> {
     };
     let (batch, gpu) = (arguments.batch, arguments.gpu);
     let built_in = |model: &ModelArgument| Workload::new(*model, batch, data.as_deref(), gpu);
-    let workloads: Vec<_> = match &arguments.file {
-        Some(file) => vec![Workload::from_file(file, batch, gpu)?],
-        None => models.iter().map(built_in).collect(),
+    let workloads: Vec<_> = match (&arguments.script, &arguments.file) {
+        (Some(Some(script)), _) => vec![Workload::from_script(script, batch)?],
+        (Some(None), _) => {
+            let script = write_code(folder, "resnet18.py", DEFAULT_SCRIPT)?;
+            vec![Workload::from_script(&script, batch)?]
+        }
+        (None, Some(file)) => vec![Workload::from_file(file, batch, gpu)?],
+        (None, None) => models.iter().map(built_in).collect(),
     };
     for workload in &workloads {
         for shards in &arguments.shards {
@@ -147,6 +168,8 @@ async fn measure(
     let modes = arguments.modes();
     let competitors = if arguments.end_to_end {
         end_to_end_competitors(&modes, &arguments.shards, workers, python.is_some())
+    } else if workload.script.is_some() {
+        script_competitors(&modes, &arguments.shards, workers)
     } else {
         let variants = pytorch_variants(arguments.gpu, arguments.compile);
         let variants = if python.is_some() { variants } else { &[] };
@@ -171,11 +194,9 @@ async fn measure(
     for round in 0..arguments.common.rounds.get() {
         for competitor_index in rotation(outcomes.len(), round as usize) {
             let outcome = &mut outcomes[competitor_index];
-            let turn = outcome
-                .competitor
-                .turn_request(steps, warm_up_steps(arguments));
-            let results = groups.run_turn(competitor_index, &turn).await?;
-            outcome.record_turn(results);
+            let warm_up = warm_up_steps(arguments);
+            let turn = groups.run_turn(competitor_index, &outcome.competitor, steps, warm_up);
+            outcome.record_turn(turn.await?);
         }
         eprint_line(format_args!("round {} done", round + 1));
     }
@@ -199,6 +220,8 @@ async fn measure(
 fn warm_up_steps(arguments: &TrainArguments) -> u32 {
     if arguments.end_to_end || arguments.gpu {
         LONG_WARM_UP_STEPS
+    } else if arguments.script.is_some() {
+        SCRIPT_WARM_UP_STEPS
     } else {
         WARM_UP_STEPS
     }

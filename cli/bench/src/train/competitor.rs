@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 
 /// The DataLoader `num_workers` values to try; 0 loads in the training process.
 const LOADER_WORKERS: [u32; 3] = [0, 1, 2];
+/// For scripts: none, and the one loader process that a job has for each worker.
+const SCRIPT_LOADER_WORKERS: [u32; 2] = [0, 1];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Framework {
@@ -176,6 +178,27 @@ pub(super) fn end_to_end_competitors(
     let reads_dataset = true;
     let convoy = convoy_competitors(modes, shards, workers, reads_dataset);
     convoy.into_iter().chain(pytorch).collect()
+}
+
+/// Competitors for a script: for each shard count, a job in each mode and DDP with each DataLoader
+/// size. The script chooses the memory format.
+pub(super) fn script_competitors(
+    modes: &[Reproducibility],
+    shards: &[u32],
+    workers: u32,
+) -> Vec<Competitor> {
+    let (mut competitors, reads_dataset) = (Vec::new(), true);
+    for &shards in BTreeSet::from_iter(shards) {
+        let ddp = |loader_workers| Competitor::Pytorch {
+            micro_batches: shards / workers,
+            channels_last: false,
+            compiled: false,
+            loader_workers: Some(loader_workers),
+        };
+        competitors.extend(convoy_competitors(modes, &[shards], workers, reads_dataset));
+        competitors.extend(SCRIPT_LOADER_WORKERS.map(ddp));
+    }
+    competitors
 }
 
 /// Competitors that differ only in mode are adjacent, so that they are measured back to back.

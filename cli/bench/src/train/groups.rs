@@ -1,7 +1,5 @@
 //! Starts the process groups for `convoy bench train`. Competitors with the same `Framework` value
-//! share a group, unless memory is measured.
-
-use std::time::Duration;
+//! share a group, unless memory is measured. With a script, each of Convoy's competitors is a job.
 
 use anyhow::Context;
 use convoy_cli::worker_program::WorkerProgram;
@@ -10,18 +8,25 @@ use convoy_testbed::bench::group::{ProcessGroup, TurnResult};
 use convoy_testbed::bench::python::Python;
 use serde_json::Value;
 
+use super::TURN_TIMEOUT;
 use super::competitor::{Competitor, Framework};
+use super::gated_job::GatedJob;
 use super::workload::Workload;
 use crate::processes::peak_resident_bytes;
 
 const SCRIPT: &str = concat!(include_str!("../small_cnn.py"), include_str!("../train.py"));
-/// Ample for a few ResNet steps on a slow core, or for one compilation.
-const TURN_TIMEOUT: Duration = Duration::from_secs(900);
+const DDP_SCRIPT: &str = include_str!("ddp.py");
 
 pub(super) struct CompetitorGroups {
     groups: Vec<(Framework, ProcessGroup)>,
-    /// The index of each competitor's group.
-    indexes: Vec<usize>,
+    /// What runs each competitor's turns.
+    runners: Vec<Runner>,
+}
+
+enum Runner {
+    /// An index into `groups`.
+    Group(usize),
+    Job(Box<GatedJob>),
 }
 
 impl CompetitorGroups {
@@ -32,19 +37,27 @@ impl CompetitorGroups {
         workers: u32,
         competitors: &[Competitor],
     ) -> anyhow::Result<Self> {
-        let worker = WorkerProgram::find_with_libtorch()?;
+        let python = || python.context("this competitor needs Python");
         let data_shards = arguments.shards.iter().copied().max().unwrap_or(1);
-        let (mut groups, mut indexes) = (Vec::<(Framework, ProcessGroup)>::new(), Vec::new());
-        for framework in competitors.iter().map(Competitor::framework) {
+        let (mut groups, mut runners) = (Vec::<(Framework, ProcessGroup)>::new(), Vec::new());
+        for competitor in competitors {
+            let framework = competitor.framework();
+            if let (Framework::Convoy(mode), Some(_)) = (framework, &workload.script) {
+                let shards = competitor.micro_batches() * workers;
+                let job = GatedJob::start(python()?, workload, mode, workers, shards).await?;
+                runners.push(Runner::Job(Box::new(job)));
+                continue;
+            }
             let shared = groups
                 .iter()
                 .position(|(existing, _)| *existing == framework && !arguments.memory);
-            indexes.push(shared.unwrap_or(groups.len()));
+            runners.push(Runner::Group(shared.unwrap_or(groups.len())));
             if shared.is_some() {
                 continue;
             }
             let group = match framework {
                 Framework::Convoy(mode) => {
+                    let worker = WorkerProgram::find_with_libtorch()?;
                     let config = workload.convoy_config(mode, data_shards).to_string();
                     let command = || {
                         let mut command = worker.command();
@@ -57,10 +70,11 @@ impl CompetitorGroups {
                     ProcessGroup::start("convoy", workers, command).await?
                 }
                 Framework::Pytorch => {
-                    let python = python.context("this competitor needs Python")?;
+                    let python = python()?;
+                    let script = workload.script.as_ref().map_or(SCRIPT, |_| DDP_SCRIPT);
                     let config = workload.torch_config().to_string();
                     let command = || {
-                        let mut command = python.command(SCRIPT);
+                        let mut command = python.command(script);
                         command.args(["--config", &config]);
                         command
                     };
@@ -69,21 +83,32 @@ impl CompetitorGroups {
             };
             groups.push((framework, group));
         }
-        Ok(Self { groups, indexes })
+        Ok(Self { groups, runners })
     }
 
     pub(super) async fn run_turn(
         &mut self,
-        competitor: usize,
-        turn: &Value,
+        index: usize,
+        competitor: &Competitor,
+        steps: u32,
+        warm_up: u32,
     ) -> anyhow::Result<Vec<TurnResult>> {
-        let (_, group) = &mut self.groups[self.indexes[competitor]];
-        group.run_turn(turn, TURN_TIMEOUT).await
+        match &mut self.runners[index] {
+            Runner::Group(group) => {
+                let (_, group) = &mut self.groups[*group];
+                let turn = competitor.turn_request(steps, warm_up);
+                group.run_turn(&turn, TURN_TIMEOUT).await
+            }
+            Runner::Job(job) => Ok(vec![job.run_turn(steps, warm_up).await?]),
+        }
     }
 
     /// The highest peak resident memory of any of the competitor's processes.
     pub(super) fn peak_bytes(&self, competitor: usize) -> Option<u64> {
-        let (_, group) = &self.groups[self.indexes[competitor]];
+        let Runner::Group(group) = self.runners[competitor] else {
+            return None;
+        };
+        let (_, group) = &self.groups[group];
         group.pids().filter_map(peak_resident_bytes).max()
     }
 

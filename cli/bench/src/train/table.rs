@@ -15,6 +15,8 @@ pub(super) fn table(case: &BenchCase) -> String {
     let workers = count(u64::from(case.workers), "worker");
     let mode = if case.end_to_end {
         "from file to update, with crop and flip"
+    } else if case.workload.script.is_some() {
+        "a job beside DDP, with data loading"
     } else {
         "steps on batches in memory"
     };

@@ -78,6 +78,26 @@ fn plain_pytorch_and_equal_micro_batches_run_in_both_formats() {
 }
 
 #[test]
+fn job_of_a_script_is_followed_by_ddp_with_equal_micro_batches() {
+    let competitors = script_competitors(&[Bitwise], &[8, 2, 8], 2);
+    let counts = Vec::from_iter(competitors.iter().map(Competitor::micro_batches));
+    assert_eq!(counts, [1, 1, 1, 4, 4, 4]);
+    let labels = Vec::from_iter(competitors[3..].iter().map(Competitor::label));
+    let expected = [
+        "convoy, bitwise",
+        "pytorch, num_workers=0",
+        "pytorch, num_workers=1",
+    ];
+    assert_eq!(labels, expected);
+}
+
+#[test]
+fn missing_script_is_named() {
+    let error = Workload::from_script(Path::new("/nowhere/train.py"), None).unwrap_err();
+    assert!(error.to_string().contains("/nowhere/train.py"), "{error}");
+}
+
+#[test]
 fn ratio_is_to_the_fastest_variant_round_by_round() {
     let case = case(false);
     let equal = ratio_to_pytorch(&case, &case.outcomes[0], Some(2)).unwrap();

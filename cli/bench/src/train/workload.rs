@@ -1,13 +1,15 @@
 //! The networks and data that `convoy bench train` uses. To add a network, extend
 //! [`ModelArgument`], [`Workload::new`] and `train.py`.
 
-use std::path::{Path, absolute};
+use std::path::{Path, PathBuf, absolute};
 
 use convoy_common::spec::{Precision, Reproducibility};
 use convoy_network::{EXPORTER, NetworkFile};
 use convoy_testbed::bench::arguments::developer::ModelArgument;
 use serde::Serialize;
 use serde_json::{Value, json};
+
+use crate::elastic_job::EPOCHS;
 
 /// Mean and standard deviation of Fashion-MNIST's training pixels.
 const MEAN: f64 = 0.2860;
@@ -26,6 +28,9 @@ pub(super) struct Workload {
     pub(super) batch: u32,
     #[serde(skip)]
     pub(super) name: String,
+    /// The absolute path of the training script, if that defines the workload.
+    #[serde(skip)]
+    pub(super) script: Option<PathBuf>,
 }
 
 impl Workload {
@@ -70,6 +75,7 @@ impl Workload {
             steps_per_turn,
             batch,
             name: name.to_owned(),
+            script: None,
         }
     }
 
@@ -97,6 +103,27 @@ impl Workload {
             steps_per_turn,
             batch,
             name: network.source,
+            script: None,
+        })
+    }
+
+    /// # Errors
+    /// If `script` is not a Python file.
+    pub(super) fn from_script(script: &Path, batch: Option<u32>) -> anyhow::Result<Self> {
+        anyhow::ensure!(
+            script.is_file() && script.extension() == Some("py".as_ref()),
+            "--script {}: there is no such Python file",
+            script.display()
+        );
+        let (script, batch) = (absolute(script)?, batch.unwrap_or(32));
+        let name = script.file_name().unwrap_or_default().display().to_string();
+        let path = serde_json::to_value(&script)?;
+        Ok(Self {
+            config: json!({ "script": path, "batch": batch, "epochs": EPOCHS }),
+            steps_per_turn: 4,
+            batch,
+            name,
+            script: Some(script),
         })
     }
 

@@ -34,7 +34,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(180);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One member's response to a turn.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 pub struct TurnResult {
     /// The duration of each training step, or the total time of all all-reduces.
     pub seconds: Vec<f64>,

@@ -68,6 +68,10 @@ impl Python {
         format!("{PROTOCOL_SCRIPT}{script}")
     }
 
+    pub fn program(&self) -> &Path {
+        &self.program
+    }
+
     pub fn process_name(&self) -> String {
         let name = self.program.file_name().unwrap_or_default();
         name.to_string_lossy().into_owned()

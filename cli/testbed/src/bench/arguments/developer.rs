@@ -71,6 +71,10 @@ pub struct TrainArguments {
     /// PyTorch; needs a Python that can load it.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["model", "end_to_end"])]
     pub file: Option<PathBuf>,
+    /// Run a training script as a job instead, compared with the same script under
+    /// DistributedDataParallel; by default a ResNet-18. The default batch is 32.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["model", "file", "end_to_end", "gpu", "compile", "memory", "without_python"])]
+    pub script: Option<Option<PathBuf>>,
     /// Compute on a GPU, in bfloat16 and with one worker, and also compare with torch.compile.
     #[arg(long, conflicts_with = "end_to_end")]
     pub gpu: bool,
@@ -174,6 +178,10 @@ pub struct RecoveryArguments {
     /// Heartbeat timeouts of torchft in milliseconds; each is measured as a separate competitor.
     #[arg(long, default_value = "1000,100", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(10..=60_000))]
     pub heartbeats_ms: Vec<u32>,
+    /// Let Convoy train the competitors' PyTorch module as a script, instead of its built-in
+    /// network.
+    #[arg(long, conflicts_with = "without_python")]
+    pub script: bool,
     /// Add Convoy with TLS as a competitor.
     #[arg(long)]
     pub tls: bool,
