@@ -79,13 +79,20 @@ impl CodeFiles {
         (count, lengths.fold(0, u64::saturating_add))
     }
 
-    /// A hash of the names and contents of the Python source files alone, wherever the folder lies.
+    /// A hash of the names and contents of the Python and YAML files alone, wherever the folder lies.
     ///
     /// # Errors
     /// If one can't be read.
     pub fn modules_digest(&self) -> Result<Digest, InputError> {
         let mut digests = Vec::new();
-        for name in self.file_names().filter(|name| is_module(name)) {
+        let is_yaml = |name: &Path| {
+            name.extension()
+                .is_some_and(|ending| ending == "yaml" || ending == "yml")
+        };
+        for name in self
+            .file_names()
+            .filter(|name| is_module(name) || is_yaml(name))
+        {
             let bytes = read_if_present(&self.folder.join(name))?.unwrap_or_default();
             digests.extend([digest_of(&entry_name(name)).0, digest_of(&bytes).0]);
         }

@@ -15,14 +15,16 @@ const ALWAYS_IGNORED: [&str; 4] = [".git", "__pycache__", ".convoy", ".inputs"];
 /// folder of any job's checkpoints, logs or TensorBoard files.
 const FOLDER_MARKERS: [&str; 4] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", "convoy-owner"];
 
-/// Fetched models, logs and Convoy's credentials. A pattern with `!` brings them back.
-const DEFAULT_PATTERNS: [&str; 6] = [
+/// Fetched models, logs and credentials. A pattern with `!` brings them back.
+const DEFAULT_PATTERNS: [&str; 8] = [
     "*.safetensors",
     "*.log",
     "*.out",
     "*.key",
     "*.token",
+    "*.pem",
     ".credentials",
+    ".env",
 ];
 
 /// The rules that hold in one folder.
@@ -38,13 +40,8 @@ impl IgnoreRules {
     /// The rules that reach the folder of `script` from outside. Within a git repository, they
     /// include those of the parent folders.
     pub(super) fn for_script(script: &Path, excluded: &[PathBuf]) -> Self {
-        let mut builder = GitignoreBuilder::new("/");
-        for pattern in DEFAULT_PATTERNS {
-            // They are valid.
-            let _ = builder.add_line(None, pattern);
-        }
         let defaults = Self {
-            patterns: Vec::from_iter(builder.build().map(Rc::new)),
+            patterns: Vec::from_iter(parse(Path::new("/"), DEFAULT_PATTERNS)),
             excluded: Vec::from_iter(excluded.iter().flat_map(|path| path.canonicalize())),
         };
         let folders = Vec::from_iter(script.ancestors().skip(1));
@@ -58,12 +55,14 @@ impl IgnoreRules {
         }
     }
 
-    /// The rules within `folder`. As in git, invalid patterns are skipped.
+    /// The rules within `folder`.
     pub(super) fn enter(&self, folder: &Path) -> Self {
         let mut rules = self.clone();
         for file in IGNORE_FILES.map(|name| folder.join(name)) {
             if file.is_file() {
-                rules.patterns.push(Rc::new(Gitignore::new(file).0));
+                rules
+                    .patterns
+                    .extend(parse(folder, read_text(&file).split(['\r', '\n'])));
             }
         }
         rules.excluded.extend(folder.canonicalize());
@@ -80,6 +79,23 @@ impl IgnoreRules {
             || (is_folder && FOLDER_MARKERS.iter().any(|name| path.join(name).exists()))
             || (path.canonicalize()).is_ok_and(|real| self.excluded.contains(&real))
     }
+}
+
+/// As in git, invalid patterns are skipped.
+fn parse<'a>(folder: &Path, lines: impl IntoIterator<Item = &'a str>) -> Option<Rc<Gitignore>> {
+    let mut builder = GitignoreBuilder::new(folder);
+    for line in lines {
+        let _ = builder.add_line(None, line);
+    }
+    builder.build().ok().map(Rc::new)
+}
+
+/// Also reads UTF-16, which PowerShell writes. As in git, an unreadable file has no patterns.
+fn read_text(file: &Path) -> String {
+    let bytes = std::fs::read(file).unwrap_or_default();
+    let text = convoy_common::document::decode_text(&bytes, "");
+    text.unwrap_or_else(|_| String::from_utf8_lossy(&bytes))
+        .into_owned()
 }
 
 pub(super) fn is_always_ignored(path: &Path) -> bool {

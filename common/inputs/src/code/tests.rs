@@ -86,6 +86,23 @@ fn convoyignore_overrides_gitignore_and_defaults_outside_a_repository() {
 }
 
 #[test]
+fn ignore_files_work_in_any_encoding_and_with_any_line_ending() {
+    let project = Project::with(&["data/a", "runs/a"]);
+    let utf16 = "\u{feff}data\r\nruns\r\n".encode_utf16();
+    let utf16 = Vec::from_iter(utf16.flat_map(u16::to_le_bytes));
+    let files: [&[u8]; 4] = [
+        &utf16,
+        b"data\rruns\r",
+        b"# f\xfcr\ndata\nruns",
+        b"\xef\xbb\xbfdata\nruns",
+    ];
+    for bytes in files {
+        fs::write(project.path(".gitignore"), bytes).unwrap();
+        assert_eq!(project.names(), "train.py");
+    }
+}
+
+#[test]
 fn parents_count_within_a_repository_that_does_not_ignore_the_script() {
     let project = Project::with(&["a.csv"]);
     project.write("../.gitignore", "/project/*.csv");

@@ -277,7 +277,7 @@ fn plan_start(
         .find(|hello| hello.code_hash != own_hello.code_hash);
     if let Some(other) = other_code.filter(|_| !roster.is_resume()) {
         bail!(
-            "{} has other Python files in the script's folder than {}: copy them again, as with `rsync -a --checksum --delete`",
+            "{} has other Python or YAML files in the script's folder than {}: copy them again, as with `rsync -a --checksum --delete`",
             other.host,
             own_hello.host
         );
