@@ -1,4 +1,6 @@
-"""Imports the package `convoy_worker` from the sources inside the extension, so that nothing must be installed."""
+"""Imports the package `convoy_worker` from the sources inside the extension, so that nothing must
+be installed.
+"""
 
 import importlib.abc
 import importlib.machinery

@@ -73,7 +73,7 @@ fn new_lists_the_parameters_and_writes_a_spec_that_validates() {
     assert!(
         project
             .spec_text()
-            .contains("# rate = 0.001\n# root = ...\n")
+            .contains("# rate = 0.001\n# root = ...   # its default is None")
     );
     project.expect("validate train.toml", 0, "10 epochs of 32 steps");
     project.expect("new train.py", 1, "exists already");

@@ -40,7 +40,7 @@ pub trait EngineLoader: Send + Sync {
 ///
 /// A method that takes a [`Group`] or a [`CopyBuffers`] is called by all members together.
 pub trait Engine {
-    /// Identifies the bits that this worker computes, and warms it up. Called once, before any step.
+    /// Identifies the bits that this worker computes, and warms it up. Called once, after loading.
     fn numerics_class(&mut self) -> Result<NumericsClass, EngineError>;
 
     /// The buffers that steps all-reduce. A [`Reducer`] knows them by their index.
@@ -128,7 +128,7 @@ pub trait Engine {
 
     fn send_state(&mut self, copy: &mut CopyBuffers<'_>) -> Result<(), EngineError>;
 
-    /// Returns the digest of the state that arrived. Keeps its own unless that is the announced one.
+    /// Returns the digest of the state that arrived. Adopts it only if that is as announced.
     fn receive_state(
         &mut self,
         incoming: IncomingState,
@@ -147,8 +147,8 @@ pub trait Engine {
         copy: &mut SliceCopy,
     ) -> Result<(), EngineError>;
 
-    /// Takes the state from the tensors of a checkpoint. After [`EngineError::Restore`], nothing has
-    /// changed.
+    /// Takes the state from the tensors of a checkpoint. After [`EngineError::Restore`], nothing
+    /// has changed.
     fn restore(&mut self, tensors: Vec<TensorView<'_>>) -> Result<(), EngineError>;
 }
 

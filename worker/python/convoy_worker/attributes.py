@@ -17,7 +17,8 @@ import torch
 
 from .tensors import digest
 
-# Datasets hold millions of entries, or arrays that are mapped from disk. The first ones stand for the rest.
+# Datasets hold millions of entries, or arrays that are mapped from disk. The first ones stand for
+# the rest.
 MAX_ENTRIES = 256
 MAX_ELEMENTS = 1 << 20
 MAX_OBJECTS = 200_000

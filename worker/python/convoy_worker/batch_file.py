@@ -1,4 +1,5 @@
-"""Passes a batch from a loader to its worker as one anonymous file, which needs no room in /dev/shm and is gone when they are killed.
+"""Passes a batch from a loader to its worker as one anonymous file, which needs no room in /dev/shm
+and is gone when they are killed.
 
 The file has the elements of the tensors, a pickle of the rest, and the length of that pickle.
 """

@@ -1,7 +1,7 @@
 """Keeps a model's buffers, such as BatchNorm's statistics, identical on all workers.
 
-Every data shard starts from the same values. A step adds the mean of the shards' changes, summed in fixed point. A value that no shard
-changes keeps its bits.
+Every data shard starts from the same values. A step adds the mean of the shards' changes, summed in
+fixed point. A value that no shard changes keeps its bits.
 """
 
 import torch
@@ -9,7 +9,8 @@ from torch import Tensor, nn
 
 from .errors import ScriptError
 
-# The bits kept below the leading bit of a value, or below 1 if it is smaller. The other 30 let it grow by a billion in one step.
+# The bits kept below the leading bit of a value, or below 1 if it is smaller. The other 30 let it
+# grow by a billion in one step.
 FRACTION_BITS = 32
 MAX_SUM = 2.0**62
 # Changes of an infinite value, such as a running minimum, count from here. No f32 equals it, so
@@ -90,7 +91,9 @@ class Buffers:
 
     @torch.no_grad()
     def add(self, share: float) -> list[Tensor]:
-        """Adds the changes of a shard with this share of the step's samples. Returns whether they are finite."""
+        """Adds the changes of a shard with this share of the step's samples. Returns whether they
+        are finite.
+        """
         return [group.add(share) for group in self.groups]
 
     @torch.no_grad()

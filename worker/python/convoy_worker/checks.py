@@ -1,4 +1,5 @@
-"""Finds code whose results depend on more than the state, the step and the shard, and names the attributes that are to blame.
+"""Finds code whose results depend on more than the state, the step and the shard, and names the
+attributes that are to blame.
 
 The basis is a *probe*: digests of one shard's batch and of what the model computes from it.
 """
@@ -52,7 +53,9 @@ class Checks:
         return {name: digest([value] if isinstance(value, torch.Tensor) else Encoder(value).tensors.values()) for name, value in entries.items()}
 
     def check_start(self, first: BatchSource, other: BatchSource, again: BatchSource) -> tuple[str, str]:
-        """Computes a shard, another batch, and the first again. Returns the versions in use, and a digest of them and of the results."""
+        """Computes a shard, another batch, and the first again. Returns the versions in use, and a
+        digest of them and of the results.
+        """
         state, step = self.state_digests(), 0
         probe, after_first, had_gradients = self.probe(first, step, 0), self.attributes.snapshot(), self.had_gradients
         self.probe(other, step, 0)
@@ -62,7 +65,8 @@ class Checks:
         repeated, self.baseline = self.probe(again, step, 0), self.attributes.snapshot()
         self.require_unchanged(state, "loss()")
         counters = differences(after_first, self.baseline)
-        # Values such as the latest loss follow from the batch, so they rightly differ between workers.
+        # Values such as the latest loss follow from the batch, so they rightly differ between
+        # workers.
         self.recorded = set(differences(after_first, after_other)) - set(counters)
         self.judge("when a data shard is computed twice", [probe, repeated], counters)
         # In "fast", only the state and the order of the samples must be equal on all workers.
@@ -78,7 +82,9 @@ class Checks:
             raise ScriptError(f"{function} changes {list_names(changed)}, but workers call it for different batches: do that in model() or after_step()")
 
     def judge(self, when: str, probes: list[Probe], suspects: list[str]) -> None:
-        """Refuses results that differ, and warns of attributes that differ without an effect so far."""
+        """Refuses results that differ, and warns of attributes that differ without an effect so
+        far.
+        """
         warnings = self.replica.script.warnings
         if all_equal(probes):
             if names := self.not_yet_named(suspects):
@@ -118,13 +124,17 @@ class Checks:
         return list_names(names)
 
     def blame_state(self, step: int, probes: list[Probe], drifts: list[Snapshot]) -> None:
-        """The workers hold different states. A faulty node leaves all others equal, and changes no attribute."""
+        """The workers hold different states. A faulty node leaves all others equal, and changes no
+        attribute.
+        """
         suspects = explaining(drifts, probes)
         if suspects or 2 < len(probes) == len({hash_of(probe) for probe in probes}):
             raise self.fault(f"between workers after step {step}", probes, suspects)
 
     def blame_shard(self, when: str, probes: list[Probe], repeated: list[Probe], drifts: list[Snapshot], is_handover: bool) -> None:
-        """The workers got different results for one shard, which each computed twice. Returns if a node may be at fault."""
+        """The workers got different results for one shard, which each computed twice. Returns if a
+        node may be at fault.
+        """
         if all_equal(probes + repeated):
             return
         is_stable = [first == second for first, second in zip(probes, repeated, strict=True)]

@@ -1,4 +1,5 @@
-"""Makes batches from the script's datasets or from Convoy's readers, and moves them to the device."""
+"""Makes batches from the script's datasets or from Convoy's readers, and moves them to the device.
+"""
 
 import dataclasses
 import os

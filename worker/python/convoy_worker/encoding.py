@@ -1,4 +1,6 @@
-"""Stores nested Python values as JSON beside named tensors. Unlike pickle, reading them runs no code."""
+"""Stores nested Python values as JSON beside named tensors. Unlike pickle, reading them runs no
+code.
+"""
 
 import json
 import sys

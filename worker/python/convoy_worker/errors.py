@@ -36,7 +36,6 @@ def classify(error: BaseException) -> ConvoyError:
     if isinstance(error, ConvoyError):
         return error
     report = traceback.TracebackException.from_exception(error)
-    print("".join(report.format()), file=sys.stderr)
     user_frames = [frame for frame in report.stack if not frame.filename.startswith(("<convoy_worker", "<frozen"))]
     report.stack[:] = user_frames or report.stack
     summary = f"the script raised {type(error).__name__}: {error}".splitlines()[0]
@@ -45,7 +44,10 @@ def classify(error: BaseException) -> ConvoyError:
     if isinstance(error, ModuleNotFoundError):
         summary += f"; install it for {sys.executable}, or choose another Python with --python"
     head = summary.encode(errors="replace")[:MAX_SUMMARY_BYTES] + b"\n"
-    tail = "".join(report.format()).rstrip().encode(errors="replace")[len(head) - MAX_CAUSE_BYTES :]
+    whole = "".join(report.format()).rstrip().encode(errors="replace")
+    if len(head + whole) > MAX_CAUSE_BYTES:
+        print(whole.decode(), file=sys.stderr)
+    tail = whole[len(head) - MAX_CAUSE_BYTES :]
     kind = NodeError if isinstance(error, NODE_ERRORS) or DEVICE_ERROR.search(str(error)) else ScriptError
     return kind((head + tail).decode(errors="ignore"))
 

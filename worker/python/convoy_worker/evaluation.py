@@ -1,4 +1,6 @@
-"""Measures the script's metrics for each data shard, and merges them in the order of the shards, whichever workers computed them."""
+"""Measures the script's metrics for each data shard, and merges them in the order of the shards,
+whichever workers computed them.
+"""
 
 import sys
 from collections.abc import Mapping
@@ -43,7 +45,8 @@ class Evaluation:
         modules = [module for metric in self.named.values() for module in metric.modules()]
         for module in modules:
             if isinstance(module, sys.modules["torchmetrics"].MetricCollection):
-                # A collection updates one metric of each compute group; this gives the others their state.
+                # A collection updates one metric of each compute group; this gives the others their
+                # state.
                 module.values()
         return [module for module in modules if isinstance(module, sys.modules["torchmetrics"].Metric)]
 

@@ -1,4 +1,6 @@
-"""Adds up the gradients of a worker's data shards in one flat tensor, whose buckets are all-reduced during the last backward pass."""
+"""Adds up the gradients of a worker's data shards in one flat tensor, whose buckets are all-reduced
+during the last backward pass.
+"""
 
 import functools
 import math
@@ -11,12 +13,15 @@ from torch import Tensor
 from .errors import ScriptError
 from .tensors import Tensors
 
-# The magnitude of a gradient that is None. It stays None only if it is so in all shards of all workers.
+# The magnitude of a gradient that is None. It stays None only if it is so in all shards of all
+# workers.
 ABSENT = -1.0
 
 
 class GradientSums:
-    """Parameters are known by their index. In "bitwise" the sums are integers, and Rust chooses their `scales`."""
+    """Parameters are known by their index. In "bitwise" the sums are integers, and Rust chooses
+    their `scales`.
+    """
 
     def __init__(self, parameters: Tensors, device: torch.device, is_bitwise: bool) -> None:
         self.names, self.parameters = list(parameters), list(parameters.values())
@@ -49,7 +54,9 @@ class GradientSums:
             self.sums.zero_()
 
     def backward(self, loss: Tensor, link: Any, is_last: bool) -> None:
-        """Adds the gradients of `loss`. For the last shard, submits each bucket to `link` as soon as it is complete."""
+        """Adds the gradients of `loss`. For the last shard, submits each bucket to `link` as soon
+        as it is complete.
+        """
         self.awaited = [{index for index in members if self.parameters[index].requires_grad} for members in self.members]
         self.link, self.is_last, self.next_bucket = link, is_last, 0
         try:

@@ -27,7 +27,8 @@ def is_job_code(file: str, script: Path) -> bool:
 
 def import_script(path: Path) -> types.ModuleType:
     def find_in(folder: str) -> machinery.FileFinder:
-        # The working directory is the original of the pinned copy, which `sys.path.append("src")` means.
+        # The working directory is the original of the pinned copy, which `sys.path.append("src")`
+        # means.
         absolute = Path(os.path.abspath(folder))
         if not is_job_code(folder, path) and is_job_code(str(absolute), Path(START_FOLDER, path.name)):
             folder = str(path.parent / absolute.relative_to(START_FOLDER))

@@ -33,6 +33,7 @@ REPLACEMENTS = {
     "on_fit_start|on_train_start": "setup()",
     "on_train_(batch|epoch)_(start|end)": "after_step(model, progress)",
 }
+LOADER_PARAMETERS = {"batch_size": "training.global_batch", "num_workers": "training.data_threads"}
 REDUCTIONS: dict[str, Callable[[list[float]], float]] = {"sum": sum, "min": min, "max": max}
 
 
@@ -88,7 +89,9 @@ class Records(Metric):
 
 
 class Adapter:
-    """Builds the module and its data on first use, since the module may be the one that has the data."""
+    """Builds the module and its data on first use, since the module may be the one that has the
+    data.
+    """
 
     def __init__(self, script: Script) -> None:
         self.script, self.records = script, Records()
@@ -108,7 +111,11 @@ class Adapter:
         for call in self.calls_of("Trainer"):
             arguments = [with_replacement(keyword.arg or "", ast.unparse(keyword)) for keyword in call.keywords]
             self.warn(f"the Trainer in line {call.lineno} is not run, so these have no effect", arguments)
-        self.warn("LightningCLI and its configuration are not used; set [python.parameters]", [f"line {call.lineno}" for call in self.calls_of("LightningCLI")])
+        self.warn("these callbacks are not run; use after_step(model, progress)", self.classes_from("Callback"))
+        self.warn("these command lines and their configuration are not used; set [python.parameters]", self.classes_from("LightningCLI"))
+        for name, key in LOADER_PARAMETERS.items():
+            if name in script.parameters:
+                self.warn(f"python.parameters.{name} does not change how Convoy loads batches; set this instead", [key])
         script.notes.append("Lightning: values logged in training_step are not recorded, and batch_idx is always 0 in validation_step")
 
     def warn(self, problem: str, subjects: list[str]) -> None:
@@ -116,11 +123,18 @@ class Adapter:
         if subjects and warning not in self.script.warnings:
             self.script.warnings.append(warning)
 
+    def classes_from(self, base: str) -> list[str]:
+        """The classes that the script defines, imports or calls by this name or derives from it."""
+        classes = {name: value for name, value in vars(self.script.module).items() if isinstance(value, type)}
+        return [name for name, value in classes.items() if base in (parent.__name__ for parent in value.__mro__[1:])] + [base] * bool(self.calls_of(base))
+
     def calls_of(self, name: str) -> list[ast.Call]:
         return [call for call in self.calls if name in ast.unparse(call.func).split(".")[-2:]]
 
     def find_builder(self, function: str, bases: tuple[type, ...]) -> Callable[[], Any]:
-        """The script's `function`, else its only subclass of `bases`, else a function that returns None."""
+        """The script's `function`, else its only subclass of `bases`, else a function that returns
+        None.
+        """
         if function in self.script.functions:
             return self.script.bind(self.script.functions[function])
         found = {value for value in vars(self.script.module).values() if isinstance(value, type) and set(bases) & set(value.__mro__[1:])}
@@ -151,14 +165,17 @@ class Adapter:
         path = os.path.join(tempfile.gettempdir(), f"convoy-{os.getuid()}-{name}.lock")
         with open(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_NOFOLLOW, 0o600), "w") as lock:
             fcntl.lockf(lock, fcntl.LOCK_EX)
-            # Only the first process has work to do, and its random numbers must not differ for that.
+            # Only the first process has work to do, and its random numbers must not differ for
+            # that.
             with self.utilities.seed.isolate_rng(include_cuda=False):
                 owner.prepare_data()
             owner.setup("fit")
 
     @cached_property
     def source(self) -> Any:
-        """A LightningDataModule, DataLoader or Dataset; None if the module or the spec has the data."""
+        """A LightningDataModule, DataLoader or Dataset; None if the module or the spec has the
+        data.
+        """
         source = self.build_data()
         if isinstance(source, self.data_types):
             self.trainer.datamodule = source
@@ -183,7 +200,9 @@ class Adapter:
         return module
 
     def loader(self, source: Any, hook: str) -> Any:
-        """The DataLoader of `source`, or of the data module's or module's `hook`; None if there is none."""
+        """The DataLoader of `source`, or of the data module's or module's `hook`; None if there is
+        none.
+        """
         if source is None or isinstance(source, self.data_types):
             owner = self.source if self.overrides(self.source, hook) else self.module
             loaders = as_list(getattr(owner, hook)()) if self.overrides(owner, hook) else []
@@ -251,7 +270,8 @@ class Adapter:
     def module_metrics(self) -> dict[str, Any]:
         for child in self.module.modules():
             if isinstance(child, MetricCollection):
-                # Members of a compute group share one state, which can't be merged member by member.
+                # Members of a compute group share one state, which can't be merged member by
+                # member.
                 child._enable_compute_groups, child._groups_checked, child._groups = False, False, {}
         return {path: child for path, child in self.module.named_modules() if isinstance(child, Metric)}
 

@@ -1,6 +1,7 @@
 """Loads batches ahead in forked processes.
 
-Unlike a DataLoader, the processes take any request at any time, so they outlast a change of the worker's shards.
+Unlike a DataLoader, the processes take any request at any time, so they outlast a change of the
+worker's shards.
 """
 
 import itertools
@@ -27,7 +28,9 @@ class Request(NamedTuple):
 
 
 class Batch:
-    """A batch that is being loaded. Each call waits for it and returns a new copy, since a step may change it and then run again."""
+    """A batch that is being loaded. Each call waits for it and returns a new copy, since a step may
+    change it and then run again.
+    """
 
     def __init__(self, wait: Callable[["Batch"], None]) -> None:
         self.wait = wait
@@ -48,7 +51,9 @@ class Batch:
 
 
 class Loader:
-    """Spreads requests over its processes. Without any, it loads in this one when the batch is needed."""
+    """Spreads requests over its processes. Without any, it loads in this one when the batch is
+    needed.
+    """
 
     def __init__(self, load: Callable[[Request], Any], processes: int) -> None:
         self.load = load

@@ -89,7 +89,9 @@ class Optimization:
             schedule.scheduler.load_state_dict(scheduler_state)
 
     def load_with_own_schedule(self, state: dict[str, Any], steps: int, epochs: int, steps_per_epoch: int) -> None:
-        """For a fork: takes the moments from `state`, and runs this job's schedule through the completed `steps` and `epochs`."""
+        """For a fork: takes the moments from `state`, and runs this job's schedule through the
+        completed `steps` and `epochs`.
+        """
         self.load_optimizer({**state["optimizer"], "param_groups": self.optimizer.state_dict()["param_groups"]})
         schedules = [schedule for schedule in self.schedules if not schedule.monitor]
         for step in range(1, steps + 1):
@@ -118,6 +120,8 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
     if not (is_valid and hasattr(scheduler, "step") and hasattr(scheduler, "load_state_dict")):
         raise ScriptError(f"the scheduler from optimizer() needs step(), state_dict() and load_state_dict(), and is returned as it is or as {SCHEDULER_FORM}")
     if isinstance(scheduler, lr_scheduler.ReduceLROnPlateau):
+        if scheduler.mode == "max" and (options.get("monitor") or "loss") == "loss":
+            raise ScriptError('ReduceLROnPlateau has mode "max", but would follow the loss: return {"scheduler": scheduler, "monitor": NAME_OF_A_METRIC}')
         return Schedule(**{**options, "interval": "epoch", "monitor": options.get("monitor") or "loss"})
     if name == "PlateauLRScheduler":
         raise ScriptError("timm's PlateauLRScheduler does not save its whole state: use torch.optim.lr_scheduler.ReduceLROnPlateau")

@@ -1,4 +1,5 @@
-"""The versions of Python and of the packages that a script uses, on which all workers must agree."""
+"""The versions of Python and of the packages that a script uses, on which all workers must agree.
+"""
 
 import ast
 import functools
@@ -20,7 +21,9 @@ all_distributions = functools.cache(importlib.metadata.packages_distributions)
 
 
 def versions(script: Script) -> list[str]:
-    """Goes by import statements. What a process has imported also depends on its node, as when only the first worker downloads weights."""
+    """Goes by import statements. What a process has imported also depends on its node, as when only
+    the first worker downloads weights.
+    """
     modules = script.modules()
     imported = {name for module in modules if str(module.__file__).endswith(".py") for name in imported_names(Path(str(module.__file__)))}
     imported |= sys.modules.keys() & IF_LOADED

@@ -28,7 +28,9 @@ def prepare() -> None:
 
 
 def detach_from_worker() -> None:
-    """Gives up the worker's signal handlers and connections in a forked child. Peers notice a dead worker only when all copies of its sockets close."""
+    """Gives up the worker's signal handlers and connections in a forked child. Peers notice a dead
+    worker only when all copies of its sockets close.
+    """
     for number in SHUTDOWN_SIGNALS:
         signal.signal(number, signal.SIG_DFL)
     null = os.open(os.devnull, os.O_RDWR)
@@ -53,7 +55,9 @@ def is_network_socket(descriptor: int) -> bool:
 
 
 def exit_quickly(code: int) -> NoReturn:
-    """Python's own exit takes seconds with torch, and waits for any thread that the script has left."""
+    """Python's own exit takes seconds with torch, and waits for any thread that the script has
+    left.
+    """
     atexit._run_exitfuncs()
     for candidate in gc.get_objects():
         if type(candidate) in (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom):

@@ -40,7 +40,9 @@ class Progress:
 
 class Replica:
     def __init__(self, spec_json: str, on_gpu: bool, classes: int | None) -> None:
-        """Imports the script and opens its datasets. `classes` is given if Convoy's readers replace them."""
+        """Imports the script and opens its datasets. `classes` is given if Convoy's readers replace
+        them.
+        """
         spec = json.loads(spec_json)
         self.python, self.training = spec["python"], spec["training"]
         self.is_bitwise = self.training["reproducibility"] == "bitwise"
@@ -60,7 +62,8 @@ class Replica:
         if self.device.type != "cpu":
             torch.backends.cuda.matmul.allow_tf32 = torch.backends.cudnn.allow_tf32 = self.training["precision"] == "tf32"
         if self.is_bitwise:
-            # An operator without such a kernel may still give equal results, which the checks find out.
+            # An operator without such a kernel may still give equal results, which the checks find
+            # out.
             torch.use_deterministic_algorithms(True, warn_only=True)
             torch.utils.deterministic.fill_uninitialized_memory = False
             torch.backends.cudnn.benchmark = False
@@ -74,7 +77,9 @@ class Replica:
         return [self.datasets.samples, self.datasets.validation_samples]
 
     def build(self, steps_per_epoch: int, loader_processes: int) -> list[Tensor]:
-        """Builds everything else. Returns the tensors that a step all-reduces: the buckets of gradients, then the changes of buffers."""
+        """Builds everything else. Returns the tensors that a step all-reduces: the buckets of
+        gradients, then the changes of buffers.
+        """
         script, datasets = self.script, self.datasets
         self.steps_per_epoch = script.provided["steps_per_epoch"] = steps_per_epoch
         steps = self.progress(0).steps
@@ -130,7 +135,9 @@ class Replica:
         return loss.float().reshape(())
 
     def backward(self, loss: Tensor, share: float, loss_scale: float, link: Any, is_last: bool) -> None:
-        """Adds what a shard with this share of the step's samples contributes. The last one submits all sums to `link`."""
+        """Adds what a shard with this share of the step's samples contributes. The last one submits
+        all sums to `link`.
+        """
         self.gradients.backward(loss * (share * loss_scale), link, is_last)
         self.losses.append(loss.detach().to(self.device))
         self.buffers_are_finite += self.buffers.add(share)
@@ -139,12 +146,16 @@ class Replica:
             link.submit(len(self.gradients.buckets) + group)
 
     def read_results(self) -> tuple[list[float], list[float], bool]:
-        """The magnitudes of the gradients, the loss of each shard, and whether the buffers are finite."""
+        """The magnitudes of the gradients, the loss of each shard, and whether the buffers are
+        finite.
+        """
         values = torch.stack(self.losses + self.buffers_are_finite).tolist()
         return self.gradients.read_magnitudes(), values[: len(self.losses)], all(values[len(self.losses) :])
 
     def apply(self, step: int, is_present: list[bool] | None, loss_scale: float) -> float:
-        """Updates the state from the reduced sums, or only its schedule if the step is skipped. Returns the learning rate that applied."""
+        """Updates the state from the reduced sums, or only its schedule if the step is skipped.
+        Returns the learning rate that applied.
+        """
         learning_rate = self.optimization.learning_rate()
         self.seeder.seed("update", step)
         self.clear_gradients()
@@ -230,7 +241,9 @@ def build_model(script: Script) -> nn.Module:
 
 
 def join_world_of_one() -> None:
-    """Code written for DDP may call `all_reduce` or `get_rank`. Each shard then counts as the whole world, whatever the number of workers."""
+    """Code written for DDP may call `all_reduce` or `get_rank`. Each shard then counts as the whole
+    world, whatever the number of workers.
+    """
     if torch.distributed.is_available():
         os.environ["GLOO_SOCKET_IFNAME"] = "lo"
         torch.distributed.init_process_group("gloo", store=torch.distributed.HashStore(), rank=0, world_size=1)

@@ -56,7 +56,9 @@ class Script:
         return self.bound[name](*arguments) if name in self.bound else None
 
     def bind(self, function: Callable[..., Any], positional: int = 0) -> Callable[..., Any]:
-        """Registers the arguments of `function` after the first `positional` as parameters, and returns a function that fills them in."""
+        """Registers the arguments of `function` after the first `positional` as parameters, and
+        returns a function that fills them in.
+        """
         named = [a for a in list(inspect.signature(function).parameters.values())[positional:] if a.kind in (a.POSITIONAL_OR_KEYWORD, a.KEYWORD_ONLY)]
         for argument in named:
             if argument.name not in (*PROVIDED, *self.provided):

@@ -1,4 +1,6 @@
-"""Seeds every random generator from the job's seed and the place in the job, so that no draw depends on the worker."""
+"""Seeds every random generator from the job's seed and the place in the job, so that no draw
+depends on the worker.
+"""
 
 import hashlib
 import random

@@ -1,4 +1,6 @@
-"""The state that all workers replicate, as named tensors: the model's `state_dict` as `model.*`, and all else as `state.*`."""
+"""The state that all workers replicate, as named tensors: the model's `state_dict` as `model.*`,
+and all else as `state.*`.
+"""
 
 from typing import Any
 
@@ -21,15 +23,18 @@ class State:
         self.modules, self.parameters = list(model.modules()), list(model.parameters())
         self.steps = self.epochs = 0
         self.save_flags()
-        # Tells whether a fork has another schedule than its parent. A lambda may depend on any of the `settings`, but a scheduler
-        # that follows a metric can't be run again, so it starts anew only if it has changed itself.
+        # Tells whether a fork has another schedule than its parent. A lambda may depend on any of
+        # the `settings`, but a scheduler that follows a metric can't be run again, so it starts
+        # anew only if it has changed itself.
         follows_metric = any(schedule.monitor for schedule in optimization.schedules)
         recipe = Encoder([optimization.state_dict(), None if follows_metric else settings])
         self.recipe = digest([recipe.tensors[JSON_NAME]])
         self.initial_flags = self.flags
 
     def save_flags(self) -> None:
-        """Makes the modes of the modules and `requires_grad` part of the state, as a step has left them."""
+        """Makes the modes of the modules and `requires_grad` part of the state, as a step has left
+        them.
+        """
         self.flags = bytes([module.training for module in self.modules] + [parameter.requires_grad for parameter in self.parameters])
 
     def restore_flags(self) -> None:
@@ -40,7 +45,9 @@ class State:
             parameter.requires_grad = bool(flag)
 
     def describe(self, engine: str) -> tuple[Tensors, dict[str, Any]]:
-        """The tensors of the model, and the rest. `engine` is the part of the state that Rust holds."""
+        """The tensors of the model, and the rest. `engine` is the part of the state that Rust
+        holds.
+        """
         entries = self.model.state_dict()
         weights = {MODEL_PREFIX + name: value for name, value in entries.items() if isinstance(value, Tensor)}
         for name, tensor in weights.items():
@@ -66,7 +73,9 @@ class State:
 
     @torch.no_grad()
     def load(self, tensors: Tensors, is_fork: bool) -> str:
-        """Takes the state, and returns Rust's part of it. After a `StateMismatch`, nothing has changed."""
+        """Takes the state, and returns Rust's part of it. After a `StateMismatch`, nothing has
+        changed.
+        """
         if JSON_NAME not in tensors:
             raise StateMismatch("the state to restore is not that of a Python script")
         weights, own = self.describe("")

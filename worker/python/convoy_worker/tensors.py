@@ -54,7 +54,9 @@ def describe(tensors: Tensors) -> list[tuple[str, str, list[int]]]:
 
 
 def pack(tensors: Tensors) -> Tensor:
-    """One vector of words: the length of a header, the header, and the tensors. Each begins at a word."""
+    """One vector of words: the length of a header, the header, and the tensors. Each begins at a
+    word.
+    """
     header = from_text(json.dumps(describe(tensors)))
     parts = [torch.tensor(header.numel(), device="cpu"), header, *tensors.values()]
     lengths = [words_for(part.nbytes) for part in parts]

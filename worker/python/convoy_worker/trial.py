@@ -1,4 +1,6 @@
-"""The check of `convoy new` and `convoy validate`: one process trains a step, and a fresh one must continue from its state with the same bits."""
+"""The check of `convoy new` and `convoy validate`: one process trains a step, and a fresh one must
+continue from its state with the same bits.
+"""
 
 import json
 import os
@@ -17,6 +19,7 @@ WHEN = "in a fresh process that continues from the same state"
 # Recipes change their augmentation in their first or last epochs.
 CHECKED_EPOCHS = 25
 CHECKED_SAMPLES = 8
+CHECKED_SEEDS = 4
 
 
 class Trial:
@@ -72,11 +75,20 @@ class Trial:
         probes = [{"batch": before}, {"batch": batch_digest(datasets.load(request))}]
         self.checks.judge("when set_epoch() returns to epoch 0 from later ones", probes, differences(attributes, self.checks.attributes.snapshot()))
 
+    def is_validation_random(self) -> bool:
+        datasets, digests = self.replica.datasets, set()
+        for seed in range(CHECKED_SEEDS if datasets.validation_samples else 0):
+            datasets.seeder.job_seed = seed
+            digests.add(batch_digest(datasets.load(Request(False, 0, list(range(min(datasets.validation_samples, CHECKED_SAMPLES)))))))
+        return len(digests) > 1
+
     def report(self) -> tuple[str, list[str], list[str]]:
         """The script's parameters as JSON, notes and warnings."""
         script = self.replica.script
         if found := self.replica.seeder.found:
             script.notes.append(f"Convoy seeds {list_names(found)} for each batch")
+        if self.is_validation_random():
+            script.warnings.append("validation batches are augmented at random: check their transforms, and define validation_collate() if collate() mixes")
         if extra := self.replica.state.describe("")[1]["extra"]:
             script.warnings.append(f"`convoy fetch` leaves out {list_names(extra)}: return a tensor from get_extra_state(), or load with strict=False")
         return json.dumps(script.defaults), script.notes, script.warnings

@@ -74,7 +74,7 @@ impl ScriptEngine {
         let link = Link::new(Arc::clone(&self.reducer), step.request.tag);
         let counts = match self.compute_shards(step, &link) {
             Ok(counts) => self.reduce_counts(counts, &link)?,
-            // A worker that goes on needs its buffers back. One that fails must not wait for others.
+            // A worker that goes on needs its buffers back. One that fails waits for nobody.
             Err(error) if error.is_group_failure() => {
                 return link.finish().map_err(Into::into).and(Err(error));
             }

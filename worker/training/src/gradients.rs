@@ -3,9 +3,9 @@
 //! In `"fast"` mode gradients stay floats. In `"bitwise"` mode they are added as 32-bit integers,
 //! which makes the sum independent of order at no extra traffic. A hook replaces autograd's
 //! accumulation: one pass adds `round(g * 2^s)` and finds the gradient's *magnitude*, its largest
-//! absolute value. `s` is derived from the magnitudes of recent steps ([`convoy_step::scales`]), which
-//! are part of the state. If a gradient overflows its scale, all members recompute the step with
-//! new scales. This always happens in a job's first step.
+//! absolute value. `s` is derived from the magnitudes of recent steps ([`convoy_step::scales`]),
+//! which are part of the state. If a gradient overflows its scale, all members recompute the step
+//! with new scales. This always happens in a job's first step.
 //!
 //! On a GPU the [`GradientCollector`] accumulates in both modes, and only for the last layer while
 //! the backbone is frozen. It also measures float gradients, so that the host can tell whether

@@ -101,7 +101,8 @@ fn skipped_warning(summary: &RunSummary) -> Option<String> {
     (count > 0).then(|| {
         format!(
             "{} of {} changed no weights, as gradients were not finite: the training may diverge; a lower \
-             optimizer.learning_rate, a higher schedule.warmup_epochs or a set optimizer.clip_norm helps then",
+             optimizer.learning_rate, a higher schedule.warmup_epochs or a set optimizer.clip_norm helps then; for a \
+             Python script, its own learning rate or python.clip_norm",
             grouped(count),
             formatting::count(summary.steps, "step"),
         )

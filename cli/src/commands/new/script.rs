@@ -40,7 +40,10 @@ struct Template {
 /// Whether the argument of `convoy new` is a script. Fails if a flag is for the other kind.
 pub(super) fn is_script(arguments: &NewArguments) -> Result<bool, UsageError> {
     let path = &arguments.folder;
-    let is_script = path.extension() == Some("py".as_ref()) && !path.is_dir();
+    let is_script = path
+        .extension()
+        .is_some_and(|ending| ending.eq_ignore_ascii_case("py"))
+        && !path.is_dir();
     let has_script_flags = arguments.data.is_some() || arguments.python.is_some();
     let has_data_flags = arguments.task.is_some()
         || arguments.ignore_index.is_some()
@@ -214,7 +217,7 @@ folder = "checkpoints"
 fn commented_parameters(defaults: &BTreeMap<String, Value>) -> String {
     let line = |(name, default): (&String, &Value)| {
         let value = if default.is_null() {
-            "...".to_owned()
+            "...   # its default is None, or has no one value in TOML".to_owned()
         } else {
             to_toml(default)
         };

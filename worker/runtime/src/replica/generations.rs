@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use convoy_common::goodput::Activity;
 use convoy_common::ids::{Attempt, Generation, Position, Rank};
+use convoy_engine::EngineError;
 use convoy_membership::Input;
 
 use super::benchmark::Benchmark;
@@ -236,6 +237,11 @@ impl Training {
             }
             Err(error) => error,
         };
+        if matches!(error, Interruption::Training(EngineError::Script(_))) {
+            // The job ends at once, often in the evaluation right after a checkpoint. If that can't
+            // be completed, the script's error is still the one to report.
+            let _ = self.checkpoints.finish(&group.abort);
+        }
         let is_disputed = matches!(&error, Interruption::Training(error) if error.is_dispute());
         if is_disputed && group.ring.needs_confirmation() {
             // Let the others finish receiving the sum, from which they also learn of the mismatch.
