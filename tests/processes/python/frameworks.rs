@@ -92,7 +92,18 @@ fn long_lightning_modules_that_would_train_wrongly_are_refused_with_a_cure() {
     ];
     for (code, phrase) in cases {
         if let Some(job) = lightning_job(code) {
-            job.expect("validate train.toml", 2, &[phrase]);
+            job.expect("validate train.toml", 1, &[phrase]);
         }
+    }
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_loader_that_reads_the_epoch_of_lightning_fails_with_a_cure() {
+    let code = "
+collate_fn = lambda module: lambda samples: as_dict(samples) | {'epoch': module.current_epoch}
+Module.train_dataloader = lambda self: DataLoader(self.splits[0], collate_fn=collate_fn(self))";
+    if let Some(job) = lightning_job(code) {
+        job.expect("run train.toml --workers 1", 1, &["set_epoch(epoch)"]);
     }
 }

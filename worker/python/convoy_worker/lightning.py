@@ -16,8 +16,9 @@ import torch
 from torch.utils import data
 from torchmetrics import Metric, MetricCollection
 
-from .attributes import MODULE_INTERNALS, Attributes, Snapshot, differences
+from .attributes import differences
 from .errors import ScriptError, list_names
+from .lightning_validation import REDUCTIONS, Records, end_validation, own_attributes, reduce_logged
 from .script import Script
 
 BATCH_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
@@ -34,7 +35,6 @@ REPLACEMENTS = {
     "on_train_(batch|epoch)_(start|end)": "after_step(model, progress)",
 }
 LOADER_PARAMETERS = {"batch_size": "training.global_batch", "num_workers": "training.data_threads"}
-REDUCTIONS: dict[str, Callable[[list[float]], float]] = {"sum": sum, "min": min, "max": max}
 
 
 def adapt(script: Script) -> None:
@@ -44,9 +44,8 @@ def adapt(script: Script) -> None:
     functions.setdefault("optimizer", adapter.optimizer)
     if not script.has_data:
         functions.update(dataset=lambda: adapter.train_loader.dataset, validation_dataset=adapter.validation_dataset)
-        if "collate" not in functions:
-            functions["collate"] = lambda samples: adapter.train_loader.collate_fn(samples)
-            functions.setdefault("validation_collate", lambda samples: adapter.validation_loader.collate_fn(samples))
+        functions["collate"] = lambda samples: adapter.train_loader.collate_fn(samples)
+        functions.setdefault("validation_collate", lambda samples: adapter.validation_loader.collate_fn(samples))
     if "evaluate" not in functions:
         if "metrics" in functions or "summarize" in functions:
             raise ScriptError("metrics() and summarize() need evaluate(model, batch, metrics): define it, or keep the metrics in the LightningModule")
@@ -57,35 +56,21 @@ class Trainer(SimpleNamespace):
     """What hooks see as `self.trainer`: one device, so that nothing depends on the workers."""
 
     world_size = num_devices = num_nodes = accumulate_grad_batches = 1
-    global_rank = local_rank = node_rank = current_epoch = global_step = 0
+    global_rank = local_rank = node_rank = 0
     is_global_zero = training = True
     validating = sanity_checking = testing = predicting = fast_dev_run = False
     logger = progress_bar_callback = None
     loggers = callbacks = ()
 
     def __getattr__(self, name: str) -> Any:
+        if name in ("current_epoch", "global_step"):
+            raise ScriptError(f"{name} is unknown while data are loaded: give the data set a method set_epoch(epoch)")
         raise AttributeError(f"self.trainer.{name} is not available here, since Convoy runs no Trainer: pass the value to the constructor")
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name == "should_stop":
             raise ScriptError("self.trainer.should_stop can't stop a job: set training.patience")
         super().__setattr__(name, value)
-
-
-class Records(Metric):
-    """What each validation step logged and collected. As a metric, it is merged across workers."""
-
-    __hash__ = object.__hash__  # That of a Metric fails on nested lists.
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.add_state("batches", default=[], dist_reduce_fx=None)
-
-    def update(self, logged: list[Any], collected: dict[str, list[Any]]) -> None:
-        self.batches.append((logged, collected))
-
-    def compute(self) -> None:
-        """Unused: `Adapter.summarize` reads the state."""
 
 
 class Adapter:
@@ -102,12 +87,19 @@ class Adapter:
         self.build_module = self.find_builder("model", self.module_types)
         self.build_data = self.find_builder("dataset", () if script.has_data else self.data_types)
         self.build_validation = self.find_builder("validation_dataset", ())
+        # A DataLoader keeps its collate_fn, which may wrap a function that happens to be named `collate`.
+        self.collate = script.bind(script.functions["collate"], 1) if {"dataset", "collate"} <= script.functions.keys() else data.default_collate
         self.utilities = packages[0].utilities
         self.has_evaluate = "evaluate" in script.functions
-        self.trainer = Trainer(datamodule=None, optimizers=[], strategy=SimpleNamespace(all_gather=lambda tensor, **_: tensor, barrier=lambda *_: None))
+        strategy = SimpleNamespace(all_gather=lambda tensor, **_: tensor, barrier=lambda *_: None)
+        self.trainer = Trainer(current_epoch=0, global_step=0, datamodule=None, optimizers=[], strategy=strategy)
+        # They would stay 0 in a loader process.
+        os.register_at_fork(after_in_child=lambda: [vars(self.trainer).pop(name, None) for name in ("current_epoch", "global_step")])
         self.logged: list[Any] = []
         for module_type in self.module_types:
             module_type.log = self.log  # On the class, to cover nested and copied modules.
+        if script.has_data:
+            script.notes.append("the spec's [data] replaces any LightningDataModule, train_dataloader() and val_dataloader()")
         for call in self.calls_of("Trainer"):
             arguments = [with_replacement(keyword.arg or "", ast.unparse(keyword)) for keyword in call.keywords]
             self.warn(f"the Trainer in line {call.lineno} is not run, so these have no effect", arguments)
@@ -116,7 +108,7 @@ class Adapter:
         for name, key in LOADER_PARAMETERS.items():
             if name in script.parameters:
                 self.warn(f"python.parameters.{name} does not change how Convoy loads batches; set this instead", [key])
-        script.notes.append("Lightning: values logged in training_step are not recorded, and batch_idx is always 0 in validation_step")
+        script.notes.append("Lightning: no Trainer or callback runs, what training_step logs is not recorded, and batch_idx is 0 in validation_step")
 
     def warn(self, problem: str, subjects: list[str]) -> None:
         warning = f"{problem}: {', '.join(subjects)}"
@@ -212,7 +204,7 @@ class Adapter:
                 raise ScriptError(f"{hook}() must return one DataLoader: join several data sets with ConcatDataset or StackDataset")
             source = loaders[0]
         if not isinstance(source, data.DataLoader):
-            return SimpleNamespace(dataset=source, collate_fn=data.default_collate if hook == "train_dataloader" else self.train_loader.collate_fn)
+            return SimpleNamespace(dataset=source, collate_fn=self.collate if hook == "train_dataloader" else self.train_loader.collate_fn)
         vars(self.script.module)[f"{hook}().collate_fn"] = source.collate_fn  # Generators are searched for among the globals.
         if source.batch_sampler is None:
             raise ScriptError(f"{hook}() has batch_size=None, but Convoy forms the batches: let the data set return single samples, and set a batch_size")
@@ -315,22 +307,19 @@ class Adapter:
         else:
             raise ScriptError(f"{name!r} is logged with reduce_fx={reduction}: use mean, {', '.join(REDUCTIONS)}, or a torchmetrics Metric")
 
-    def own_attributes(self) -> Snapshot:
-        return Attributes({f"self.{name}": value for name, value in vars(self.module).items() if name not in MODULE_INTERNALS}).snapshot()
-
     def evaluate(self, model: Any, batch: Any, progress: Any) -> None:
         self.enter(progress, training=False)
         starts_shard = not self.records.batches
         if starts_shard:
             model.on_validation_epoch_start()
-        before = self.own_attributes() if starts_shard and self.overrides(model, "on_validation_epoch_end") else None
+        before = own_attributes(model) if starts_shard and self.overrides(model, "on_validation_epoch_end") else None
         lists = [name for name, value in vars(model).items() if isinstance(value, list) and not value]
         self.run_step(model.validation_step, batch, 0)
         size = self.utilities.data.extract_batch_size
         logged = [(name, reduction, value, weight or size(batch)) for name, reduction, value, weight in self.logged]
         self.records.update(logged, {name: getattr(model, name) for name in lists})
         vars(model).update({name: [] for name in lists})
-        if before and (changed := differences(before, self.own_attributes())):
+        if before and (changed := differences(before, own_attributes(model))):
             raise ScriptError(
                 f"validation_step changes {list_names(changed)}, but on_validation_epoch_end would see only one worker's part: "
                 "use self.log, a torchmetrics Metric, or append to a list attribute that starts empty"
@@ -338,48 +327,12 @@ class Adapter:
 
     def summarize(self, metrics: Any, progress: Any) -> dict[str, Any]:
         self.enter(progress, training=False)
-        results = self.reduce([entry for logged, _ in self.records.batches for entry in logged])
+        results = reduce_logged([entry for logged, _ in self.records.batches for entry in logged], self.module_metrics)
         if self.overrides(self.module, "on_validation_epoch_end"):
             self.trainer.callback_metrics = {name: torch.as_tensor(value) for name, value in results.items()}
-            self.end_validation(self.module)
-        return {metric_name(name): value for name, value in (results | self.reduce(self.logged)).items()}
-
-    def end_validation(self, module: Any) -> None:
-        """Runs the hook on what all workers collected, and checks that it only reports."""
-
-        def state() -> list[Any]:
-            rates = [group.get("lr") for optimizer in self.trainer.optimizers for group in optimizer.param_groups]
-            return [rates, *((tensor._version, tensor.requires_grad) for tensor in (*module.parameters(), *module.buffers()))]
-
-        lists = [collected for _, collected in self.records.batches]
-        names = sorted({name for collected in lists for name in collected if collected[name]})
-        state_before, attributes, modes = state(), self.own_attributes(), [(child, child.training) for child in module.modules()]
-        updates = {path: metric.update_count for path, metric in self.module_metrics.items()}
-        vars(module).update({name: [item for collected in lists for item in collected.get(name, ())] for name in names})
-        with torch.no_grad():
-            module.eval()
-            module.on_validation_epoch_end()
-            module.train()
-        vars(module).update({name: [] for name in names})
-        for child, mode in modes:
-            child.training = mode
-        if state() != state_before:
-            raise ScriptError("on_validation_epoch_end changes the model or the learning rate: do that in after_step(model, progress), or with a scheduler")
-        updated = [f"self.{path}" for path, metric in self.module_metrics.items() if metric.update_count > updates[path]]
-        changed = differences(attributes, self.own_attributes()) + updated
-        self.warn("on_validation_epoch_end must not rely on these to last until the next epoch (training.best_by tracks the best one)", changed)
-
-    def reduce(self, logged: list[Any]) -> dict[str, Any]:
-        results = {}
-        for name, (reduction, last) in {entry[0]: entry[1:3] for entry in logged}.items():
-            pairs = [(value, weight or 1) for other, _, value, weight in logged if other == name]
-            if reduction == "metric":
-                results[name] = self.module_metrics[last].compute()
-            elif reduction == "mean":
-                results[name] = sum(value * weight for value, weight in pairs) / sum(weight for _, weight in pairs)
-            else:
-                results[name] = REDUCTIONS[reduction]([value for value, _ in pairs])
-        return results
+            changed = end_validation(self.module, self.records, self.module_metrics)
+            self.warn("on_validation_epoch_end must not rely on these to last until the next epoch (training.best_by tracks the best one)", changed)
+        return {metric_name(name): value for name, value in (results | reduce_logged(self.logged, self.module_metrics)).items()}
 
 
 def takes(function: Callable[..., Any], argument: str) -> bool:

@@ -33,6 +33,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "gradients",
     "importing",
     "lightning",
+    "lightning_validation",
     "loading",
     "optimization",
     "packages",
