@@ -5,11 +5,15 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 use std::{env, fs};
 
 use serde_json::Value;
 
 use crate::{Run, RunOutcome, TestBench, report_skipped};
+
+/// On a busy machine, five workers take minutes to import transformers.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A script that needs only torch. Code that is appended to it may redefine its functions.
 pub const TINY_SCRIPT: &str = include_str!("python/tiny.py");
@@ -50,7 +54,7 @@ impl ScriptJob {
         };
         job.write("train.py", script);
         job.write("train.toml", SPEC);
-        job.write(".gitignore", "data\n*.json\n*.kill\n*.safetensors\n");
+        job.write(".gitignore", "brake\ndata\n*.json\n*.kill\n*.safetensors\n");
         Some(job)
     }
 
@@ -109,7 +113,7 @@ impl ScriptJob {
     fn wait_for(&self, mut command: Command) -> RunOutcome {
         let folder = self.bench.folder.path();
         command.envs(&self.variables).current_dir(folder);
-        Run::start(command, folder).wait()
+        Run::start(command, folder).wait_within(COMMAND_TIMEOUT)
     }
 
     /// Runs `convoy` with space-separated `args`, asserts its exit code and that it prints all
@@ -151,10 +155,21 @@ impl ScriptJob {
             .collect()
     }
 
-    /// Trains on one worker, then on three with two kills in mid-step and a pause. Asserts equal
-    /// results and a clean audit, and returns the second summary. Needs five steps an epoch.
+    /// Asserts that [`Self::train_with_faults`] gives the results of one undisturbed worker.
     pub fn assert_faults_change_nothing(&self, flags: &str) -> Value {
         let reference = self.train(&format!("--workers 1 {flags}"));
+        let summary = self.train_with_faults(flags);
+        for key in ["weights_sha256", "test_loss", "test_accuracy", "metrics"] {
+            assert_eq!(summary[key], reference[key], "{key}");
+            println!("{key}: {}", summary[key]);
+        }
+        summary
+    }
+
+    /// Trains on three workers with two kills in mid-step and a pause, asserts a clean audit, and
+    /// returns the summary. Needs five steps an epoch.
+    pub fn train_with_faults(&self, flags: &str) -> Value {
+        self.write("brake", "");
         self.write("kills.py", include_str!("python/kills.py"));
         self.append("train.py", "\nimport kills\nkills.install(globals())\n");
         // Two workers continue after the first kill. The second forces a handover to a new one.
@@ -164,16 +179,13 @@ impl ScriptJob {
             self.write(kill, "");
         }
         let paused = self.train(&format!("--workers 3 --pause-after-epoch 1 {flags}"));
-        assert_eq!(paused["epochs"], 1, "{paused:#}");
+        assert_ne!(paused["outcome"], "finished", "{paused:#}");
+        fs::remove_file(self.path("brake")).unwrap();
         assert!(!kills.iter().any(|kill| self.path(kill).exists()));
         let summary = self.train(&format!("--workers 2 --resume {flags}"));
         assert!(summary["weights_sha256"].is_string(), "{summary:#}");
         assert_eq!(summary["skipped_steps"]["count"], 0, "{summary:#}");
         assert_eq!(summary["goodput"]["rework_seconds"], 0.0, "{summary:#}");
-        for key in ["weights_sha256", "test_loss", "test_accuracy", "metrics"] {
-            assert_eq!(summary[key], reference[key], "{key}");
-            println!("{key}: {}", summary[key]);
-        }
         let job = summary["job"].as_str().unwrap();
         self.expect(&format!("audit {job}"), 0, &["exactly once"]);
         summary

@@ -66,6 +66,14 @@ def after_step(model, progress):
 }
 
 #[test]
+#[ignore = "starts PyTorch seven times"]
+fn long_script_in_fast_mode_sees_every_sample_once_despite_faults() {
+    if let Some(job) = ScriptJob::tiny("") {
+        job.train_with_faults("--set training.reproducibility=fast");
+    }
+}
+
+#[test]
 #[ignore = "starts PyTorch eight times"]
 fn long_script_in_bf16_is_unchanged_by_faults() {
     let code = "

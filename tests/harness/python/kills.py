@@ -3,6 +3,7 @@
 import functools
 import os
 import signal
+import time
 
 
 def install(script):
@@ -18,8 +19,12 @@ def with_kills(function, step_of):
     @functools.wraps(function)
     def wrapper(*arguments, **keywords):
         loss = function(*arguments, **keywords)
+        step = step_of(*arguments, **keywords)
+        # A pause after the first epoch takes a moment, in which a tiny job could finish.
+        if step >= 5 and os.path.exists("brake"):
+            time.sleep(0.5)
         try:
-            os.unlink(f"{step_of(*arguments, **keywords)}.kill")
+            os.unlink(f"{step}.kill")
         except FileNotFoundError:
             return loss
         os.kill(os.getpid(), signal.SIGKILL)
