@@ -1,7 +1,7 @@
 //! Finds the user's Python, and starts Convoy's worker in it as an extension module.
 
 use std::env;
-use std::ffi::{OsStr, OsString};
+use std::ffi::{CStr, OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -13,6 +13,9 @@ pub const PYTHON_VARIABLE: &str = "CONVOY_PYTHON";
 
 /// The worker for Python scripts, which is installed next to the programs.
 pub const EXTENSION_FILE: &str = "libconvoy_python.so";
+
+/// The name of a worker's child process that shares its address space, and frees it in the end.
+pub const TEARDOWN_PROCESS_NAME: &CStr = c"convoy-teardown";
 
 const LIBRARY_PATH_VARIABLE: &str = "LD_LIBRARY_PATH";
 

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use convoy_process::python::TEARDOWN_PROCESS_NAME;
 use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -66,7 +67,8 @@ pub(crate) fn used_bytes(pid: u32) -> Option<u64> {
 
 /// The memory of a process and its children, or an upper bound of it within `limit_bytes`.
 fn used_with_children(pid: u32, limit_bytes: u64) -> Option<u64> {
-    let (own, children) = (used_bytes(pid)?, children_of(pid));
+    let (own, mut children) = (used_bytes(pid)?, children_of(pid));
+    children.retain(|child| !shares_address_space(*child));
     let upper_bound = own + children.iter().copied().filter_map(used_bytes).sum::<u64>();
     if children.is_empty() || upper_bound <= limit_bytes {
         return Some(upper_bound);
@@ -77,6 +79,12 @@ fn used_with_children(pid: u32, limit_bytes: u64) -> Option<u64> {
         Some(sum_fields(&rollup, ["Pss_Anon:", "Pss_Shmem:", "SwapPss:"]))
     };
     Some(own.max([pid].iter().chain(&children).filter_map(share).sum()))
+}
+
+/// Such a child reports all of the worker's memory as its own.
+fn shares_address_space(child: u32) -> bool {
+    let name = std::fs::read(format!("/proc/{child}/comm")).unwrap_or_default();
+    name.trim_ascii_end() == TEARDOWN_PROCESS_NAME.to_bytes()
 }
 
 /// All descendants. The kernel lists children under the thread that forked them.

@@ -70,6 +70,7 @@ class GradientSums:
     def on_gradient(self, index: int, _: Tensor) -> None:
         if self.link is None:
             return
+        self.link.check()
         awaited = self.awaited[self.bucket_of[index]]
         if index not in awaited:
             raise ScriptError(f"model.{self.names[index]} got two gradients in one backward pass: pass use_reentrant=False to torch.utils.checkpoint")
@@ -79,7 +80,6 @@ class GradientSums:
             self.add_next_bucket()
 
     def add_next_bucket(self) -> None:
-        self.link.check()
         bucket = self.next_bucket
         self.next_bucket += 1
         gradients = {index: self.take_gradient(index) for index in self.members[bucket] if self.parameters[index].grad is not None}

@@ -52,27 +52,46 @@ pub(crate) struct ScriptBatches {
     pub(crate) processes: usize,
     pub(crate) requests: Box<dyn Iterator<Item = BatchRequest>>,
     pub(crate) ahead: VecDeque<Batch>,
+    /// Loaded ahead for the previous group, and perhaps of use in this one.
+    pub(crate) earlier: Vec<Batch>,
+    pub(crate) shards: usize,
+}
+
+impl ScriptBatches {
+    fn request_next(&mut self) -> Result<(), EngineError> {
+        let Some(request) = self.requests.next() else {
+            return Ok(());
+        };
+        let batch = match self
+            .earlier
+            .iter()
+            .position(|batch| batch.request == request)
+        {
+            Some(index) => self.earlier.swap_remove(index),
+            None => self.load(request)?,
+        };
+        self.ahead.push_back(batch);
+        Ok(())
+    }
 }
 
 impl Batches for ScriptBatches {
     fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError> {
-        let mut earlier = std::mem::take(&mut self.ahead);
-        let mut requests = self.plan.requests(shards, start);
-        let depth = (BATCHES_AHEAD_PER_SHARD * shards.len()).max(2 * self.processes);
-        for request in requests.by_ref().take(depth.min(MAX_BATCHES_AHEAD)) {
-            let known = earlier.iter().position(|batch| batch.request == request);
-            let batch = known.and_then(|index| earlier.remove(index));
-            self.ahead
-                .push_back(batch.map_or_else(|| self.load(request), Ok)?);
-        }
-        self.requests = Box::new(requests);
-        Ok(())
+        self.earlier = self.ahead.drain(..).collect();
+        self.requests = Box::new(self.plan.requests(shards, start));
+        self.shards = shards.len();
+        // Only the first step's batches, so that loading more does not delay a recovery.
+        (0..self.shards.min(MAX_BATCHES_AHEAD)).try_for_each(|_| self.request_next())
     }
 
     fn next(&mut self) -> Result<Batch, EngineError> {
-        if let Some(request) = self.requests.next() {
-            self.ahead.push_back(self.load(request)?);
+        let depth = (BATCHES_AHEAD_PER_SHARD * self.shards).max(2 * self.processes);
+        if self.ahead.len() < depth.min(MAX_BATCHES_AHEAD) {
+            self.request_next()?;
+        } else {
+            self.earlier.clear();
         }
+        self.request_next()?;
         self.ahead.pop_front().ok_or_else(ended_early)
     }
 

@@ -16,6 +16,7 @@ mod load;
 mod native;
 mod state;
 mod step;
+mod teardown;
 mod tensor;
 mod trial;
 
@@ -87,16 +88,22 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
 /// Runs the session on a new thread, and the script on this one: scripts expect Python's main
 /// thread, for example to set signal handlers.
 fn work(arguments: WorkerArguments) -> anyhow::Result<()> {
+    // A GPU must be free when the agent learns of the exit, and its mappings would keep it busy.
+    let deferred = (!arguments.gpu).then(teardown::defer).transpose();
     let (main_thread, tasks) = mpsc::channel();
     let loader = Arc::new(ScriptLoader {
         on_gpu: arguments.gpu,
         main_thread,
     });
+    let prepare = move || {
+        if let Err(error) = deferred {
+            tracing::warn!(%error, "peers will notice a little later if this worker is killed");
+        }
+        Ok(loader as _)
+    };
     let session = std::thread::Builder::new()
         .name("session".to_owned())
-        .spawn(move || {
-            convoy_runtime::run(arguments, || Ok(loader)).inspect_err(|_| exit_soon())
-        })?;
+        .spawn(move || convoy_runtime::run(arguments, prepare).inspect_err(|_| exit_soon()))?;
     tasks.into_iter().for_each(|task| task());
     let result = session.join();
     exit_soon();

@@ -146,6 +146,8 @@ fn open_with_datasets(
         processes,
         requests: Box::new(std::iter::empty()),
         ahead: VecDeque::new(),
+        earlier: Vec::new(),
+        shards: 0,
     });
     Ok(OpenedScript {
         replica,
