@@ -79,7 +79,7 @@ impl CodeFiles {
         (count, lengths.fold(0, u64::saturating_add))
     }
 
-    /// A hash of the names and contents of the Python and YAML files alone, wherever the folder lies.
+    /// A hash of the names and contents of the Python and YAML files, wherever the folder lies.
     ///
     /// # Errors
     /// If one can't be read.
