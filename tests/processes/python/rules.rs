@@ -119,7 +119,7 @@ fn long_breaches_of_the_contract_are_refused_with_a_cure() {
             "from 0 to 1",
         ),
         (
-            "optimizer(model(), 1)[0].step()",
+            "torch.optim.SGD(model().parameters()).step()",
             "trains while it is imported",
         ),
     ];
@@ -235,4 +235,33 @@ def collate(samples):
     let Some(job) = job_with(code) else { return };
     job.train("--workers 1");
     assert!(job.path("checked").exists());
+}
+
+#[test]
+#[ignore = "starts PyTorch for each optimizer"]
+fn long_every_optimizer_of_torch_continues_in_a_fresh_process() {
+    let code = "
+def optimizer(model, steps, name):
+    return getattr(torch.optim, name)([p for p in model.parameters() if p.dim() == 2], lr=0.01)";
+    let Some(job) = job_with(code) else { return };
+    // Other tests have SGD, AdamW and NAdam.
+    let names = "ASGD Adadelta Adafactor Adagrad Adam Adamax Muon RAdam RMSprop Rprop SparseAdam";
+    for name in names.split(' ') {
+        let command = format!("validate train.toml --set python.parameters.name={name}");
+        job.expect(&command, 0, &["96 trained values"]);
+    }
+}
+
+#[test]
+#[ignore = "trains twice"]
+fn long_step_that_is_not_finite_is_skipped_by_all_workers_in_f16() {
+    let code = "
+def factor(model, progress):
+    return float('nan') if progress.step == 3 else 1";
+    let Some(job) = job_with(code) else { return };
+    let train = |workers| job.train(&format!("--workers {workers} --set training.precision=f16"));
+    let (one, two) = (train(1), train(2));
+    assert_eq!(two["skipped_steps"]["count"], 1, "{two:#}");
+    assert!(two["test_loss"].as_f64() > Some(0.0), "{two:#}");
+    assert_eq!(one["weights_sha256"], two["weights_sha256"]);
 }
