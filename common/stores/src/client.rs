@@ -198,7 +198,8 @@ fn permanent_failure(error: &ureq::Error) -> Option<AttemptError> {
             }
             false => "name the server's certificate authority",
         };
-        return Some(AttemptError::InvalidResponse(format!(
+        // Trust is a setting of this machine, so another node may succeed.
+        return Some(AttemptError::Settings(format!(
             "{error}; {hint} in AWS_CA_BUNDLE or REQUESTS_CA_BUNDLE"
         )));
     }

@@ -64,6 +64,8 @@ fn ca_bundle_from_the_environment_is_trusted() {
     }
     let untrusted = open(&server.address, &[]).stat("a.tar").unwrap_err();
     assert_contains(&untrusted, "certificate authority in AWS_CA_BUNDLE");
+    // Only this node fails, and not a job that streams from the server.
+    assert!(matches!(untrusted, crate::StoreError::Settings { .. }));
 }
 
 /// Reads a file with a profile whose `ca_bundle` contains `pem`.

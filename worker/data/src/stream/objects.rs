@@ -60,7 +60,7 @@ pub(super) fn read_table(
         .collect())
 }
 
-/// Whether another node, with its own credentials, may succeed.
+/// Whether another node, with its own credentials and trusted certificates, may succeed.
 pub(super) fn is_node_fault(error: &StoreError) -> bool {
     matches!(
         error,

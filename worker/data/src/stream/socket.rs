@@ -95,7 +95,7 @@ impl BlockServer {
     /// Blocks until this node can read from the store, or `progress` is cancelled.
     ///
     /// # Errors
-    /// If the node's credentials are missing or rejected.
+    /// If the node's credentials are missing or rejected, or it does not trust the server.
     pub fn wait_for_store(&self, progress: &Progress) -> Result<(), ImagesError> {
         Ok(self.cache.objects.probe(&|reason| {
             progress.start_stage(format!("waiting for the store ({reason})"), 0);
