@@ -2,11 +2,11 @@
 //! checkpoint and the job's record. Training never waits for this, and checkpoints that expire
 //! before their turn are skipped.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use convoy_common::bucket::{MAX_RECORD_BYTES, UPLOADED_ANNOTATION, uploaded_note};
-use convoy_common::ids::{Attempt, JobId, NodeId, StepIndex};
+use convoy_common::ids::{Attempt, Generation, JobId, NodeId, StepIndex};
 use convoy_common::owner::JobOwner;
 use convoy_common::redaction::masked_spec;
 use convoy_state_machine::Command;
@@ -14,6 +14,7 @@ use convoy_state_machine::codec::encode_record;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::Checkpoint;
 use convoy_state_machine::retention::{Retention, expired_checkpoints};
+use convoy_state_machine::time::MonotonicTime;
 
 use super::SWEEP_JOBS;
 use crate::command_log::Log;
@@ -24,6 +25,9 @@ use crate::leader::{AgentDirective, Leader};
 
 /// Marks the note of a job whose folder lacks older checkpoints.
 const WITHOUT_STEPS: &str = ", still without steps";
+
+/// A disk may recover, or the copy be repaired. Each retry reads the copy, so they are rare.
+const UNREADABLE_RETRY_MS: u64 = 60_000;
 
 /// The generations of checkpoints, by step.
 type Steps = BTreeMap<u64, u64>;
@@ -58,8 +62,8 @@ struct BucketState {
     /// The next annotation. It ends a command's wait, so an idle job first uploads all it can.
     note: Option<String>,
     uploaded: Steps,
-    /// The copies, by step, that their nodes could not read.
-    unreadable: BTreeSet<(StepIndex, NodeId)>,
+    /// The copies that their nodes could not read, and when to try each again.
+    unreadable: BTreeMap<((Generation, StepIndex), NodeId), MonotonicTime>,
     /// As of the last order that succeeded.
     synced: Option<Summary>,
     problem: Option<String>,
@@ -69,7 +73,7 @@ struct BucketState {
 struct Order {
     session: SessionId,
     job: u64,
-    step: Option<StepIndex>,
+    checkpoint: Option<(Generation, StepIndex)>,
     summary: Summary,
 }
 
@@ -99,6 +103,10 @@ impl Summary {
     }
 }
 
+fn contains(steps: &Steps, (generation, step): (Generation, StepIndex)) -> bool {
+    steps.get(&step.0) == Some(&generation.0)
+}
+
 /// Whether the job has ended and has nothing left to upload.
 fn is_settled(job: &Job) -> bool {
     let noted = job.annotations.get(UPLOADED_ANNOTATION);
@@ -114,6 +122,7 @@ impl BucketState {
         job: &'a Job,
         summary: &Summary,
         sessions: &Sessions,
+        now: MonotonicTime,
     ) -> Option<(Option<&'a Checkpoint>, Vec<&'a NodeId>)> {
         let missing = self.missing(job);
         let on_nodes = missing
@@ -123,8 +132,11 @@ impl BucketState {
         let tasks = on_nodes.copied().map(Some).chain(record);
         let mut tasks = tasks.map(|task| {
             let mut nodes = uploaders(job, task, sessions);
-            if let Some(Checkpoint { key, .. }) = task {
-                nodes.retain(|node| !self.unreadable.contains(&(key.step, (*node).clone())));
+            if let Some(checkpoint) = task {
+                nodes.retain(|node| {
+                    let retry_at = self.unreadable.get(&(checkpoint.id(), (*node).clone()));
+                    retry_at.is_none_or(|retry_at| now >= *retry_at)
+                });
             }
             (task, nodes)
         });
@@ -147,10 +159,7 @@ impl BucketState {
     /// that retention keeps for long. They would never get a turn if uploads can't keep up.
     fn missing<'a>(&self, job: &'a Job) -> Vec<&'a Checkpoint> {
         let mut missing = job.bucket_checkpoints();
-        missing.retain(|entry| {
-            self.uploaded.get(&entry.key.step.0) != Some(&entry.key.generation.0)
-                && !entry.awaits_download()
-        });
+        missing.retain(|entry| !contains(&self.uploaded, entry.id()) && !entry.awaits_download());
         missing.reverse();
         if let Some(rule) = job.spec.retention()
             && !self.uploaded.is_empty()
@@ -173,7 +182,8 @@ impl Uploads {
     /// The step that is being uploaded, and so must not be deleted.
     pub(super) fn step_in_use(&self, job: &Job) -> Option<StepIndex> {
         let mut orders = self.planner.orders();
-        orders.find(|(_, order)| order.job == job.number)?.1.step
+        let (_, order) = orders.find(|(_, order)| order.job == job.number)?;
+        order.checkpoint.map(|(_, step)| step)
     }
 
     pub(super) fn problem(&self, job: &Job) -> Option<&str> {
@@ -251,7 +261,7 @@ impl<L: Log> Leader<L> {
             .get_mut(&number)
             .filter(|_| !planner.is_running(&number))?;
         let summary = Summary::new(job);
-        let task = state.next_task(job, &summary, &self.sessions);
+        let task = state.next_task(job, &summary, &self.sessions, self.clock.now());
         if (task.is_none() || !job.busy_nodes().is_empty()) && state.note.is_some() {
             let (job, key, value) = (
                 job.id.clone(),
@@ -282,7 +292,7 @@ impl<L: Log> Leader<L> {
     ) -> Option<()> {
         let Uploads { planner, jobs, .. } = &mut self.copies.uploads;
         let (job, state) = (self.cluster.job_by_number(number)?, jobs.get_mut(&number)?);
-        let step = checkpoint.as_ref().map(|entry| entry.key.step);
+        let id = checkpoint.as_ref().map(Checkpoint::id);
         let node = planner.choose(
             &number,
             nodes.iter().map(|node| (node, ())),
@@ -310,7 +320,7 @@ impl<L: Log> Leader<L> {
         let order = Order {
             session: agent.id,
             job: number,
-            step,
+            checkpoint: id,
             summary,
         };
         planner.start(node, number, order);
@@ -334,20 +344,23 @@ impl<L: Log> Leader<L> {
             return;
         };
         self.views.mark_changed(&job.id);
-        state.problem = result
-            .as_ref()
-            .err()
-            .map(|reason| format!("on node {node}, {reason}"));
-        let Ok((address, uploaded)) = result else {
-            return;
+        let (address, uploaded) = match result {
+            Ok(synced) => synced,
+            Err(reason) => {
+                state.problem = Some(format!("on node {node}, {reason}"));
+                return;
+            }
         };
-        let skipped = order.step.filter(|step| !uploaded.contains_key(&step.0));
+        let skipped = order.checkpoint.filter(|id| !contains(&uploaded, *id));
+        let retry_at = self.clock.now().plus_ms(UNREADABLE_RETRY_MS);
+        let earlier = skipped.and_then(|id| state.unreadable.insert((id, node.clone()), retry_at));
+        // A retry that failed must not interrupt the warning, whose duration commands measure.
+        if earlier.is_none() {
+            state.problem = None;
+        }
         state
             .unreadable
-            .extend(skipped.map(|step| (step, node.clone())));
-        state
-            .unreadable
-            .retain(|(step, _)| order.summary.kept.contains_key(&step.0));
+            .retain(|(id, _), _| contains(&order.summary.kept, *id));
         state.uploaded = uploaded;
         state.note = state.describe(&order.summary, &address);
         state.synced = Some(order.summary);

@@ -14,9 +14,12 @@ fn finished() -> Fixture<InMemoryLog> {
     fixture
 }
 
+fn is_order(directive: &AgentDirective) -> bool {
+    matches!(directive, AgentDirective::SyncBucket(_))
+}
+
 /// Answers the next order. Returns the job's warning and annotation.
 fn answer(fixture: &mut Fixture<InMemoryLog>, result: SyncResult) -> [Option<String>; 2] {
-    let is_order = |directive: &AgentDirective| matches!(directive, AgentDirective::SyncBucket(_));
     fixture.advance_ms(30_000, &[]);
     assert!(fixture.take_agent_directives().iter().any(is_order));
     fixture.agent_reports(AgentReport::BucketSynced(result));
@@ -42,8 +45,16 @@ fn failed_upload_is_a_warning_and_is_repeated_after_the_job_has_finished() {
 }
 
 #[test]
-fn unreadable_copy_is_not_ordered_again_or_noted_as_uploaded() {
-    let [warning, note] = answer(&mut finished(), Ok(Default::default()));
-    assert!(warning.unwrap().ends_with("can read step 2"));
-    assert_eq!(note, None);
+fn unreadable_copy_is_a_warning_until_a_later_order_uploads_it() {
+    let mut fixture = finished();
+    for _ in 0..2 {
+        let [warning, note] = answer(&mut fixture, Ok(Default::default()));
+        assert!(warning.unwrap().ends_with("can read step 2"));
+        assert_eq!(note, None);
+        fixture.advance_ms(40_000, &[]);
+        assert!(!fixture.take_agent_directives().iter().any(is_order));
+    }
+    let uploaded = Ok(("s3://b/a".to_owned(), [(2, 1)].into()));
+    let note = "s3://b/a has the final model, of step 2".to_owned();
+    assert_eq!(answer(&mut fixture, uploaded), [None, Some(note)]);
 }
