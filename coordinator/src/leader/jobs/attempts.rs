@@ -189,7 +189,7 @@ impl LiveJob {
                 | FormationError::Numerics { .. }
                 | FormationError::OtherNumerics { .. }
                 | FormationError::Overdue { .. }) => {
-                    self.record_fault(cx, Cause::CoordinatorDecision(other.to_string()));
+                    self.record_fault(cx, Cause::CoordinatorDecision(explain(cx.job, &other)));
                 }
             },
         }
@@ -254,5 +254,15 @@ fn formation_input(job: &Job, candidates: BTreeMap<WorkerId, Candidate>) -> Form
         dataset: job.dataset.clone(),
         shard_planner: ShardPlanner::from_job(job),
         candidates,
+    }
+}
+
+/// The error's message, with its likely cause in a job that continues another from a bucket.
+pub(super) fn explain(job: &Job, error: &FormationError) -> String {
+    match job.spec.has_bucket() && matches!(error, FormationError::OtherDataset { .. }) {
+        true => format!(
+            "{error}. A job that continues from a bucket lists its data again, so files that were added since count too: move them elsewhere, and repeat the command"
+        ),
+        false => error.to_string(),
     }
 }

@@ -8,6 +8,7 @@ use convoy_state_machine::records::{ClassResult, ClassResults, DatasetFingerprin
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, CommandResult};
 
+use super::attempts::explain;
 use super::{JobContext, LiveJob};
 use crate::leader::WorkerReport;
 
@@ -165,7 +166,7 @@ fn on_loaded(
             given: dataset,
             pinned: pinned.clone(),
         };
-        return cx.evict(worker, reason.to_string());
+        return cx.evict(worker, explain(cx.job, &reason));
     }
     if let Some(session) = cx.sessions.worker_mut(worker) {
         session.numerics = numerics;

@@ -3,7 +3,8 @@
 use convoy_common::ids::Generation;
 
 use super::super::{AgentDirective, AgentReport, SyncResult};
-use super::fixture::{Fixture, job_id};
+use super::broken_report;
+use super::fixture::{Fixture, dataset, job_id};
 use crate::command_log::InMemoryLog;
 
 /// A job that has finished before any upload. Only node n1 sends heartbeats.
@@ -57,4 +58,19 @@ fn unreadable_copy_is_a_warning_until_a_later_order_uploads_it() {
     let uploaded = Ok(("s3://b/a".to_owned(), [(2, 1)].into()));
     let note = "s3://b/a has the final model, of step 2".to_owned();
     assert_eq!(answer(&mut fixture, uploaded), [None, Some(note)]);
+}
+
+#[test]
+fn other_data_in_a_job_with_a_bucket_are_explained_by_added_files() {
+    let mut fixture = Fixture::training_with_bucket(2, Some("s3://b"));
+    for worker in [0, 1] {
+        fixture.report(worker, broken_report(fixture.attempt));
+    }
+    fixture.advance_ms(1_000, &[0, 1]);
+    let attempt = fixture.expect_stop(0);
+    for worker in [0, 1] {
+        fixture.report_stopped_with_dataset(worker, attempt, dataset(9));
+    }
+    fixture.advance_ms(100, &[0, 1]);
+    fixture.assert_failed_with(&["files that were added since count too: move them"]);
 }
