@@ -17,16 +17,29 @@ fn machine() -> TestBench {
     bench
 }
 
+fn expect_exit(bucket: &MockBucket, bench: &TestBench, args: &str, code: i32, phrase: &str) {
+    let mut command = bench.command(args);
+    command.envs(bucket.variables());
+    let outcome = Run::start(command, bench.folder.path()).wait();
+    assert_eq!(outcome.code, Some(code), "{args}: {}", outcome.text);
+    assert!(outcome.text.contains(phrase), "{args}: {}", outcome.text);
+}
+
+/// Marks the only job in the bucket, as a continuation does that waits in a cluster's queue.
+fn expect_queued_continuation_to_block_removal(bucket: &MockBucket, bench: &TestBench) {
+    let keys = bucket.keys();
+    let (folder, _) = keys[0].split_once("/record-").unwrap();
+    bucket.put(&format!("{folder}/continued-17"), Vec::new());
+    let remove = "rm s3://b/runs/tiny-1 --unfinished";
+    expect_exit(bucket, bench, remove, 1, "tiny-1 after step 17");
+    expect_exit(bucket, bench, &format!("{remove} --force --dry-run"), 0, "");
+}
+
 #[test]
 fn new_machine_continues_in_mid_epoch_from_the_bucket_alone() {
     let bucket = MockBucket::start();
-    let expect = |bench: &TestBench, args: &str, code: i32, phrase: &str| {
-        let mut command = bench.command(args);
-        command.envs(bucket.variables());
-        let outcome = Run::start(command, bench.folder.path()).wait();
-        assert_eq!(outcome.code, Some(code), "{args}: {}", outcome.text);
-        assert!(outcome.text.contains(phrase), "{args}: {}", outcome.text);
-    };
+    let expect =
+        |bench: &_, args: &_, code, text: &_| expect_exit(&bucket, bench, args, code, text);
     let first = machine();
     expect(&first, RUN, 0, "has the final model");
     let weights = first.weights("tiny-1");
@@ -51,6 +64,7 @@ fn new_machine_continues_in_mid_epoch_from_the_bucket_alone() {
     *images.last_mut().unwrap() ^= 1;
     fs::write(file, images).unwrap();
     expect(&other, RUN, 1, "other data");
+    expect_queued_continuation_to_block_removal(&bucket, &other);
 
     let second = machine();
     expect(&second, RUN, 0, "continues job tiny-1 after step 17");
@@ -60,12 +74,10 @@ fn new_machine_continues_in_mid_epoch_from_the_bucket_alone() {
     let third = machine();
     expect(&third, RUN, 0, "tiny-2 finished before");
     expect(&third, "rm s3://b/runs/tiny-1", 1, "--unfinished");
-    expect(
-        &third,
-        "rm s3://b/runs/tiny-1 --unfinished --models",
-        0,
-        "freed",
-    );
+    let both = "rm s3://b/runs/tiny-1 s3://b/runs/tiny-2 --unfinished";
+    expect(&third, both, 1, "--force");
+    let remove = "rm s3://b/runs/tiny-1 --unfinished --models";
+    expect(&third, remove, 0, "freed");
     expect(
         &third,
         "fetch s3://b/runs/tiny-2 --best",

@@ -58,6 +58,35 @@ pub fn resolve(
     Ok((bucket, folder.clone(), job))
 }
 
+/// The step from which another job continues that of `folder`, unless the training also has that
+/// step or a later one in a folder whose address is not among `removed`.
+pub fn step_needed_by_successor(
+    bucket: &CheckpointBucket,
+    folder: &str,
+    removed: &[String],
+) -> anyhow::Result<Option<u64>> {
+    let (job, _) = folder.rsplit_once('.').unwrap_or_default();
+    let (name, _) = job.rsplit_once('-').unwrap_or_default();
+    let all = bucket.list(&format!("{name}-"))?;
+    let own = all.iter().find(|other| other.name == folder);
+    let Some((own, step)) = own.and_then(|own| Some((own, own.continued?))) else {
+        return Ok(None);
+    };
+    // Jobs that continue one another have the same start. Without a record, none can be continued.
+    let start = |folder| {
+        let job = StoredJob::read(bucket, folder, &all).ok()??;
+        Some(job.record.began_unix_ms)
+    };
+    let own_start = start(own);
+    let is_elsewhere = all.iter().any(|other| {
+        other.number(name).is_some()
+            && other.last_step() >= Some(step)
+            && !removed.contains(&bucket.address_of(&other.name))
+            && start(other).is_some_and(|start| own_start.is_none_or(|own| own == start))
+    });
+    Ok((!is_elsewhere).then_some(step))
+}
+
 /// The jobs of this name that pass `filter`, oldest first. Jobs that continue one another are
 /// ordered by how far they came.
 fn stored_jobs(

@@ -13,6 +13,9 @@ pub(crate) struct RmArguments {
     /// Jobs that have finished, failed or were cancelled; or s3://BUCKET/FOLDER/JOB.
     #[arg(value_name = "JOB", required = true)]
     pub(crate) jobs: Vec<JobSource>,
+    /// In a bucket, also delete the only checkpoints from which another job can continue.
+    #[arg(long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) options: RemovalOptions,
 }

@@ -35,13 +35,17 @@ pub(crate) fn rm(arguments: &RmArguments) -> anyhow::Result<ExitCode> {
         }
     }
     if addresses.is_empty() {
+        ensure!(
+            !arguments.force,
+            UsageError("--force needs an address in a bucket".to_owned())
+        );
         return remove(Selection::Named(&ids), &arguments.options);
     }
     ensure!(
         ids.is_empty(),
         UsageError("name either jobs or addresses".to_owned())
     );
-    bucket::remove(&addresses, &arguments.options)?;
+    bucket::remove(&addresses, arguments)?;
     Ok(ExitCode::SUCCESS)
 }
 

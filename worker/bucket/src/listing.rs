@@ -19,8 +19,8 @@ pub struct JobFolder {
     pub(crate) checkpoints: BTreeMap<CheckpointName, Vec<RemoteFile>>,
     pub(crate) records: Vec<RemoteFile>,
     pub(crate) marks: Vec<RemoteFile>,
-    /// The highest step of `marks`.
-    pub(crate) continued: Option<u64>,
+    /// The highest step from which another job continues this one.
+    pub continued: Option<u64>,
 }
 
 /// The name of a checkpoint's folder. Sorts in the order of writing.
@@ -56,6 +56,12 @@ impl JobFolder {
     pub fn find(&self, digest: u64) -> Option<String> {
         let name = self.complete().find(|name| name.digest == digest)?;
         Some(format!("{}/{name}", self.name))
+    }
+
+    /// The highest step of a complete checkpoint.
+    #[must_use]
+    pub fn last_step(&self) -> Option<u64> {
+        self.complete().map(|name| name.step).max()
     }
 
     pub(crate) fn complete(&self) -> impl DoubleEndedIterator<Item = &CheckpointName> {

@@ -1,15 +1,16 @@
 //! Removes jobs from a bucket by their addresses, with this machine's credentials.
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use convoy_cleanup::KeepCheckpoints;
 use convoy_common::spec::JobSpec;
-use convoy_launch::bucket::resolve;
+use convoy_launch::bucket::{resolve, step_needed_by_successor};
 use convoy_proto::v1::JobFiles;
 
 use super::RemovalReport;
-use crate::arguments::RemovalOptions;
+use crate::arguments::RmArguments;
 
-pub(super) fn remove(addresses: &[&str], options: &RemovalOptions) -> anyhow::Result<()> {
+pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Result<()> {
+    let options = &arguments.options;
     let mut plans = Vec::new();
     for address in addresses {
         let (bucket, folder, job) = resolve(address)?;
@@ -37,6 +38,20 @@ pub(super) fn remove(addresses: &[&str], options: &RemovalOptions) -> anyhow::Re
             false => KeepCheckpoints::FinalAnd(Vec::from_iter(best)),
         };
         plans.push((bucket, folder, keep));
+    }
+    let removed = Vec::from_iter(
+        plans
+            .iter()
+            .map(|(bucket, folder, _)| bucket.address_of(folder)),
+    );
+    for ((bucket, folder, _), address) in plans.iter().zip(addresses) {
+        if !arguments.force
+            && let Some(step) = step_needed_by_successor(bucket, folder, &removed)?
+        {
+            bail!(
+                "nothing was removed: another job continues {address} after step {step}, and no other folder would have that step or a later one; wait until that job has uploaded a checkpoint, or add --force if it was given up"
+            );
+        }
     }
     let mut report = RemovalReport::new(options.dry_run);
     for (bucket, job_id, keep) in plans {
