@@ -1,7 +1,8 @@
 """Whole jobs that stream Fashion-MNIST from the S3 server in AWS_ENDPOINT_URL. Convoy's programs must be on the PATH.
 
 upload: writes tar shards that are sorted by class, and packed ones, also with ten times the samples or bytes.
-faults: three nodes with small caches go through an outage, a kill and the loss of all disks.
+faults: three nodes with small caches go through an outage and a kill.
+disks: a cluster loses all its disks in mid-epoch, and a new one continues from the bucket.
 start: the time to the first step and the memory, for each of the packed sets.
 accuracy: the sorted shards, streamed and fully shuffled.
 """
@@ -171,12 +172,21 @@ def faults() -> None:
         print(f"with faults: fetched {cluster.relay.response_bytes / data_bytes:.3f} times; largest cache {cluster.peak_cache_bytes:,} bytes of {cache_mb} MB")
         assert 0 < cluster.peak_cache_bytes <= cache_mb * 1_000_000
         assert cluster.finish(cluster.convoy("submit job.toml --workers 1"))["weights_sha256"] == weights
-    submit += f" --resume-or-start --set checkpoints.every_steps=100 --set checkpoints.folder=s3://{BUCKET}/{uuid.uuid4()}"
+    print("all jobs passed their audits, with the weights of one undisturbed worker")
+
+
+def disks() -> None:
+    submit = f"submit job.toml --workers 3 --resume-or-start --set checkpoints.every_steps=100 --set checkpoints.folder=s3://{BUCKET}/{uuid.uuid4()}"
     with running_cluster(3) as cluster:
+        weights = cluster.finish(cluster.convoy("submit job.toml --workers 1"))["weights_sha256"]
         cluster.wait_for_step(cluster.convoy(submit), 280)
     with running_cluster(3) as cluster:
-        assert cluster.finish(cluster.convoy(submit))["weights_sha256"] == weights
-    print("all jobs passed their audits, with the weights of one undisturbed worker")
+        name = cluster.convoy(submit)
+        assert cluster.finish(name)["weights_sha256"] == weights
+        audit = json.loads(cluster.convoy(f"audit {name} -o json"))
+    restored = [generation["start"] for generation in audit["ledger"]["generations"] if generation["restored"]]
+    assert restored and 0 < restored[0] < audit["steps_per_epoch"], f"the job did not continue in mid-epoch: {restored}"
+    print(f"continued after step {restored[0]} of {audit['steps_per_epoch']}, and ended with the weights of one undisturbed worker")
 
 
 def start() -> None:
@@ -202,7 +212,7 @@ def accuracy() -> None:
 
 
 if __name__ == "__main__":
-    parts = {part.__name__: part for part in (upload, faults, start, accuracy)}
+    parts = {part.__name__: part for part in (upload, faults, disks, start, accuracy)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("part", choices=parts)
     parts[parser.parse_args().part]()
