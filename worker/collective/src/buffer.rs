@@ -33,8 +33,8 @@ pub trait SharedBuffer: Send + Sync {
         MemoryLocation::Host
     }
 
-    /// Calls `visit` exactly once with all elements, if they are in host memory. `visit` may run
-    /// for the whole operation, so no other code may access the elements until `wait` returns.
+    /// Calls `visit` exactly once with all elements, if they are in host memory. An operation may
+    /// call this once or many times, so no other code may access the elements until `wait` returns.
     fn with_elements(&self, visit: &mut dyn FnMut(Elements<'_>));
 
     /// Whether it has no elements.

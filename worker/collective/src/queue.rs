@@ -160,10 +160,17 @@ impl<R> Queue<R> {
 
     /// The next operation; `None` if there is none, and then the next `submit` wakes the thread.
     pub(crate) fn next(&self) -> Option<Operation<R>> {
+        self.next_if(|_| true)
+    }
+
+    /// Like [`Self::next`], but leaves an operation in the queue unless it passes `is_wanted`.
+    pub(crate) fn next_if(
+        &self,
+        is_wanted: impl Fn(&Operation<R>) -> bool,
+    ) -> Option<Operation<R>> {
         let mut state = self.lock();
-        let operation = state.waiting.pop_front();
-        state.parked = operation.is_none();
-        operation
+        state.parked = state.waiting.is_empty();
+        state.waiting.pop_front_if(|next| is_wanted(next))
     }
 
     pub(crate) fn has_blocked_callers(&self) -> bool {

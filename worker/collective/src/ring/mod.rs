@@ -16,6 +16,8 @@ mod halving;
 mod join;
 mod link;
 mod member;
+mod overlap;
+mod payload;
 mod progress_thread;
 mod schedule;
 mod wire;

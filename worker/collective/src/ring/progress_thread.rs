@@ -1,5 +1,6 @@
-//! The progress thread of a TCP ring. It owns the sockets and runs the queued operations one
-//! at a time. When it ends it closes them all, so that a failure also spreads over the shortcuts.
+//! The progress thread of a TCP ring. It owns the sockets and runs the queued operations in
+//! order: one at a time, unless they `overlap`. When it ends it closes all sockets, so that a
+//! failure also spreads over the shortcuts.
 
 use std::sync::Arc;
 
@@ -7,14 +8,16 @@ use convoy_common::topology::{MAX_PARTNERS, Partner};
 use rustix::event::{PollFd, PollFlags};
 
 use crate::error::CollectiveError;
-use crate::operation::{Header, Operation, Request};
+use crate::operation::{Header, Op, Operation, Request};
 use crate::queue::{FailOnDrop, Queue};
 use crate::wake::{hangup_flags, wait_for};
 
-use super::exchange::{Exchange, Scratch, new_scratch};
+use super::exchange::Exchange;
 use super::halving::{Transfer, beats_ring};
 use super::link::Link;
 use super::member::Identity;
+use super::overlap::Overlap;
+use super::payload::{Scratch, new_scratch};
 use super::schedule::{AllReduceSchedule, BroadcastSchedule, PIPELINED_SEGMENT_BYTES, Schedule};
 
 /// The wake event, both ring neighbours and the shortcuts. Fixed, so that a wait allocates nothing.
@@ -42,9 +45,12 @@ pub(super) fn run(identity: Identity, links: Links, queue: Arc<Queue<Request>>) 
         links: &links,
         queue: &queue,
         scratch: new_scratch(),
+        overlap: Overlap::new(),
     };
     let error = thread.run();
     tracing::debug!(rank = %thread.identity.rank, attempt = %thread.identity.attempt, reason = %error, "ring ended");
+    // Callers may use their buffers as soon as they see the error.
+    drop(thread);
     // Close the sockets first, so that neighbours notice the failure while local callers wake up.
     drop(links);
     guard.error = Some(error);
@@ -55,12 +61,16 @@ struct ProgressThread<'a> {
     links: &'a Links,
     queue: &'a Queue<Request>,
     scratch: Scratch,
+    overlap: Overlap,
 }
 
 impl ProgressThread<'_> {
     fn run(&mut self) -> CollectiveError {
         loop {
             let result = match self.queue.next() {
+                Some(operation) if self.overlaps(&operation.header) => {
+                    self.perform_overlapping(operation)
+                }
                 Some(operation) => self.perform(operation),
                 None => self.wait_for_work(),
             };
@@ -100,6 +110,73 @@ impl ProgressThread<'_> {
         Ok(())
     }
 
+    /// Whether an operation is sent in chunks, so that it can overlap with its like. All ranks
+    /// choose alike. Older members know neither chunks nor shortcuts, and groups that are too small
+    /// for shortcuts have few hops.
+    fn overlaps(&self, header: &Header) -> bool {
+        let bytes = header.elements as usize * header.dtype.bytes();
+        // Chunks take more system calls, which an operation that is alone in its phase is spared.
+        // The first bucket of a step is small, and starts long before the others.
+        matches!(header.op, Op::Reduce(_))
+            && header.tag.bucket > 0
+            && bytes > 0
+            && !self.links.shortcuts.is_empty()
+            && !beats_ring(bytes, self.identity.world)
+    }
+
+    /// Runs `first` and the overlapping operations that are submitted until all are complete.
+    fn perform_overlapping(&mut self, first: Operation<Request>) -> Result<(), CollectiveError> {
+        let ring = [&self.links.next, &self.links.previous];
+        let mut submitted = Some(first);
+        loop {
+            self.queue.check_interrupted()?;
+            while let Some(operation) = submitted.take().or_else(|| {
+                self.queue
+                    .next_if(|next| self.overlaps(&next.header) && self.overlap.admits(next))
+            }) {
+                let schedule = self.ring_schedule(&operation.header);
+                self.overlap.start(operation, schedule);
+            }
+            let mut has_advanced = self.overlap.advance(ring, &mut self.scratch)?;
+            while self.overlap.finish_oldest() {
+                self.queue.complete();
+                has_advanced = true;
+            }
+            if self.overlap.is_empty() {
+                return Ok(());
+            }
+            if has_advanced {
+                continue;
+            }
+            let transfers = ring.into_iter().zip(self.overlap.interests());
+            let blocks_all = self.overlap.blocks_all_ranks();
+            let waiting = self.links.shortcuts.iter().filter(|_| blocks_all);
+            let watched = transfers
+                .filter(|(_, flags)| !flags.is_empty())
+                .chain(waiting.map(|(_, link)| (link, PollFlags::RDHUP)));
+            if let Some(link) = watch(self.queue, watched)? {
+                return Err(self.overlap.peer_lost(link, link.hangup_error()));
+            }
+        }
+    }
+
+    fn ring_schedule(&self, header: &Header) -> Schedule {
+        let Identity { rank, world, .. } = self.identity;
+        let min_piece_bytes = match self.links.shortcuts.is_empty() {
+            // As older members expect.
+            true => 0,
+            false => world as usize * PIPELINED_SEGMENT_BYTES,
+        };
+        let elements = header.elements as usize;
+        Schedule::AllReduce(AllReduceSchedule::new(
+            rank,
+            world,
+            elements,
+            header.dtype,
+            min_piece_bytes,
+        ))
+    }
+
     /// Runs an operation around the ring or over the shortcuts. All ranks choose alike.
     fn route(
         &mut self,
@@ -108,22 +185,13 @@ impl ProgressThread<'_> {
         buffer: &mut [u8],
     ) -> Result<(), CollectiveError> {
         let Identity { rank, world, .. } = self.identity;
-        let (bytes, dtype) = (buffer.len(), header.dtype);
+        let bytes = buffer.len();
         let has_shortcuts = !self.links.shortcuts.is_empty();
-        let min_piece_bytes = match has_shortcuts {
-            true => world as usize * PIPELINED_SEGMENT_BYTES,
-            // As older members expect.
-            false => 0,
-        };
         let schedule = match request {
             Request::Reduce(_) if has_shortcuts && beats_ring(bytes, world) => {
                 return self.reduce_over_shortcuts(header, buffer);
             }
-            Request::Reduce(_) => {
-                let elements = bytes / dtype.bytes();
-                let ring = AllReduceSchedule::new(rank, world, elements, dtype, min_piece_bytes);
-                Schedule::AllReduce(ring)
-            }
+            Request::Reduce(_) => self.ring_schedule(&header),
             Request::Copy(holders) => {
                 Schedule::Broadcast(BroadcastSchedule::new(rank, world, holders, bytes))
             }

@@ -14,8 +14,9 @@ const DTYPE_AT: usize = 4;
 const OP_AT: usize = 5;
 const PHASE_AT: usize = 6;
 const BUCKET_AT: usize = 8;
-/// Zero unless the operation is a copy.
+/// Only for a copy. Other operations have zero here, or the length of a chunk.
 const HOLDERS_AT: usize = 12;
+const CHUNK_LENGTH_AT: usize = HOLDERS_AT;
 const SEQUENCE_AT: usize = 16;
 const GENERATION_AT: usize = 24;
 const STEP_AT: usize = 32;
@@ -38,6 +39,21 @@ pub(super) fn encode(header: &Header) -> [u8; HEADER_BYTES] {
     put(STEP_AT, &header.tag.step.to_le_bytes());
     put(ELEMENTS_AT, &header.elements.to_le_bytes());
     bytes
+}
+
+/// The header of a chunk with `length` bytes of an all-reduce; see `overlap`.
+pub(super) fn encode_chunk(header: &Header, length: usize) -> [u8; HEADER_BYTES] {
+    let length = u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes();
+    let mut bytes = encode(header);
+    bytes[CHUNK_LENGTH_AT..][..length.len()].copy_from_slice(&length);
+    bytes
+}
+
+/// The sequence number and the length in a chunk's header, both unchecked.
+pub(super) fn chunk_extent(bytes: &[u8; HEADER_BYTES]) -> (u64, usize) {
+    let sequence = u64::from_le_bytes(read_array(bytes, SEQUENCE_AT));
+    let length = u32::from_le_bytes(read_array(bytes, CHUNK_LENGTH_AT));
+    (sequence, length as usize)
 }
 
 /// Parses a header. The error describes what was found instead.

@@ -8,6 +8,7 @@ mod failures;
 mod fencing;
 mod fixture;
 mod keyed;
+mod overlap;
 mod proxy;
 mod shortcuts;
 mod shrink;
