@@ -1,5 +1,6 @@
 //! Times all-reduces in the style of nccl-tests: back-to-back, in-place sums of f32.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,7 @@ const INITIAL_VALUE: f32 = 1e-30;
 pub struct AllreduceBench<'g> {
     group: &'g dyn Collective,
     buffer: FlatBuffer,
+    buckets: usize,
     completed: u64,
 }
 
@@ -29,8 +31,16 @@ impl<'g> AllreduceBench<'g> {
         Self {
             group,
             buffer: FlatBuffer::zeros_on(device_type, elements, Kind::Float),
+            buckets: 1,
             completed: 0,
         }
+    }
+
+    /// Cuts the buffer into this many all-reduces, which are queued together as in a step.
+    #[must_use]
+    pub fn with_buckets(self, buckets: NonZeroUsize) -> Self {
+        let buckets = buckets.get();
+        Self { buckets, ..self }
     }
 }
 
@@ -56,20 +66,33 @@ impl AllreduceTimer for AllreduceBench<'_> {
     }
 
     fn time(&mut self, iterations: u64) -> Result<Duration, CollectiveError> {
-        let region = self.buffer.region(0..self.buffer.len());
-        let shared = shared(&region);
-        region.lend();
+        let start_of = |bucket| bucket * self.buffer.len() / self.buckets;
+        let region = |bucket| self.buffer.region(start_of(bucket)..start_of(bucket + 1));
+        let regions = Vec::from_iter((0..self.buckets).map(region));
+        let buffers = Vec::from_iter(regions.iter().map(shared));
+        let (group, mut tickets) = (self.group, Vec::with_capacity(self.buckets));
+        regions.iter().for_each(|region| region.lend());
         let start = Instant::now();
         let result = (0..iterations).try_for_each(|_| {
-            let tag = OpTag {
-                step: self.completed,
-                ..OpTag::default()
-            };
+            for (bucket, buffer) in (0..).zip(&buffers) {
+                let tag = OpTag {
+                    step: self.completed,
+                    bucket,
+                    ..OpTag::default()
+                };
+                tickets.push(group.submit(
+                    Arc::clone(buffer),
+                    ReduceOp::Sum,
+                    tag,
+                    ReadyEvent::Queued,
+                ));
+            }
             self.completed += 1;
-            let (group, shared) = (self.group, Arc::clone(&shared));
-            group.wait(group.submit(shared, ReduceOp::Sum, tag, ReadyEvent::Queued)?)
+            // Waits for all even after an error, since they use the regions until then.
+            let results = tickets.drain(..).map(|ticket| group.wait(ticket?));
+            results.reduce(Result::and).unwrap_or(Ok(()))
         });
-        region.take_back();
+        regions.iter().for_each(|region| region.take_back());
         result.map(|()| start.elapsed())
     }
 }

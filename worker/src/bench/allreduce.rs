@@ -1,5 +1,7 @@
 //! One rank of `convoy bench allreduce` on a single machine.
 
+use std::num::NonZeroUsize;
+
 use convoy_engine::AllreduceTimer;
 use convoy_graph::AllreduceBench;
 use convoy_runtime::json_lines;
@@ -14,6 +16,8 @@ use super::ring;
 struct AllreduceRequest {
     /// The number of elements in the buffer.
     elements: usize,
+    /// The number of parts that are reduced on their own.
+    buckets: NonZeroUsize,
     /// The number of timed all-reduces.
     iterations: u64,
     /// The number of untimed all-reduces, in addition to the correctness check.
@@ -27,7 +31,8 @@ pub(super) fn serve(member: &MemberArguments) -> anyhow::Result<()> {
     };
     json_lines::send(&json!({ "ready": { "version": convoy_runtime::BUILD } }))?;
     while let Some(request) = json_lines::receive::<AllreduceRequest>()? {
-        let mut bench = AllreduceBench::new(&ring, DeviceType::Cpu, request.elements);
+        let mut bench = AllreduceBench::new(&ring, DeviceType::Cpu, request.elements)
+            .with_buckets(request.buckets);
         let mismatches = bench.check()?;
         bench.time(request.warm_up)?;
         let seconds = bench.time(request.iterations)?.as_secs_f64();

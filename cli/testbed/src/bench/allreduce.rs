@@ -75,14 +75,18 @@ pub(super) async fn run(arguments: &AllreduceArguments) -> anyhow::Result<()> {
     // The relays of 64 processes need more than the usual 1,024.
     convoy_process::raise_open_files().context("cannot raise the limit of open files")?;
     let delay = delay_ms.map(|delay_ms| format!(", with {delay_ms} ms of delay on each link"));
-    let delay = delay.unwrap_or_default();
+    let in_buckets = arguments
+        .buckets
+        .map(|count| format!(", in {count} buckets"));
+    let conditions = in_buckets.unwrap_or_default() + &delay.unwrap_or_default();
+    let buckets = arguments.buckets.unwrap_or(1);
     let (mut rows, mut descriptions) = (Vec::new(), Vec::new());
     for processes in &arguments.processes {
         let first_row = rows.len();
         let mut competitors = start(*processes, delay_ms, report.python()).await?;
         eprint_line(format_args!("{processes} processes: ready"));
         for bytes in &arguments.sizes.0 {
-            rows.push(measure(&mut competitors, *processes, *bytes, rounds).await?);
+            rows.push(measure(&mut competitors, *processes, *bytes, buckets, rounds).await?);
             eprint_line(format_args!(
                 "{processes} processes, {}: done",
                 size_text(*bytes)
@@ -93,11 +97,11 @@ pub(super) async fn run(arguments: &AllreduceArguments) -> anyhow::Result<()> {
             group.shutdown().await?;
         }
         print_line(format_args!(
-            "\nall-reduce in place between {processes} processes on loopback{delay}\n{}",
+            "\nall-reduce in place between {processes} processes on loopback{conditions}\n{}",
             table::table(&rows[first_row..])
         ));
     }
-    report.write(json!({ "benchmark": "allreduce", "delay_ms": delay_ms, "contenders": descriptions, "rows": rows }))?;
+    report.write(json!({ "benchmark": "allreduce", "delay_ms": delay_ms, "buckets": buckets, "contenders": descriptions, "rows": rows }))?;
     check_sums(&rows)
 }
 
@@ -149,13 +153,13 @@ async fn measure(
     competitors: &mut Competitors,
     processes: u32,
     bytes: u64,
+    buckets: u32,
     rounds: u32,
 ) -> anyhow::Result<Row> {
-    let crowding = u64::from(processes.div_ceil(FULL_TURN_PROCESSES));
+    let crowding = u64::from(processes.div_ceil(FULL_TURN_PROCESSES) * buckets);
     let iterations = ((BYTES_PER_TURN / bytes).min(MAX_ITERATIONS) / crowding).max(MIN_ITERATIONS);
     let count = bytes / size_of::<f32>() as u64;
-    let turn =
-        json!({ "elements": count, "iterations": iterations, "warm_up": iterations.div_ceil(10) });
+    let turn = json!({ "elements": count, "buckets": buckets, "iterations": iterations, "warm_up": iterations.div_ceil(10) });
     let mut seconds = vec![Vec::new(); competitors.len()];
     let mut wrong = vec![0; competitors.len()];
     for round in 0..rounds as usize {

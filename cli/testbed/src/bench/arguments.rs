@@ -17,7 +17,7 @@ use self::sizes::{Sizes, parse_sizes};
 /// Processes per competitor. Using more than there are cores is meaningless.
 const MAX_PROCESSES: u32 = 64;
 /// With more, a plain ring would exceed the time limit of a turn.
-const MAX_DELAY_MS: u64 = 5;
+const MAX_DELAY_MS: u64 = 20;
 
 /// The benchmark to run.
 #[derive(Debug, Subcommand)]
@@ -76,6 +76,10 @@ pub struct AllreduceArguments {
     /// plain ring instead of Gloo. 0 compares them without relays.
     #[arg(long, value_name = "MS", conflicts_with_all = ["nodes", "python"], value_parser = clap::value_parser!(u64).range(..=MAX_DELAY_MS))]
     pub(super) delay_ms: Option<u64>,
+    /// Cut each message into this many all-reduces and queue them together, like the gradient
+    /// buckets of a step.
+    #[arg(long, value_name = "N", requires = "delay_ms", value_parser = clap::value_parser!(u32).range(1..=64))]
+    pub(super) buckets: Option<u32>,
     /// Measure across all slots of this many nodes of a cluster or an allocation, and report slow
     /// nodes.
     #[arg(long, conflicts_with = "processes", value_parser = clap::value_parser!(u32).range(2..=i64::from(MAX_DATA_SHARDS)))]
