@@ -18,6 +18,7 @@ mod optimizer;
 mod parse;
 mod pixels;
 mod python;
+mod ring;
 mod rules;
 mod schedule;
 #[cfg(test)]
@@ -57,6 +58,7 @@ pub use model::{
 pub use optimizer::{OptimizerName, OptimizerSpec};
 pub use pixels::{Colour, MAX_CHANNELS, MasksSpec, PixelsSpec};
 pub use python::PythonSpec;
+pub use ring::RingSpec;
 pub use schedule::{ScheduleName, ScheduleSpec};
 pub use training::{
     Balance, BestIs, LossName, MemoryFormat, Precision, Reproducibility, TrainingSpec,
@@ -121,6 +123,10 @@ pub struct JobSpec {
     #[serde(default, skip_serializing_if = "LoggingSpec::is_default")]
     #[garde(dive)]
     pub logging: LoggingSpec,
+    /// The connections between workers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[garde(dive)]
+    pub ring: RingSpec,
     /// Written by `convoy fork`: the job starts at a step of another job, and `model.init` holds
     /// that job's full state at that step.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -76,7 +76,7 @@ pub(crate) use event::{
 };
 use inputs::Inputs;
 use jobs::LiveJob;
-pub(crate) use jobs::{Activity, ShardDigestReport, StateDigestReport, SwitchReport};
+pub(crate) use jobs::{Activity, RingSecurity, ShardDigestReport, StateDigestReport, SwitchReport};
 use leadership::Leadership;
 use proposals::Proposals;
 use scheduler::SchedulerState;

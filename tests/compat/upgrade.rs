@@ -152,6 +152,9 @@ fn long_rolling_upgrade_keeps_the_weights_the_audit_and_the_tokens() {
         };
         wait_for_cluster_version(&team, oldest);
     }
+    eventually("the ring is encrypted", || {
+        team.json(ADMIN, "convoy describe tiny-1")["ring"]["encrypted"] == true
+    });
     assert_same_weights_as_undisturbed(&team);
 
     // The laptop comes last, and first uses the login that the released client stored.

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 mod built_in_tasks;
+pub mod capture;
 mod commands;
 pub mod coordinators;
 mod daemon;

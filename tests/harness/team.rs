@@ -1,8 +1,7 @@
 //! Simulated hosts on which a test sets up a team's cluster with `convoy cluster init` and
-//! `convoy join`, following the manual. Can also capture all traffic between the hosts.
+//! `convoy join`, following the manual.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -13,24 +12,10 @@ use crate::daemon::Daemon;
 use crate::network::Network;
 use crate::{binary, eventually, signal};
 
-/// Writes every frame that arrives at a port of the switch to a file. 3 is `ETH_P_ALL`.
-const CAPTURE_SCRIPT: &str = "
-import socket, sys
-tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
-tap.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 26)
-frames = open(sys.argv[1], 'wb', buffering=0)
-print('capturing', flush=True)
-while True:
-    frame, (_, _, kind, *_) = tap.recvfrom(1 << 17)
-    if kind != socket.PACKET_OUTGOING:
-        frames.write(frame)
-";
-
 /// Initially empty hosts, each with its own home folder and at most one daemon. Removed on drop.
 pub struct Team {
     // Drop order matters: processes, then their hosts, then the folder.
     daemons: BTreeMap<u8, Daemon>,
-    capture: Option<Daemon>,
     network: Network,
     folder: TempDir,
     binary_folders: BTreeMap<u8, PathBuf>,
@@ -47,7 +32,6 @@ impl Team {
         let network = Network::new(hosts, folder.path())?;
         Some(Self {
             daemons: BTreeMap::new(),
-            capture: None,
             network,
             folder,
             binary_folders: BTreeMap::new(),
@@ -165,25 +149,6 @@ impl Team {
             find().is_some()
         });
         find().unwrap_or_default()
-    }
-
-    /// Starts recording all traffic between the hosts.
-    pub fn start_capture(&mut self) {
-        let mut command = self.network.on_switch(Path::new("python3"));
-        command
-            .args(["-c", CAPTURE_SCRIPT])
-            .arg(self.folder.path().join("capture"));
-        let capture = Daemon::start(command, &self.folder.path().join("capture.log"));
-        eventually("the capture to begin", || {
-            capture.log().contains("capturing")
-        });
-        self.capture = Some(capture);
-    }
-
-    /// All frames captured so far, concatenated.
-    #[must_use]
-    pub fn captured(&self) -> Vec<u8> {
-        fs::read(self.folder.path().join("capture")).unwrap_or_default()
     }
 }
 

@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::Path;
 
+use harness::capture::{Capture, RING_HELLO, RING_SUM_HEADER};
 use harness::{IMAGES, Team, eventually, spec, write_dataset};
 use serde_json::Value;
 
@@ -15,10 +16,6 @@ const NODE_CERTIFICATE: &str = "state/convoy/node/.credentials/node.pem";
 
 /// A secret passed in the spec's `[env]` table.
 const SECRET: &str = "hf_nobody_may_read_this";
-
-fn contains_bytes(bytes: &[u8], part: &[u8]) -> bool {
-    bytes.windows(part.len()).any(|window| window == part)
-}
 
 /// Writes a dataset and a spec to a host's home folder.
 fn write_job(team: &Team, host: u8, epochs: u32) {
@@ -136,7 +133,7 @@ fn hosts_join_with_one_command_each_and_all_traffic_is_encrypted() {
     let Some(mut team) = Team::new(LAPTOP) else {
         return;
     };
-    team.start_capture();
+    let capture = Capture::start(team.network());
     team.start(1, INIT);
     let lines =
         [".coordinator.", ".node.", "convoy login"].map(|pattern| team.wait_for_line(1, pattern));
@@ -174,7 +171,7 @@ fn hosts_join_with_one_command_each_and_all_traffic_is_encrypted() {
     );
     assert!(result.unwrap_err().contains("convoy login"));
     eventually("the capture to hold the plaintext call", || {
-        contains_bytes(&team.captured(), b"plain-marker")
+        capture.contains(b"plain-marker")
     });
     let home = team.network().host(LAPTOP).outer_folder();
     let tokens = lines
@@ -187,14 +184,44 @@ fn hosts_join_with_one_command_each_and_all_traffic_is_encrypted() {
         ["data/train-images-idx3-ubyte", "tiny-1-step-20.safetensors"]
             .map(|file| middle_bytes(&home.join(file))),
     );
-    let captured = team.captured();
+    secrets.push(RING_SUM_HEADER.into());
+    assert!(capture.contains(RING_HELLO));
     for secret in secrets {
         assert!(
-            !contains_bytes(&captured, &secret),
+            !capture.contains(&secret),
             "{}",
             String::from_utf8_lossy(&secret)
         );
     }
+}
+
+#[test]
+fn spec_turns_the_encryption_of_its_ring_off_and_the_weights_stay_the_same() {
+    let Some(mut team) = Team::new(3) else { return };
+    team.start(1, INIT);
+    let join = team.wait_for_line(1, ".node.");
+    team.wait_for_line(1, "coordinator listens");
+    for host in [2, 3] {
+        team.start(host, &format!("{join} --name gpu-{host} --slots 1"));
+    }
+    await_members(&team, 1, 1, 2);
+    write_job(&team, 1, 1);
+    let [encrypted, plain] = [(1, true), (2, false)].map(|(number, encrypt)| {
+        let capture = Capture::start(team.network());
+        let flags = format!("--set elastic.min_workers=2 --set ring.encrypt={encrypt}");
+        team.run(
+            1,
+            &format!("convoy submit tiny.toml --workers 2 --wait --plain {flags}"),
+        );
+        assert!(capture.contains(RING_HELLO));
+        assert_eq!(capture.contains(RING_SUM_HEADER), !encrypt);
+        let job = team.json(1, &format!("convoy describe tiny-{number}"));
+        job["checkpoints"][0]["weights_sha256"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    });
+    assert_eq!(encrypted, plain);
 }
 
 #[test]

@@ -192,6 +192,7 @@ fn ring(rank: u32, listener: &RingListener, addresses: &[SocketAddr]) -> TcpRing
         rank: Rank(rank),
         address: addresses[rank as usize],
         incarnation: Incarnation(u64::from(rank) + 1),
+        is_encrypted: false,
     };
     let identity = Identity {
         job: JobId::try_from("allocations-1".to_owned()).unwrap(),

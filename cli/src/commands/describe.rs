@@ -16,7 +16,7 @@ use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability_note;
 use convoy_common::scheduling::WorkerRange;
 use convoy_output::print_line;
-use convoy_status::{Checkpoint, Job, Progress, StepTimes, Straggler, Worker};
+use convoy_status::{Checkpoint, Job, Progress, Ring, StepTimes, Straggler, Worker};
 
 use super::block_on;
 use crate::arguments::{DescribeArguments, ListFormat};
@@ -106,6 +106,7 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
     rows.extend(format_scheduling(job, now_unix_ms).map(|line| ("scheduling", line)));
     rows.extend(job.capacity.map(|entry| ("capacity", entry.to_string())));
     rows.extend(format_data_wait(job).map(|line| ("data wait", line)));
+    rows.extend(job.ring.iter().map(|ring| ("ring", format_ring(ring))));
     let warnings = job.warnings.iter();
     rows.extend(warnings.map(|warning| ("warning", printable_lines(warning))));
     rows.extend(format_times(job, now_unix_ms).map(|line| ("submitted", line)));
@@ -154,6 +155,11 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
         ));
     }
     rows
+}
+
+fn format_ring(ring: &Ring) -> String {
+    let negation = if ring.encrypted { "" } else { "not " };
+    format!("{negation}encrypted: {}", one_line(&ring.reason))
 }
 
 fn format_data_wait(job: &Job) -> Option<String> {

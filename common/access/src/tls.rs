@@ -8,6 +8,7 @@ mod authority;
 mod connect;
 mod files;
 mod identity;
+mod keyed;
 mod root;
 mod verify;
 
@@ -21,6 +22,7 @@ pub use authority::{Authority, generate_key};
 pub use connect::{ConnectError, Credentials, Opener, Target};
 pub use files::{AUTHORITY_FILE, CredentialsError, fingerprint_in};
 pub use identity::Identity;
+pub use keyed::{KeyedStream, KeyedTls};
 
 /// The DNS name in every certificate of the respective role. `.invalid` never resolves (RFC 6761).
 const COORDINATOR_NAME: &str = "coordinator.convoy.invalid";

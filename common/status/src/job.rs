@@ -10,6 +10,7 @@ use crate::capacity::Capacity;
 use crate::data_wait::DataWait;
 use crate::evaluation::Evaluation;
 use crate::input::{Input, Staging};
+use crate::ring::Ring;
 use crate::scheduling::Scheduling;
 use crate::skipped::SkippedSamples;
 use crate::state::JobState;
@@ -41,6 +42,8 @@ pub struct Job {
     pub capacity: Option<Capacity>,
     /// Null until a worker has reported a step or a wait.
     pub data_wait: Option<DataWait>,
+    /// Whether traffic between its workers is encrypted; null unless the job is training.
+    pub ring: Option<Ring>,
     /// The number of workers that are training; 0 during recovery.
     pub workers_training: u32,
     /// The number of data shards. Each is assigned to a worker and contributes one micro-batch per
@@ -245,6 +248,7 @@ impl From<v1::JobView> for Job {
             scheduling: view.scheduling.map(Scheduling::from),
             capacity: view.capacity.map(Capacity::from),
             data_wait: view.data_wait.map(DataWait::from),
+            ring: view.ring.map(Ring::from),
             workers_training: u32::try_from(training.count()).unwrap_or(u32::MAX),
             data_shards: view.data_shards,
             straggler: straggler(&workers),

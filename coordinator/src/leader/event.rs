@@ -27,7 +27,8 @@ use tokio::sync::oneshot;
 
 use super::{
     Activity, CheckpointQuery, CheckpointRef, CopyReport, DirectiveSender, LeaderError, LogPart,
-    LogQuery, SessionId, ShardDigestReport, SliceFile, StateDigestReport, SwitchReport, WireFault,
+    LogQuery, RingSecurity, SessionId, ShardDigestReport, SliceFile, StateDigestReport,
+    SwitchReport, WireFault,
 };
 use crate::command_log::LogEvent;
 
@@ -267,6 +268,7 @@ pub(crate) struct WorkerHello {
     pub(crate) data_address: String,
     pub(crate) supports_shortcuts: bool,
     pub(crate) supports_spares: bool,
+    pub(crate) supports_encryption: bool,
     /// The node that the worker's token was issued to. `None` if the worker used the cluster key.
     pub(crate) token_node: Option<NodeId>,
 }
@@ -365,15 +367,14 @@ pub(crate) enum WorkerDirective {
         job: JobId,
         attempt: Attempt,
         plan: Arc<FormationPlan>,
-        /// Whether all members can be sent the ring key of their job.
-        uses_job_key: bool,
+        security: RingSecurity,
         /// The recipient, if the group has shortcuts. It is then sent only its own peers.
         peers_of: Option<WorkerId>,
     },
     PrepareNext {
         attempt: Attempt,
         next_generation: Arc<NextGeneration>,
-        uses_job_key: bool,
+        security: RingSecurity,
         peers_of: Option<WorkerId>,
     },
     Go {

@@ -12,6 +12,7 @@ mod collective;
 mod comparisons;
 mod context;
 mod data_waits;
+mod encryption;
 mod ending;
 mod evictions;
 mod hardware;
@@ -46,6 +47,7 @@ use attempts::Attempts;
 use breaks::{BreakTracker, GroupState};
 use comparisons::Comparisons;
 use data_waits::DataWaits;
+use encryption::RingPolicy;
 use ending::Ending;
 use hardware::HardwareWait;
 use losses::LossTracker;
@@ -59,6 +61,7 @@ use switch::Switch;
 pub(crate) use activity::Activity;
 pub(crate) use comparisons::{ShardDigestReport, StateDigestReport};
 pub(super) use context::JobContext;
+pub(crate) use encryption::RingSecurity;
 pub(super) use hardware::may_move;
 pub(crate) use switch::SwitchReport;
 pub(super) use workers::check_incarnation;
@@ -75,6 +78,7 @@ pub(super) struct LiveJob {
     /// The latest position and speed of each member.
     activities: ActivityTracker,
     data_waits: DataWaits,
+    ring: RingPolicy,
     /// The digests that members reported, which should agree.
     comparisons: Comparisons,
     breaks: BreakTracker,
@@ -284,6 +288,7 @@ impl LiveJob {
             planning: self.switch.planning(),
             paces: &self.activities.paces(),
             data_wait: self.data_waits.view(job, &self.activities).as_ref(),
+            ring: self.ring.view(job, sessions, &self.activities).as_ref(),
             write_errors: &self.ending.write_errors(job),
             progress: self.progress.newest(),
             evidence: &self.evidence,

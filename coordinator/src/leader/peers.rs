@@ -293,6 +293,7 @@ impl<L: Log> Leader<L> {
             supports_spares,
             has_token: token_node.is_some(),
             supports_shortcuts: hello.supports_shortcuts,
+            supports_encryption: hello.supports_encryption,
             build,
             numerics: None,
             has_loaded: false,

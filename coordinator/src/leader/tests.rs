@@ -9,6 +9,7 @@ mod copies;
 mod crash_loops;
 mod data_waits;
 mod elastic;
+mod encryption;
 mod fingerprints;
 mod fixture;
 mod hardware;

@@ -51,6 +51,7 @@ pub struct JobView {
     pub scheduling: SchedulingView,
     pub capacity: Option<Capacity>,
     pub data_wait: Option<DataWait>,
+    pub ring: Option<RingView>,
     /// The number of parts into which each batch is split.
     pub data_shards: u32,
     pub times: JobTimes,
@@ -97,6 +98,14 @@ pub struct DataWait {
     pub reason: Option<String>,
 }
 
+/// Whether the links between the workers of different nodes are encrypted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RingView {
+    pub is_encrypted: bool,
+    /// What that covers, or why they are not.
+    pub reason: String,
+}
+
 /// The leader's soft state about a job, which is not replicated.
 #[derive(Clone, Copy, Debug)]
 pub struct LiveState<'a> {
@@ -117,6 +126,7 @@ pub struct LiveState<'a> {
     /// Each worker's speed, if known.
     pub paces: &'a BTreeMap<WorkerId, Pace>,
     pub data_wait: Option<&'a DataWait>,
+    pub ring: Option<&'a RingView>,
     /// Each worker's current errors in writing checkpoints.
     pub write_errors: &'a BTreeMap<WorkerId, Vec<String>>,
     /// Warnings about missing copies and slow workers.
@@ -150,6 +160,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
         scheduling: SchedulingView::new(cluster, job, live.plan),
         capacity: Capacity::new(job),
         data_wait: live.data_wait.cloned(),
+        ring: live.ring.cloned(),
         data_shards: job.spec.bounds().data_shards,
         times: job.times,
         workers: job

@@ -118,6 +118,7 @@ async fn attach(address: &Endpoints, worker: &v1::WorkerRef) -> WorkerSession {
         pid: 1,
         data_address: format!("127.0.0.1:{}", 5000 + worker.worker_id),
         supports_shortcuts: true,
+        supports_encryption: true,
         supports_spares: true,
     };
     let session = WorkerSession::open(address, hello, TIMEOUT).await.unwrap();

@@ -65,6 +65,9 @@ pub(crate) fn worker_directive_seeds() -> Vec<Vec<u8>> {
         receiver_ranks: vec![0, 2],
         restore: None,
         ring_key: vec![7; 32],
+        encryption: Some(v1::RingEncryption {
+            local_workers: vec![0, 2],
+        }),
         world_size: 0,
     };
     let from_checkpoint = v1::Prepare {
@@ -80,6 +83,7 @@ pub(crate) fn worker_directive_seeds() -> Vec<Vec<u8>> {
         source_rank: 0,
         receiver_ranks: vec![2],
         ring_key: Vec::new(),
+        encryption: None,
         world_size: 5,
     };
     let write = v1::WriteManifest {

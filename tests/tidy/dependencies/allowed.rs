@@ -239,6 +239,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
     (
         "convoy-worker",
         &[
+            "convoy-access",
             "convoy-checkpoint",
             "convoy-collective",
             "convoy-common",

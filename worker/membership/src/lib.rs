@@ -30,7 +30,9 @@ mod tests;
 pub use agenda::{
     Agenda, DueCheckpoint, Successor, TrainingPosition, WorkerTask, all_ready_to_switch,
 };
-pub use messages::{Input, Member, MemberList, NextGroup, Output, Report, StartPoint, StateSource};
+pub use messages::{
+    Input, Member, MemberList, NextGroup, Output, Report, RingEncryption, StartPoint, StateSource,
+};
 
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Attempt, Generation, Position, Rank, StepIndex, WorkerRef};

@@ -3,7 +3,7 @@
 
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{
-    Attempt, Generation, Phase, Position, Rank, ShardIndex, StepIndex, WorkerRef,
+    Attempt, Generation, Phase, Position, Rank, ShardIndex, StepIndex, WorkerId, WorkerRef,
 };
 
 /// A worker in the group of an attempt.
@@ -26,17 +26,33 @@ pub struct MemberList {
     pub world_size: u32,
     /// If set, only the worker's [`convoy_common::topology::neighbourhood`] is listed.
     pub has_shortcuts: bool,
+    /// `None` if no link of the ring is encrypted.
+    pub encryption: Option<RingEncryption>,
+}
+
+/// The worker uses TLS with all its peers, except those on its own node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RingEncryption {
+    pub local_workers: Vec<WorkerId>,
 }
 
 impl MemberList {
-    /// All members of a group without shortcuts.
+    /// All members of a group without shortcuts or encryption.
     #[must_use]
     pub fn complete(listed: Vec<Member>) -> Self {
         Self {
             world_size: u32::try_from(listed.len()).unwrap_or(u32::MAX),
             listed,
             has_shortcuts: false,
+            encryption: None,
         }
+    }
+
+    /// Whether the worker's links with `peer` use TLS.
+    #[must_use]
+    pub fn encrypts_link_to(&self, peer: WorkerId) -> bool {
+        let encryption = self.encryption.as_ref();
+        encryption.is_some_and(|encryption| !encryption.local_workers.contains(&peer))
     }
 
     pub(crate) fn index_of(&self, worker: &WorkerRef) -> Option<usize> {

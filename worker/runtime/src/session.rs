@@ -93,7 +93,7 @@ pub(crate) async fn run(
             return Ok(());
         }
     };
-    let ring_keys = RingKeys::new(&listener, &args.access);
+    let ring_keys = RingKeys::new(&listener, &args.access, args.advertised_host);
     let membership = Membership::new(args.me.clone());
     let checkpoint_root = args.spec.checkpoints.folder.clone();
     let (replica, outputs) = Replica::start(args.spec, files, args.me, listener, loader)
@@ -136,6 +136,7 @@ fn hello(args: &WorkerConfig, data_address: SocketAddr) -> v1::WorkerHello {
         // A script may rely on side effects of `loss`, which a spare misses, unless it opts in.
         supports_spares: args.spec.python.is_none() || args.spec.elastic.spares > 0,
         supports_shortcuts: true,
+        supports_encryption: true,
     }
 }
 
@@ -224,8 +225,8 @@ impl Worker<'_> {
         event: LinkEvent<WorkerSide>,
     ) -> anyhow::Result<ControlFlow<ExitReason>> {
         match event {
-            LinkEvent::Directive(wire) => {
-                self.ring_keys.update_from(&wire);
+            LinkEvent::Directive(mut wire) => {
+                self.ring_keys.apply(&mut wire);
                 let checkpoint = |stored| convert::checkpoint(stored, &self.checkpoint_root);
                 let instruction = convoy_session::parse_instruction(wire, checkpoint)?;
                 return Ok(self.on_instruction(instruction).await);

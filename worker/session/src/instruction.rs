@@ -1,8 +1,10 @@
 //! Parses and validates the coordinator's directives to a worker. A *generation* is a fixed set of
 //! workers that train together; an *attempt* is one try to form a generation.
 
-use convoy_common::ids::{Generation, Phase, Rank, ShardIndex, StepIndex};
-use convoy_membership::{Input, Member, MemberList, NextGroup, StartPoint, StateSource};
+use convoy_common::ids::{Generation, Phase, Rank, ShardIndex, StepIndex, WorkerId};
+use convoy_membership::{
+    Input, Member, MemberList, NextGroup, RingEncryption, StartPoint, StateSource,
+};
 use convoy_proto::v1;
 use convoy_proto::v1::worker_directive::Directive;
 use convoy_wire::{MalformedMessage, parse_attempt, parse_phase, parse_worker_ref};
@@ -39,7 +41,7 @@ pub fn parse_instruction<C, E: From<MalformedMessage>>(
         Directive::Prepare(prepare) => Input::Prepare {
             attempt: parse_attempt(prepare.attempt.as_ref())?,
             start: parse_start(&prepare, locate)?,
-            members: parse_members(prepare.members, prepare.world_size)?,
+            members: parse_members(prepare.members, prepare.world_size, prepare.encryption)?,
         },
         Directive::PrepareNext(prepare) => Input::PrepareNext {
             attempt: parse_attempt(prepare.attempt.as_ref())?,
@@ -135,7 +137,7 @@ fn parse_next_group(wire: v1::PrepareNext) -> Result<NextGroup, MalformedMessage
     }
     Ok(NextGroup {
         parent: Generation(wire.parent_generation),
-        members: parse_members(wire.members, wire.world_size)?,
+        members: parse_members(wire.members, wire.world_size, wire.encryption)?,
         source,
         receivers,
     })
@@ -154,7 +156,11 @@ fn group_size(members: &[v1::Member], world_size: u32) -> usize {
     }
 }
 
-fn parse_members(wire: Vec<v1::Member>, world_size: u32) -> Result<MemberList, MalformedMessage> {
+fn parse_members(
+    wire: Vec<v1::Member>,
+    world_size: u32,
+    encryption: Option<v1::RingEncryption>,
+) -> Result<MemberList, MalformedMessage> {
     if world_size > MAX_WORLD_SIZE {
         return Err(MalformedMessage::new(format!(
             "a group of {world_size} exceeds the limit of {MAX_WORLD_SIZE} members"
@@ -172,12 +178,19 @@ fn parse_members(wire: Vec<v1::Member>, world_size: u32) -> Result<MemberList, M
         .into_iter()
         .map(member)
         .collect::<Result<_, MalformedMessage>>()?;
+    let encryption = encryption.map(|wire| RingEncryption {
+        local_workers: wire.local_workers.into_iter().map(WorkerId).collect(),
+    });
     Ok(match world_size {
-        0 => MemberList::complete(listed),
+        0 => MemberList {
+            encryption,
+            ..MemberList::complete(listed)
+        },
         _ => MemberList {
             listed,
             world_size,
             has_shortcuts: true,
+            encryption,
         },
     })
 }

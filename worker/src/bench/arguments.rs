@@ -36,6 +36,9 @@ pub(crate) struct MemberArguments {
     /// Connect no shortcuts.
     #[arg(long)]
     pub(crate) ring_only: bool,
+    /// Encrypt all links, as if each process had a node of its own.
+    #[arg(long)]
+    pub(crate) tls: bool,
     /// Exit when the process with this pid dies.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,

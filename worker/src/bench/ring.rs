@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use convoy_access::ClusterKey;
 use convoy_collective::{AbortHandle, Identity, Peer, Peers, RingListener, TcpRing, verify};
 use convoy_common::ids::{Attempt, Incarnation, JobId, Rank};
 use convoy_runtime::json_lines;
@@ -26,6 +27,10 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// standard input closes first.
 pub(super) fn join(member: &MemberArguments) -> anyhow::Result<Option<TcpRing>> {
     let listener = RingListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
+    if member.tls {
+        // No secret: the links stay on loopback and carry no user's data.
+        listener.ring_key().set(ClusterKey::derive(b"bench"));
+    }
     json_lines::send(&json!({ "listening": listener.local_addr().to_string() }))?;
     let Some(Addresses { peers }) = json_lines::receive()? else {
         return Ok(None);
@@ -44,6 +49,7 @@ pub(super) fn join(member: &MemberArguments) -> anyhow::Result<Option<TcpRing>> 
                 .parse()
                 .with_context(|| format!("{address} is not a valid address"))?,
             incarnation: incarnation(rank),
+            is_encrypted: member.tls,
         })
     };
     let identity = Identity {

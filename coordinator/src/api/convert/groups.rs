@@ -11,12 +11,14 @@ use convoy_state_machine::records::Member;
 use convoy_wire as common_wire;
 
 use super::copies::{manifest, manifest_without_slices};
+use crate::leader::RingSecurity;
 
 pub(super) fn prepare(
     job: &JobId,
     attempt: Attempt,
     plan: &FormationPlan,
     peers_of: Option<WorkerId>,
+    security: &RingSecurity,
 ) -> v1::Prepare {
     let StartPoint {
         parent,
@@ -37,6 +39,7 @@ pub(super) fn prepare(
     let listing = Listing::new(&plan.members, receivers, peers_of);
     v1::Prepare {
         ring_key: Vec::new(),
+        encryption: encryption(security),
         attempt: Some(common_wire::attempt(attempt)),
         members: listing.members,
         start_step: step.0,
@@ -53,16 +56,27 @@ pub(super) fn prepare_next(
     attempt: Attempt,
     next: &NextGeneration,
     peers_of: Option<WorkerId>,
+    security: &RingSecurity,
 ) -> v1::PrepareNext {
     let listing = Listing::new(&next.members, &next.receivers, peers_of);
     v1::PrepareNext {
         ring_key: Vec::new(),
+        encryption: encryption(security),
         attempt: Some(common_wire::attempt(attempt)),
         parent_generation: next.parent.0,
         members: listing.members,
         source_rank: next.source.0,
         receiver_ranks: listing.receiver_ranks,
         world_size: listing.world_size,
+    }
+}
+
+fn encryption(security: &RingSecurity) -> Option<v1::RingEncryption> {
+    match security {
+        RingSecurity::ClusterKey | RingSecurity::JobKey => None,
+        RingSecurity::Encrypted { local_workers } => Some(v1::RingEncryption {
+            local_workers: local_workers.iter().map(|worker| worker.0).collect(),
+        }),
     }
 }
 

@@ -164,6 +164,7 @@ pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHe
         data_address: hello.data_address,
         supports_shortcuts: hello.supports_shortcuts,
         supports_spares: hello.supports_spares,
+        supports_encryption: hello.supports_encryption,
     })
 }
 
@@ -308,6 +309,7 @@ fn activity(wire: &v1::Pulse) -> Result<Activity, Status> {
         compute_us: wire.compute_us,
         computed_shards: wire.computed_shards,
         step_times: wire.step_times.as_ref().map(load::step_times),
+        is_ring_encrypted: wire.is_ring_encrypted,
     })
 }
 

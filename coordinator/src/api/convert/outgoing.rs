@@ -151,14 +151,14 @@ pub(in crate::api) fn worker_directive(directive: WorkerDirective) -> v1::Worker
             attempt,
             plan,
             peers_of,
-            ..
-        } => ToWorker::Prepare(prepare(&job, attempt, &plan, peers_of)),
+            security,
+        } => ToWorker::Prepare(prepare(&job, attempt, &plan, peers_of, &security)),
         WorkerDirective::PrepareNext {
             attempt,
             next_generation,
             peers_of,
-            ..
-        } => ToWorker::PrepareNext(prepare_next(attempt, &next_generation, peers_of)),
+            security,
+        } => ToWorker::PrepareNext(prepare_next(attempt, &next_generation, peers_of, &security)),
         WorkerDirective::Go {
             attempt,
             generation,
@@ -221,6 +221,10 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         workers_wanted: view.max_workers,
         scheduling: Some(super::scheduling::scheduling(&view.scheduling)),
         capacity: view.capacity.map(super::scheduling::capacity),
+        ring: view.ring.as_ref().map(|ring| v1::RingView {
+            is_encrypted: ring.is_encrypted,
+            reason: ring.reason.clone(),
+        }),
         data_wait: view.data_wait.as_ref().map(|wait| v1::DataWait {
             share: wait.share,
             advice: wait.advice.map(str::to_owned),

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
 use crate::api::{Api, ResponseStream, convert};
-use crate::leader::WorkerDirective;
+use crate::leader::{RingSecurity, WorkerDirective};
 
 /// Supplies worker tokens and revocations to the session of an agent that has a certificate.
 pub(super) struct AgentSecrets {
@@ -119,10 +119,10 @@ pub(super) fn with_ring_key(
     let needs_key = matches!(
         directive,
         WorkerDirective::Prepare {
-            uses_job_key: true,
+            security: RingSecurity::JobKey | RingSecurity::Encrypted { .. },
             ..
         } | WorkerDirective::PrepareNext {
-            uses_job_key: true,
+            security: RingSecurity::JobKey | RingSecurity::Encrypted { .. },
             ..
         }
     );

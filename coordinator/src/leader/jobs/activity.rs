@@ -37,6 +37,7 @@ pub(crate) struct Activity {
     pub(crate) computed_shards: u64,
     /// The time breakdown of recent steps, once known.
     pub(crate) step_times: Option<StepTimes>,
+    pub(crate) is_ring_encrypted: bool,
 }
 
 /// The newest activity of each worker of a job.

@@ -160,13 +160,13 @@ impl LiveJob {
                 cx.invalidate_view();
                 let plan = Arc::new(plan);
                 let workers = plan.members.iter().map(|member| &member.worker);
-                let uses_job_key = cx.have_tokens(workers.clone());
+                let security_of = self.ring.decide(cx.job, cx.sessions, workers.clone());
                 let has_shortcuts = cx.allows_shortcuts(plan.members.len(), workers);
                 for member in &plan.members {
                     let directive = WorkerDirective::Prepare {
                         attempt,
                         plan: Arc::clone(&plan),
-                        uses_job_key,
+                        security: security_of(member.worker.worker),
                         peers_of: has_shortcuts.then_some(member.worker.worker),
                         job: cx.job.id.clone(),
                     };

@@ -82,16 +82,6 @@ impl<'a> JobContext<'a> {
         *self.needs_round = true;
     }
 
-    /// Whether the ring of these workers can use the key of their job. Older workers, and those of
-    /// nodes without a certificate, know only the cluster key.
-    pub(super) fn have_tokens<'w>(&self, mut workers: impl Iterator<Item = &'w WorkerRef>) -> bool {
-        workers.all(|worker| {
-            self.sessions
-                .worker(worker)
-                .is_none_or(|session| session.has_token)
-        })
-    }
-
     /// Whether a group of `world_size` gets shortcuts, which all `participants` must support.
     pub(super) fn allows_shortcuts<'w>(
         &self,

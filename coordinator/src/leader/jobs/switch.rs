@@ -263,14 +263,14 @@ impl LiveJob {
         tracing::info!(job = %cx.job.id, %attempt, members = next.len(), "prepares the next generation");
         self.switch.planning = Some(switch_attempt);
         cx.invalidate_view();
-        let uses_job_key = cx.have_tokens(next.iter());
+        let security_of = self.ring.decide(cx.job, cx.sessions, next.iter());
         let has_shortcuts = cx.allows_shortcuts(next.len(), participants.iter());
         for worker in participants {
             let next_generation = Arc::clone(&next_generation);
             let directive = WorkerDirective::PrepareNext {
                 attempt,
                 next_generation,
-                uses_job_key,
+                security: security_of(worker.worker),
                 peers_of: has_shortcuts.then_some(worker.worker),
             };
             self.send(cx, &worker, directive);

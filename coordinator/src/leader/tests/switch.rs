@@ -554,6 +554,7 @@ fn faster_members_get_more_data_shards_without_a_stop() {
                 shard_us,
                 compute_us: 0,
                 computed_shards: 0,
+                is_ring_encrypted: false,
                 step_times: None,
             };
             fixture.report(index, WorkerReport::Activity(activity));

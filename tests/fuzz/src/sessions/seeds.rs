@@ -157,6 +157,7 @@ fn hello(worker: usize, worker_ref: Option<v1::WorkerRef>) -> FromWorker {
         pid: 10 + worker as u32,
         data_address: format!("127.0.0.1:{}", 5_000 + worker),
         supports_shortcuts: true,
+        supports_encryption: true,
         supports_spares: true,
     })
 }
@@ -243,6 +244,7 @@ fn training_reports(
             computed_shards: 3,
             moves: 400,
             reductions: 120,
+            is_ring_encrypted: true,
             step_times: None,
         }),
         FromWorker::StateHeld(v1::StateHeld {

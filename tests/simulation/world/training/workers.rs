@@ -100,6 +100,7 @@ impl Worker {
             data_address: format!("127.0.0.1:{}", 1_024 + process % 60_000),
             supports_spares: is_current_release,
             supports_shortcuts: is_current_release,
+            supports_encryption: is_current_release,
         })
     }
 }
@@ -352,6 +353,7 @@ impl World {
             computed_shards: replica.computed_shards,
             moves: replica.wait_id,
             reductions: replica.reductions,
+            is_ring_encrypted: false,
             step_times: None,
         };
         self.send_report(process, ToCoordinator::Worker(Report::Pulse(pulse)));

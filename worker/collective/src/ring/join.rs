@@ -1,10 +1,12 @@
 //! Joins a ring by running the handshakes with all peers concurrently. Running them in
 //! sequence would deadlock, because each peer waits for its own peers too.
 
+use std::io;
 use std::iter::{once, zip};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use convoy_access::{ClusterKey, Role};
 use convoy_common::ids::Rank;
 use convoy_common::topology::partners;
 use rustix::event::{PollFd, PollFlags};
@@ -18,6 +20,7 @@ use super::dial::Dialer;
 use super::link::Link;
 use super::member::{Identity, Peer, Peers, RingListener};
 use super::progress_thread::Links;
+use super::tls::TlsSession;
 
 /// One member's progress in connecting to its peers.
 pub(super) struct Join<'a> {
@@ -26,6 +29,7 @@ pub(super) struct Join<'a> {
     /// For the next rank, then for the lower partners in their order.
     dialers: Vec<Dialer>,
     acceptor: Acceptor<'a>,
+    key: Option<ClusterKey>,
     timeout: Duration,
     deadline: Instant,
     abort: &'a AbortHandle,
@@ -55,6 +59,7 @@ impl<'a> Join<'a> {
             peers,
             dialers: once(peers.next).chain(lower).map(dial).collect(),
             acceptor: Acceptor::new(listener, identity.clone(), expected),
+            key: listener.key(),
             timeout,
             deadline: now + timeout,
             abort,
@@ -85,21 +90,33 @@ impl<'a> Join<'a> {
     }
 
     fn into_links(self) -> Result<Links, CollectiveError> {
-        let link = |stream: Option<TcpStream>, peer: Peer| match stream {
-            Some(stream) => Link::new(stream, peer),
-            None => unreachable!("all handshakes have succeeded, so each has a stream"),
+        let link = |stream: Option<TcpStream>, peer: Peer, role: Role| {
+            let Some(stream) = stream else {
+                unreachable!("all handshakes have succeeded, so each has a stream")
+            };
+            Link::new(stream, peer, |stream| match &self.key {
+                Some(key) => TlsSession::new(stream, key, role, self.identity, peer),
+                None => Err(io::Error::other("there is no key to encrypt it with")),
+            })
         };
         let (rank, peers) = (self.identity.rank, self.peers);
         let mut dialled = self.dialers.into_iter().filter_map(Dialer::into_stream);
         let mut accepted = self.acceptor.into_streams();
         let mut links = Links {
-            next: link(dialled.next(), peers.next)?,
-            previous: link(accepted.remove(&peers.previous.rank), peers.previous)?,
+            next: link(dialled.next(), peers.next, Role::Dialer)?,
+            previous: link(
+                accepted.remove(&peers.previous.rank),
+                peers.previous,
+                Role::Listener,
+            )?,
             shortcuts: Vec::new(),
         };
         for (peer, partner) in zip(&peers.shortcuts, partners(rank, self.identity.world)) {
-            let stream = accepted.remove(&peer.rank).or_else(|| dialled.next());
-            links.shortcuts.push((partner, link(stream, *peer)?));
+            let shortcut = match accepted.remove(&peer.rank) {
+                Some(stream) => link(Some(stream), *peer, Role::Listener)?,
+                None => link(dialled.next(), *peer, Role::Dialer)?,
+            };
+            links.shortcuts.push((partner, shortcut));
         }
         Ok(links)
     }

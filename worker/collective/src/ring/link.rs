@@ -1,13 +1,16 @@
-//! A non-blocking TCP connection to a peer, after the handshake.
+//! A non-blocking TCP connection to a peer, after the ring's handshake. It may use TLS.
 
+use std::cell::RefCell;
 use std::fmt;
 use std::io;
 use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
 
+use rustix::event::PollFlags;
 use rustix::net::{RecvFlags, SendFlags, recv, send, sockopt};
 
 use super::member::Peer;
+use super::tls::TlsSession;
 use crate::error::{CollectiveError, Failure};
 
 /// Large enough to keep data flowing while the next rank is reducing. Linux doubles the value and
@@ -19,42 +22,63 @@ const SEND_BUFFER_BYTES: usize = 1 << 20;
 pub(super) struct Link {
     stream: TcpStream,
     peer: Peer,
+    /// In a cell, because a shortcut is borrowed for sending and for receiving at once.
+    tls: Option<RefCell<TlsSession>>,
 }
 
 impl Link {
-    /// Takes over the socket of a finished handshake.
-    pub(super) fn new(stream: TcpStream, peer: Peer) -> Result<Self, CollectiveError> {
+    /// Takes over the socket of a finished handshake. Calls `start_tls` if `peer` asks for TLS.
+    pub(super) fn new(
+        stream: TcpStream,
+        peer: Peer,
+        start_tls: impl FnOnce(&TcpStream) -> io::Result<TlsSession>,
+    ) -> Result<Self, CollectiveError> {
         let prepare = || {
             stream.set_nonblocking(true)?;
             stream.set_nodelay(true)?;
             sockopt::set_socket_send_buffer_size(&stream, SEND_BUFFER_BYTES)?;
-            Ok(())
+            peer.is_encrypted.then(|| start_tls(&stream)).transpose()
         };
-        prepare().map_err(|source: io::Error| {
+        let tls = prepare().map_err(|source: io::Error| {
             let Peer { rank, address, .. } = peer;
             let operation = format!("set up the connection with rank {rank} at {address}");
             CollectiveError::system(operation, source)
         })?;
-        Ok(Self { stream, peer })
+        let tls = tls.map(RefCell::new);
+        Ok(Self { stream, peer, tls })
+    }
+
+    /// Advances the TLS handshake. Returns the event that it waits for, or `None` once the link is
+    /// ready.
+    pub(super) fn handshake(&self) -> Result<Option<PollFlags>, CollectiveError> {
+        let Some(tls) = &self.tls else {
+            return Ok(None);
+        };
+        let awaited = tls.borrow_mut().handshake();
+        awaited.map_err(|cause| self.peer_lost(cause, "in the TLS handshake"))
     }
 
     pub(super) fn peer(&self) -> Peer {
         self.peer
     }
 
-    /// Returns the number of bytes sent, or `None` if the call would block. `more` sets `MSG_MORE`:
-    /// another send follows immediately.
+    /// Returns the number of bytes sent, or `None` if the call would block; the next call must then
+    /// begin with the same bytes. `more` sets `MSG_MORE`: another send follows immediately.
     pub(super) fn send(&self, bytes: &[u8], more: bool) -> io::Result<Option<usize>> {
         let mut flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
         flags.set(SendFlags::MORE, more);
-        try_io(|| send(&self.stream, bytes, flags))
+        try_io(|| match &self.tls {
+            Some(tls) => tls.borrow_mut().send(bytes, flags),
+            None => Ok(send(&self.stream, bytes, flags)?),
+        })
     }
 
     /// Returns the number of bytes received, or `None` if the call would block. End of file is an
     /// error.
     pub(super) fn receive(&self, bytes: &mut [u8]) -> io::Result<Option<usize>> {
-        let received = try_io(|| {
-            recv(&self.stream, &mut *bytes, RecvFlags::DONTWAIT).map(|(_, length)| length)
+        let received = try_io(|| match &self.tls {
+            Some(tls) => tls.borrow_mut().receive(bytes),
+            None => Ok(recv(&self.stream, &mut *bytes, RecvFlags::DONTWAIT)?.1),
         })?;
         if received == Some(0) {
             Err(closed_error())
@@ -91,17 +115,18 @@ impl AsFd for Link {
     }
 }
 
-fn closed_error() -> io::Error {
+pub(super) fn closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection")
 }
 
-fn try_io(mut transfer: impl FnMut() -> rustix::io::Result<usize>) -> io::Result<Option<usize>> {
+/// `None` if `transfer` would block.
+pub(super) fn try_io<T>(mut transfer: impl FnMut() -> io::Result<T>) -> io::Result<Option<T>> {
     loop {
         match transfer() {
-            Ok(bytes) => return Ok(Some(bytes)),
-            Err(rustix::io::Errno::WOULDBLOCK) => return Ok(None),
-            Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
+            Ok(result) => return Ok(Some(result)),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
         }
     }
 }

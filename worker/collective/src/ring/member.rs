@@ -64,6 +64,9 @@ pub struct Peer {
     pub address: SocketAddr,
     /// The expected process. Any other incarnation is rejected.
     pub incarnation: Incarnation,
+    /// Whether connections with it use TLS, under the listener's key. Both ends must be given the
+    /// same value: it is not negotiated, so nobody in between can turn it off.
+    pub is_encrypted: bool,
 }
 
 /// The members that one rank is connected to.

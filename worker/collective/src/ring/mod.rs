@@ -3,8 +3,8 @@
 //! around the ring (`halving`).
 //!
 //! [`TcpRing::connect`] runs the handshakes with all peers on the caller's thread (see `join`).
-//! After that, a background progress thread owns the sockets and runs the queued operations
-//! (`exchange`).
+//! After that, a background progress thread owns the sockets. It starts TLS on the links that are
+//! encrypted (`tls`), and runs the queued operations (`exchange`).
 
 mod acceptor;
 mod connect;
@@ -20,6 +20,7 @@ mod overlap;
 mod payload;
 mod progress_thread;
 mod schedule;
+mod tls;
 mod wire;
 
 use std::fmt;

@@ -34,6 +34,13 @@ pub(super) struct Links {
     pub(super) shortcuts: Vec<(Partner, Link)>,
 }
 
+impl Links {
+    fn iter(&self) -> impl Iterator<Item = &Link> + Clone {
+        let shortcuts = self.shortcuts.iter().map(|(_, link)| link);
+        [&self.next, &self.previous].into_iter().chain(shortcuts)
+    }
+}
+
 /// Runs operations until something fails or the ring is dropped.
 pub(super) fn run(identity: Identity, links: Links, queue: Arc<Queue<Request>>) {
     let mut guard = FailOnDrop {
@@ -66,6 +73,9 @@ struct ProgressThread<'a> {
 
 impl ProgressThread<'_> {
     fn run(&mut self) -> CollectiveError {
+        if let Err(error) = self.run_tls_handshakes() {
+            return error;
+        }
         loop {
             let result = match self.queue.next() {
                 Some(operation) if self.overlaps(&operation.header) => {
@@ -80,13 +90,25 @@ impl ProgressThread<'_> {
         }
     }
 
+    /// Runs them concurrently, since each peer has other handshakes too.
+    fn run_tls_handshakes(&self) -> Result<(), CollectiveError> {
+        loop {
+            let mut pending = Vec::new();
+            for link in self.links.iter() {
+                pending.extend(link.handshake()?.map(|flags| (link, flags)));
+            }
+            if pending.is_empty() {
+                return Ok(());
+            }
+            watch(self.queue, pending.into_iter())?;
+        }
+    }
+
     /// Waits for a submission, an abort, or the end of a connection.
     fn wait_for_work(&mut self) -> Result<(), CollectiveError> {
-        let shortcuts = self.links.shortcuts.iter().map(|(_, link)| link);
-        let ring = [&self.links.next, &self.links.previous].into_iter();
         // Don't poll for input: early data from a peer stays in the socket until this rank submits
         // the operation.
-        let watched = ring.chain(shortcuts).map(|link| (link, PollFlags::RDHUP));
+        let watched = self.links.iter().map(|link| (link, PollFlags::RDHUP));
         // A hangup while idle breaks the ring: any further operation would need that peer.
         match watch(self.queue, watched)? {
             Some(link) => Err(link.peer_lost(link.hangup_error(), "between operations")),

@@ -46,6 +46,7 @@ pub(crate) fn peer(rank: u32, address: SocketAddr) -> Peer {
         rank: Rank(rank),
         address,
         incarnation: incarnation(rank),
+        is_encrypted: false,
     }
 }
 

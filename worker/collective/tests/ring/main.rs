@@ -4,6 +4,7 @@
 
 mod copies;
 mod devices;
+mod encrypted;
 mod failures;
 mod fencing;
 mod fixture;

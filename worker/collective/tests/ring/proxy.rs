@@ -1,4 +1,5 @@
-//! A TCP proxy for fault injection. It cuts or stalls a connection after a given number of bytes.
+//! TCP proxies for fault injection. One cuts or stalls a connection after a given number of bytes;
+//! another records it and flips a bit.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -86,4 +87,34 @@ fn forward(mut from: TcpStream, mut to: &TcpStream, mut bytes: usize) {
     if bytes > 0 {
         let _ = to.shutdown(Shutdown::Write);
     }
+}
+
+/// Forwards one connection to `target`, and flips a bit of the dialer's byte at `flip_offset`.
+/// Returns its own address, and a thread that yields all bytes of the dialer once it has hung up.
+pub(crate) fn start_tap(
+    target: SocketAddr,
+    flip_offset: Option<usize>,
+) -> (SocketAddr, thread::JoinHandle<Vec<u8>>) {
+    let listener = TcpListener::bind(loopback()).unwrap();
+    let address = listener.local_addr().unwrap();
+    let record = move || {
+        let (mut from, _) = listener.accept().unwrap();
+        let mut to = TcpStream::connect(target).unwrap();
+        let reverse = (to.try_clone().unwrap(), from.try_clone().unwrap());
+        thread::spawn(move || forward(reverse.0, &reverse.1, usize::MAX));
+        let (mut captured, mut chunk) = (Vec::new(), [0; 1 << 14]);
+        while let Ok(count @ 1..) = from.read(&mut chunk) {
+            let start = captured.len();
+            captured.extend_from_slice(&chunk[..count]);
+            if let Some(offset) = flip_offset.filter(|at| (start..start + count).contains(at)) {
+                chunk[offset - start] ^= 1;
+            }
+            if to.write_all(&chunk[..count]).is_err() {
+                break;
+            }
+        }
+        let _ = to.shutdown(Shutdown::Write);
+        captured
+    };
+    (address, thread::spawn(record))
 }

@@ -9,7 +9,7 @@ use convoy_wire as common_wire;
 
 use crate::replica::{LivenessSample, Progress};
 
-pub(crate) fn liveness(sample: LivenessSample) -> WireReport {
+pub(crate) fn liveness(sample: LivenessSample, is_ring_encrypted: bool) -> WireReport {
     WireReport::Pulse(v1::Pulse {
         position: Some(common_wire::position(sample.position)),
         waits_for_others: sample.waits_for_others,
@@ -20,6 +20,7 @@ pub(crate) fn liveness(sample: LivenessSample) -> WireReport {
         moves: sample.progress_ticks,
         reductions: sample.reductions,
         step_times: sample.step_times.map(step_times),
+        is_ring_encrypted,
     })
 }
 

@@ -131,7 +131,10 @@ impl Benchmark<'_> {
             rank: Rank(rank),
             ..member.clone()
         });
-        let members = MemberList::complete(members.collect());
+        let members = MemberList {
+            encryption: self.joined.members.encryption.clone(),
+            ..MemberList::complete(members.collect())
+        };
         let attempt = Attempt {
             counter: PAIR_ATTEMPT | round,
             ..self.joined.attempt

@@ -53,12 +53,14 @@ fn locate(
     };
     let peers = Peers::find(&identity, members.has_shortcuts, |rank| {
         let member = listed.iter().find(|member| member.rank == rank);
-        peer(member.ok_or_else(|| invalid(format!("rank {rank} of {world} is not listed")))?)
+        let member =
+            member.ok_or_else(|| invalid(format!("rank {rank} of {world} is not listed")))?;
+        peer(member, members.encrypts_link_to(member.worker.worker))
     })?;
     Ok((identity, peers))
 }
 
-fn peer(member: &Member) -> Result<Peer, CollectiveError> {
+fn peer(member: &Member, is_encrypted: bool) -> Result<Peer, CollectiveError> {
     let address: SocketAddr = member.data_address.parse().map_err(|_| {
         invalid(format!(
             "rank {} listens at {:?}, which is not a valid address and port",
@@ -69,6 +71,7 @@ fn peer(member: &Member) -> Result<Peer, CollectiveError> {
         rank: member.rank,
         address,
         incarnation: member.worker.incarnation,
+        is_encrypted,
     })
 }
 

@@ -3,6 +3,7 @@
 
 use convoy_collective::AbortHandle;
 use convoy_common::ids::{Attempt, Generation, Rank};
+use convoy_membership::MemberList;
 
 use super::Worker;
 use crate::replica::{Command, GroupSpec, SwitchPlan};
@@ -14,21 +15,22 @@ pub(super) struct GroupHandle {
     pub(super) abort: AbortHandle,
     /// `None` if the worker has no group or is about to leave.
     pub(super) rank: Option<Rank>,
+    pub(super) is_encrypted: bool,
 }
 
 impl GroupHandle {
-    fn new(rank: Option<Rank>) -> Self {
+    fn new(members: &MemberList, own_index: Option<usize>) -> Self {
         Self {
             abort: AbortHandle::new(),
-            rank,
+            rank: own_index.map(|index| members.listed[index].rank),
+            is_encrypted: members.encryption.is_some(),
         }
     }
 }
 
 impl Worker<'_> {
     pub(super) fn build_group(&mut self, group: GroupSpec) {
-        let rank = group.members.listed[group.own_index].rank;
-        self.set_current_group(GroupHandle::new(Some(rank)));
+        self.set_current_group(GroupHandle::new(&group.members, Some(group.own_index)));
         self.replica.send(Command::Join {
             group: Box::new(group),
             abort: self.current_group.abort.clone(),
@@ -38,10 +40,7 @@ impl Worker<'_> {
     /// Starts building the next group alongside the running one.
     pub(super) fn build_next_group(&mut self, plan: SwitchPlan) {
         self.next_group.abort.abort("replaced by a newer group");
-        self.next_group = GroupHandle::new(
-            plan.own_index
-                .map(|own_index| plan.next.members.listed[own_index].rank),
-        );
+        self.next_group = GroupHandle::new(&plan.next.members, plan.own_index);
         self.replica
             .prepare_next(plan, self.next_group.abort.clone());
     }

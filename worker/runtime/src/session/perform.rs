@@ -124,7 +124,8 @@ impl Worker<'_> {
     /// Reports this worker's position while it is training.
     pub(super) async fn report_liveness(&self) {
         if let Some(sample) = self.liveness.sample() {
-            self.send(convert::liveness(sample)).await;
+            self.send(convert::liveness(sample, self.current_group.is_encrypted))
+                .await;
         }
     }
 

@@ -78,6 +78,7 @@ impl Group {
                 shard_us: *shard_us,
                 compute_us: 0,
                 computed_shards: 0,
+                is_ring_encrypted: false,
                 step_times: None,
             };
             self.activities.record(&member.worker, activity, self.now);
