@@ -5,7 +5,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use harness::{IMAGES, Network, Run, binary, signal, write_dataset};
+use harness::capture::{Capture, RING_HELLO, RING_SUM_HEADER};
+use harness::{IMAGES, Network, Run, binary, eventually, signal, write_dataset};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -77,11 +78,12 @@ fn expect_exit(run: Run, code: i32) -> String {
 }
 
 #[test]
-fn multi_node_run_matches_a_single_machine_and_rejects_mismatched_nodes() {
+fn multi_node_run_is_encrypted_matches_a_single_machine_and_rejects_mismatched_nodes() {
     let Some(hosts) = Hosts::new(3, 2) else {
         return;
     };
     let line = format!("{RUN} --nnodes 2 --nproc-per-node 2");
+    let capture = Capture::start(&hosts.network);
     let first = hosts.start(1, 1, &line);
     let mismatched_host = hosts.network.host(3).outer_folder();
     let images = mismatched_host.join("data/train-images-idx3-ubyte");
@@ -103,6 +105,11 @@ fn multi_node_run_matches_a_single_machine_and_rejects_mismatched_nodes() {
     assert!(
         first.contains("generation 1 begins with 3 workers") && !second.contains("generation 1")
     );
+    assert!(capture.contains(RING_HELLO) && capture.contains(b"convoyR3"));
+    // Of the ring, of the rendezvous in both directions, and of any gRPC connection.
+    for plaintext in [RING_SUM_HEADER, b"purpose", b"PRIVATE KEY", b"PRI * HTTP/2"] {
+        assert!(!capture.contains(plaintext), "{}", plaintext.escape_ascii());
+    }
     let multi_node = hosts.json(2, "summary.json");
     expect_exit(hosts.start_standalone(1, &format!("{RUN} --workers 1")), 0);
     let single_node = hosts.json(1, "summary.json");
@@ -116,14 +123,32 @@ fn multi_node_run_matches_a_single_machine_and_rejects_mismatched_nodes() {
     );
 }
 
+/// Calls the coordinator and an agent of a run that listens at port 7700, as its user would.
+fn check_commands_with_the_key(hosts: &Hosts) {
+    let convoy = |line: &str, code| {
+        let line = format!(
+            "{line} --coordinator {}:7700",
+            hosts.network.host(1).address()
+        );
+        expect_exit(hosts.start_standalone(2, &line), code)
+    };
+    eventually("a report of the ring", || {
+        convoy("describe tiny-1 --cluster-key key", 0).contains("encrypted: TLS 1.3")
+    });
+    convoy("fetch tiny-1 --cluster-key key", 0);
+    let rejection = convoy("describe tiny-1", 1);
+    assert!(rejection.contains("--cluster-key"), "{rejection}");
+}
+
 #[test]
 fn run_survives_losing_its_first_node_readmits_it_and_resumes_on_fewer_nodes() {
     let Some(hosts) = Hosts::new(3, ENDLESS_EPOCHS) else {
         return;
     };
-    let line = format!("{RUN} --nnodes 2:3 --resume-or-start");
+    let line = format!("{RUN} --nnodes 2:3 --resume-or-start --listen 0.0.0.0:7700");
     let [mut first, mut second, third] = [1, 2, 3].map(|number| hosts.start(number, 1, &line));
     first.wait_for_line("checkpoint after step");
+    check_commands_with_the_key(&hosts);
     signal(first.pid(), "KILL");
     first.wait();
     second.wait_for_line("node n2 shows the progress");

@@ -12,6 +12,7 @@
 //! of its coordinators.
 
 mod agent;
+mod authority;
 mod channel;
 mod gpus;
 mod launch_config;

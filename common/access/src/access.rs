@@ -8,7 +8,7 @@ use convoy_common::listen::{ExposedListenerError, ListenPolicy};
 use crate::file::KeyFileError;
 use crate::key::ClusterKey;
 #[cfg(feature = "grpc")]
-use crate::tls::{Credentials, Identity};
+use crate::tls::{Credentials, Identity, Peer};
 
 /// The authentication mode, selected by `credentials`, `--cluster-key FILE` or `--insecure`.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +17,10 @@ pub enum Access {
     /// accepted and used.
     #[cfg(feature = "grpc")]
     Certified(Identity, Option<ClusterKey>),
+    /// A process of `convoy run` on several nodes. It accepts the key from users' commands, but
+    /// its own calls never fall back to the key and plaintext.
+    #[cfg(feature = "grpc")]
+    Allocation(Identity, ClusterKey),
     /// Mutual proof of the shared cluster key.
     Keyed(ClusterKey),
     /// No authentication, by explicit request.
@@ -52,7 +56,7 @@ impl Access {
     pub fn listen_policy(&self) -> ListenPolicy {
         match self {
             #[cfg(feature = "grpc")]
-            Self::Certified(..) => ListenPolicy::Credentials,
+            Self::Certified(..) | Self::Allocation(..) => ListenPolicy::Credentials,
             Self::Keyed(_) => ListenPolicy::Credentials,
             Self::Insecure => ListenPolicy::Insecure,
             Self::Loopback => ListenPolicy::Loopback,
@@ -65,6 +69,8 @@ impl Access {
         match self {
             #[cfg(feature = "grpc")]
             Self::Certified(_, key) => key.as_ref(),
+            #[cfg(feature = "grpc")]
+            Self::Allocation(_, key) => Some(key),
             Self::Keyed(key) => Some(key),
             Self::Insecure | Self::Loopback => None,
         }
@@ -86,15 +92,28 @@ impl Access {
     #[must_use]
     pub fn identity(&self) -> Option<&Identity> {
         match self {
-            Self::Certified(identity, _) => Some(identity),
+            Self::Certified(identity, _) | Self::Allocation(identity, _) => Some(identity),
             Self::Keyed(_) | Self::Insecure | Self::Loopback => None,
         }
+    }
+
+    /// The certificate against which the credentials of `peer` are checked. An allocation has no
+    /// users, so its plaintext callers are asked for the key instead of a login.
+    pub(crate) fn identity_for(&self, peer: &Peer) -> Option<&Identity> {
+        let identity = self.identity();
+        identity.filter(|_| peer.is_tls() || !self.is_allocation())
+    }
+
+    #[must_use]
+    pub fn is_allocation(&self) -> bool {
+        matches!(self, Self::Allocation(..))
     }
 
     /// The credentials for outgoing calls.
     #[must_use]
     pub fn credentials(&self) -> Credentials {
-        let credentials = Credentials::default().with_key(self.key().cloned());
+        let key = self.key().filter(|_| !self.is_allocation());
+        let credentials = Credentials::default().with_key(key.cloned());
         match self.identity() {
             Some(identity) => credentials.with_identity(identity.clone()),
             None => credentials,

@@ -75,7 +75,7 @@ impl Gate {
     ) -> Result<Principal, AccessDenied> {
         let presented = authorization.and_then(bearer);
         let is_key_token = presented.is_some_and(KeyTokens::is_key_token);
-        match (self.access.identity(), self.access.key()) {
+        match (self.access.identity_for(peer), self.access.key()) {
             (None, None) => Ok(Principal::Unrestricted),
             (Some(identity), _) if !is_key_token => {
                 self.authenticate_token(identity, authorization, peer).await

@@ -25,10 +25,11 @@ impl Backups for Api {
     ) -> Result<Response<Self::SaveStream>, Status> {
         let (caller, request) = self.split_request(request)?;
         // Omit the certificate authority for a caller that has only the cluster key. That key is
-        // used without TLS, so it must not give access to the authority's private key.
+        // used without TLS, so it must not give access to the authority's private key. The
+        // authority of an allocation ends with it, and stays out of the run's archive.
         let authority = self
             .authority()
-            .filter(|_| caller != Principal::Unrestricted);
+            .filter(|_| caller != Principal::Unrestricted && !self.gate.access().is_allocation());
         let source = match request.stale {
             true => ReadSource::Local,
             false => ReadSource::Leader,

@@ -90,6 +90,9 @@ pub(crate) struct Arguments {
     /// work folder.
     #[arg(long, value_name = "FOLDER", hide = true)]
     pub(crate) specs_from: Option<PathBuf>,
+    /// Accept --cluster-key from users' commands, but use only --credentials for calls.
+    #[arg(long, hide = true, requires_all = ["credentials", "cluster_key"])]
+    pub(crate) in_allocation: bool,
     /// Parent process; the agent exits when it does.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,

@@ -79,14 +79,14 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     convoy_process::check_timeouts()?;
     let (runs_trials, specs_from) = (!arguments.untried, arguments.specs_from.clone());
-    let check_only = arguments.check;
+    let (check_only, is_in_allocation) = (arguments.check, arguments.in_allocation);
     let config = arguments.into_config()?;
     let label = convoy_telemetry::init(&LogTarget::Stderr, "info")?;
     label.set(format!("agent {}", config.node_id));
     let signals = shutdown_signals(parent)?;
     let mut settings = Settings {
         runs_trials,
-        ..Settings::from_config(config, Spawner::start()?)?
+        ..Settings::from_config(config, Spawner::start()?, is_in_allocation)?
     };
     if check_only {
         convoy_output::print_line("the configuration is valid");

@@ -45,14 +45,23 @@ impl Settings {
     /// # Errors
     /// If the credentials can't be read, unauthenticated peers would get access, the interface does
     /// not exist, or the folders can't be created.
-    pub(crate) fn from_config(config: AgentConfig, spawner: Spawner) -> anyhow::Result<Self> {
+    pub(crate) fn from_config(
+        config: AgentConfig,
+        spawner: Spawner,
+        is_in_allocation: bool,
+    ) -> anyhow::Result<Self> {
         let identity = config
             .credentials
             .as_deref()
             .map(Identity::read_node)
             .transpose()?;
-        let access =
-            Access::open(config.cluster_key.as_deref(), config.insecure)?.with_identity(identity);
+        let access = Access::open(config.cluster_key.as_deref(), config.insecure)?;
+        let access = match (identity, access.key()) {
+            (Some(identity), Some(key)) if is_in_allocation => {
+                Access::Allocation(identity, key.clone())
+            }
+            (identity, _) => access.with_identity(identity),
+        };
         let listen = match &config.interface {
             Some(interface) => interface_address(interface)?,
             None => config.listen_address(),
@@ -150,6 +159,9 @@ fn worker_context(
     ];
     let private = private.into_iter().flatten().map(|path| absolute(path));
     let private = private.collect::<Result<_, _>>()?;
+    // Workers may fall back to the cluster key only if the agent may.
+    let has_fallback = endpoints.credentials().key().is_some();
+    let worker_key = config.cluster_key.as_deref().filter(|_| has_fallback);
     Ok(WorkerContext {
         confinement: Confinement::new(&config.member_folders, work_dir.clone(), private)?
             .with_buckets(&config.member_buckets)?,
@@ -168,7 +180,7 @@ fn worker_context(
             advertised,
             local_addresses: local_addresses(listen, advertised),
             ports: config.data_ports(),
-            cluster_key: config.cluster_key.as_deref().map(absolute).transpose()?,
+            cluster_key: worker_key.map(absolute).transpose()?,
             insecure: config.insecure,
             relay: None,
         },

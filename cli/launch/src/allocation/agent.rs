@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use convoy_files::FileError;
 use convoy_process::{Child, ExitDescription, Signal, SignalError, Spawner};
+use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -23,8 +24,13 @@ pub struct LocalAgent {
 }
 
 impl LocalAgent {
-    /// Appends the agent's output to `log`, whose folder must exist.
-    pub(super) fn start(mut command: Command, log: PathBuf) -> anyhow::Result<Self> {
+    /// Appends the agent's output to `log`, whose folder must exist. Removes the folder with its
+    /// `credentials` when it exits.
+    pub(super) fn start(
+        mut command: Command,
+        log: PathBuf,
+        credentials: Option<TempDir>,
+    ) -> anyhow::Result<Self> {
         let open_error = |source| FileError::new("open", &log, source);
         let stdout = File::options().create(true).append(true).open(&log);
         let stdout = stdout.map_err(open_error)?;
@@ -32,6 +38,7 @@ impl LocalAgent {
         command.stdout(stdout);
         let (exit_sender, exit) = watch::channel(None);
         let child = Spawner::start()?.spawn(command, move |description| {
+            drop(credentials);
             exit_sender.send_replace(Some(description.clone()));
         })?;
         Ok(Self { child, log, exit })

@@ -1,18 +1,18 @@
-//! A rendezvous connection between the nodes of an allocation: one JSON message each way,
-//! authenticated by the cluster key. A message is verified before it is parsed, and never contains
-//! a secret.
+//! A rendezvous connection between the nodes of an allocation: one JSON message each way, over TLS
+//! in which both ends prove the cluster key.
 
 use std::io;
 use std::net::IpAddr;
 
-use convoy_access::{ClusterKey, NONCE_BYTES, Nonce, PROOF_BYTES, Proof, Role};
+use convoy_access::tls::{KeyedStream, KeyedTls};
+use convoy_access::{ClusterKey, Role};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Increment the digit when the message format changes.
-const MAGIC: &[u8; 8] = b"convoyR2";
+const MAGIC: &[u8; 8] = b"convoyR3";
 
 /// Enough for all GPU identifiers of a node, or for a long error.
 const MAX_MESSAGE_BYTES: u32 = 64 << 10;
@@ -31,13 +31,7 @@ pub(super) enum ChannelError {
     Malformed(#[from] serde_json::Error),
 }
 
-pub(super) struct Channel {
-    stream: TcpStream,
-    key: ClusterKey,
-    role: Role,
-    /// The dialer's, then the listener's.
-    nonces: [[u8; NONCE_BYTES]; 2],
-}
+pub(super) struct Channel(KeyedStream);
 
 impl Channel {
     pub(super) async fn open(
@@ -46,35 +40,32 @@ impl Channel {
         role: Role,
     ) -> Result<Self, ChannelError> {
         stream.set_nodelay(true)?;
-        let (Nonce(own_nonce), mut peer_nonce) = (Nonce::fresh()?, [0; NONCE_BYTES]);
-        stream.write_all(&[&MAGIC[..], &own_nonce].concat()).await?;
+        // Before TLS, so that another version is not taken for another key.
+        stream.write_all(MAGIC).await?;
         let mut magic = [0; MAGIC.len()];
         stream.read_exact(&mut magic).await?;
         if magic != *MAGIC {
             return Err(ChannelError::ProtocolMismatch);
         }
-        stream.read_exact(&mut peer_nonce).await?;
-        let nonces = match role {
-            Role::Dialer => [own_nonce, peer_nonce],
-            Role::Listener => [peer_nonce, own_nonce],
-        };
-        Ok(Self {
-            stream,
-            key,
-            role,
-            nonces,
-        })
+        match KeyedTls::new(&key, MAGIC)?.handshake(stream, role).await {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(ChannelError::WrongKey),
+            result => Ok(Self(result?)),
+        }
+    }
+
+    fn socket(&self) -> &TcpStream {
+        self.0.get_ref().0
     }
 
     /// The address of this end.
     pub(super) fn local_ip(&self) -> io::Result<IpAddr> {
-        Ok(self.stream.local_addr()?.ip().to_canonical())
+        Ok(self.socket().local_addr()?.ip().to_canonical())
     }
 
     /// Whether the peer has stopped waiting for a response. Call only after receiving its message.
     pub(super) fn is_closed(&self) -> bool {
         // A waiting peer sends nothing more, so the read would block.
-        let read = self.stream.try_read(&mut [0]);
+        let read = self.socket().try_read(&mut [0]);
         let is_waiting = read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
         !is_waiting
     }
@@ -82,31 +73,17 @@ impl Channel {
     pub(super) async fn send(&mut self, message: &impl Serialize) -> Result<(), ChannelError> {
         let body = serde_json::to_vec(message)?;
         let length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes();
-        let proof = self.proof(self.role, &body);
-        let frame = [&length[..], &body, proof.as_bytes()].concat();
-        Ok(self.stream.write_all(&frame).await?)
+        self.0.write_all(&[&length[..], &body].concat()).await?;
+        Ok(self.0.flush().await?)
     }
 
     pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> Result<T, ChannelError> {
-        let length = self.stream.read_u32().await?;
+        let length = self.0.read_u32().await?;
         if length > MAX_MESSAGE_BYTES {
             return Err(ChannelError::ProtocolMismatch);
         }
-        let (mut body, mut proof) = (vec![0; length as usize], [0; PROOF_BYTES]);
-        self.stream.read_exact(&mut body).await?;
-        self.stream.read_exact(&mut proof).await?;
-        let sender = match self.role {
-            Role::Dialer => Role::Listener,
-            Role::Listener => Role::Dialer,
-        };
-        if Proof::from_bytes(proof) != self.proof(sender, &body) {
-            return Err(ChannelError::WrongKey);
-        }
+        let mut body = vec![0; length as usize];
+        self.0.read_exact(&mut body).await?;
         Ok(serde_json::from_slice(&body)?)
-    }
-
-    fn proof(&self, role: Role, body: &[u8]) -> Proof {
-        let [dialer, listener] = &self.nonces;
-        self.key.prove(role, &[MAGIC, dialer, listener, body])
     }
 }

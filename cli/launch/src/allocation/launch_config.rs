@@ -126,12 +126,17 @@ impl LaunchConfig {
         matches!(self.rendezvous_point, RendezvousPoint::Endpoint(_))
     }
 
+    /// Whether the nodes encrypt their connections. That takes a secret which they share.
+    pub(super) fn uses_tls(&self) -> bool {
+        self.key_file.is_some() && !matches!(self.rendezvous_point, RendezvousPoint::SingleNode)
+    }
+
     pub(super) fn access(&self) -> anyhow::Result<Access> {
         Ok(Access::open(self.key_file.as_deref(), self.is_insecure)?)
     }
 
     /// The key that authenticates rendezvous messages. A run without a cluster key (on loopback or
-    /// with `--insecure`) uses a fixed one, which only detects corruption.
+    /// with `--insecure`) uses a fixed one, which anyone can know.
     pub(super) fn rendezvous_key(&self) -> anyhow::Result<ClusterKey> {
         let access = self.access()?;
         Ok(access

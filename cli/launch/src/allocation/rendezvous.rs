@@ -119,6 +119,7 @@ impl Admission {
                 coordinators: vec![(node.clone(), listen)],
                 nodes: 1,
                 slots: workers,
+                authority: None,
             },
             assignment: NodeAssignment {
                 node,

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use convoy_common::ids::{InvalidId, NodeId};
 use serde::{Deserialize, Serialize};
 
+use super::authority::LaunchAuthority;
 use super::resources::TaskResources;
 use crate::checks::Finding;
 
@@ -85,7 +86,7 @@ pub(crate) struct ResumeCandidate {
 }
 
 /// The cluster layout, sent to all nodes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Roster {
     pub(crate) job_number: u64,
     /// 1 for a new run; increases with each resume. Always [`LOCAL_LAUNCH`] in a local run.
@@ -98,6 +99,8 @@ pub(crate) struct Roster {
     pub(crate) nodes: u32,
     /// Capacity in workers; a worker may take several slots of one node.
     pub(crate) slots: u32,
+    /// `None` if the cluster has no TLS.
+    pub(super) authority: Option<LaunchAuthority>,
 }
 
 /// The name and resources assigned to one node.
@@ -169,6 +172,7 @@ impl Roster {
             coordinators: coordinators.collect(),
             nodes: u32::try_from(nodes)?,
             slots,
+            authority: None,
         };
         Ok((roster, assignments))
     }

@@ -144,23 +144,17 @@ async fn admit(
     // A header that is not ASCII counts as present but empty, so it is rejected as malformed.
     let [proof, authorization] =
         [&proof, &authorization].map(|value| Some(value.as_ref()?.to_str().unwrap_or("")));
-    let path = request.uri.path();
+    let (path, access) = (request.uri.path(), gate.access());
+    let peer: Peer = request.extensions.get().cloned().unwrap_or_default();
     // A server with a certificate checks the caller's token or certificate, unless the call carries
     // a proof of the cluster key. A server with only the key requires that proof.
-    let (principal, response_proof) = match (gate.access().identity(), gate.access().key()) {
+    let (principal, response_proof) = match (access.identity_for(&peer), access.key()) {
         (None, None) => (Principal::Unrestricted, None),
-        (Some(identity), _) if proof.is_none() => {
-            let peer = request
-                .extensions
-                .get::<Peer>()
-                .cloned()
-                .unwrap_or_default();
-            (
-                gate.authenticate_grpc(identity, authorization, &peer)
-                    .await?,
-                None,
-            )
-        }
+        (Some(identity), _) if proof.is_none() => (
+            gate.authenticate_grpc(identity, authorization, &peer)
+                .await?,
+            None,
+        ),
         (Some(_), None) => return Err(AccessDenied::KeyNotAccepted.into()),
         (_, Some(key)) => {
             let result = token::check_call(key, path, proof, unix_seconds());

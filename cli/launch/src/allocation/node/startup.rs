@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::process::Command;
 
 use anyhow::{Context, bail};
+use convoy_access::Access;
 use convoy_cleanup::names::AGENT_LOG;
 use convoy_client::{Caller, CoordinatorAddress, Endpoints, JobsClient};
 use convoy_common::ids::NodeId;
@@ -99,7 +100,7 @@ fn coordinator_settings(
     let (node, listen) = &roster.coordinators[index];
     let mut settings = CoordinatorSettings::embedded(paths.replicas.data_dir(roster.launch, id));
     settings.listen = *listen;
-    settings.access = launch.access()?;
+    settings.access = access(launch, admission)?;
     settings.first_job = Some(roster.job_number);
     let replica = &mut settings.replica;
     if admission.is_local() {
@@ -121,6 +122,16 @@ fn coordinator_settings(
     Ok(settings)
 }
 
+/// The credentials of this node's coordinator, and of this process's own calls.
+fn access(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result<Access> {
+    let access = launch.access()?;
+    let Some((authority, key)) = admission.roster.authority.as_ref().zip(access.key()) else {
+        return Ok(access);
+    };
+    let identity = authority.identity(&admission.assignment.address.to_string())?;
+    Ok(Access::Allocation(identity, key.clone()))
+}
+
 /// Replaces a wildcard listen address with loopback.
 fn connect_address(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
@@ -135,10 +146,10 @@ fn connect_address(mut address: SocketAddr) -> SocketAddr {
 /// Connects to the coordinators. A node that joins late may use any of them. The others wait for
 /// the founder, because it locks and reads the earlier logs until it is up.
 async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result<Caller> {
-    let (coordinators, access) = (&admission.roster.coordinators, launch.access()?);
+    let (coordinators, access) = (&admission.roster.coordinators, access(launch, admission)?);
     let endpoints = |coordinators: &[(NodeId, SocketAddr)]| {
         let addresses = coordinators.iter().map(|(_, address)| (*address).into());
-        anyhow::Ok(Endpoints::new(addresses)?.with_key(access.key().cloned()))
+        anyhow::Ok(Endpoints::new(addresses)?.with_credentials(access.credentials()))
     };
     let founder = coordinators
         .first()
@@ -182,7 +193,7 @@ fn start_agent(
         command.arg("--cluster-key").arg(key);
     }
     if admission.is_local() {
-        return LocalAgent::start(command, paths.logs.join(AGENT_LOG));
+        return LocalAgent::start(command, paths.logs.join(AGENT_LOG), None);
     }
     command
         .args(["--advertised-host", &assignment.address.to_string()])
@@ -192,7 +203,19 @@ fn start_agent(
     if let Some(cpus) = assignment.cpus_per_slot {
         command.env(convoy_process::SLOT_CPUS_VARIABLE, cpus.to_string());
     }
-    LocalAgent::start(command, paths.logs.join(format!("agent-{node}.log")))
+    let mut credentials = None;
+    if let Some(authority) = &admission.roster.authority {
+        let folder = authority.certify_node(&assignment.node, paths.work_dir)?;
+        command
+            .args(["--in-allocation", "--credentials"])
+            .arg(folder.path());
+        credentials = Some(folder);
+    }
+    LocalAgent::start(
+        command,
+        paths.logs.join(format!("agent-{node}.log")),
+        credentials,
+    )
 }
 
 /// Waits until the cluster is below its maximum node count, and returns an unused node name.

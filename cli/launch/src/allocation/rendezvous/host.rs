@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::{
     FIRST_NOTICE_DELAY, HELLO_TIMEOUT, HostResponse, JOIN_TIMEOUT, MAX_RETRY_PERIOD, NOTICE_PERIOD,
 };
+use crate::allocation::authority::LaunchAuthority;
 use crate::allocation::channel::{Channel, ChannelError};
 use crate::allocation::launch_config::{LaunchConfig, RendezvousPoint};
 use crate::allocation::placement;
@@ -271,7 +272,8 @@ fn plan_start(
     if let Some(reason) = hellos.iter().find_map(|hello| own_hello.mismatch(hello)) {
         bail!(reason);
     }
-    let (roster, mut assignments) = Roster::new(&hellos, random_u64(), reserve_job_number)?;
+    let (mut roster, mut assignments) = Roster::new(&hellos, random_u64(), reserve_job_number)?;
+    roster.authority = (launch.uses_tls().then(LaunchAuthority::generate)).transpose()?;
     let other_code = hellos
         .iter()
         .find(|hello| hello.code_hash != own_hello.code_hash);
@@ -368,7 +370,6 @@ async fn handshake(stream: TcpStream, key: ClusterKey) -> Result<Guest, ChannelE
     match channel.receive().await {
         Ok(hello) => Ok(Guest { hello, channel }),
         Err(error) => {
-            // A guest with the wrong key finds out when it fails to verify this response.
             channel
                 .send(&HostResponse::Refused(error.to_string()))
                 .await?;

@@ -37,7 +37,7 @@ impl Node {
         let mut config = AgentConfig::parse(text, "agent.toml").unwrap();
         convoy_common::document::resolve_paths(&mut config, root.path());
         let node = config.node_id.clone();
-        let settings = Settings::from_config(config, Spawner::start().unwrap()).unwrap();
+        let settings = Settings::from_config(config, Spawner::start().unwrap(), false).unwrap();
         let inputs = Inputs::new(Arc::new(settings.context), node);
         inputs.on_welcome(false);
         let [_, data] = ["closed", "open"].map(|name| write_data(&root.path().join(name)));
