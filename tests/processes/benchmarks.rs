@@ -97,6 +97,23 @@ fn long_training_benchmark_measures_each_number_of_shards_with_one_and_two_worke
 
 #[test]
 #[ignore = "only changes of `convoy bench` need it"]
+fn long_benchmarks_compare_tls_with_plaintext() {
+    let run = |line: &str| run_bench(&Vec::from_iter(line.split(' ')));
+    let (report, _) = run("allreduce --tls --sizes 64KiB --processes 2");
+    let encrypted = &report["rows"][0]["contenders"][1];
+    assert!(encrypted["name"] == "tls" && encrypted["wrong"] == 0);
+
+    let (report, text) = run(
+        "train --tls --model small_cnn --batch 16 --steps 2 --shards 2 --workers 2 --reproducibility bitwise",
+    );
+    let outcomes = &report["cases"][0]["outcomes"];
+    assert_eq!(outcomes[1]["contender"]["tls"], true);
+    assert_eq!(outcomes[0]["loss"], outcomes[1]["loss"]);
+    assert!(text.contains("time over plaintext"), "{text}");
+}
+
+#[test]
+#[ignore = "only changes of `convoy bench` need it"]
 fn long_end_to_end_benchmark_trains_on_the_dataset() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");

@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 
 use self::competitor::{
     Competitor, end_to_end_competitors, pytorch_variants, script_competitors, step_competitors,
+    tls_competitors,
 };
 use self::groups::CompetitorGroups;
 use self::workload::Workload;
@@ -85,7 +86,11 @@ pub(super) async fn run(arguments: &TrainArguments) -> anyhow::Result<()> {
         check.args(["--check", "--gpu"]);
         python::run(check, &[], StderrMode::Capture).await?;
     }
-    let report = BenchReport::start(&arguments.common).await?;
+    let common = &arguments.common;
+    let report = match arguments.tls {
+        true => BenchReport::without_python(common.rounds.get(), &common.file)?,
+        false => BenchReport::start(common).await?,
+    };
     if let (Some(None), Some(python)) = (&arguments.script, report.python()) {
         python.ensure_package(TORCHVISION, "pillow").await?;
     }
@@ -168,6 +173,8 @@ async fn measure(
     let modes = arguments.modes();
     let competitors = if arguments.end_to_end {
         end_to_end_competitors(&modes, &arguments.shards, workers, python.is_some())
+    } else if arguments.tls {
+        tls_competitors(&modes, &arguments.shards, workers)
     } else if workload.script.is_some() {
         script_competitors(&modes, &arguments.shards, workers)
     } else {

@@ -29,6 +29,8 @@ pub(super) enum Competitor {
         reproducibility: Reproducibility,
         /// Whether batches come from the data pipeline rather than from memory.
         dataset: bool,
+        /// Whether the links between its workers are encrypted.
+        tls: bool,
     },
     /// With several workers, uses DistributedDataParallel over Gloo, with `no_sync` for all but the
     /// last micro-batch.
@@ -51,6 +53,19 @@ impl Competitor {
             } => Framework::Convoy(*reproducibility),
             Self::Pytorch { .. } => Framework::Pytorch,
         }
+    }
+
+    pub(super) fn uses_tls(&self) -> bool {
+        matches!(self, Self::Convoy { tls: true, .. })
+    }
+
+    /// This competitor with or without TLS. PyTorch has none.
+    pub(super) fn with_tls(&self, is_on: bool) -> Self {
+        let mut competitor = self.clone();
+        if let Self::Convoy { tls, .. } = &mut competitor {
+            *tls = is_on;
+        }
+        competitor
     }
 
     /// Per worker and step.
@@ -89,11 +104,16 @@ impl Competitor {
     pub(super) fn label(&self) -> String {
         match self {
             Self::Convoy {
-                reproducibility, ..
-            } => match reproducibility {
-                Reproducibility::Fast => "convoy, fast".to_owned(),
-                Reproducibility::Bitwise => "convoy, bitwise".to_owned(),
-            },
+                reproducibility,
+                tls,
+                ..
+            } => {
+                let links = if *tls { ", TLS" } else { "" };
+                match reproducibility {
+                    Reproducibility::Fast => format!("convoy, fast{links}"),
+                    Reproducibility::Bitwise => format!("convoy, bitwise{links}"),
+                }
+            }
             Self::Pytorch {
                 channels_last,
                 compiled,
@@ -158,6 +178,17 @@ pub(super) fn step_competitors(
     convoy.into_iter().chain(pytorch).collect()
 }
 
+/// Convoy for each mode and shard count, in plaintext and then with TLS.
+pub(super) fn tls_competitors(
+    modes: &[Reproducibility],
+    shards: &[u32],
+    workers: u32,
+) -> Vec<Competitor> {
+    let plaintext = step_competitors(modes, shards, workers, &[]);
+    let pair = |competitor: &Competitor| [false, true].map(|tls| competitor.with_tls(tls));
+    plaintext.iter().flat_map(pair).collect()
+}
+
 /// End-to-end competitors: Convoy for each mode and shard count, and PyTorch with one micro-batch
 /// for each DataLoader size.
 pub(super) fn end_to_end_competitors(
@@ -214,6 +245,7 @@ fn convoy_competitors(
             micro_batches,
             reproducibility: *mode,
             dataset,
+            tls: false,
         })
     };
     micro_batch_counts

@@ -1,5 +1,6 @@
 //! Starts the process groups for `convoy bench train`. Competitors with the same `Framework` value
-//! share a group, unless memory is measured. With a script, each of Convoy's competitors is a job.
+//! and kind of links share a group, unless memory is measured. With a script, each of Convoy's
+//! competitors is a job.
 
 use anyhow::Context;
 use convoy_cli::worker_program::WorkerProgram;
@@ -18,7 +19,8 @@ const SCRIPT: &str = concat!(include_str!("../small_cnn.py"), include_str!("../t
 const DDP_SCRIPT: &str = include_str!("ddp.py");
 
 pub(super) struct CompetitorGroups {
-    groups: Vec<(Framework, ProcessGroup)>,
+    /// Each with the first competitor that it runs.
+    groups: Vec<(Competitor, ProcessGroup)>,
     /// What runs each competitor's turns.
     runners: Vec<Runner>,
 }
@@ -39,7 +41,7 @@ impl CompetitorGroups {
     ) -> anyhow::Result<Self> {
         let python = || python.context("this competitor needs Python");
         let data_shards = arguments.shards.iter().copied().max().unwrap_or(1);
-        let (mut groups, mut runners) = (Vec::<(Framework, ProcessGroup)>::new(), Vec::new());
+        let (mut groups, mut runners) = (Vec::<(Competitor, ProcessGroup)>::new(), Vec::new());
         for competitor in competitors {
             let framework = competitor.framework();
             if let (Framework::Convoy(mode), Some(_)) = (framework, &workload.script) {
@@ -48,9 +50,11 @@ impl CompetitorGroups {
                 runners.push(Runner::Job(Box::new(job)));
                 continue;
             }
-            let shared = groups
-                .iter()
-                .position(|(existing, _)| *existing == framework && !arguments.memory);
+            let shared = groups.iter().position(|(first, _)| {
+                first.framework() == framework
+                    && first.uses_tls() == competitor.uses_tls()
+                    && !arguments.memory
+            });
             runners.push(Runner::Group(shared.unwrap_or(groups.len())));
             if shared.is_some() {
                 continue;
@@ -63,6 +67,7 @@ impl CompetitorGroups {
                         let mut command = worker.command();
                         command
                             .args(["bench-train", "--config", &config])
+                            .args(competitor.uses_tls().then_some("--tls"))
                             // Required for deterministic cuBLAS results.
                             .env("CUBLAS_WORKSPACE_CONFIG", ":4096:8");
                         command
@@ -81,7 +86,7 @@ impl CompetitorGroups {
                     ProcessGroup::start("pytorch", workers, command).await?
                 }
             };
-            groups.push((framework, group));
+            groups.push((competitor.clone(), group));
         }
         Ok(Self { groups, runners })
     }

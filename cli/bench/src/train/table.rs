@@ -9,6 +9,7 @@ use convoy_testbed::statistics::{Spread, median};
 
 use super::competitor::Framework;
 use super::{BenchCase, CompetitorResults, fastest};
+use crate::confidence::format_ratio;
 
 /// Formats the timings, followed by the step breakdown and peak memory if available.
 pub(super) fn table(case: &BenchCase) -> String {
@@ -34,6 +35,7 @@ pub(super) fn table(case: &BenchCase) -> String {
     }
     let mut text = format!("{title}\n{table}");
     text.extend(case.outcomes.iter().filter_map(repeated_steps_note));
+    text.extend(case.outcomes.iter().filter_map(|one| tls_note(case, one)));
     let parts = breakdown_table(case);
     if !parts.is_empty() {
         text += &format!(
@@ -50,6 +52,18 @@ pub(super) fn table(case: &BenchCase) -> String {
         text += &format!("\n{memory}");
     }
     text
+}
+
+fn tls_note(case: &BenchCase, outcome: &CompetitorResults) -> Option<String> {
+    let competitor = Some(&outcome.competitor).filter(|competitor| competitor.uses_tls())?;
+    let plaintext = competitor.with_tls(false);
+    let baseline = fastest(&case.outcomes, |other| *other == plaintext)?;
+    Some(format!(
+        "\n{}, micro-batches per worker {}: time over plaintext {}",
+        competitor.label(),
+        competitor.micro_batches(),
+        format_ratio(&outcome.round_seconds, &baseline.round_seconds),
+    ))
 }
 
 fn repeated_steps_note(outcome: &CompetitorResults) -> Option<String> {
@@ -181,6 +195,7 @@ pub(super) fn ratio_to_fast_mode(case: &BenchCase, convoy: &CompetitorResults) -
     let fast = case.outcomes.iter().find(|other| {
         other.competitor.framework() == Framework::Convoy(Reproducibility::Fast)
             && other.competitor.micro_batches() == convoy.competitor.micro_batches()
+            && other.competitor.uses_tls() == convoy.competitor.uses_tls()
     })?;
     ratio_between(case, convoy, fast)
 }

@@ -25,6 +25,7 @@ fn convoy(micro_batches: u32, reproducibility: Reproducibility) -> Competitor {
         micro_batches,
         reproducibility,
         dataset: false,
+        tls: false,
     }
 }
 

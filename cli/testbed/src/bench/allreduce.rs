@@ -1,5 +1,6 @@
-//! `convoy bench allreduce`: compares Convoy's all-reduce with PyTorch's Gloo, or with a plain ring
-//! on delayed links. In each round, each competitor gets one turn of timed iterations.
+//! `convoy bench allreduce`: compares Convoy's all-reduce with PyTorch's Gloo, with itself under
+//! TLS, or with a plain ring on delayed links. In each round, each competitor gets one turn of
+//! timed iterations.
 
 use std::time::Duration;
 
@@ -68,9 +69,9 @@ struct Measurement {
 pub(super) async fn run(arguments: &AllreduceArguments) -> anyhow::Result<()> {
     let (common, delay_ms) = (&arguments.common, arguments.delay_ms);
     let rounds = common.rounds.get();
-    let report = match delay_ms {
-        Some(_) => report::BenchReport::without_python(rounds, &common.file)?,
-        None => report::BenchReport::start(common).await?,
+    let report = match delay_ms.is_some() || arguments.tls {
+        true => report::BenchReport::without_python(rounds, &common.file)?,
+        false => report::BenchReport::start(common).await?,
     };
     // The relays of 64 processes need more than the usual 1,024.
     convoy_process::raise_open_files().context("cannot raise the limit of open files")?;
@@ -83,7 +84,7 @@ pub(super) async fn run(arguments: &AllreduceArguments) -> anyhow::Result<()> {
     let (mut rows, mut descriptions) = (Vec::new(), Vec::new());
     for processes in &arguments.processes {
         let first_row = rows.len();
-        let mut competitors = start(*processes, delay_ms, report.python()).await?;
+        let mut competitors = start(*processes, arguments, report.python()).await?;
         eprint_line(format_args!("{processes} processes: ready"));
         for bytes in &arguments.sizes.0 {
             rows.push(measure(&mut competitors, *processes, *bytes, buckets, rounds).await?);
@@ -119,9 +120,10 @@ type Competitors = Vec<(&'static str, ProcessGroup)>;
 
 async fn start(
     processes: u32,
-    delay_ms: Option<u64>,
+    arguments: &AllreduceArguments,
     python: Option<&Python>,
 ) -> anyhow::Result<Competitors> {
+    let delay_ms = arguments.delay_ms;
     let worker = WorkerProgram::find_with_libtorch()?;
     let route = |address: String| match delay_ms {
         None | Some(0) => Ok(address),
@@ -131,8 +133,12 @@ async fn start(
         }
     };
     let plain_ring = delay_ms.map(|_| ("ring", Some("--ring-only")));
+    let encrypted = arguments.tls.then_some(("tls", Some("--tls")));
     let mut competitors = Vec::new();
-    for (name, flag) in [("convoy", None)].into_iter().chain(plain_ring) {
+    for (name, flag) in [("convoy", None)]
+        .into_iter()
+        .chain(plain_ring.or(encrypted))
+    {
         let command = || {
             let mut command = worker.command();
             command.arg("bench-allreduce").args(flag);

@@ -41,7 +41,7 @@ pub struct CommonArguments {
     #[arg(long, default_value = "5")]
     pub rounds: NonZeroU32,
     #[command(flatten)]
-    pub(super) file: FileArguments,
+    pub file: FileArguments,
     #[command(flatten)]
     pub(super) python: PythonArguments,
 }
@@ -80,6 +80,9 @@ pub struct AllreduceArguments {
     /// buckets of a step.
     #[arg(long, value_name = "N", requires = "delay_ms", value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(super) buckets: Option<u32>,
+    /// Compare links with TLS and in plaintext, instead of Convoy and Gloo.
+    #[arg(long, conflicts_with_all = ["nodes", "python", "delay_ms"])]
+    pub(super) tls: bool,
     /// Measure across all slots of this many nodes of a cluster or an allocation, and report slow
     /// nodes.
     #[arg(long, conflicts_with = "processes", value_parser = clap::value_parser!(u32).range(2..=i64::from(MAX_DATA_SHARDS)))]

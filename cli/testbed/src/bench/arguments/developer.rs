@@ -85,6 +85,10 @@ pub struct TrainArguments {
     /// Also measure torch.compile on CPUs; it needs a C++ compiler, and minutes for each network.
     #[arg(long, conflicts_with = "end_to_end")]
     pub compile: bool,
+    /// Compare workers whose links have TLS, as between nodes, with workers in plaintext, instead
+    /// of Convoy and PyTorch.
+    #[arg(long, conflicts_with_all = ["script", "gpu", "compile", "end_to_end", "python"])]
+    pub tls: bool,
     /// Also measure peak memory; each competitor then gets its own processes, which all stay in
     /// memory.
     #[arg(long)]
