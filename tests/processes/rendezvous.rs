@@ -125,12 +125,17 @@ fn multi_node_run_is_encrypted_matches_a_single_machine_and_rejects_mismatched_n
 
 /// Calls the coordinator and an agent of a run that listens at port 7700, as its user would.
 fn check_commands_with_the_key(hosts: &Hosts) {
+    let (host, founder) = (hosts.network.host(2), hosts.network.host(1).address());
     let convoy = |line: &str, code| {
-        let line = format!(
-            "{line} --coordinator {}:7700",
-            hosts.network.host(1).address()
-        );
-        expect_exit(hosts.start_standalone(2, &line), code)
+        let mut command = host.command(&binary("convoy"));
+        command.args(line.split(' '));
+        let output = command
+            .args(["--coordinator", &format!("http://{founder}:7700")])
+            .output()
+            .unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{text}");
+        text
     };
     eventually("a report of the ring", || {
         convoy("describe tiny-1 --cluster-key key", 0).contains("encrypted: TLS 1.3")

@@ -47,7 +47,7 @@ fn link_that_was_meant_for_other_members_fails_the_handshake() {
 fn bytes_survive_partial_writes_odd_reads_and_key_updates() {
     let [mut sender, mut receiver] = connect(0).unwrap();
     let message = Vec::from_iter((0..600_000_u32).map(|index| (index % 251) as u8));
-    let (mut sent, mut blocked_sends, mut received) = (0, 0, Vec::new());
+    let (mut sent, mut blocked_sends, mut received) = (0, 0, Vec::<u8>::new());
     let mut chunk = [0; 4_999];
     while received.len() < message.len() {
         if sent < message.len() {
