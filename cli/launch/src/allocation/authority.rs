@@ -34,8 +34,8 @@ impl LaunchAuthority {
         )?)
     }
 
-    /// Writes an agent's credentials into a temporary folder, which is removed when dropped. It lies
-    /// in `fallback` if the system's temporary folder is not writable.
+    /// Writes an agent's credentials into a temporary folder, which is removed when dropped. It
+    /// lies in `fallback` if the system's temporary folder is not writable.
     pub(super) fn certify_node(&self, node: &NodeId, fallback: &Path) -> anyhow::Result<TempDir> {
         let prefix = ".convoy-credentials-";
         let folder = TempDir::with_prefix(prefix)
