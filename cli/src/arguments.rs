@@ -27,7 +27,9 @@ pub(crate) use access::{
 pub(crate) use checkpoint::{
     CheckpointCommand, ExportArguments, FetchArguments, LsArguments, ShowArguments,
 };
-pub(crate) use cluster::{ClusterArguments, ClusterCommand, ClusterRequest, JOIN_TOKEN_HOURS};
+pub(crate) use cluster::{
+    ClusterArguments, ClusterCommand, ClusterRequest, JOIN_TOKEN_HOURS, RotateArguments,
+};
 pub(crate) use convoy_cli::arguments::DEFAULT_WORK_DIR;
 pub(crate) use data::{
     CheckArguments, DataCommand, LayoutArguments, PackArguments, ShowDataArguments, SplitName,

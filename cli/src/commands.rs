@@ -34,6 +34,7 @@ mod ps;
 mod queue;
 mod remove;
 mod resubmit;
+mod rotate;
 mod run;
 mod runs;
 mod setup;

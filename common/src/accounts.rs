@@ -5,6 +5,8 @@
 //!
 //! **Boundary:** names of fields and variants are stored in the Raft log.
 
+mod rotation;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,6 +14,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::ids::{NodeId, ReplicaId, UserName};
 use crate::inputs::Digest;
+
+pub use rotation::{Rotation, RotationStep};
 
 /// Includes revoked users. Bounded because every user request scans the list.
 pub const MAX_USERS: usize = 4_096;
@@ -133,6 +137,13 @@ pub enum AccountChange {
     ReserveCoordinator {
         id: ReplicaId,
     },
+    /// Also replaces a rotation in its first step, in which the new authority has signed nothing.
+    BeginRotation {
+        old: Digest,
+        new: Digest,
+    },
+    /// Ends the given step, which all hosts have completed.
+    CompleteRotationStep(Rotation),
 }
 
 /// Why a change was rejected.
@@ -148,6 +159,8 @@ pub enum AccountError {
     TooManyRevokedNodes,
     #[error("coordinator id {id} is taken")]
     IdTaken { id: ReplicaId },
+    #[error("another command has advanced the rotation of the authority: run this one again")]
+    RotationChanged,
 }
 
 /// The cluster's users, join tokens and revocations. Clones are copy-on-write.
@@ -160,6 +173,10 @@ struct Tables {
     join_tokens: Vec<JoinToken>,
     revocations: Revocations,
     newest_coordinator: ReplicaId,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    rotation: Option<Rotation>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former_authorities: Vec<Digest>,
 }
 
 impl Accounts {
@@ -185,6 +202,8 @@ impl Accounts {
                 return Err(AccountError::IdTaken { id });
             }
             AccountChange::ReserveCoordinator { id } => tables.newest_coordinator = id,
+            AccountChange::BeginRotation { old, new } => tables.begin_rotation(old, new)?,
+            AccountChange::CompleteRotationStep(rotation) => tables.complete_step(rotation)?,
         }
         Ok(())
     }
@@ -217,6 +236,19 @@ impl Accounts {
     pub fn newest_coordinator(&self) -> ReplicaId {
         self.0.newest_coordinator
     }
+
+    /// The rotation of the certificate authority that is under way.
+    #[must_use]
+    pub fn rotation(&self) -> Option<Rotation> {
+        self.0.rotation
+    }
+
+    /// The fingerprints of replaced authorities. A user's token was hashed with the fingerprint of
+    /// its time.
+    #[must_use]
+    pub fn former_authorities(&self) -> &[Digest] {
+        &self.0.former_authorities
+    }
 }
 
 impl Tables {
@@ -247,6 +279,30 @@ impl Tables {
         }
         *nodes.entry(node).or_default() += 1;
         self.join_tokens.clear();
+        Ok(())
+    }
+
+    fn begin_rotation(&mut self, old: Digest, new: Digest) -> Result<(), AccountError> {
+        let step = RotationStep::Trust;
+        let is_past_first_step = self.rotation.is_some_and(|current| current.step != step);
+        if is_past_first_step || self.former_authorities.contains(&old) {
+            return Err(AccountError::RotationChanged);
+        }
+        self.rotation = Some(Rotation { old, new, step });
+        Ok(())
+    }
+
+    fn complete_step(&mut self, rotation: Rotation) -> Result<(), AccountError> {
+        if self.rotation != Some(rotation) {
+            return Err(AccountError::RotationChanged);
+        }
+        match rotation.step {
+            RotationStep::Trust => self.former_authorities.push(rotation.old),
+            // Whoever had the old key may have made or intercepted join tokens.
+            RotationStep::Sign => self.join_tokens.clear(),
+            RotationStep::Retire => {}
+        }
+        self.rotation = rotation.next();
         Ok(())
     }
 }

@@ -7,6 +7,7 @@ mod accounts;
 mod backups;
 mod callers;
 mod chaos;
+mod confirmations;
 mod convert;
 mod coordinators;
 mod events;
@@ -19,6 +20,7 @@ mod networks;
 mod nodes;
 mod queue;
 mod removals;
+mod rotation;
 mod session;
 pub mod simulation;
 mod tunnels;
@@ -35,6 +37,7 @@ use axum::middleware::from_fn_with_state;
 use convoy_access::gate::Gate;
 use convoy_access::grpc::AccessLayer;
 use convoy_access::tls::{Acceptor, Peer};
+use convoy_common::accounts::Rotation;
 use convoy_common::limits::MAX_MESSAGE_BYTES;
 use convoy_proto::raft::v1::raft_server::RaftServer;
 use convoy_proto::v1::accounts_server::AccountsServer;
@@ -50,16 +53,18 @@ use convoy_proto::v1::removals_server::RemovalsServer;
 use convoy_proto::v1::tunnels_server::TunnelsServer;
 use convoy_proto::v1::workers_server::WorkersServer;
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
 use tokio_stream::Stream;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::{Request, Status};
 
+use crate::certificates::CertificateSettings;
 use crate::chaos::Chaos;
 use crate::leader::Event;
 use crate::replication::{Directory, MAX_DELIVERY_BYTES, RaftService, ReplicaHandle};
 
+use confirmations::Confirmations;
 use forwarding::Forwarder;
 use networks::NetworkStore;
 use tunnels::TunnelService;
@@ -79,7 +84,7 @@ pub(crate) struct ServeParams {
     /// Authenticates and authorizes callers.
     pub(crate) gate: Gate,
     pub(crate) cluster_name: String,
-    pub(crate) certificate_lifetime_s: u64,
+    pub(crate) certificates: CertificateSettings,
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) directory: Directory,
     pub(crate) replica: ReplicaHandle,
@@ -102,7 +107,9 @@ pub(crate) async fn serve(params: ServeParams, shutdown: oneshot::Receiver<()>) 
         hello_timeout: params.hello_timeout,
         gate: params.gate,
         cluster_name: params.cluster_name.into(),
-        certificate_lifetime_s: params.certificate_lifetime_s,
+        certificates: Arc::new(params.certificates),
+        confirmations: Confirmations::default(),
+        installed_step: Arc::default(),
         session_counter: Arc::default(),
         has_version: Arc::default(),
         directory: params.directory,
@@ -162,8 +169,10 @@ struct Api {
     hello_timeout: Duration,
     gate: Gate,
     cluster_name: Arc<str>,
-    /// The lifetime of the node certificates that this coordinator signs.
-    certificate_lifetime_s: u64,
+    certificates: Arc<CertificateSettings>,
+    confirmations: Confirmations,
+    /// The step of a rotation whose keys this process last stored. Locked while it stores them.
+    installed_step: Arc<Mutex<Option<Rotation>>>,
     session_counter: Arc<AtomicU64>,
     /// Set once submissions no longer wait for a new cluster's version.
     has_version: Arc<OnceLock<()>>,

@@ -4,7 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use convoy_access::tls::{Authority, CredentialsError, Identity};
+use anyhow::Context;
+use convoy_access::tls::{Authority, CredentialsError, Identity, remember_authority};
 use convoy_common::config::CoordinatorConfig;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -24,6 +25,8 @@ pub struct CertificateSettings {
     pub host: String,
     /// The site certificate's chain file and key file.
     pub site: Option<(PathBuf, PathBuf)>,
+    /// The folder of the authority's files, which a rotation rewrites.
+    pub folder: Option<PathBuf>,
 }
 
 impl Default for CertificateSettings {
@@ -32,6 +35,7 @@ impl Default for CertificateSettings {
             lifetime_s: convoy_common::config::CERTIFICATE_LIFETIME_S,
             host: "localhost".to_owned(),
             site: None,
+            folder: None,
         }
     }
 }
@@ -43,6 +47,7 @@ impl CertificateSettings {
             lifetime_s: file.certificate_lifetime_s,
             host: file.advertised(file.listen).host().to_owned(),
             site: file.site_certificate.clone().zip(file.site_key.clone()),
+            folder: file.credentials.clone(),
         }
     }
 
@@ -58,6 +63,23 @@ impl CertificateSettings {
         Ok(identity)
     }
 
+    /// Stores `authority`, and only then makes `identity` use it.
+    pub(crate) async fn install(
+        &self,
+        identity: &Identity,
+        authority: Authority,
+    ) -> anyhow::Result<()> {
+        let folder = self
+            .folder
+            .clone()
+            .context("it has no folder for credentials")?;
+        let renewed = Identity::coordinator(authority.clone(), &self.host, self.lifetime_s)?;
+        let write = move || remember_authority(&folder).and_then(|()| authority.write(&folder));
+        spawn_blocking(write).await??;
+        identity.renew(&renewed);
+        Ok(())
+    }
+
     /// Keeps the certificates of `identity` up to date. Never returns.
     pub(crate) async fn renew(self, identity: Identity) {
         let mut checks = interval(CHECK_PERIOD);
@@ -66,7 +88,7 @@ impl CertificateSettings {
         loop {
             checks.tick().await;
             if let Some(authority) = identity.authority().filter(|_| identity.needs_renewal()) {
-                match Identity::coordinator(authority.clone(), &self.host, self.lifetime_s) {
+                match Identity::coordinator(authority, &self.host, self.lifetime_s) {
                     Ok(renewed) => identity.renew(&renewed),
                     Err(error) => tracing::error!(%error, "the certificate was not renewed"),
                 }

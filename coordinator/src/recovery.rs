@@ -156,7 +156,7 @@ fn restore_authority(config: &CoordinatorConfig, authority: &Authority) -> anyho
     )?;
     ensure!(
         fingerprint_in(folder).is_none_or(|existing| existing == authority.fingerprint()),
-        "{} holds the credentials of another cluster than the backup: move it aside",
+        "{} holds the credentials of another cluster than the backup, or from before or after a rotation of its authority: move it aside",
         folder.display()
     );
     Ok(authority.write(folder)?)

@@ -1,6 +1,8 @@
 //! Tests of a multi-user cluster: one-command joins, users, encryption, certificate renewal, and
 //! migration from a shared key to certificates. Hosts are identified by number.
 
+mod rotation;
+
 use std::fs;
 use std::path::Path;
 

@@ -72,7 +72,9 @@ pub(crate) fn endpoints(
         credentials
             .with_token(token.map_err(|error| UsageError(format!("{TOKEN_VARIABLE}: {error}")))?)
     } else if !has_explicit_key && let Some(file) = stored_token_file() {
-        credentials.with_token(read_token_file(&file)?)
+        credentials
+            .with_token(read_token_file(&file)?)
+            .saved_in(file)
     } else {
         credentials
     };

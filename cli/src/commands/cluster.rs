@@ -18,6 +18,7 @@ use convoy_status::{Cluster, Coordinator, Standing};
 use super::backup::backup;
 use super::block_on;
 use super::host::init;
+use super::rotate::rotate_authority;
 use super::users::print_join_token;
 use crate::arguments::{ClusterArguments, ClusterCommand, ClusterRequest, OutputFormat};
 
@@ -27,6 +28,9 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
 pub(crate) fn cluster(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
         ClusterCommand::Init(init_arguments) => init(init_arguments, &arguments.coordinators),
+        ClusterCommand::RotateAuthority(rotate_arguments) => {
+            block_on(rotate_authority(rotate_arguments, &arguments.coordinators))
+        }
         ClusterCommand::Running(command) => {
             block_on(run_request(&arguments.coordinators.caller()?, command))?;
             Ok(ExitCode::SUCCESS)

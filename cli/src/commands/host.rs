@@ -12,7 +12,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, ensure};
 use convoy_access::Fingerprint;
-use convoy_access::tls::fingerprint_in;
+use convoy_access::tls::{fingerprint_in, has_trusted};
 use convoy_cli::config_file::ConfigFile;
 use convoy_cli::failure::UsageError;
 use convoy_common::accounts::HostRole;
@@ -126,11 +126,12 @@ impl Host {
 
     /// Fails if the host has credentials of another cluster, so that they are never overwritten.
     fn check_cluster(&self, expected: Fingerprint) -> anyhow::Result<()> {
+        let credentials = self.credentials.display();
         ensure!(
-            fingerprint_in(&self.credentials).is_none_or(|actual| actual == expected),
-            "this host belongs to another cluster: choose another --dir, or leave that cluster by removing {}, {} and {}",
+            fingerprint_in(&self.credentials).is_none_or(|actual| actual == expected)
+                || has_trusted(&self.credentials, expected),
+            "this host belongs to another cluster: choose another --dir, or leave that cluster by removing {}, {credentials} and {}. A node that missed a rotation of its cluster's authority needs only {credentials} removed",
             self.config.file().display(),
-            self.credentials.display(),
             self.state_dir.display()
         );
         Ok(())

@@ -27,13 +27,15 @@ pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
     }
     let credentials = Credentials::default().with_token(token.clone());
     let endpoints = Endpoints::from(address.clone())
-        .with_credentials(credentials)
+        .with_credentials(credentials.clone())
         .with_fail_fast();
     let identity = block_on(async {
         Ok(AccountsClient::new(Caller::new(endpoints))
             .identify()
             .await?)
     })?;
+    // The call has updated a token from before a rotation of the authority.
+    let token = credentials.token().unwrap_or(token);
     let members = identity.coordinators.into_iter();
     let members: Vec<CoordinatorAddress> = members.take(MAX_COORDINATORS).collect();
     let saved = profile::save(&Login {

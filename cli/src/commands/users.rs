@@ -47,7 +47,8 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
     block_on(async {
         match &arguments.command {
             UserCommand::Add { name, role, days } => {
-                let token = add_user(&accounts, fingerprint(&caller)?, name, *role, *days).await?;
+                let token =
+                    add_user(&accounts, fingerprint(&caller).await?, name, *role, *days).await?;
                 eprint_line(format_args!(
                     "user {name} was added as {role}; send them this line, which is shown only once:"
                 ));
@@ -99,7 +100,7 @@ pub(super) async fn print_join_token(
 ) -> anyhow::Result<()> {
     let token = add_join_token(
         &AccountsClient::new(caller.clone()),
-        fingerprint(caller)?,
+        fingerprint(caller).await?,
         role,
         hours,
     )
@@ -198,10 +199,16 @@ pub(super) fn current_coordinator(caller: &Caller) -> CoordinatorAddress {
         .unwrap_or_else(|| endpoints.addresses()[0].clone())
 }
 
-fn fingerprint(caller: &Caller) -> Result<Fingerprint, UsageError> {
-    caller.endpoints().credentials().fingerprint().ok_or_else(|| {
+/// The fingerprint for new tokens.
+async fn fingerprint(caller: &Caller) -> anyhow::Result<Fingerprint> {
+    let credentials = caller.endpoints().credentials();
+    if credentials.token().is_some() {
+        // Any call updates a token from before a rotation of the authority.
+        AccountsClient::new(caller.clone()).identify().await?;
+    }
+    Ok(credentials.fingerprint().ok_or_else(|| {
         UsageError("tokens need a cluster with certificates: run `convoy login` as an admin, or make one with `convoy cluster init`".to_owned())
-    })
+    })?)
 }
 
 fn print_users(users: Vec<v1::UserView>, output: OutputFormat) -> anyhow::Result<()> {

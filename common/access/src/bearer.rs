@@ -31,7 +31,7 @@ const MAX_TOKEN_BYTES: usize = 2_048;
 
 /// The SHA-256 of a CA certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fingerprint(pub(crate) Digest);
+pub struct Fingerprint(pub Digest);
 
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -122,6 +122,11 @@ impl Token {
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.text
+    }
+
+    /// The same secret, for the cluster's authority before or after a rotation.
+    pub(crate) fn with_fingerprint(&self, fingerprint: Fingerprint) -> Self {
+        Self::new(self.kind, fingerprint, self.secret())
     }
 
     pub(crate) fn secret(&self) -> &str {

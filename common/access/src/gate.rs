@@ -11,7 +11,7 @@ mod rules;
 use std::sync::Arc;
 use std::time::Duration;
 
-use convoy_common::accounts::{Accounts, Actor, Role};
+use convoy_common::accounts::{Accounts, Actor, Role, User};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -19,7 +19,7 @@ pub use denied::AccessDenied;
 pub use principal::{Audience, Claims, Principal};
 pub use rules::{MethodPolicy, Route, Rule, method_policy};
 
-use crate::bearer::{Token, TokenKind};
+use crate::bearer::{Fingerprint, Token, TokenKind};
 use crate::tls::{Identity, Peer};
 use crate::tokens::{KeyTokens, Scope, bearer};
 use crate::{Access, unix_seconds};
@@ -143,17 +143,11 @@ impl Gate {
         if !peer.is_tls {
             return Err(AccessDenied::Plaintext);
         }
-        if token.fingerprint() != identity.fingerprint() {
-            return Err(AccessDenied::ForeignToken);
-        }
         let is_coordinator = identity.authority().is_some();
         let claims = match token.kind() {
-            TokenKind::Signed => identity
-                .root
-                .claims(&token)
-                .ok_or(AccessDenied::ForeignToken)?,
+            TokenKind::Signed => identity.claims(&token).ok_or(AccessDenied::ForeignToken)?,
             TokenKind::User | TokenKind::Join(_) if is_coordinator => {
-                self.await_stored_claims(&token).await?
+                self.await_stored_claims(identity, &token).await?
             }
             TokenKind::User | TokenKind::Join(_) => return Err(AccessDenied::WrongAudience),
         };
@@ -166,7 +160,11 @@ impl Gate {
 
     /// Looks up a user or join token, waiting for replication as long as the accounts keep
     /// changing.
-    async fn await_stored_claims(&self, token: &Token) -> Result<Claims, AccessDenied> {
+    async fn await_stored_claims(
+        &self,
+        identity: &Identity,
+        token: &Token,
+    ) -> Result<Claims, AccessDenied> {
         let mut accounts = self.accounts.clone();
         loop {
             if let Some(result) = find_stored_claims(&accounts.borrow_and_update(), token) {
@@ -176,9 +174,13 @@ impl Gate {
                 timeout(REPLICATION_TIMEOUT, accounts.changed()).await,
                 Ok(Ok(()))
             ) {
-                return Err(match accounts.borrow().is_untouched() {
-                    true => AccessDenied::NotCaughtUp,
-                    false => AccessDenied::UnknownToken(token.kind()),
+                let (accounts, fingerprint) = (accounts.borrow(), token.fingerprint());
+                let is_own = identity.trusted().contains(&fingerprint)
+                    || accounts.former_authorities().contains(&fingerprint.0);
+                return Err(match (accounts.is_untouched(), is_own) {
+                    (true, _) => AccessDenied::NotCaughtUp,
+                    (false, true) => AccessDenied::UnknownToken(token.kind()),
+                    (false, false) => AccessDenied::ForeignToken,
                 });
             }
         }
@@ -189,12 +191,17 @@ impl Gate {
 /// secret.
 fn find_stored_claims(accounts: &Accounts, token: &Token) -> Option<Result<Claims, AccessDenied>> {
     let hash = token.hash();
+    let former_hashes = (accounts.former_authorities().iter())
+        .map(|former| token.with_fingerprint(Fingerprint(*former)).hash());
+    let former_hashes: Vec<_> = former_hashes.collect();
+    let is_match =
+        |user: &User| user.token_hash == hash || former_hashes.contains(&user.token_hash);
     let claims = |principal, expires_unix_s| Claims {
         principal,
         expires_unix_s,
         audience: Audience::All,
     };
-    if let Some((name, user)) = accounts.users().find(|(_, user)| user.token_hash == hash) {
+    if let Some((name, user)) = accounts.users().find(|(_, user)| is_match(user)) {
         if user.is_revoked {
             return Some(Err(AccessDenied::RevokedUser(name.clone())));
         }

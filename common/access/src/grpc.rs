@@ -32,6 +32,9 @@ const AUTH_HEADER: &str = "convoy-auth";
 /// Marks a request that a follower should forward to the leader.
 pub const FORWARD_HEADER: &str = "convoy-forward";
 
+/// Sent to users after a rotation: the fingerprint of the only authority to trust from now on.
+const AUTHORITY_HEADER: &str = "convoy-authority";
+
 /// Carries the server's proof.
 const PROOF_HEADER: &str = "convoy-proof";
 

@@ -22,6 +22,8 @@ pub mod grpc;
 mod key;
 mod proof;
 #[cfg(feature = "grpc")]
+mod shared_token;
+#[cfg(feature = "grpc")]
 pub mod tls;
 pub mod tokens;
 

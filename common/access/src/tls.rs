@@ -10,6 +10,7 @@ mod files;
 mod identity;
 mod keyed;
 mod root;
+mod trust;
 mod verify;
 
 use std::sync::{Arc, LazyLock};
@@ -20,7 +21,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub use accept::{AcceptedConnection, Acceptor, Peer, Protocols};
 pub use authority::{Authority, generate_key};
 pub use connect::{ConnectError, Credentials, Opener, Target};
-pub use files::{AUTHORITY_FILE, CredentialsError, fingerprint_in};
+pub use files::{
+    AUTHORITY_FILE, CredentialsError, fingerprint_in, has_trusted, remember_authority,
+};
 pub use identity::Identity;
 pub use keyed::{KeyedStream, KeyedTls};
 

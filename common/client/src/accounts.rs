@@ -116,7 +116,7 @@ impl AccountsClient {
     pub async fn node_credentials(&self) -> Result<Credentials, ClientError> {
         let credentials = self.caller.endpoints().credentials().clone();
         if !matches!(
-            credentials.token().map(Token::kind),
+            credentials.token().as_ref().map(Token::kind),
             Some(TokenKind::User | TokenKind::Signed)
         ) {
             return Ok(credentials);
@@ -153,6 +153,16 @@ impl AccountsClient {
             .await
         };
         self.query("renew the certificate", renew).await
+    }
+
+    /// Advances the rotation of the certificate authority, and reports its progress.
+    pub async fn rotate_authority(
+        &self,
+        request: v1::RotateAuthorityRequest,
+    ) -> Result<v1::RotateAuthorityReply, ClientError> {
+        let rotate =
+            |mut stub: Stub<Connection>| async move { stub.rotate_authority(request).await };
+        self.query("rotate the authority", rotate).await
     }
 
     async fn query<T, Fut>(

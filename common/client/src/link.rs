@@ -183,6 +183,10 @@ impl<S: Side> LinkTask<S> {
                         let members = welcome.coordinators.iter();
                         self.endpoints
                             .set_members(members.filter_map(|text| text.parse().ok()));
+                        if let Ok(token) = welcome.token.parse() {
+                            let credentials = self.endpoints.credentials();
+                            credentials.replace_token(token, welcome.trust_stamp);
+                        }
                     }
                     self.emit(LinkEvent::Directive(directive)).await;
                 }

@@ -311,10 +311,11 @@ fn try_enqueue<R>(queue: &mpsc::Sender<R>, report: R) -> Result<bool, SessionClo
 
 /// Holds a weak sender, so that heartbeats alone don't keep an unused session open.
 async fn send_heartbeats<S: Side>(queue: mpsc::WeakSender<S::Report>, endpoints: Endpoints) {
+    let heartbeat = || S::heartbeat(endpoints.credentials().trust_stamp());
     // If the queue is full the heartbeat is skipped: the queued reports also prove liveness.
     while queue
         .upgrade()
-        .is_some_and(|queue| try_enqueue(&queue, S::heartbeat()).is_ok())
+        .is_some_and(|queue| try_enqueue(&queue, heartbeat()).is_ok())
     {
         sleep(HEARTBEAT_PERIOD * endpoints.timeout_multiplier()).await;
     }
@@ -387,9 +388,9 @@ mod tests {
             assert_eq!(reporter.try_send_large(part(request)), Ok(true));
         }
         assert_eq!(reporter.try_send_large(part(9)), Ok(false), "full");
-        assert_eq!(reporter.try_send(AgentSide::heartbeat()), Ok(true));
+        assert_eq!(reporter.try_send(AgentSide::heartbeat(None)), Ok(true));
         let first = report_stream.next().await.unwrap().report;
-        assert_eq!(first, Some(AgentSide::heartbeat()));
+        assert_eq!(first, Some(AgentSide::heartbeat(None)));
         assert_eq!(report_stream.next().await.unwrap().report, Some(part(0)));
     }
 
@@ -397,10 +398,10 @@ mod tests {
     async fn closed_queues_are_drained_before_the_stream_ends() {
         let (reporter, mut report_stream, close) = queues::<AgentSide>();
         assert_eq!(reporter.try_send_large(part(0)), Ok(true));
-        assert_eq!(reporter.try_send(AgentSide::heartbeat()), Ok(true));
+        assert_eq!(reporter.try_send(AgentSide::heartbeat(None)), Ok(true));
         close.send(()).unwrap();
         let first = report_stream.next().await.unwrap().report;
-        assert_eq!(first, Some(AgentSide::heartbeat()));
+        assert_eq!(first, Some(AgentSide::heartbeat(None)));
         assert_eq!(report_stream.next().await.unwrap().report, Some(part(0)));
         assert_eq!(report_stream.next().await, None);
         assert_eq!(reporter.try_send_large(part(1)), Err(SessionClosed));

@@ -29,7 +29,7 @@ pub trait Side: Sized + Send + Sync + 'static {
 
     /// The first message as a report.
     fn hello(hello: Self::Hello) -> Self::Report;
-    fn heartbeat() -> Self::Report;
+    fn heartbeat(trust_stamp: Option<u64>) -> Self::Report;
     fn wrap(report: Self::Report) -> Self::ReportMessage;
     /// Returns `None` for a kind of directive that this version does not know.
     fn unwrap(message: Self::DirectiveMessage) -> Option<Self::Directive>;
@@ -57,8 +57,11 @@ impl Side for AgentSide {
         v1::agent_report::Report::Hello(hello)
     }
 
-    fn heartbeat() -> Self::Report {
-        v1::agent_report::Report::Heartbeat(v1::Heartbeat::default())
+    fn heartbeat(trust_stamp: Option<u64>) -> Self::Report {
+        v1::agent_report::Report::Heartbeat(v1::Heartbeat {
+            trust_stamp,
+            ..Default::default()
+        })
     }
 
     fn wrap(report: Self::Report) -> Self::ReportMessage {
@@ -104,8 +107,11 @@ impl Side for WorkerSide {
         v1::worker_report::Report::Hello(hello)
     }
 
-    fn heartbeat() -> Self::Report {
-        v1::worker_report::Report::Heartbeat(v1::Heartbeat::default())
+    fn heartbeat(trust_stamp: Option<u64>) -> Self::Report {
+        v1::worker_report::Report::Heartbeat(v1::Heartbeat {
+            trust_stamp,
+            ..Default::default()
+        })
     }
 
     fn wrap(report: Self::Report) -> Self::ReportMessage {

@@ -140,6 +140,12 @@ impl Accounts for Api {
         let from = super::peer_address(&request);
         let (caller, request) = self.split_request(request)?;
         let credentials = if caller == Principal::Joining(HostRole::Coordinator) {
+            // It could join too late to be waited for, and would then keep trusting the old key.
+            if self.gate.accounts().borrow().rotation().is_some() {
+                return Err(Status::failed_precondition(
+                    "its authority is being rotated: finish that with `convoy cluster rotate-authority`, and join with a new token",
+                ));
+            }
             tracing::info!(?from, "gave the authority to a joining coordinator");
             Credentials::Authority(self.signer()?.to_pem().to_string())
         } else {
@@ -179,14 +185,32 @@ impl Accounts for Api {
             &request.public_key,
         )?))
     }
+
+    async fn rotate_authority(
+        &self,
+        request: Request<v1::RotateAuthorityRequest>,
+    ) -> Result<Response<v1::RotateAuthorityReply>, Status> {
+        let (caller, request) = self.split_request(request)?;
+        self.rotate(&caller, request).await.map(Response::new)
+    }
+
+    async fn install_authority(
+        &self,
+        request: Request<v1::InstallAuthorityRequest>,
+    ) -> Result<Response<v1::InstallAuthorityReply>, Status> {
+        let keys = Authority::from_pem(&request.into_inner().authority);
+        let keys = keys.map_err(|error| Status::invalid_argument(format!("authority: {error}")))?;
+        self.install(keys).await?;
+        Ok(Response::new(v1::InstallAuthorityReply {}))
+    }
 }
 
 impl Api {
-    pub(super) fn authority(&self) -> Option<&Authority> {
+    pub(super) fn authority(&self) -> Option<Authority> {
         self.gate.access().identity().and_then(Identity::authority)
     }
 
-    fn signer(&self) -> Result<&Authority, Status> {
+    pub(super) fn signer(&self) -> Result<Authority, Status> {
         let missing =
             || Status::failed_precondition("this coordinator has no certificate authority");
         self.authority().ok_or_else(missing)
@@ -198,7 +222,7 @@ impl Api {
         epoch: u32,
         public_key: &[u8],
     ) -> Result<v1::NodeCertificate, Status> {
-        let lifetime_s = self.certificate_lifetime_s;
+        let lifetime_s = self.certificates.lifetime_s;
         let chain = self
             .signer()?
             .certify_node(node, epoch, public_key, lifetime_s);

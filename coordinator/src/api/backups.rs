@@ -37,7 +37,7 @@ impl Backups for Api {
         let backup = Backup {
             cluster: self.state(source).await?,
             unix_ms: unix_ms(),
-            authority: authority.cloned(),
+            authority,
         };
         // Encode inside the stream: a client tries another coordinator if the response is slow to
         // start.

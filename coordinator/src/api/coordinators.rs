@@ -192,7 +192,7 @@ fn peer_progress(peer: &PeerStatus) -> v1::MemberProgress {
     }
 }
 
-fn member_standings(members: &Replicas) -> Vec<(ReplicaId, v1::CoordinatorStanding)> {
+pub(super) fn member_standings(members: &Replicas) -> Vec<(ReplicaId, v1::CoordinatorStanding)> {
     let voters = members.voters.iter();
     let mut standings: Vec<_> = voters
         .map(|id| (*id, v1::CoordinatorStanding::Voter))

@@ -6,19 +6,23 @@ mod secrets;
 use std::net::SocketAddr;
 
 use convoy_access::gate::Principal;
+use convoy_access::tls::Identity;
 use convoy_proto::v1;
+use convoy_proto::v1::agent_report::Report as FromAgent;
 use convoy_proto::v1::agents_server::Agents;
+use convoy_proto::v1::worker_report::Report as FromWorker;
 use convoy_proto::v1::workers_server::Workers;
-use futures::stream;
-use tokio::sync::{mpsc, oneshot};
+use futures::{TryStreamExt, stream};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::confirmations::SessionPeer;
 use super::{Api, ResponseStream, convert};
 use crate::leader::{
     AgentAttach, DetachReason, DirectiveReceiver, Event, SessionItem, WorkerAttach, channel,
 };
-use secrets::{AgentSecrets, ring_key, with_ring_key};
+use secrets::{AgentSecrets, WorkerSecrets};
 
 #[tonic::async_trait]
 impl Agents for Api {
@@ -67,6 +71,7 @@ async fn open_agent_session(
     remote_address: Option<SocketAddr>,
     mut reports: Streaming<v1::AgentReport>,
 ) -> Result<ResponseStream<v1::AgentDirective>, Status> {
+    let retirements = api.gate.access().identity().map(Identity::retirements);
     let mut hello = convert::agent_hello(read_hello(api, &mut reports).await?)?;
     let secrets = AgentSecrets::new(api, caller, &hello.agent.node)?;
     hello.offer.has_certificate = secrets.is_some();
@@ -83,11 +88,16 @@ async fn open_agent_session(
     })
     .await?;
     let detached_node = node.clone();
+    let confirmation = (api.confirmations).register(session, SessionPeer::Node(node.clone()));
     tokio::spawn(forward_reports(
         reports,
         closed,
         api.events.clone(),
-        move |message| {
+        retirements,
+        move |message: v1::AgentReport| {
+            if let Some(FromAgent::Heartbeat(heartbeat)) = &message.report {
+                confirmation.record(heartbeat.trust_stamp);
+            }
             convert::agent_report(message).map(|report| Event::AgentReport {
                 node: node.clone(),
                 session,
@@ -112,8 +122,9 @@ async fn open_worker_session(
     caller: &Principal,
     mut reports: Streaming<v1::WorkerReport>,
 ) -> Result<ResponseStream<v1::WorkerDirective>, Status> {
+    let retirements = api.gate.access().identity().map(Identity::retirements);
     let mut hello = convert::worker_hello(read_hello(api, &mut reports).await?)?;
-    let ring_key = ring_key(api, caller, &hello.worker.job)?;
+    let secrets = WorkerSecrets::new(api, caller, &hello.worker.job)?;
     if let Principal::Worker { node, .. } = caller {
         hello.token_node = Some(node.clone());
     }
@@ -129,11 +140,16 @@ async fn open_worker_session(
     })
     .await?;
     let detached_worker = worker.clone();
+    let confirmation = (api.confirmations).register(session, SessionPeer::Worker(worker.clone()));
     tokio::spawn(forward_reports(
         reports,
         closed,
         api.events.clone(),
-        move |message| {
+        retirements,
+        move |message: v1::WorkerReport| {
+            if let Some(FromWorker::Heartbeat(heartbeat)) = &message.report {
+                confirmation.record(heartbeat.trust_stamp);
+            }
             convert::worker_report(message).map(|report| Event::WorkerReport {
                 worker: worker.clone(),
                 session,
@@ -146,9 +162,11 @@ async fn open_worker_session(
             reason,
         },
     ));
-    Ok(directive_stream(directive_receiver, move |directive| {
-        with_ring_key(directive, ring_key)
-    }))
+    let directives = directive_stream(directive_receiver, std::convert::identity);
+    Ok(match secrets {
+        Some(secrets) => secrets.add_to(directives),
+        None => Box::pin(directives.map_ok(convert::worker_directive)),
+    })
 }
 
 async fn read_hello<M>(api: &Api, reports: &mut Streaming<M>) -> Result<M, Status> {
@@ -171,6 +189,7 @@ async fn forward_reports<M>(
     mut reports: Streaming<M>,
     mut closed: oneshot::Receiver<()>,
     events: mpsc::Sender<Event>,
+    retirements: Option<watch::Receiver<()>>,
     event: impl Fn(M) -> Result<Event, Status> + Send,
     detach_event: impl FnOnce(DetachReason) -> Event + Send,
 ) {
@@ -193,6 +212,12 @@ async fn forward_reports<M>(
                 break DetachReason::Closed(format!("its connection broke: {}", status.message()));
             }
         }
+    };
+    let is_rotation = retirements.is_some_and(|signal| signal.has_changed().unwrap_or(false));
+    let reason = if is_rotation {
+        DetachReason::Rotation
+    } else {
+        reason
     };
     // Fails only if the leader loop has ended.
     let _ = events.send(detach_event(reason)).await;

@@ -74,7 +74,9 @@ impl<D: Disk> Coordinator<D> {
         let api = Api {
             gate: Gate::new(Access::Loopback, accounts_rx),
             cluster_name: Arc::default(),
-            certificate_lifetime_s: 0,
+            certificates: Default::default(),
+            confirmations: Default::default(),
+            installed_step: Default::default(),
             events,
             hello_timeout: timings.hello_timeout,
             session_counter: Default::default(),

@@ -109,7 +109,7 @@ impl Components {
             acceptor,
             gate: Gate::new(settings.access, accounts_rx),
             cluster_name: settings.cluster_name,
-            certificate_lifetime_s: settings.certificates.lifetime_s,
+            certificates: settings.certificates,
             events: events.clone(),
             directory: directory.clone(),
             replica: replica.clone(),

@@ -125,6 +125,8 @@ pub(crate) enum DetachReason {
     Closed(String),
     /// The peer sent a malformed message.
     Invalid(String),
+    /// This coordinator closed the connection when it retired an authority. The peer will be back.
+    Rotation,
 }
 
 #[derive(Debug)]

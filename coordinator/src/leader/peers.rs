@@ -348,7 +348,7 @@ impl<L: Log> Leader<L> {
             return;
         }
         match cause {
-            DetachReason::Closed(_) => self.sessions.remove_worker(worker),
+            DetachReason::Closed(_) | DetachReason::Rotation => self.sessions.remove_worker(worker),
             DetachReason::Invalid(reason) => {
                 let cause = LeaderError::Invalid(reason.clone());
                 self.sessions.close_worker(worker, cause);

@@ -15,13 +15,13 @@ use std::time::{Duration, SystemTime};
 use convoy_common::ids::{JobId, WorkerId};
 use convoy_state_machine::event::Event;
 use convoy_state_machine::event::EventKind::{
-    AttemptFailed, CheckpointLost, CheckpointSaved, ClusterRecovered, CoordinatorChanged,
-    CoordinatorRemoved, Evaluated, GenerationFormed, GenerationPlanned, GenerationStarted,
-    JobCancelled, JobChanged, JobFailed, JobFinished, JobMoved, JobPaused, JobPlaced, JobRemoved,
-    JobResized, JobRestored, JobResumed, JobSubmitted, JoinTokenCreated, JoinTokensRevoked,
-    LeaderElected, NodeBarred, NodeDrains, NodeJoined, NodeLost, NodeRemoved, NodeReturned,
-    NodeRevoked, QuotaSet, UserAdded, UserRevoked, VersionChanged, WorkerEnded, WorkerLost,
-    WorkerPlaced, WorkerSlow, WorkerStarted,
+    AttemptFailed, AuthorityRotated, CheckpointLost, CheckpointSaved, ClusterRecovered,
+    CoordinatorChanged, CoordinatorRemoved, Evaluated, GenerationFormed, GenerationPlanned,
+    GenerationStarted, JobCancelled, JobChanged, JobFailed, JobFinished, JobMoved, JobPaused,
+    JobPlaced, JobRemoved, JobResized, JobRestored, JobResumed, JobSubmitted, JoinTokenCreated,
+    JoinTokensRevoked, LeaderElected, NodeBarred, NodeDrains, NodeJoined, NodeLost, NodeRemoved,
+    NodeReturned, NodeRevoked, QuotaSet, UserAdded, UserRevoked, VersionChanged, WorkerEnded,
+    WorkerLost, WorkerPlaced, WorkerSlow, WorkerStarted,
 };
 use opentelemetry::trace::{
     Event as SpanEvent, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
@@ -152,7 +152,7 @@ impl Trace {
             | LeaderElected | CoordinatorChanged | CoordinatorRemoved | VersionChanged
             | JobChanged | JobResized | QuotaSet | CheckpointLost | WorkerSlow | JobPaused
             | JobResumed | JobRemoved | JobMoved | ClusterRecovered | UserAdded | UserRevoked
-            | JoinTokenCreated | JoinTokensRevoked | NodeRevoked => {}
+            | JoinTokenCreated | JoinTokensRevoked | NodeRevoked | AuthorityRotated => {}
         }
         None
     }

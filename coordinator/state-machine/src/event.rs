@@ -272,6 +272,8 @@ pub enum Fact {
         reason: String,
     },
     WorkerSlow(Slowness),
+    /// The old certificate authority is no longer trusted.
+    AuthorityRotated,
 }
 
 /// The newest events by their numbers, at most [`MAX_EVENTS`].

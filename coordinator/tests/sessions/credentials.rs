@@ -27,7 +27,7 @@ fn jobs(cluster: &SecuredCluster, credentials: &Credentials) -> JobsClient {
     JobsClient::new(cluster.caller(credentials))
 }
 
-async fn submit(cluster: &SecuredCluster, credentials: &Credentials) -> JobId {
+pub(super) async fn submit(cluster: &SecuredCluster, credentials: &Credentials) -> JobId {
     jobs(cluster, credentials)
         .submit(spec_with_env("HF_TOKEN", SECRET), 1)
         .await
@@ -51,7 +51,7 @@ async fn issue_token(
     Credentials::default().with_token(token.unwrap())
 }
 
-async fn open_agent(
+pub(super) async fn open_agent(
     cluster: &SecuredCluster,
     credentials: &Credentials,
 ) -> Result<AgentSession, String> {
@@ -64,7 +64,7 @@ async fn open_agent(
     opened.map_err(|error| error.to_string())
 }
 
-async fn next_assignment(agent: &mut AgentSession) -> v1::Assignment {
+pub(super) async fn next_assignment(agent: &mut AgentSession) -> v1::Assignment {
     loop {
         let next = timeout(TIMEOUT, agent.next_directive())
             .await
@@ -94,7 +94,7 @@ async fn open_worker(
 }
 
 #[track_caller]
-fn assert_contains(text: impl ToString, part: &str) {
+pub(super) fn assert_contains(text: impl ToString, part: &str) {
     let text = text.to_string();
     assert!(text.contains(part), "{text}");
 }
@@ -393,7 +393,10 @@ async fn token_for_agents_and_token_in_plaintext_are_refused() {
         .node_credentials()
         .await
         .unwrap();
-    assert_eq!(for_nodes.token().map(Token::kind), Some(TokenKind::Signed));
+    assert_eq!(
+        for_nodes.token().as_ref().map(Token::kind),
+        Some(TokenKind::Signed)
+    );
     let error = jobs(&cluster, &for_nodes).list_jobs(true).await;
     assert_contains(error.unwrap_err(), "not meant for this server");
     let header = format!("Bearer {}", user.token().unwrap().expose());

@@ -8,6 +8,7 @@ mod http;
 mod logs;
 mod queue;
 mod roles;
+mod rotation;
 mod secured;
 #[path = "../support/http.rs"]
 mod support;

@@ -40,7 +40,7 @@ const METHODS: [(&str, &str); 10] = [
         ADMINS,
         "Jobs/DrainNode Nodes/RemoveNode Coordinators/Add Coordinators/Remove Coordinators/Replace \
         Coordinators/TransferLeader Accounts/ListUsers Accounts/Change Accounts/ReserveCoordinator Backups/Save \
-        Chaos/DisturbNode Chaos/DisturbCoordinator Queue/SetQuota",
+        Chaos/DisturbNode Chaos/DisturbCoordinator Queue/SetQuota Accounts/RotateAuthority",
     ),
     (
         "member admin coordinator key node",
@@ -53,7 +53,10 @@ const METHODS: [(&str, &str); 10] = [
     ("key node", "Agents/Session"),
     ("key node", "Accounts/Renew"),
     ("key worker", "Workers/Session"),
-    ("coordinator key", "Raft/Deliver Raft/Install"),
+    (
+        "coordinator key",
+        "Raft/Deliver Raft/Install Accounts/InstallAuthority",
+    ),
     ("joining", "Accounts/Join"),
 ];
 

@@ -1,6 +1,7 @@
 //! Test fixture: a coordinator with TLS and a certificate authority, which issues credentials for
 //! every kind of principal.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use convoy_access::gate::{Audience, Claims, Principal};
@@ -8,7 +9,7 @@ use convoy_access::tls::{Authority, Credentials, Identity, Opener, Target, gener
 use convoy_access::{Access, Token, TokenKind};
 use convoy_client::{AccountsClient, Caller, Connection, CoordinatorAddress, Endpoints};
 use convoy_common::accounts::HostRole;
-use convoy_coordinator::{CertificateSettings, Coordinator};
+use convoy_coordinator::{CertificateSettings, Coordinator, CoordinatorSettings};
 use convoy_proto::v1;
 use convoy_proto::v1::account_change::Change;
 use http_body_util::BodyExt;
@@ -25,23 +26,50 @@ pub(super) const HOUR_S: u64 = 3_600;
 pub(super) struct SecuredCluster {
     pub(super) coordinator: Coordinator,
     pub(super) authority: Authority,
-    _folder: TempDir,
+    folder: TempDir,
 }
 
 impl SecuredCluster {
     /// With `has_key`, the cluster key is also accepted, as during a migration to certificates.
     pub(super) async fn start(has_key: bool) -> Self {
+        Self::with_authority(Authority::generate().unwrap(), has_key).await
+    }
+
+    pub(super) async fn with_authority(authority: Authority, has_key: bool) -> Self {
         let (mut settings, folder) = settings();
-        let authority = Authority::generate().unwrap();
         let identity = CertificateSettings::default()
             .identity(authority.clone())
             .unwrap();
         settings.access = Access::Certified(identity, has_key.then(cluster_key));
+        let credentials = folder.path().join("credentials");
+        authority.write(&credentials).unwrap();
+        settings.certificates.folder = Some(credentials);
         let coordinator = Coordinator::start(settings).await.unwrap();
         Self {
             coordinator,
             authority,
-            _folder: folder,
+            folder,
+        }
+    }
+
+    pub(super) fn credentials_folder(&self) -> PathBuf {
+        self.folder.path().join("credentials")
+    }
+
+    /// Starts the coordinator again from its files, on another port.
+    pub(super) async fn restart(self) -> Self {
+        let credentials = self.credentials_folder();
+        self.coordinator.shutdown().await;
+        let data_dir = self.folder.path().join("coordinator");
+        let mut settings = CoordinatorSettings::embedded_reopened(data_dir);
+        let authority = Authority::read(&credentials).unwrap();
+        let identity = settings.certificates.identity(authority.clone()).unwrap();
+        settings.access = Access::Certified(identity, None);
+        settings.certificates.folder = Some(credentials);
+        Self {
+            coordinator: Coordinator::start(settings).await.unwrap(),
+            authority,
+            folder: self.folder,
         }
     }
 

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use convoy_access::tls::{Identity, generate_key};
+use convoy_access::tls::{Identity, generate_key, remember_authority};
 use convoy_client::{AccountsClient, Caller, Endpoints};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -16,14 +17,28 @@ const CHECK_PERIOD: Duration = Duration::from_millis(250);
 const MAX_RETRY_PERIOD: Duration = Duration::from_secs(600);
 
 /// Runs until the future is dropped. Open connections keep their original certificate.
-pub(crate) async fn keep_renewed(identity: Identity, folder: PathBuf, endpoints: Endpoints) {
+///
+/// A certificate comes with the authorities to trust, so renewing also completes a step in their
+/// rotation. That is due when `leader_stamp` differs from [`Identity::trust_stamp`].
+pub(crate) async fn keep_renewed(
+    identity: Identity,
+    folder: PathBuf,
+    endpoints: Endpoints,
+    mut leader_stamp: watch::Receiver<Option<u64>>,
+) {
     let mut wait = CHECK_PERIOD;
     loop {
-        sleep(wait).await;
-        if !identity.needs_renewal() {
+        tokio::select! {
+            () = sleep(wait) => {}
+            Ok(()) = leader_stamp.changed() => wait = CHECK_PERIOD,
+        }
+        let is_behind = leader_stamp
+            .borrow()
+            .is_some_and(|stamp| stamp != identity.trust_stamp());
+        if !is_behind && !identity.needs_renewal() {
             continue;
         }
-        match request_certificate(folder.clone(), &endpoints).await {
+        match request_certificate(folder.clone(), &endpoints, is_behind).await {
             Ok(new_identity) => {
                 identity.renew(&new_identity);
                 tracing::info!("renewed the certificate");
@@ -38,10 +53,19 @@ pub(crate) async fn keep_renewed(identity: Identity, folder: PathBuf, endpoints:
 }
 
 /// Each certificate gets a new key.
-async fn request_certificate(folder: PathBuf, endpoints: &Endpoints) -> anyhow::Result<Identity> {
+async fn request_certificate(
+    folder: PathBuf,
+    endpoints: &Endpoints,
+    is_rotation: bool,
+) -> anyhow::Result<Identity> {
     let key = generate_key()?;
     let accounts = AccountsClient::new(Caller::new(endpoints.clone()));
     let signed = accounts.renew(key.public_key_raw()).await?;
-    let write = move || Identity::write_node(&folder, &key, &signed.chain, signed.lifetime_s);
+    let write = move || {
+        if is_rotation {
+            remember_authority(&folder)?;
+        }
+        Identity::write_node(&folder, &key, &signed.chain, signed.lifetime_s)
+    };
     Ok(spawn_blocking(write).await??)
 }

@@ -28,7 +28,7 @@ pub enum AccessDenied {
     #[error("the token was sent without TLS, so others may have read it: use https://")]
     Plaintext,
     #[error(
-        "the token belongs to another cluster, or is incomplete: ask the admin of this one for a token"
+        "the token belongs to another cluster, or is incomplete: ask the admin of this one for a token. If its authority was rotated, `convoy token` prints a new one"
     )]
     ForeignToken,
     #[error(
@@ -45,7 +45,9 @@ pub enum AccessDenied {
     RevokedUser(UserName),
     #[error("node {0} was revoked: {JOIN_AGAIN}")]
     RevokedNode(NodeId),
-    #[error("the certificate was not signed by this cluster: {JOIN_AGAIN}")]
+    #[error(
+        "the certificate was not signed by this cluster, or its authority was rotated since: {JOIN_AGAIN}"
+    )]
     ForeignCertificate,
     #[error("the certificate expired {ago_s} s ago: {JOIN_AGAIN}")]
     ExpiredCertificate { ago_s: u64 },

@@ -64,7 +64,7 @@ pub fn method_policy(path: &str) -> Option<MethodPolicy> {
         | ("Nodes", "RemoveNode")
         | ("Queue", "SetQuota")
         | ("Coordinators", "Add" | "Remove" | "Replace" | "TransferLeader")
-        | ("Accounts", "ListUsers" | "Change" | "ReserveCoordinator")
+        | ("Accounts", "ListUsers" | "Change" | "ReserveCoordinator" | "RotateAuthority")
         | ("Backups", "Save")
         | ("Chaos", "DisturbNode") => (ADMIN, Route::Leader),
         ("Accounts", "Identify" | "IssueToken") => (VIEWER, Route::Coordinator),
@@ -73,7 +73,9 @@ pub fn method_policy(path: &str) -> Option<MethodPolicy> {
         ("Chaos", "DisturbCoordinator") => (ADMIN, Route::Coordinator),
         ("Agents", "Session") | ("Accounts", "Renew") => (Rule::Node, Route::Coordinator),
         ("Workers", "Session") => (Rule::Worker, Route::Coordinator),
-        ("Raft", "Deliver" | "Install") => (Rule::Coordinator, Route::Coordinator),
+        ("Raft", "Deliver" | "Install") | ("Accounts", "InstallAuthority") => {
+            (Rule::Coordinator, Route::Coordinator)
+        }
         ("Accounts", "Join") => (Rule::Joining, Route::Coordinator),
         ("Probes", "Clock") => (VIEWER, Route::Agent),
         ("Inputs", "Reserve" | "Write" | "Fetch") | ("Probes", "Measure") => (MEMBER, Route::Agent),

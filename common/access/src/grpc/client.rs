@@ -13,10 +13,11 @@ use tonic::{Code, Status};
 use tower_service::Service;
 
 use super::token::{self, CallProof};
-use super::{AUTH_HEADER, FORWARD_HEADER, PROOF_HEADER};
-use crate::bearer::Token;
+use super::{AUTH_HEADER, AUTHORITY_HEADER, FORWARD_HEADER, PROOF_HEADER};
+use crate::bearer::{Fingerprint, Token};
 use crate::key::ClusterKey;
 use crate::proof::Nonce;
+use crate::shared_token::SharedToken;
 use crate::unix_seconds;
 
 /// A channel whose calls carry a token or a proof of the cluster key. With a key, responses must
@@ -26,6 +27,7 @@ pub struct AuthenticatedChannel<S> {
     inner: S,
     key: Option<ClusterKey>,
     is_tls: bool,
+    token: Option<SharedToken>,
     authorization: Option<HeaderValue>,
     /// The path under which a reverse proxy serves the cluster.
     prefix: Arc<str>,
@@ -40,22 +42,24 @@ impl<S> AuthenticatedChannel<S> {
             inner,
             key,
             is_tls: false,
+            token: None,
             authorization: None,
             prefix: Arc::default(),
             forward_flag: None,
         }
     }
 
-    pub(crate) fn over_tls(self, token: Option<&Token>, prefix: &str) -> Self {
+    pub(crate) fn over_tls(self, token: Option<&SharedToken>, prefix: &str) -> Self {
         // Never fails: all characters of a token are valid in a header.
         let value =
             |token: &Token| HeaderValue::try_from(format!("Bearer {}", token.expose())).ok();
-        let mut authorization = token.and_then(value);
+        let mut authorization = token.and_then(|shared| value(&shared.lock().token));
         if let Some(value) = &mut authorization {
             value.set_sensitive(true);
         }
         Self {
             is_tls: true,
+            token: token.cloned(),
             authorization,
             prefix: prefix.into(),
             ..self
@@ -116,7 +120,15 @@ where
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
         let Some(key) = self.key.clone() else {
-            return Box::pin(self.inner.call(self.prepare_request(request)));
+            let response = self.inner.call(self.prepare_request(request));
+            let token = self.token.clone();
+            return Box::pin(async move {
+                let response = response.await?;
+                if let Some((token, fingerprint)) = token.zip(announced_authority(&response)) {
+                    token.pin(fingerprint);
+                }
+                Ok(response)
+            });
         };
         let proof = match attach_proof(&key, &mut request) {
             Ok(proof) => proof,
@@ -125,6 +137,11 @@ where
         let response = self.inner.call(self.prepare_request(request));
         Box::pin(async move { Ok(verify_response(&key, proof, response.await?)) })
     }
+}
+
+fn announced_authority<R>(response: &Response<R>) -> Option<Fingerprint> {
+    let text = response.headers().get(AUTHORITY_HEADER)?.to_str().ok()?;
+    text.parse().ok().map(Fingerprint)
 }
 
 fn attach_proof<B>(key: &ClusterKey, request: &mut Request<B>) -> Result<CallProof, Status> {

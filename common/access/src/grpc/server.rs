@@ -18,7 +18,7 @@ use tower_service::Service;
 
 use super::interruptible::{InterruptMode, interruptible};
 use super::token::{self, KeyProofError};
-use super::{AUTH_HEADER, PROOF_HEADER};
+use super::{AUTH_HEADER, AUTHORITY_HEADER, PROOF_HEADER};
 use crate::gate::{AccessDenied, Gate, Principal, method_policy};
 use crate::key::ClusterKey;
 use crate::tls::Peer;
@@ -99,6 +99,9 @@ where
             if let Some(proof) = proof {
                 response.headers_mut().insert(PROOF_HEADER, proof);
             }
+            if let Some(authority) = principal.actor().and_then(|_| rotated_authority(&gate)) {
+                response.headers_mut().insert(AUTHORITY_HEADER, authority);
+            }
             Ok(response.map(|body| {
                 gate.until_revoked(&principal, Body::new(body), InterruptMode::Trailers)
             }))
@@ -125,6 +128,13 @@ impl Gate {
             None => body,
         }
     }
+}
+
+/// The fingerprint of a coordinator's authority, if that has fully replaced another one.
+fn rotated_authority(gate: &Gate) -> Option<HeaderValue> {
+    let authority = gate.access().identity()?.authority()?;
+    let fingerprint = authority.is_rotated().then(|| authority.fingerprint())?;
+    HeaderValue::try_from(fingerprint.to_string()).ok()
 }
 
 /// Authenticates and authorizes a call. Returns the caller and, with a cluster key, the proof for

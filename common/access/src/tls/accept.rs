@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::{Stream, StreamExt, future};
+use futures::future::{BoxFuture, Fuse, FusedFuture};
+use futures::{FutureExt, Stream, StreamExt, future};
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -22,7 +23,6 @@ use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 use tonic::transport::server::{Connected, TcpIncoming};
 
 use super::identity::BrowserCertResolver;
-use super::root::Root;
 use super::verify::KeyPossessionVerifier;
 use super::{CONVOY_ALPN, Identity, PROVIDER, RAFT_ALPN, Transport};
 use crate::Access;
@@ -70,6 +70,9 @@ impl Peer {
 pub struct AcceptedConnection {
     transport: Box<dyn Transport>,
     peer: Peer,
+    /// Completes when an authority is retired. The connection is then closed, since that authority
+    /// may have authenticated it or one of its open calls. `None` without TLS.
+    retirement: Option<Fuse<BoxFuture<'static, ()>>>,
 }
 
 /// Performs server handshakes. Plaintext only if the process's [`Access`] has no certificate.
@@ -78,7 +81,7 @@ pub struct Acceptor(Option<Arc<TlsServer>>);
 
 #[derive(Debug)]
 struct TlsServer {
-    root: Root,
+    identity: Identity,
     convoy_config: Arc<ServerConfig>,
     browser_config: Arc<ServerConfig>,
     raft_handshakes: Semaphore,
@@ -161,7 +164,7 @@ impl TlsServer {
             .name("handshakes".to_owned())
             .spawn(move || runtime.block_on(dropped))?;
         Ok(Self {
-            root: identity.root.clone(),
+            identity: identity.clone(),
             convoy_config: finish(convoy_config.with_cert_resolver(Arc::new(identity.clone()))),
             browser_config: finish(
                 browser_config.with_cert_resolver(Arc::new(BrowserCertResolver(identity.clone()))),
@@ -205,13 +208,23 @@ impl TlsServer {
             .1
             .peer_certificates()
             .and_then(<[_]>::first);
+        // Subscribe first, so that no retirement after the check of the certificate is missed.
+        let mut retirements = self.identity.retirements();
+        let retirement = async move {
+            if retirements.changed().await.is_err() {
+                future::pending::<()>().await;
+            }
+        };
         let peer = Peer {
             address: None,
             is_tls: true,
-            certificate: presented.map(|leaf| self.root.principal(leaf)),
+            certificate: presented.map(|leaf| self.identity.principal(leaf)),
         };
-        let transport = Box::new(stream);
-        Ok(AcceptedConnection { transport, peer })
+        Ok(AcceptedConnection {
+            transport: Box::new(stream),
+            peer,
+            retirement: Some(retirement.boxed().fuse()),
+        })
     }
 }
 
@@ -233,6 +246,7 @@ impl AcceptedConnection {
         Self {
             transport: Box::new(socket),
             peer: Peer::default(),
+            retirement: None,
         }
     }
 }
@@ -251,6 +265,15 @@ impl AsyncRead for AcceptedConnection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if let Some(retirement) = &mut self.retirement
+            && (retirement.is_terminated() || retirement.poll_unpin(context).is_ready())
+        {
+            let reason = "the certificate authority was rotated";
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                reason,
+            )));
+        }
         Pin::new(&mut self.transport).poll_read(context, buffer)
     }
 }

@@ -1,5 +1,7 @@
 //! The certificate authority, which every coordinator holds: it signs certificates and tokens.
 
+mod rotation;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +23,7 @@ use zeroize::Zeroizing;
 use super::root::{CLAIMS_CONTEXT, COORDINATOR_URI, NODE_URI, Root};
 use super::{COORDINATOR_NAME, NODE_NAME};
 use crate::bearer::{Fingerprint, Token, TokenKind};
-use crate::gate::Claims;
+use crate::gate::{Audience, Claims};
 use crate::unix_seconds;
 
 /// Twenty years, as in Docker Swarm.
@@ -35,12 +37,20 @@ const PUBLIC_KEY_BYTES: usize = 65;
 
 const RING_KEY_CONTEXT: &str = "convoy 2026-12-26 authority: ring keys v1";
 
+pub(super) const CERTIFICATE_START: &str = "-----BEGIN CERTIFICATE";
+const KEY_START: &str = "-----BEGIN PRIVATE KEY";
+
 /// The key and the certificate of an authority. Clones share them.
 #[derive(Clone)]
 pub struct Authority {
     issuer: Arc<Issuer<'static, KeyPair>>,
-    pub(super) root: Root,
-    pub(super) certificate_pem: String,
+    root: Root,
+    certificate_pem: Arc<str>,
+    /// For each earlier authority, newest first: the certificate that it issued to its successor,
+    /// and its own. In PEM.
+    endorsements: Arc<[Arc<str>]>,
+    /// During a rotation, the other authority. It is trusted, but does not sign.
+    partner: Option<Arc<Self>>,
 }
 
 /// Generates a certificate key. P-256 gives fast handshakes and works in every browser.
@@ -80,12 +90,32 @@ impl Authority {
     /// # Errors
     /// If the key or the certificate is missing, or they don't match.
     pub fn from_pem(pem: &str) -> Result<Self, rcgen::Error> {
-        let start = pem.find("-----BEGIN CERTIFICATE");
-        let (key, certificate) = pem.split_at(start.ok_or(rcgen::Error::CouldNotParseCertificate)?);
-        Self::from_parts(key, certificate)
+        let Some((second_key, _)) = pem.match_indices(KEY_START).nth(1) else {
+            return Self::from_single_pem(pem);
+        };
+        let (signer, partner) = pem.split_at(second_key);
+        Ok(Self::from_single_pem(signer)?.with_partner(Some(&Self::from_single_pem(partner)?)))
     }
 
-    pub(super) fn from_parts(key: &str, certificate: &str) -> Result<Self, rcgen::Error> {
+    /// Reads a key, its certificate and any endorsements.
+    fn from_single_pem(pem: &str) -> Result<Self, rcgen::Error> {
+        let mut parts = pem.split(CERTIFICATE_START);
+        let key = parts.next().unwrap_or_default();
+        let mut certificates =
+            parts.map(|rest| format!("{CERTIFICATE_START}{}\n", rest.trim_end()));
+        let own = certificates
+            .next()
+            .ok_or(rcgen::Error::CouldNotParseCertificate)?;
+        if pem[key.len()..].contains(KEY_START) {
+            return Err(rcgen::Error::CouldNotParseCertificate);
+        }
+        Ok(Self {
+            endorsements: certificates.map(Arc::from).collect(),
+            ..Self::from_parts(key, &own)?
+        })
+    }
+
+    fn from_parts(key: &str, certificate: &str) -> Result<Self, rcgen::Error> {
         let key = KeyPair::from_pem(key)?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes());
         let der = der.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
@@ -96,18 +126,41 @@ impl Authority {
         Ok(Self {
             issuer: Arc::new(Issuer::new(ca_parameters(&key), key)),
             root: Root::new(der),
-            certificate_pem: certificate.to_owned(),
+            certificate_pem: certificate.into(),
+            endorsements: Arc::default(),
+            partner: None,
         })
     }
 
-    /// The secret key and the certificate, for a backup or a new coordinator.
+    /// The secret keys and all certificates, for a backup or another coordinator.
     #[must_use]
     pub fn to_pem(&self) -> Zeroizing<String> {
-        Zeroizing::new(format!("{}{}", *self.key_pem(), self.certificate_pem))
+        let key = Zeroizing::new(self.issuer.key().serialize_pem());
+        let partner = self
+            .partner
+            .as_deref()
+            .map(Self::to_pem)
+            .unwrap_or_default();
+        let endorsements = self.endorsements.concat();
+        Zeroizing::new([key.as_str(), &self.certificate_pem, &endorsements, &partner].concat())
     }
 
-    pub(super) fn key_pem(&self) -> Zeroizing<String> {
-        Zeroizing::new(self.issuer.key().serialize_pem())
+    /// The certificates of the trusted authorities in PEM, the signer's first.
+    pub(super) fn trusted_pem(&self) -> String {
+        self.trusted()
+            .map(|authority| &*authority.certificate_pem)
+            .collect()
+    }
+
+    /// The signer, and during a rotation its partner.
+    fn trusted(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(self.partner.as_deref())
+    }
+
+    pub(super) fn roots(&self) -> Vec<Root> {
+        self.trusted()
+            .map(|authority| authority.root.clone())
+            .collect()
     }
 
     /// The hash of the authority's certificate, which tokens pin.
@@ -144,7 +197,7 @@ impl Authority {
     }
 
     /// The certificate also covers `host` and loopback, for browsers and scripts that trust this
-    /// authority.
+    /// authority. The chain ends with the endorsements, for clients that pin an earlier one.
     pub(super) fn certify_coordinator(
         &self,
         host: &str,
@@ -162,12 +215,13 @@ impl Authority {
         parameters
             .distinguished_name
             .push(DnType::CommonName, "Convoy coordinator");
-        self.certify(
+        let chain = self.certify(
             parameters,
             COORDINATOR_URI,
             key.public_key_raw(),
             lifetime_s,
-        )
+        )?;
+        Ok(chain + &self.endorsements.concat())
     }
 
     fn certify(
@@ -188,7 +242,7 @@ impl Authority {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         let certificate = parameters.signed_by(&PublicKey(public_key), &self.issuer)?;
-        Ok(certificate.pem() + &self.certificate_pem)
+        Ok(certificate.pem() + &self.trusted_pem())
     }
 
     /// Issues a signed token, which coordinators and agents can verify without storing it.
@@ -196,6 +250,11 @@ impl Authority {
     /// # Errors
     /// If the system's random number generator fails.
     pub fn sign(&self, claims: &Claims) -> Result<Token, rcgen::Error> {
+        // Agents present no endorsements.
+        let pinned = match claims.audience {
+            Audience::All => self.oldest_trusted(),
+            Audience::Agents => self,
+        };
         let claims = serde_json::to_vec(claims).map_err(|_| rcgen::Error::RingUnspecified)?;
         let signature = self
             .issuer
@@ -204,7 +263,7 @@ impl Authority {
         let secret = [claims, signature].map(|part| URL_SAFE_NO_PAD.encode(part));
         Ok(Token::new(
             TokenKind::Signed,
-            self.fingerprint(),
+            pinned.fingerprint(),
             &secret.join("."),
         ))
     }

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,11 +18,13 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower::{ServiceExt, service_fn};
 
+use super::trust::TrustSource;
 use super::verify::ServerVerifier;
 use super::{CONVOY_ALPN, COORDINATOR_NAME, Identity, NODE_NAME, PROVIDER, RAFT_ALPN, Transport};
 use crate::bearer::{Fingerprint, Token};
 use crate::grpc::AuthenticatedChannel;
 use crate::key::ClusterKey;
+use crate::shared_token::SharedToken;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 type OpenFuture = BoxFuture<'static, Result<Box<dyn Transport>, BoxError>>;
@@ -31,8 +34,8 @@ type OpenFuture = BoxFuture<'static, Result<Box<dyn Transport>, BoxError>>;
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
     key: Option<ClusterKey>,
-    fingerprint: Option<Fingerprint>,
-    token: Option<Token>,
+    trust: Option<TrustSource>,
+    token: Option<SharedToken>,
     identity: Option<Identity>,
 }
 
@@ -81,12 +84,37 @@ impl Credentials {
     /// Authenticates with `token`, replacing any other token or certificate.
     #[must_use]
     pub fn with_token(self, token: Token) -> Self {
+        let token = SharedToken::new(token);
         Self {
             key: self.key,
-            fingerprint: Some(token.fingerprint()),
+            trust: Some(TrustSource::Token(token.clone())),
             token: Some(token),
             identity: None,
         }
+    }
+
+    /// Names the file of the token, which is rewritten when the cluster reports that its authority
+    /// was rotated.
+    #[must_use]
+    pub fn saved_in(self, file: PathBuf) -> Self {
+        if let Some(shared) = &self.token {
+            shared.lock().file = Some(file);
+        }
+        self
+    }
+
+    /// Replaces a worker's token in all clones, for new connections.
+    pub fn replace_token(&self, token: Token, trust_stamp: u64) {
+        if let Some(shared) = &self.token {
+            let mut state = shared.lock();
+            (state.token, state.trust_stamp) = (token, trust_stamp);
+        }
+    }
+
+    /// What these credentials are up to date with; see [`Identity::trust_stamp`].
+    #[must_use]
+    pub fn trust_stamp(&self) -> Option<u64> {
+        self.trust.as_ref().map(TrustSource::stamp)
     }
 
     /// Authenticates with this certificate, replacing any other token or certificate.
@@ -94,7 +122,7 @@ impl Credentials {
     pub fn with_identity(self, identity: Identity) -> Self {
         Self {
             key: self.key,
-            fingerprint: Some(identity.fingerprint()),
+            trust: Some(TrustSource::Identity(identity.clone())),
             token: None,
             identity: Some(identity),
         }
@@ -116,14 +144,14 @@ impl Credentials {
     }
 
     #[must_use]
-    pub fn token(&self) -> Option<&Token> {
-        self.token.as_ref()
+    pub fn token(&self) -> Option<Token> {
+        Some(self.token.as_ref()?.lock().token.clone())
     }
 
     /// The fingerprint of the cluster's authority; `None` without a token or a certificate.
     #[must_use]
     pub fn fingerprint(&self) -> Option<Fingerprint> {
-        self.fingerprint
+        self.trust.as_ref().map(TrustSource::fingerprint)
     }
 
     /// Connects with the settings of `endpoint`, whose scheme must be `http`.
@@ -141,13 +169,13 @@ impl Credentials {
             Target::Coordinator(address) => Some(address).filter(|address| address.is_https()),
             Target::Raft | Target::Node => None,
         };
-        if self.fingerprint.is_some() || proxy.is_some() {
+        if self.trust.is_some() || proxy.is_some() {
             let secured = self.tls_opener(opener.clone(), target, proxy)?;
             match secured.channel(endpoint).await {
                 Ok(channel) => {
                     // A token or certificate replaces the cluster key. Without one, TLS only
                     // secures the way to the proxy, so the key is still needed.
-                    let key = self.key.clone().filter(|_| self.fingerprint.is_none());
+                    let key = self.key.clone().filter(|_| self.trust.is_none());
                     let prefix = proxy.map_or("", CoordinatorAddress::path);
                     return Ok(AuthenticatedChannel::new(channel, key)
                         .over_tls(self.token.as_ref(), prefix));
@@ -184,7 +212,7 @@ impl Credentials {
             Target::Node => (NODE_NAME, [CONVOY_ALPN].as_slice()),
         };
         let verifier = ServerVerifier {
-            fingerprint: self.fingerprint,
+            trust: self.trust.clone(),
             role_name,
             trusts_system: proxy.is_some(),
         };

@@ -2,8 +2,9 @@
 //!
 //! | file | on | holds |
 //! |---|---|---|
-//! | `authority.pem` | coordinators | the authority's certificate, which is public |
-//! | `authority.key` | coordinators | its key |
+//! | `authority.pem` | coordinators | the public certificates of the trusted authorities |
+//! | `authority.key` | coordinators | [`Authority::to_pem`]; from older builds, only the key |
+//! | `former-authorities` | both | the fingerprints of authorities that were replaced |
 //! | `node.pem` | nodes | when to renew, the node's key, its certificate and the authority's |
 
 use std::fs::{DirBuilder, File};
@@ -13,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
+use super::authority::CERTIFICATE_START;
 use super::{Authority, Identity};
 use crate::bearer::Fingerprint;
 
@@ -20,6 +22,7 @@ use crate::bearer::Fingerprint;
 pub const AUTHORITY_FILE: &str = "authority.pem";
 const AUTHORITY_KEY_FILE: &str = "authority.key";
 pub(super) const NODE_FILE: &str = "node.pem";
+const FORMER_FILE: &str = "former-authorities";
 
 /// Enough for a chain of ten large certificates.
 const MAX_FILE_BYTES: u64 = 64 << 10;
@@ -47,21 +50,25 @@ impl Authority {
     /// # Errors
     /// If a file is missing or damaged.
     pub fn read(folder: &Path) -> Result<Self, CredentialsError> {
-        let key = read_required(&folder.join(AUTHORITY_KEY_FILE))?;
-        let certificate = read_required(&folder.join(AUTHORITY_FILE))?;
-        Self::from_parts(&key, &certificate).map_err(|error| CredentialsError::Invalid {
+        let mut pem = read_required(&folder.join(AUTHORITY_KEY_FILE))?;
+        if !pem.contains(CERTIFICATE_START) {
+            let certificate = read_required(&folder.join(AUTHORITY_FILE))?;
+            pem = Zeroizing::new([pem.as_str(), &certificate].join("\n"));
+        }
+        Self::from_pem(&pem).map_err(|error| CredentialsError::Invalid {
             path: folder.to_owned(),
             reason: format!("{error}; remove the folder and run `convoy join` again"),
         })
     }
 
-    /// Writes the key and the certificate, creating the folder if needed.
+    /// Writes the key and the certificate, creating the folder if needed. The key's file comes
+    /// first and suffices for [`Authority::read`], so a crash leaves the old or the new state.
     ///
     /// # Errors
     /// If writing fails.
     pub fn write(&self, folder: &Path) -> Result<(), CredentialsError> {
-        write(folder, AUTHORITY_FILE, &self.certificate_pem)?;
-        write(folder, AUTHORITY_KEY_FILE, &self.key_pem())
+        write(folder, AUTHORITY_KEY_FILE, &self.to_pem())?;
+        write(folder, AUTHORITY_FILE, &self.trusted_pem())
     }
 }
 
@@ -71,6 +78,27 @@ pub fn fingerprint_in(folder: &Path) -> Option<Fingerprint> {
     let coordinator = Authority::read(folder).map(|authority| authority.fingerprint());
     let node = || Identity::read_node(folder).map(|node| node.fingerprint());
     coordinator.or_else(|_| node()).ok()
+}
+
+/// Records the current authority of `folder`, before its credentials may be replaced by those of a
+/// successor. The host's original join line then still identifies its cluster.
+///
+/// # Errors
+/// If writing fails.
+pub fn remember_authority(folder: &Path) -> Result<(), CredentialsError> {
+    match fingerprint_in(folder).filter(|current| !has_trusted(folder, *current)) {
+        Some(current) => {
+            let earlier = read(&folder.join(FORMER_FILE)).unwrap_or_default();
+            write(folder, FORMER_FILE, &format!("{current}\n{}", *earlier))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Whether [`remember_authority`] has recorded this authority.
+#[must_use]
+pub fn has_trusted(folder: &Path, fingerprint: Fingerprint) -> bool {
+    read(&folder.join(FORMER_FILE)).is_ok_and(|text| text.contains(&fingerprint.to_string()))
 }
 
 pub(super) fn read(path: &Path) -> Result<Zeroizing<String>, CredentialsError> {

@@ -10,12 +10,14 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use tokio::sync::watch;
 use zeroize::Zeroizing;
 
 use super::files::{self, CredentialsError, NODE_FILE};
 use super::root::Root;
 use super::{Authority, COORDINATOR_NAME, PROVIDER, generate_key};
-use crate::bearer::Fingerprint;
+use crate::bearer::{Fingerprint, Token};
+use crate::gate::{AccessDenied, Claims, Principal};
 use crate::unix_seconds;
 
 /// Starts the first line of `node.pem` and is followed by a Unix time in seconds. PEM readers skip
@@ -25,16 +27,19 @@ const RENEWAL_PREFIX: &str = "Renew after: ";
 /// The TLS identity of a coordinator or a node. Clones share the certificates.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    pub(crate) root: Root,
-    authority: Option<Authority>,
     certificates: Arc<RwLock<Certificates>>,
+    trust_changes: watch::Sender<()>,
+    retirements: watch::Sender<()>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Certificates {
     /// Issued by the cluster's authority.
     cluster: Arc<CertifiedKey>,
     renew_after_unix_s: u64,
+    /// The trusted authorities, beginning with the issuer. There are two during a rotation.
+    roots: Vec<Root>,
+    authority: Option<Authority>,
     /// Supplied by the operator, for browsers and scripts.
     site: Option<Arc<CertifiedKey>>,
 }
@@ -57,12 +62,11 @@ impl Identity {
         let key = generate_key()?;
         let chain = authority.certify_coordinator(host, &key, lifetime_s)?;
         let pem = pem_with_renewal_time(&key, &chain, lifetime_s);
-        let identity = Self::parse(&pem, Path::new("the coordinator's certificate"))?;
-        let authority = Some(authority);
-        Ok(Self {
-            authority,
-            ..identity
-        })
+        Self::parse_with(
+            &pem,
+            Path::new("the coordinator's certificate"),
+            Some(authority),
+        )
     }
 
     /// Reads the credentials of a node.
@@ -102,23 +106,43 @@ impl Identity {
     }
 
     fn parse(pem: &str, path: &Path) -> Result<Self, CredentialsError> {
+        Self::parse_with(pem, path, None)
+    }
+
+    fn parse_with(
+        pem: &str,
+        path: &Path,
+        authority: Option<Authority>,
+    ) -> Result<Self, CredentialsError> {
         // One text holds both the chain and the key.
         let cluster = certified_key(pem, pem).map_err(|reason| invalid(path, reason))?;
-        let [_, root] = &cluster.cert[..] else {
+        let roots = match &authority {
+            Some(authority) => authority.roots(),
+            None => cluster
+                .cert
+                .iter()
+                .skip(1)
+                .cloned()
+                .map(Root::new)
+                .collect(),
+        };
+        if roots.is_empty() {
             return Err(invalid(
                 path,
                 "it lacks the authority's certificate".to_owned(),
             ));
-        };
+        }
         let renewal = pem
             .lines()
             .find_map(|line| line.strip_prefix(RENEWAL_PREFIX)?.parse().ok());
         Ok(Self {
-            root: Root::new(root.clone()),
-            authority: None,
+            trust_changes: watch::Sender::default(),
+            retirements: watch::Sender::default(),
             certificates: Arc::new(RwLock::new(Certificates {
                 cluster,
                 renew_after_unix_s: renewal.unwrap_or_default(),
+                roots,
+                authority,
                 site: None,
             })),
         })
@@ -127,13 +151,65 @@ impl Identity {
     /// The fingerprint of the issuing authority.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
-        self.root.fingerprint
+        self.read(|certificates| certificates.roots[0].fingerprint)
+    }
+
+    /// The fingerprints of the trusted authorities, the issuer's first.
+    pub(crate) fn trusted(&self) -> Vec<Fingerprint> {
+        self.read(|certificates| {
+            certificates
+                .roots
+                .iter()
+                .map(|root| root.fingerprint)
+                .collect()
+        })
+    }
+
+    /// Equal on hosts that have the same issuer and trust the same authorities, that is, on hosts
+    /// that have completed the same step of a rotation.
+    #[must_use]
+    pub fn trust_stamp(&self) -> u64 {
+        let fingerprints: Vec<_> = self.trusted().iter().map(|trusted| trusted.0.0).collect();
+        let hash = blake3::hash(fingerprints.as_flattened());
+        u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
+    }
+
+    /// Signals each change of [`Identity::trust_stamp`].
+    #[must_use]
+    pub fn trust_changes(&self) -> watch::Receiver<()> {
+        self.trust_changes.subscribe()
+    }
+
+    /// Signals when an authority is no longer trusted. All accepted connections are then closed.
+    #[must_use]
+    pub fn retirements(&self) -> watch::Receiver<()> {
+        self.retirements.subscribe()
+    }
+
+    /// Verifies a client certificate and returns its owner.
+    pub(super) fn principal(&self, leaf: &CertificateDer<'_>) -> Result<Principal, AccessDenied> {
+        let foreign = Err(AccessDenied::ForeignCertificate);
+        self.read(|certificates| {
+            let mut results = certificates.roots.iter().map(|root| root.principal(leaf));
+            results.find(|result| *result != foreign)
+        })
+        .unwrap_or(foreign)
+    }
+
+    /// The claims of a signed token, if a trusted authority signed it.
+    pub(crate) fn claims(&self, token: &Token) -> Option<Claims> {
+        self.read(|certificates| {
+            certificates
+                .roots
+                .iter()
+                .find_map(|root| root.claims(token))
+        })
     }
 
     /// `None` on nodes: only coordinators hold the authority's key.
     #[must_use]
-    pub fn authority(&self) -> Option<&Authority> {
-        self.authority.as_ref()
+    pub fn authority(&self) -> Option<Authority> {
+        self.read(|certificates| certificates.authority.clone())
     }
 
     #[must_use]
@@ -141,14 +217,23 @@ impl Identity {
         unix_seconds() >= self.read(|certificates| certificates.renew_after_unix_s)
     }
 
-    /// Uses the certificate of `newer` for all new connections.
+    /// Uses the certificate and the authorities of `newer` for all new connections.
     pub fn renew(&self, newer: &Self) {
-        let renewed = newer.read(|newer| (Arc::clone(&newer.cluster), newer.renew_after_unix_s));
+        let (before, after) = (self.trusted(), newer.trusted());
+        let renewed = newer.read(Certificates::clone);
         let mut certificates = self
             .certificates
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        (certificates.cluster, certificates.renew_after_unix_s) = renewed;
+        let site = certificates.site.take();
+        *certificates = Certificates { site, ..renewed };
+        drop(certificates);
+        if before != after {
+            self.trust_changes.send_replace(());
+        }
+        if before.iter().any(|trusted| !after.contains(trusted)) {
+            self.retirements.send_replace(());
+        }
     }
 
     /// Loads the chain that is presented to browsers and scripts from now on.

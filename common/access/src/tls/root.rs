@@ -39,23 +39,25 @@ impl Root {
         }
     }
 
-    /// Checks that this authority signed `leaf` directly and that `leaf` is valid at `now`.
+    /// Checks that `leaf` is valid at `now`, and that this authority signed it: directly, or by
+    /// way of successors whose `endorsements` are given.
     pub(super) fn verify(
         &self,
         leaf: &EndEntityCert<'_>,
+        endorsements: &[CertificateDer<'_>],
         usage: impl ExtendedKeyUsageValidator,
         now: UnixTime,
     ) -> Result<(), webpki::Error> {
         let anchors = [webpki::anchor_from_trusted_cert(&self.certificate)?];
         let algorithms = PROVIDER.signature_verification_algorithms.all;
-        leaf.verify_for_usage(algorithms, &anchors, &[], now, usage, None, None)
+        leaf.verify_for_usage(algorithms, &anchors, endorsements, now, usage, None, None)
             .map(drop)
     }
 
     /// Verifies a client certificate and returns its owner.
     pub(super) fn principal(&self, leaf: &CertificateDer<'_>) -> Result<Principal, AccessDenied> {
         let leaf = EndEntityCert::try_from(leaf).map_err(|_| AccessDenied::ForeignCertificate)?;
-        match self.verify(&leaf, KeyUsage::client_auth(), UnixTime::now()) {
+        match self.verify(&leaf, &[], KeyUsage::client_auth(), UnixTime::now()) {
             Ok(()) => {}
             Err(webpki::Error::CertExpired { time, not_after }) => {
                 let ago_s = time.as_secs().saturating_sub(not_after.as_secs());

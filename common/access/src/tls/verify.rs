@@ -15,6 +15,7 @@ use webpki::{EndEntityCert, KeyUsage};
 
 use super::PROVIDER;
 use super::root::Root;
+use super::trust::TrustSource;
 use crate::bearer::Fingerprint;
 
 /// `None` if the system has no root certificates.
@@ -29,7 +30,7 @@ static SYSTEM_VERIFIER: LazyLock<Option<Arc<WebPkiServerVerifier>>> = LazyLock::
 /// fingerprint. Failures are [`Error::General`] with a user-facing message.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
-    pub(super) fingerprint: Option<Fingerprint>,
+    pub(super) trust: Option<TrustSource>,
     /// The name of the role that the server must have.
     pub(super) role_name: &'static str,
     /// Whether to also accept a reverse proxy whose certificate the system trusts for its host
@@ -42,10 +43,11 @@ impl ServerVerifier {
         &self,
         root: &Root,
         leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), webpki::Error> {
         let leaf = EndEntityCert::try_from(leaf)?;
-        root.verify(&leaf, KeyUsage::server_auth(), now)?;
+        root.verify(&leaf, intermediates, KeyUsage::server_auth(), now)?;
         let name = ServerName::try_from(self.role_name).map_err(|_| webpki::Error::BadDer)?;
         leaf.verify_is_valid_for_subject_name(&name)
     }
@@ -67,7 +69,7 @@ impl ServerVerifier {
     /// Explains a chain without the pinned authority. `system_error` is why the system's root
     /// certificates rejected it too, if they were tried.
     fn explain_untrusted(&self, system_error: Option<Error>) -> String {
-        let message = match self.fingerprint {
+        let message = match self.trust.as_ref().map(TrustSource::fingerprint) {
             Some(Fingerprint(digest)) => format!(
                 "it belongs to another cluster, not the one of these credentials (authority {}): check the address, or ask its admin for a token",
                 digest.short()
@@ -94,14 +96,20 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let mut roots = intermediates
+        let pinned = self.trust.as_ref().map(TrustSource::trusted);
+        let pinned = pinned.unwrap_or_default();
+        let roots = intermediates
             .iter()
             .map(|certificate| Root::new(certificate.clone().into_owned()));
-        if let Some(root) = roots.find(|root| Some(root.fingerprint) == self.fingerprint) {
-            return match self.verify_pinned(&root, leaf, now) {
-                Ok(()) => Ok(ServerCertVerified::assertion()),
-                Err(error) => Err(Error::General(self.explain_pinned(&error))),
-            };
+        let mut pinned_error = None;
+        for root in roots.filter(|root| pinned.contains(&root.fingerprint)) {
+            match self.verify_pinned(&root, leaf, intermediates, now) {
+                Ok(()) => return Ok(ServerCertVerified::assertion()),
+                Err(error) => pinned_error = pinned_error.or(Some(error)),
+            }
+        }
+        if let Some(error) = pinned_error {
+            return Err(Error::General(self.explain_pinned(&error)));
         }
         // The chain lacks the pinned authority, so only a reverse proxy can still be accepted.
         if self.trusts_system

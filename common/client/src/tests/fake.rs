@@ -460,6 +460,6 @@ pub(super) fn welcome(term: u64) -> Directive {
         orders_inputs: false,
         slowdown: 1,
         term,
-        lets_go: false,
+        ..Default::default()
     })
 }

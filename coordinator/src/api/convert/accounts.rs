@@ -57,8 +57,9 @@ pub(in crate::api) fn users(accounts: &Accounts) -> v1::ListUsersReply {
     }
 }
 
-pub(in crate::api) fn revocations(revoked: &Revocations) -> v1::AgentDirective {
+pub(in crate::api) fn revocations(revoked: &Revocations, trust_stamp: u64) -> v1::AgentDirective {
     let revocations = v1::Revocations {
+        trust_stamp: Some(trust_stamp),
         users: revoked
             .users
             .iter()

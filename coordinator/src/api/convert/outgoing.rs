@@ -76,6 +76,7 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
             // Unlike older leaders, this one sends `may_go` and input orders.
             lets_go: true,
             orders_inputs: true,
+            ..Default::default()
         }),
         AgentDirective::Desired {
             workers,
@@ -139,9 +140,8 @@ pub(in crate::api) fn worker_directive(directive: WorkerDirective) -> v1::Worker
         WorkerDirective::Welcome { term, members } => ToWorker::Welcome(v1::Welcome {
             coordinators: members.to_vec(),
             term,
-            lets_go: false,
-            orders_inputs: false,
             slowdown: 1,
+            ..Default::default()
         }),
         WorkerDirective::Stop { attempt } => ToWorker::Stop(v1::Stop {
             attempt: Some(common_wire::attempt(attempt)),

@@ -2,13 +2,13 @@
 //! with a certificate or token. This keeps the secrets out of the leader loop.
 
 use convoy_access::gate::{Audience, Claims, Principal, Rule};
-use convoy_access::tls::Authority;
+use convoy_access::tls::Identity;
 use convoy_common::accounts::Accounts;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_directive::Directive as ToAgent;
 use convoy_proto::v1::worker_directive::Directive as ToWorker;
-use futures::{StreamExt, future, stream};
+use futures::{Stream, StreamExt, future, stream};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
@@ -18,7 +18,7 @@ use crate::leader::{RingSecurity, WorkerDirective};
 
 /// Supplies worker tokens and revocations to the session of an agent that has a certificate.
 pub(super) struct AgentSecrets {
-    authority: Authority,
+    identity: Identity,
     accounts: watch::Receiver<Accounts>,
     node: NodeId,
     epoch: u32,
@@ -34,7 +34,9 @@ impl AgentSecrets {
         caller: &Principal,
         claimed: &NodeId,
     ) -> Result<Option<Self>, Status> {
-        let (Principal::Node { node, epoch }, Some(authority)) = (caller, api.authority()) else {
+        let (Principal::Node { node, epoch }, Some(identity)) =
+            (caller, api.gate.access().identity())
+        else {
             return Ok(None);
         };
         if node != claimed {
@@ -43,7 +45,7 @@ impl AgentSecrets {
             )));
         }
         Ok(Some(Self {
-            authority: authority.clone(),
+            identity: identity.clone(),
             accounts: api.gate.accounts().clone(),
             node: node.clone(),
             epoch: *epoch,
@@ -55,15 +57,16 @@ impl AgentSecrets {
         self,
         directives: ResponseStream<v1::AgentDirective>,
     ) -> ResponseStream<v1::AgentDirective> {
-        let revocations = WatchStream::new(self.accounts.clone());
-        let revocations =
-            revocations.map(|accounts| Some(Ok(convert::revocations(accounts.revocations()))));
-        let directives = directives
-            .map(move |directive| Some(directive.and_then(|message| self.with_tokens(message))));
-        // The revocations never end, so items are wrapped in `Some`, and a `None` is appended to
-        // the directives. `scan` ends the merged stream at that `None`.
-        let merged = stream::select(directives.chain(stream::iter([None])), revocations);
-        Box::pin(merged.scan((), |(), next| future::ready(next)))
+        let (accounts, identity) = (self.accounts.clone(), self.identity.clone());
+        let changes = stream::select(
+            WatchStream::new(accounts.clone()).map(drop),
+            WatchStream::from_changes(identity.trust_changes()),
+        );
+        let revocations = changes.map(move |()| {
+            convert::revocations(accounts.borrow().revocations(), identity.trust_stamp())
+        });
+        let directives = interleave(directives, revocations);
+        Box::pin(directives.map(move |directive| self.with_tokens(directive?)))
     }
 
     fn with_tokens(&self, mut directive: v1::AgentDirective) -> Result<v1::AgentDirective, Status> {
@@ -75,65 +78,113 @@ impl AgentSecrets {
                 .worker
                 .as_ref()
                 .map_or("", |worker| &worker.job_id);
-            let claims = Claims {
-                principal: Principal::Worker {
-                    job: convert::job_id(job)?,
-                    node: self.node.clone(),
-                    epoch: self.epoch,
-                },
-                expires_unix_s: None,
-                audience: Audience::All,
+            let principal = Principal::Worker {
+                job: convert::job_id(job)?,
+                node: self.node.clone(),
+                epoch: self.epoch,
             };
-            let token = self
-                .authority
-                .sign(&claims)
-                .map_err(|error| Status::unavailable(error.to_string()))?;
-            token.expose().clone_into(&mut assignment.token);
+            assignment.token = worker_token(&self.identity, principal)?;
         }
         Ok(directive)
     }
 }
 
-/// The job's ring key, or `None` if the worker didn't authenticate with a token.
-///
-/// # Errors
-/// If the token is for another job.
-pub(super) fn ring_key(
-    api: &Api,
-    caller: &Principal,
-    claimed: &JobId,
-) -> Result<Option<[u8; 32]>, Status> {
-    let Principal::Worker { job, .. } = caller else {
-        return Ok(None);
-    };
-    match job == claimed {
-        true => Ok(api.authority().map(|authority| authority.ring_key(job))),
-        false => Err(Rule::Worker.denied(caller).into()),
+/// Supplies ring keys and new tokens to the session of a worker that has a token. Both come from
+/// the authority that signs at that moment.
+pub(super) struct WorkerSecrets {
+    identity: Identity,
+    principal: Principal,
+    job: JobId,
+}
+
+impl WorkerSecrets {
+    /// None if the worker didn't authenticate with a token.
+    ///
+    /// # Errors
+    /// If the token is for another job.
+    pub(super) fn new(
+        api: &Api,
+        caller: &Principal,
+        claimed: &JobId,
+    ) -> Result<Option<Self>, Status> {
+        let (Principal::Worker { job, .. }, Some(identity)) =
+            (caller, api.gate.access().identity())
+        else {
+            return Ok(None);
+        };
+        if job != claimed {
+            return Err(Rule::Worker.denied(caller).into());
+        }
+        Ok(Some(Self {
+            identity: identity.clone(),
+            principal: caller.clone(),
+            job: job.clone(),
+        }))
+    }
+
+    /// Converts `directives`, and adds a `Welcome` with a new token whenever the authority changes.
+    pub(super) fn add_to(
+        self,
+        directives: ResponseStream<WorkerDirective>,
+    ) -> ResponseStream<v1::WorkerDirective> {
+        let welcomes = WatchStream::from_changes(self.identity.trust_changes()).map(|()| {
+            // Workers don't use the term, and keep their addresses if the list is empty.
+            let (term, members) = (0, Default::default());
+            WorkerDirective::Welcome { term, members }
+        });
+        let directives = interleave(directives, welcomes);
+        Box::pin(directives.map(move |directive| self.convert(directive?)))
+    }
+
+    fn convert(&self, directive: WorkerDirective) -> Result<v1::WorkerDirective, Status> {
+        let needs_key = matches!(
+            directive,
+            WorkerDirective::Prepare {
+                security: RingSecurity::JobKey | RingSecurity::Encrypted { .. },
+                ..
+            } | WorkerDirective::PrepareNext {
+                security: RingSecurity::JobKey | RingSecurity::Encrypted { .. },
+                ..
+            }
+        );
+        let mut message = convert::worker_directive(directive);
+        if let Some(
+            ToWorker::Prepare(v1::Prepare { ring_key, .. })
+            | ToWorker::PrepareNext(v1::PrepareNext { ring_key, .. }),
+        ) = &mut message.directive
+            && let Some(authority) = self.identity.authority().filter(|_| needs_key)
+        {
+            *ring_key = authority.ring_key(&self.job).to_vec();
+        }
+        if let Some(ToWorker::Welcome(welcome)) = &mut message.directive {
+            welcome.trust_stamp = self.identity.trust_stamp();
+            welcome.token = worker_token(&self.identity, self.principal.clone())?;
+        }
+        Ok(message)
     }
 }
 
-pub(super) fn with_ring_key(
-    directive: WorkerDirective,
-    key: Option<[u8; 32]>,
-) -> v1::WorkerDirective {
-    let needs_key = matches!(
-        directive,
-        WorkerDirective::Prepare {
-            security: RingSecurity::JobKey | RingSecurity::Encrypted { .. },
-            ..
-        } | WorkerDirective::PrepareNext {
-            security: RingSecurity::JobKey | RingSecurity::Encrypted { .. },
-            ..
-        }
-    );
-    let mut message = convert::worker_directive(directive);
-    if let Some(
-        ToWorker::Prepare(v1::Prepare { ring_key, .. })
-        | ToWorker::PrepareNext(v1::PrepareNext { ring_key, .. }),
-    ) = &mut message.directive
-        && let Some(key) = key.filter(|_| needs_key)
-    {
-        *ring_key = key.to_vec();
-    }
-    message
+fn worker_token(identity: &Identity, principal: Principal) -> Result<String, Status> {
+    let claims = Claims {
+        principal,
+        expires_unix_s: None,
+        audience: Audience::All,
+    };
+    let token = identity
+        .authority()
+        .and_then(|authority| authority.sign(&claims).ok());
+    let token = token.ok_or_else(|| Status::unavailable("a worker's token could not be signed"))?;
+    Ok(token.expose().to_owned())
+}
+
+/// Merges `updates` into `directives`, and ends with those.
+fn interleave<M: Send + 'static>(
+    directives: ResponseStream<M>,
+    updates: impl Stream<Item = M>,
+) -> impl Stream<Item = Result<M, Status>> {
+    // The updates never end, so items are wrapped in `Some`, and a `None` is appended to the
+    // directives. `scan` ends the merged stream at that `None`.
+    let directives = directives.map(Some).chain(stream::iter([None]));
+    let merged = stream::select(directives, updates.map(|update| Some(Ok(update))));
+    merged.scan((), |(), next| future::ready(next))
 }

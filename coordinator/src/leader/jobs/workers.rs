@@ -59,6 +59,11 @@ impl LiveJob {
     ) {
         match cause {
             DetachReason::Closed(reason) => self.on_session_lost(cx, worker, reason.clone()),
+            DetachReason::Rotation if cx.job.is_live(worker) => {
+                self.drop_attempts_involving(worker);
+                cx.request_round();
+            }
+            DetachReason::Rotation => self.on_session_lost(cx, worker, String::new()),
             DetachReason::Invalid(reason) => {
                 let reason = format!("it sent a report that can't be understood: {reason}");
                 if cx.survives_worker_loss() {

@@ -146,6 +146,7 @@ impl Sessions {
         };
         let agent = session.agent_ref(node);
         match cause {
+            DetachReason::Rotation => return,
             DetachReason::Closed(reason) => tracing::info!(%node, reason, "agent's session ended"),
             DetachReason::Invalid(reason) => {
                 tracing::warn!(%node, reason, "agent sent an invalid report");

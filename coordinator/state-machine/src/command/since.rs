@@ -1,5 +1,7 @@
 //! The cluster version that each command requires, so that replicas agree during a rolling upgrade.
 
+use convoy_common::accounts::AccountChange;
+
 use super::{Command, Formation, PlannedFormation};
 use crate::version::ClusterVersion;
 
@@ -19,6 +21,9 @@ impl Command {
             Self::SubmitJob { spec, .. } if spec.spares() > 0 || spec.has_bucket() => {
                 ClusterVersion::DURABLE
             }
+            Self::ChangeAccounts(
+                AccountChange::BeginRotation { .. } | AccountChange::CompleteRotationStep(_),
+            ) => ClusterVersion::DURABLE,
             Self::AdoptCheckpoint(_)
             | Self::PinInputs { .. }
             | Self::ChangeJob { .. }

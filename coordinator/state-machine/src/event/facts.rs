@@ -2,7 +2,7 @@
 
 mod jobs;
 
-use convoy_common::accounts::AccountChange;
+use convoy_common::accounts::{AccountChange, RotationStep};
 
 use super::{EventSubject, Fact};
 use crate::Cluster;
@@ -293,7 +293,12 @@ fn account_fact(change: &AccountChange) -> Option<EventContent> {
         AccountChange::RevokeNode { node } => {
             return Some((Fact::NodeRevoked, EventSubject::node(node)));
         }
-        AccountChange::ReserveCoordinator { .. } => return None,
+        AccountChange::CompleteRotationStep(rotation) if rotation.step == RotationStep::Sign => {
+            Fact::AuthorityRotated
+        }
+        AccountChange::ReserveCoordinator { .. }
+        | AccountChange::BeginRotation { .. }
+        | AccountChange::CompleteRotationStep(_) => return None,
     };
     Some((fact, EventSubject::default()))
 }

@@ -154,6 +154,9 @@ pub(super) fn describe(
         Fact::UserRevoked { user } => format!("user {user} was revoked"),
         Fact::JoinTokenCreated { role } => format!("a join token for {role}s was created"),
         Fact::JoinTokensRevoked => "all join tokens were revoked".to_owned(),
+        Fact::AuthorityRotated => {
+            "the authority was rotated, and all join tokens revoked".to_owned()
+        }
         Fact::NodeRevoked => format!("node {node} was revoked, and so were all join tokens"),
         Fact::NodeReturned => format!("node {node} accepts workers again"),
         Fact::NodeRemoved => format!("node {node} was removed from the cluster"),

@@ -1,7 +1,7 @@
 //! Tests of user accounts, job ownership and permissions.
 
 use convoy_common::accounts::{
-    AccountChange, AccountError, Actor, HostRole, JoinToken, Role, User,
+    AccountChange, AccountError, Actor, HostRole, JoinToken, Role, Rotation, RotationStep, User,
 };
 use convoy_common::ids::{ReplicaId, UserName};
 use convoy_common::inputs::Digest;
@@ -237,5 +237,65 @@ fn revoked_user_loses_the_quota_even_if_revoked_before_the_upgrade() {
         cluster.apply(second.clone()).unwrap();
         assert_eq!(cluster.quota(&name("one")), 0);
         assert!(cluster.apply(quota.clone()).is_err());
+    }
+}
+
+fn begin_rotation(old: u8, new: u8) -> Command {
+    let (old, new) = (Digest([old; 32]), Digest([new; 32]));
+    Command::ChangeAccounts(AccountChange::BeginRotation { old, new })
+}
+
+fn complete_step(new: u8, step: RotationStep) -> Command {
+    let (old, new) = (Digest([1; 32]), Digest([new; 32]));
+    Command::ChangeAccounts(AccountChange::CompleteRotationStep(Rotation {
+        old,
+        new,
+        step,
+    }))
+}
+
+/// A rotation from its beginning to its last step.
+pub(super) fn rotation_commands() -> Vec<Command> {
+    vec![
+        begin_rotation(1, 2),
+        complete_step(2, RotationStep::Trust),
+        complete_step(2, RotationStep::Sign),
+    ]
+}
+
+pub(super) fn rotating_state() -> Cluster {
+    let mut cluster = Cluster::at_version(ClusterVersion::DURABLE);
+    for command in rotation_commands() {
+        cluster.apply(command).unwrap();
+    }
+    cluster
+}
+
+#[test]
+fn rotation_needs_its_cluster_version_and_never_goes_back_once_the_new_key_signs() {
+    let too_early = Cluster::at_version(ClusterVersion::PORTABLE).apply(begin_rotation(1, 2));
+    assert!(matches!(
+        too_early,
+        Err(Rejection::ClusterVersionNeeded { .. })
+    ));
+    let mut cluster = Cluster::at_version(ClusterVersion::DURABLE);
+    for (command, is_applied) in [
+        (begin_rotation(1, 2), true),
+        (begin_rotation(1, 3), true),
+        (complete_step(2, RotationStep::Trust), false),
+        (complete_step(3, RotationStep::Sign), false),
+        (complete_step(3, RotationStep::Trust), true),
+        (complete_step(3, RotationStep::Trust), false),
+        (begin_rotation(3, 4), false),
+        (complete_step(3, RotationStep::Sign), true),
+        (complete_step(3, RotationStep::Retire), true),
+        (begin_rotation(1, 4), false),
+        (begin_rotation(3, 4), true),
+    ] {
+        assert_eq!(
+            cluster.apply(command.clone()).is_ok(),
+            is_applied,
+            "{command:?}"
+        );
     }
 }

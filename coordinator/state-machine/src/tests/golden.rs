@@ -208,6 +208,7 @@ fn golden_commands() {
         queue::commands(),
         super::lost_copies::commands(),
         vec![super::continuations::submit()],
+        super::accounts::rotation_commands(),
     ]
     .concat();
     let mut goldens = goldens_for_variants(commands, |command: Command| {
@@ -265,6 +266,7 @@ fn golden_snapshots() {
         ("scheduled", queue::state()),
         ("lost", super::lost_copies::with_lost_state().cluster),
         ("removed", super::removals::state()),
+        ("rotating", super::accounts::rotating_state()),
     ];
     let goldens = states.map(|(name, state)| {
         let mut bytes = Vec::new();

@@ -25,6 +25,7 @@ use crate::worker_process::WorkerContext;
 pub(crate) struct Listeners {
     gate: Gate,
     revocations: watch::Sender<Accounts>,
+    leader_stamp: watch::Sender<Option<u64>>,
     credentials: Option<PathBuf>,
     copies_address: SocketAddr,
     metrics_address: Option<SocketAddr>,
@@ -36,6 +37,7 @@ impl Listeners {
         Self {
             gate: Gate::new(access, accounts),
             revocations,
+            leader_stamp: watch::Sender::default(),
             credentials: config.credentials.clone(),
             copies_address,
             metrics_address: config.metrics_listen,
@@ -78,12 +80,25 @@ impl Listeners {
         if let Some((identity, folder)) =
             self.gate.access().identity().zip(self.credentials.clone())
         {
-            tokio::spawn(keep_renewed(identity.clone(), folder, endpoints.clone()));
+            let stamp = self.leader_stamp.subscribe();
+            tokio::spawn(keep_renewed(
+                identity.clone(),
+                folder,
+                endpoints.clone(),
+                stamp,
+            ));
         }
     }
 
-    /// Rejects the revoked users and nodes from now on, and terminates their open calls.
-    pub(super) fn revoke(&self, v1::Revocations { users, nodes }: v1::Revocations) {
+    /// Rejects the revoked users and nodes from now on, and terminates their open calls. Also
+    /// passes on which authorities the leader trusts.
+    pub(super) fn revoke(&self, revocations: v1::Revocations) {
+        let v1::Revocations {
+            users,
+            nodes,
+            trust_stamp,
+        } = revocations;
+        self.leader_stamp.send_replace(trust_stamp);
         let users = users
             .into_iter()
             .filter_map(|(name, count)| Some((name.try_into().ok()?, count)));

@@ -72,7 +72,7 @@ impl Agents for Service {
                 orders_inputs: false,
                 slowdown: 1,
                 term: 1,
-                lets_go: false,
+                ..Default::default()
             }))
             .await;
         // Fails once the test has ended.

@@ -1,0 +1,88 @@
+//! `convoy cluster rotate-authority`: has the leader take the steps of a rotation, and shows what
+//! they wait for.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use convoy_access::TokenKind;
+use convoy_cli::arguments::ClusterFlags;
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::one_line;
+use convoy_client::AccountsClient;
+use convoy_output::{eprint_line, print_line};
+use convoy_proto::v1;
+
+use crate::arguments::RotateArguments;
+
+const POLL_PERIOD: Duration = Duration::from_millis(100);
+
+/// Hosts that are up complete a step within this time, and are not worth naming.
+const QUIET_PERIOD: Duration = Duration::from_secs(3);
+
+pub(super) async fn rotate_authority(
+    arguments: &RotateArguments,
+    flags: &ClusterFlags,
+) -> anyhow::Result<ExitCode> {
+    let token = flags.caller()?.endpoints().credentials().token();
+    ensure!(
+        token.is_none_or(|token| token.kind() != TokenKind::Signed),
+        UsageError(
+            "a token from `convoy token` would end halfway: use an admin's login".to_owned()
+        )
+    );
+    let mut request = v1::RotateAuthorityRequest {
+        may_begin: true,
+        skip_absent_nodes: arguments.skip_absent_nodes,
+    };
+    let (mut step, mut step_began, mut printed) = (String::new(), Instant::now(), BTreeSet::new());
+    loop {
+        // Read the credentials anew: those of `--credentials` change with each step.
+        let reply = AccountsClient::new(flags.caller()?)
+            .rotate_authority(request)
+            .await?;
+        request.may_begin = false;
+        if reply.step.is_empty() {
+            break;
+        }
+        if reply.step != step {
+            (step, step_began) = (reply.step, Instant::now());
+            eprint_line(one_line(&step));
+        }
+        let skipped = summarize(&reply.skipped_nodes, reply.skipped_count, ", ");
+        if reply.skipped_count > 0 && printed.insert(skipped.clone()) {
+            eprint_line(format_args!(
+                "warning: skipping {skipped}; a node that misses the rotation must join again with a new token"
+            ));
+        }
+        if reply.waiting_count == 0 {
+            continue;
+        }
+        let waits_for = summarize(&reply.waits_for, reply.waiting_count, "\n  ");
+        if step_began.elapsed().as_secs() >= u64::from(arguments.timeout) {
+            bail!(
+                "the rotation is not finished, and the old key may still work; the same command continues it. It waits for:\n  {waits_for}"
+            );
+        }
+        if step_began.elapsed() >= QUIET_PERIOD && printed.insert(waits_for.clone()) {
+            eprint_line(format_args!("waiting for:\n  {waits_for}"));
+        }
+        tokio::time::sleep(POLL_PERIOD).await;
+    }
+    print_line(
+        "the authority is rotated, and its old key no longer works. Now:\n  \
+         take a new backup, as earlier ones hold the old key: `convoy cluster backup FILE`\n  \
+         give scripts and Prometheus the new authority.pem and a new `convoy token`\n  \
+         on Kubernetes, update the Secret: see docs/how-to/rotate-the-authority.md",
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Joins `listed`, which are the first of `count` items.
+fn summarize(listed: &[String], count: u64, separator: &str) -> String {
+    let omitted = count.saturating_sub(listed.len() as u64);
+    let rest = (omitted > 0).then(|| format!("and {omitted} more"));
+    let items = listed.iter().map(|item| one_line(item));
+    Vec::from_iter(items.chain(rest)).join(separator)
+}

@@ -1,0 +1,240 @@
+//! Rotates the certificate authority. Each call of the admin's command sends the keys of the
+//! current step to the coordinators, and commits the next step once nobody is behind.
+//!
+//! **Invariant:** keys travel only over TLS, from the leader to the addresses of current members.
+//! A coordinator stores only those that its own copy of the state names.
+
+use std::time::Duration;
+
+use convoy_access::gate::Principal;
+use convoy_access::tls::{Authority, Credentials, Identity, Opener, Target};
+use convoy_common::accounts::{AccountChange, Rotation, RotationStep};
+use convoy_common::ids::NodeId;
+use convoy_consensus::ReplicaId;
+use convoy_proto::v1;
+use convoy_proto::v1::accounts_client::AccountsClient;
+use convoy_state_machine::version::ClusterVersion;
+use convoy_state_machine::{Cluster, Command};
+use convoy_wire::sources::with_sources;
+use futures::future::join_all;
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::transport::Endpoint;
+
+use super::confirmations::SessionPeer;
+use super::coordinators::member_standings;
+use super::events::ReadSource;
+use super::{Api, callers};
+
+/// Well below the time after which a client gives up on its first attempt.
+const PUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Limit on each list in a reply.
+const MAX_LISTED: usize = 20;
+
+impl Api {
+    pub(super) async fn rotate(
+        &self,
+        caller: &Principal,
+        request: v1::RotateAuthorityRequest,
+    ) -> Result<v1::RotateAuthorityReply, Status> {
+        let identity = self.rotatable_identity()?;
+        let cluster = self.state(ReadSource::Leader).await?;
+        let keys_for = |rotation| identity.authority()?.for_step(rotation);
+        let (rotation, keys) = match cluster
+            .accounts()
+            .rotation()
+            .map(|step| (step, keys_for(step)))
+        {
+            Some((rotation, Some(keys))) => (rotation, keys),
+            None if !request.may_begin => return Ok(v1::RotateAuthorityReply::default()),
+            Some((rotation, None)) if rotation.step != RotationStep::Trust => {
+                return Err(Status::failed_precondition(
+                    "the leader lacks the new key: run `convoy cluster transfer-leader` and try again",
+                ));
+            }
+            // If the new key stayed with an earlier leader, another one takes its place.
+            None | Some((_, None)) => self.begin_rotation(&cluster).await?,
+        };
+        self.install(keys.clone()).await?;
+        let mut reply = v1::RotateAuthorityReply {
+            step: rotation.step.to_string(),
+            waits_for: self.push_to_followers(identity, &keys).await?,
+            ..Default::default()
+        };
+        // Read again, to include the workers that got a token before the keys were installed.
+        let cluster = self.state(ReadSource::Leader).await?;
+        self.list_unconfirmed(&cluster, identity.trust_stamp(), request, &mut reply);
+        if reply.waits_for.is_empty() {
+            let command = Command::ChangeAccounts(AccountChange::CompleteRotationStep(rotation));
+            let origin = callers::origin(caller, String::new(), 1);
+            self.change_state(command, origin).await?;
+        }
+        reply.waiting_count = reply.waits_for.len() as u64;
+        reply.skipped_count = reply.skipped_nodes.len() as u64;
+        reply.waits_for.truncate(MAX_LISTED);
+        reply.skipped_nodes.truncate(MAX_LISTED);
+        Ok(reply)
+    }
+
+    /// Stores and uses those of `keys` that belong to the current step.
+    pub(super) async fn install(&self, keys: Authority) -> Result<(), Status> {
+        let (api, identity) = (self.clone(), self.rotatable_identity()?.clone());
+        // Spawned, so that a cancelled call can't release the lock while files are being written.
+        let installed = tokio::spawn(async move {
+            let mut installed_step = api.installed_step.lock().await;
+            let rotation = api.gate.accounts().borrow().rotation();
+            let keys = rotation.and_then(|rotation| keys.for_step(rotation));
+            let keys = keys.ok_or_else(|| Status::unavailable("it is at another step"))?;
+            if *installed_step != rotation {
+                api.certificates
+                    .install(&identity, keys)
+                    .await
+                    .map_err(|error| {
+                        Status::failed_precondition(format!(
+                            "it can't store the new key: {error:#}"
+                        ))
+                    })?;
+                tracing::info!(?rotation, "stored the keys of a rotation");
+                *installed_step = rotation;
+            }
+            Ok(())
+        });
+        installed
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?
+    }
+
+    fn rotatable_identity(&self) -> Result<&Identity, Status> {
+        let access = self.gate.access();
+        match (access.identity(), access.key()) {
+            (Some(identity), None) => Ok(identity),
+            (Some(_), Some(_)) => Err(Status::failed_precondition(
+                "it still accepts the cluster key: finish the move to certificates by removing `cluster_key` on all hosts",
+            )),
+            (None, _) => Err(Status::failed_precondition(
+                "the cluster has no certificate authority: `convoy cluster init` gives it one",
+            )),
+        }
+    }
+
+    async fn begin_rotation(&self, cluster: &Cluster) -> Result<(Rotation, Authority), Status> {
+        if cluster.version() < ClusterVersion::DURABLE {
+            return Err(Status::failed_precondition(format!(
+                "that needs cluster version {}, and the cluster has {}: upgrade all coordinators",
+                ClusterVersion::DURABLE,
+                cluster.version()
+            )));
+        }
+        let mut peers = self.confirmations.by_peer().into_iter();
+        if let Some((peer, _)) = peers.find(|(_, report)| report.is_from_older_build()) {
+            return Err(Status::failed_precondition(describe_older_build(&peer)));
+        }
+        let current = self.signer()?;
+        let keys = current.generate_successor();
+        let keys = keys.map_err(|error| Status::internal(error.to_string()))?;
+        let (old, new) = (current.fingerprint().0, keys.fingerprint().0);
+        let command = Command::ChangeAccounts(AccountChange::BeginRotation { old, new });
+        self.change_state(command, None).await?;
+        let step = RotationStep::Trust;
+        Ok((Rotation { old, new, step }, keys))
+    }
+
+    /// Returns a sentence for each coordinator that has not stored the keys.
+    async fn push_to_followers(
+        &self,
+        identity: &Identity,
+        keys: &Authority,
+    ) -> Result<Vec<String>, Status> {
+        let members = member_standings(&self.replica_status().await?.members);
+        let followers = members
+            .into_iter()
+            .filter(|(id, _)| *id != self.directory.own_id());
+        let credentials = &Credentials::default().with_identity(identity.clone());
+        let pushes = followers.map(|(id, _)| async move {
+            let pushed = timeout(PUSH_TIMEOUT, self.push(id, credentials, keys)).await;
+            let reason = pushed.unwrap_or_else(|_| Err(describe_unreachable(id, "no response")));
+            Some(format!("coordinator {id}: {}", reason.err()?))
+        });
+        Ok(join_all(pushes).await.into_iter().flatten().collect())
+    }
+
+    async fn push(
+        &self,
+        id: ReplicaId,
+        credentials: &Credentials,
+        keys: &Authority,
+    ) -> Result<(), String> {
+        let unreachable =
+            |error: &dyn std::error::Error| describe_unreachable(id, &with_sources(error));
+        let address = self
+            .directory
+            .address_of(id)
+            .ok_or("its address is not known")?;
+        let endpoint =
+            Endpoint::from_shared(address.socket_url()).map_err(|error| unreachable(&error))?;
+        let connected = credentials
+            .connect(&endpoint, Target::Raft, Opener::tcp())
+            .await;
+        let mut client = AccountsClient::new(connected.map_err(|error| unreachable(&error))?);
+        let authority = keys.to_pem().to_string();
+        let installed = client
+            .install_authority(v1::InstallAuthorityRequest { authority })
+            .await;
+        installed
+            .map(drop)
+            .map_err(|status| status.message().to_owned())
+    }
+
+    /// Adds the nodes and workers that have not reported `trust_stamp` to `reply`.
+    fn list_unconfirmed(
+        &self,
+        cluster: &Cluster,
+        trust_stamp: u64,
+        request: v1::RotateAuthorityRequest,
+        reply: &mut v1::RotateAuthorityReply,
+    ) {
+        let confirmations = self.confirmations.by_peer();
+        let nodes = cluster.nodes().filter(|(_, node)| !node.is_revoked);
+        let workers = cluster.open_jobs().flat_map(|job| job.live_workers());
+        let peers = nodes.map(|(id, _)| SessionPeer::Node(id.clone()));
+        for peer in peers.chain(workers.map(SessionPeer::Worker)) {
+            let sentence = match (&peer, confirmations.get(&peer)) {
+                (_, Some(report)) if report.trust_stamp == Some(trust_stamp) => continue,
+                (_, Some(report)) if report.is_from_older_build() => describe_older_build(&peer),
+                (SessionPeer::Node(id), None)
+                    if request.skip_absent_nodes && is_lost(cluster, id) =>
+                {
+                    reply.skipped_nodes.push(id.to_string());
+                    continue;
+                }
+                (SessionPeer::Node(id), None) => format!(
+                    "node {id} is not connected: start it, or add --skip-absent-nodes and join it again later"
+                ),
+                (SessionPeer::Node(id), Some(_)) => {
+                    format!("node {id} has not stored a new certificate: see its agent's log")
+                }
+                (SessionPeer::Worker(worker), _) => format!("{worker} is starting or reconnecting"),
+            };
+            reply.waits_for.push(sentence);
+        }
+    }
+}
+
+/// A node without a session may merely be looking for a new leader.
+fn is_lost(cluster: &Cluster, id: &NodeId) -> bool {
+    cluster.node(id).is_none_or(|node| !node.is_alive())
+}
+
+fn describe_unreachable(id: ReplicaId, reason: &str) -> String {
+    format!("{reason}; start it, or run `convoy cluster remove {id}` and join it again afterwards")
+}
+
+fn describe_older_build(peer: &SessionPeer) -> String {
+    match peer {
+        SessionPeer::Node(id) => format!("node {id} runs an older build: upgrade it"),
+        SessionPeer::Worker(worker) => {
+            format!("{worker} runs an older build: upgrade its node, and pause and resume its job")
+        }
+    }
+}
