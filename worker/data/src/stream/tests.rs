@@ -214,7 +214,12 @@ fn nodes_fetch_only_their_own_samples_within_a_small_cache() {
         assert!(node.take_fetched_share() < 0.26 * shards.len() as f64);
     }
     assert_whole_epoch(samples, sorted);
-    assert_eq!(node.cached_bytes(), 0);
+    // A block that was being written goes with the cache's last thread.
+    let started = std::time::Instant::now();
+    while node.cached_bytes() > 0 {
+        assert!(started.elapsed().as_secs() < 60, "the cache's files stay");
+        std::thread::yield_now();
+    }
 }
 
 #[test]
