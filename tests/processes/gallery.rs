@@ -88,7 +88,8 @@ fn detector_learns_and_has_the_same_weights_and_map_with_any_number_of_workers()
     assert!(folder.join("drawn/0000.objects.png").is_file());
     assert!(!output.contains("accuracy"), "{output}");
     let evaluate = "convoy evaluate checkpoints/detection-1 --data data";
-    let dataset_output = shell(&folder, evaluate);
+    // Through one pipe, so that no warning lands in the middle of the table.
+    let dataset_output = shell(&folder, &format!("{evaluate} 2>&1"));
     let test_split_output = shell(&folder, &format!("{evaluate}/test 2>/dev/null"));
     assert!(
         dataset_output.contains("measuring data/test;"),
