@@ -22,7 +22,7 @@ const WEIGHTS: usize = 100_000;
 type Outcome = Result<Vec<i32>, CollectiveError>;
 
 /// A ring whose links are encrypted between ranks that `node_of` puts on different nodes.
-fn setups(world: u32, node_of: impl Fn(u32) -> u32) -> Vec<RankSetup> {
+pub(crate) fn setups(world: u32, node_of: impl Fn(u32) -> u32) -> Vec<RankSetup> {
     let access = Access::Keyed(ClusterKey::derive(b"the job's key"));
     let listener = || RingListener::bind_within(loopback().ip(), 0..=0, &access).unwrap();
     let mut setups = ring_setups_with(world, listener);

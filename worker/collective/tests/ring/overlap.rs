@@ -10,7 +10,8 @@ use convoy_collective::{
 use convoy_common::ids::Rank;
 use convoy_common::order::mix;
 
-use crate::fixture::{connect, parallel_map, ring_setups, with_timeout};
+use crate::encrypted;
+use crate::fixture::{RankSetup, connect, parallel_map, ring_setups, with_timeout};
 use crate::proxy::{FaultProxy, ProxyFault};
 
 const WORLD: u32 = 5;
@@ -87,8 +88,8 @@ fn later_buckets_travel_while_the_first_is_held_up() {
 fn float_sums_have_the_same_bits_however_many_buckets_each_rank_queues() {
     // One takes the shortcuts, and one has two pieces with different segments.
     const LENGTHS: [usize; 8] = [ELEMENTS, 70_003, 2_200_001, ELEMENTS, 10, 9_000, 0, 7_000];
-    let sums = |queued: fn(Rank) -> usize| {
-        parallel_map(connect(&ring_setups(WORLD)), |ring| {
+    let sums = |setups: Vec<RankSetup>, queued: fn(Rank) -> usize| {
+        parallel_map(connect(&setups), |ring| {
             let value =
                 |index| f32::from(mix(index ^ (u64::from(ring.rank().0) << 32)) as u16) / 7.0;
             let period = Vec::from_iter((0..1_009).map(value));
@@ -109,10 +110,17 @@ fn float_sums_have_the_same_bits_however_many_buckets_each_rank_queues() {
         })
     };
     with_timeout(move || {
-        let alone = sums(|_| 1);
+        let alone = sums(ring_setups(WORLD), |_| 1);
         assert!(alone.iter().all(|sum| *sum == alone[0]));
-        assert!(sums(|_| LENGTHS.len()) == alone);
-        assert!(sums(|rank| [8, 1, 3, 8, 2][rank.0 as usize]) == alone);
+        let (all, some) = (
+            |_| LENGTHS.len(),
+            |rank: Rank| [8, 1, 3, 8, 2][rank.0 as usize],
+        );
+        assert!(sums(ring_setups(WORLD), all) == alone);
+        assert!(sums(ring_setups(WORLD), some) == alone);
+        // Credits then travel backwards through TLS, on all links or on some.
+        assert!(sums(encrypted::setups(WORLD, |rank| rank), all) == alone);
+        assert!(sums(encrypted::setups(WORLD, |rank| rank / 2), some) == alone);
     });
 }
 
