@@ -55,6 +55,13 @@ impl Accounts for Api {
     ) -> Result<Response<v1::AccountChanged>, Status> {
         let (caller, request) = self.split_request(request)?;
         let change = convert::account_change(request.change, unix_seconds())?;
+        // A run certifies its nodes anew at each launch, and could never admit a revoked one again.
+        if self.gate.access().is_allocation() && matches!(change, AccountChange::RevokeNode { .. })
+        {
+            return Err(Status::failed_precondition(
+                "the nodes of a `convoy run` can't be revoked: use `convoy drain`",
+            ));
+        }
         self.await_first_version().await?;
         let origin = callers::origin(&caller, request.client_id, request.sequence);
         self.change_state(Command::ChangeAccounts(change), origin)
@@ -70,6 +77,12 @@ impl Accounts for Api {
         let mut attempts = 0;
         loop {
             let cluster = self.state(ReadSource::Leader).await?;
+            // It may have only the old key, and could then not be sent the new one.
+            if cluster.accounts().rotation().is_some() {
+                return Err(Status::failed_precondition(
+                    "no coordinator can join while the authority is rotated: finish that with `convoy cluster rotate-authority`",
+                ));
+            }
             let used_ids = cluster
                 .replicas()
                 .map(|(id, _)| id)

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use convoy_common::ids::{NodeId, WorkerRef};
+use convoy_common::accounts::Rotation;
+use convoy_common::ids::{Incarnation, NodeId, WorkerRef};
 use tokio::time::Instant;
 
 use crate::leader::SessionId;
@@ -35,7 +36,14 @@ impl Confirmation {
 
 /// Clones share the entries.
 #[derive(Clone, Default)]
-pub(super) struct Confirmations(Arc<Mutex<BTreeMap<SessionId, (SessionPeer, Confirmation)>>>);
+pub(super) struct Confirmations {
+    sessions: Arc<Mutex<BTreeMap<SessionId, (SessionPeer, Confirmation)>>>,
+    /// See [`Confirmations::newest_awaited`].
+    awaited: Arc<Mutex<Option<(StepOfLeader, Incarnation)>>>,
+}
+
+/// A Raft term, and a step of a rotation.
+type StepOfLeader = (u64, Rotation);
 
 /// Removes its session's entry when it is dropped.
 pub(super) struct ConfirmationHandle(Confirmations, SessionId);
@@ -50,13 +58,21 @@ impl Confirmations {
         ConfirmationHandle(self.clone(), session)
     }
 
+    /// The `newest` worker of the first call in this step. Waiting for later ones too would never
+    /// end in a busy cluster.
+    pub(super) fn newest_awaited(&self, step: StepOfLeader, newest: Incarnation) -> Incarnation {
+        let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        awaited.take_if(|(earlier, _)| *earlier != step);
+        awaited.get_or_insert((step, newest)).1
+    }
+
     /// Of several sessions of one peer, the newest counts.
     pub(super) fn by_peer(&self) -> BTreeMap<SessionPeer, Confirmation> {
         self.lock().values().cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SessionId, (SessionPeer, Confirmation)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

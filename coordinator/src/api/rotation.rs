@@ -9,8 +9,8 @@ use std::time::Duration;
 use convoy_access::gate::Principal;
 use convoy_access::tls::{Authority, Credentials, Identity, Opener, Target};
 use convoy_common::accounts::{AccountChange, Rotation, RotationStep};
-use convoy_common::ids::NodeId;
-use convoy_consensus::ReplicaId;
+use convoy_common::ids::{Incarnation, NodeId};
+use convoy_consensus::{ReplicaId, Role};
 use convoy_proto::v1;
 use convoy_proto::v1::accounts_client::AccountsClient;
 use convoy_state_machine::version::ClusterVersion;
@@ -64,7 +64,17 @@ impl Api {
         };
         // Read again, to include the workers that got a token before the keys were installed.
         let cluster = self.state(ReadSource::Leader).await?;
-        self.list_unconfirmed(&cluster, identity.trust_stamp(), request, &mut reply);
+        let (Role::Leader { term, .. } | Role::Follower { term, .. } | Role::Candidate { term }) =
+            self.replica_status().await?.role;
+        let step = (term, rotation);
+        let newest = (self.confirmations).newest_awaited(step, cluster.newest_incarnation());
+        self.list_unconfirmed(
+            &cluster,
+            identity.trust_stamp(),
+            newest,
+            request,
+            &mut reply,
+        );
         if reply.waits_for.is_empty() {
             let command = Command::ChangeAccounts(AccountChange::CompleteRotationStep(rotation));
             let origin = callers::origin(caller, String::new(), 1);
@@ -77,14 +87,16 @@ impl Api {
         Ok(reply)
     }
 
-    /// Stores and uses those of `keys` that belong to the current step.
+    /// Stores and uses `keys`, if they are those of the current step.
     pub(super) async fn install(&self, keys: Authority) -> Result<(), Status> {
         let (api, identity) = (self.clone(), self.rotatable_identity()?.clone());
         // Spawned, so that a cancelled call can't release the lock while files are being written.
         let installed = tokio::spawn(async move {
             let mut installed_step = api.installed_step.lock().await;
             let rotation = api.gate.accounts().borrow().rotation();
-            let keys = rotation.and_then(|rotation| keys.for_step(rotation));
+            // A coordinator that lags finds the keys of its own step too, but with another signer.
+            let own_keys = rotation.and_then(|rotation| keys.for_step(rotation));
+            let keys = own_keys.filter(|own| own.fingerprint() == keys.fingerprint());
             let keys = keys.ok_or_else(|| Status::unavailable("it is at another step"))?;
             if *installed_step != rotation {
                 api.certificates
@@ -137,7 +149,9 @@ impl Api {
         let command = Command::ChangeAccounts(AccountChange::BeginRotation { old, new });
         self.change_state(command, None).await?;
         let step = RotationStep::Trust;
-        Ok((Rotation { old, new, step }, keys))
+        let rotation = Rotation { old, new, step };
+        let keys = keys.for_step(rotation);
+        Ok((rotation, keys.expect("a successor has both keys")))
     }
 
     /// Returns a sentence for each coordinator that has not stored the keys.
@@ -186,11 +200,13 @@ impl Api {
             .map_err(|status| status.message().to_owned())
     }
 
-    /// Adds the nodes and workers that have not reported `trust_stamp` to `reply`.
+    /// Adds the nodes and workers that have not reported `trust_stamp` to `reply`. Workers after
+    /// `newest` were started with a token of this step.
     fn list_unconfirmed(
         &self,
         cluster: &Cluster,
         trust_stamp: u64,
+        newest: Incarnation,
         request: v1::RotateAuthorityRequest,
         reply: &mut v1::RotateAuthorityReply,
     ) {
@@ -202,6 +218,7 @@ impl Api {
             let sentence = match (&peer, confirmations.get(&peer)) {
                 (_, Some(report)) if report.trust_stamp == Some(trust_stamp) => continue,
                 (_, Some(report)) if report.is_from_older_build() => describe_older_build(&peer),
+                (SessionPeer::Worker(worker), None) if worker.incarnation > newest => continue,
                 (SessionPeer::Node(id), None)
                     if request.skip_absent_nodes && is_lost(cluster, id) =>
                 {

@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 
+use harness::capture::Capture;
 use harness::{IMAGES, Team, eventually, signal, spec, write_dataset};
 use serde_json::Value;
 
-use super::{ENDLESS_EPOCHS, INIT, await_members, contains_bytes, count_events, wait_for_progress};
+use super::{ENDLESS_EPOCHS, INIT, await_members, count_events, wait_for_progress};
 
 const ROTATE: &str = "convoy cluster rotate-authority";
 const COORDINATOR_CREDENTIALS: &str = "state/convoy/coordinator/.credentials";
@@ -137,10 +138,11 @@ fn job_trains_through_a_rotation_and_later_losses_and_the_old_key_is_refused() {
     assert!(refused.contains("not signed by this cluster"), "{refused}");
     let mut script = team.command(4, "convoy ps");
     let refused = script.env("CONVOY_TOKEN", signed_token).output().unwrap();
-    assert!(contains_bytes(
-        &refused.stderr,
-        b"`convoy token` prints a new one"
-    ));
+    let refused = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        refused.contains("`convoy token` prints a new one"),
+        "{refused}"
+    );
     // The first command moves the login to the new authority, and the second one uses that.
     for _ in 0..2 {
         team.run(4, "convoy ps");
@@ -153,7 +155,7 @@ fn job_trains_through_a_rotation_and_later_losses_and_the_old_key_is_refused() {
 fn long_rotation_waits_for_absent_hosts_survives_restarts_and_sends_no_key_in_plaintext() {
     let Some(mut team) = Team::new(5) else { return };
     let line = start(&mut team);
-    team.start_capture();
+    let capture = Capture::start(team.network());
     team.stop(3);
     team.stop(5);
     let error = team
@@ -208,5 +210,5 @@ fn long_rotation_waits_for_absent_hosts_survives_restarts_and_sends_no_key_in_pl
         2,
         "{events}"
     );
-    assert!(!team.captured().is_empty() && !contains_bytes(&team.captured(), b"PRIVATE KEY"));
+    assert!(capture.contains(b"coordinator.convoy.invalid") && !capture.contains(b"PRIVATE KEY"));
 }
