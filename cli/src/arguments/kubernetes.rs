@@ -16,6 +16,15 @@ pub(crate) enum KubernetesCommand {
     Coordinator(Box<CoordinatorPod>),
     /// Get a certificate, and start an agent.
     Agent(AgentPod),
+    /// After a rotation, store this pod's authority and a new token for nodes in the Secret.
+    UpdateSecret {
+        /// Folder on the pod's volume.
+        #[arg(long, value_name = "FOLDER", default_value = "/var/lib/convoy")]
+        dir: PathBuf,
+        /// Name of the Secret.
+        #[arg(long, value_name = "NAME", default_value = "convoy-credentials")]
+        secret: String,
+    },
     /// Pass the backup on standard input to this pod's coordinator, which is waiting for it.
     Recover {
         /// Folder on the pod's volume.

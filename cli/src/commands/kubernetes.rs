@@ -29,6 +29,9 @@ pub(crate) fn kubernetes(command: &KubernetesCommand) -> anyhow::Result<ExitCode
             start("convoy-coordinator", coordinator::prepare(pod))
         }
         KubernetesCommand::Agent(pod) => start("convoy-agent", agent::prepare(pod)),
+        KubernetesCommand::UpdateSecret { dir, secret } => {
+            block_on(coordinator::update_secret(dir, secret)).map(|()| ExitCode::SUCCESS)
+        }
         KubernetesCommand::Recover { dir } => recovery::receive(dir).map(|()| ExitCode::SUCCESS),
     }
 }

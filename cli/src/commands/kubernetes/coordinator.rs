@@ -10,13 +10,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use convoy_access::Token;
 use convoy_access::tls::{AUTHORITY_FILE, Authority, Credentials, fingerprint_in};
 use convoy_cli::config_file::ConfigFile;
 use convoy_cli::coordinators::add_coordinator;
-use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClient};
+use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClient, Endpoints};
 use convoy_common::accounts::HostRole;
 use convoy_common::config::CoordinatorConfig;
 use convoy_coordinator::recovery::recover;
@@ -37,6 +38,7 @@ const NODE_TOKEN: &str = "node-token";
 const RECOVERED_NAME: &str = "recovered-name";
 
 /// Paths relative to the pod's folder.
+const CONFIG_FILE: &str = "coordinator.toml";
 const DATA_DIR: &str = "data";
 const CREDENTIALS_DIR: &str = "credentials";
 const MEMBERSHIP_FILE: &str = "membership.json";
@@ -89,8 +91,7 @@ pub(super) async fn prepare(pod: &CoordinatorPod) -> anyhow::Result<PathBuf> {
 }
 
 fn build_config(pod: &CoordinatorPod, membership: &Membership) -> anyhow::Result<ConfigFile> {
-    let mut file =
-        ConfigFile::open(pod.config.clone())?.with_path(pod.dir.join("coordinator.toml"));
+    let mut file = ConfigFile::open(pod.config.clone())?.with_path(pod.dir.join(CONFIG_FILE));
     file.set("id", i64::try_from(membership.id)?);
     file.set("advertised_address", pod.address.to_string());
     file.set("data_dir", DATA_DIR);
@@ -184,19 +185,55 @@ async fn create(
         add_join_token(accounts, fingerprint, HostRole::Node, NODE_TOKEN_HOURS).await
     };
     let token = create_cluster(&config, start_mode, authority.clone(), add_token).await?;
-    let (pem, token) = (authority.to_pem(), token.expose().to_string());
+    let name = membership.recovered_name.as_deref();
+    store_credentials(secret, &credentials, &token, name, &empty_markers)?;
+    eprint_line(format_args!("created the cluster {}", config.cluster));
+    Ok(membership)
+}
+
+/// Writes the authority in the folder `credentials` and the nodes' token to the Secret.
+fn store_credentials(
+    secret: Secret,
+    credentials: &Path,
+    token: &Token,
+    recovered_name: Option<&str>,
+    removed: &[String],
+) -> anyhow::Result<()> {
+    let (pem, token) = (
+        Authority::read(credentials)?.to_pem(),
+        token.expose().to_string(),
+    );
     let certificate = fs::read_to_string(credentials.join(AUTHORITY_FILE))?;
     let mut entries = vec![
         (AUTHORITY_WITH_KEY, pem.as_str()),
         (AUTHORITY_FILE, certificate.as_str()),
         (NODE_TOKEN, token.as_str()),
     ];
-    if let Some(name) = &membership.recovered_name {
-        entries.push((RECOVERED_NAME, name));
-    }
-    secret.update(&entries, &empty_markers)?;
-    eprint_line(format_args!("created the cluster {}", config.cluster));
-    Ok(membership)
+    entries.extend(recovered_name.map(|name| (RECOVERED_NAME, name)));
+    secret.update(&entries, removed)
+}
+
+/// Stores the authority of the coordinator in `folder` in the Secret, with a new token for nodes.
+pub(super) async fn update_secret(folder: &Path, name: &str) -> anyhow::Result<()> {
+    let (secret, credentials) = (Secret::read(name)?, folder.join(CREDENTIALS_DIR));
+    let config: CoordinatorConfig = convoy_documents::read(&folder.join(CONFIG_FILE))?;
+    let address = config
+        .advertised_address
+        .context("its coordinator has no address")?;
+    let authority = Authority::read(&credentials)?;
+    let fingerprint = authority.fingerprint();
+    let accounts = AccountsClient::new(caller(Endpoints::new(vec![address])?, authority)?);
+    let token = add_join_token(&accounts, fingerprint, HostRole::Node, NODE_TOKEN_HOURS).await?;
+    store_credentials(secret, &credentials, &token, None, &[])?;
+    eprint_line(format_args!("the Secret {name} has the current authority"));
+    Ok(())
+}
+
+/// Calls the cluster as one of its coordinators.
+fn caller(coordinators: Endpoints, authority: Authority) -> anyhow::Result<Caller> {
+    let identity = CertificateSettings::default().identity(authority)?;
+    let credentials = Credentials::default().with_identity(identity);
+    Ok(Caller::new(coordinators.with_credentials(credentials)))
 }
 
 /// Joins under a new id, replacing any member with this address: its Raft votes were lost with its
@@ -206,9 +243,7 @@ async fn join(
     authority: Authority,
     secret: &Secret,
 ) -> anyhow::Result<Membership> {
-    let identity = CertificateSettings::default().identity(authority)?;
-    let credentials = Credentials::default().with_identity(identity);
-    let caller = Caller::new(pod.coordinators.clone().with_credentials(credentials));
+    let caller = caller(pod.coordinators.clone(), authority)?;
     let coordinators = CoordinatorsClient::new(caller.clone());
     let mut peers = BTreeMap::new();
     for member in coordinators.status().await?.members {
