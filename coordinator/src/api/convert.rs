@@ -15,6 +15,7 @@ mod numerics;
 mod outgoing;
 mod recovery;
 mod scheduling;
+mod sizes;
 mod slices;
 mod switch;
 

@@ -1,7 +1,8 @@
 //! Writes the spec file that workers read. Only the agent's user may read it, because `[env]` and
 //! URLs can contain secrets.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
+use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -16,7 +17,11 @@ const MODE: u32 = 0o600;
 pub(crate) fn write(file: &Path, json: &str) -> Result<(), FileError> {
     // Skip the write for later workers of the same job: waiting for the disk would delay other
     // workers' exit reports.
-    if fs::read(file).is_ok_and(|existing| existing == json.as_bytes()) && protect(file) {
+    // Workers may have changed the file, so no more is read than can be equal.
+    let mut existing = Vec::new();
+    let limit = json.len() as u64 + 1;
+    let read = File::open(file).and_then(|file| file.take(limit).read_to_end(&mut existing));
+    if read.is_ok() && existing == json.as_bytes() && protect(file) {
         return Ok(());
     }
     convoy_files::replace_private(file, |file| file.write_all(json.as_bytes()))

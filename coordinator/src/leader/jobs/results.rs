@@ -5,6 +5,7 @@
 //! because a job that rolls back to it doesn't repeat them.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use convoy_common::ids::{Generation, Rank, StepIndex, WorkerRef};
 use convoy_state_machine::Command;
@@ -189,6 +190,14 @@ impl LiveJob {
         if rank != reported_rank {
             let text =
                 format!("{worker} reported a slice of rank {reported_rank}, its rank is {rank}");
+            return self.record_fault(cx, Cause::CoordinatorDecision(text));
+        }
+        // Agents verify, copy and delete what is in this folder, so it must be the job's own.
+        let folder = Path::new(&key.folder);
+        let job_folder = folder.file_name().and(folder.parent());
+        let is_own = job_folder.is_some_and(|folder| folder.ends_with(worker.job.as_str()));
+        if cx.job.is_confined() && !is_own {
+            let text = format!("{worker} reported a checkpoint outside its job's folder");
             return self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
         cx.ensure_started(worker, key.generation);

@@ -32,6 +32,14 @@ pub const SOCKET_VARIABLE: &str = "CONVOY_DATA_SOCKET";
 /// Enough for the first reservation of a million blocks.
 const MAX_REQUEST_BYTES: u64 = 256 << 20;
 
+/// Workers may run a user's code, and what they make the agent hold is outside their own limits. A
+/// worker needs a connection for each data thread and data shard.
+const MAX_CONNECTIONS: usize = 8192;
+/// The memory of the reservations of all connections.
+const MAX_RESERVATION_BYTES: usize = 2 << 30;
+/// A longer request is read only while no other long one is.
+const SHORT_REQUEST_BYTES: u64 = 64 << 10;
+
 /// A reader that waits gets the reason several times within this.
 const REASON_LIFETIME: Duration = Duration::from_secs(2);
 
@@ -117,17 +125,37 @@ impl Drop for BlockServer {
     }
 }
 
+/// What the connections of one server hold together.
+#[derive(Default)]
+struct Usage {
+    reservation_bytes: AtomicUsize,
+    long_request: Mutex<()>,
+}
+
+/// About what a reservation takes here and in the cache.
+fn reservation_bytes<'a>(blocks: impl IntoIterator<Item = &'a Block>) -> usize {
+    let size = |block: &Block| 4 * (size_of::<Block>() + block.object.as_os_str().len());
+    blocks.into_iter().map(size).sum()
+}
+
 fn accept(listener: &UnixListener, cache: &Arc<Cache>) {
+    let usage = Arc::<Usage>::default();
     for connection in listener
         .incoming()
         .take_while(|_| !cache.is_closed())
         .flatten()
     {
-        let cache = Arc::clone(cache);
+        // Each connection's thread holds a reference.
+        if Arc::strong_count(&usage) > MAX_CONNECTIONS {
+            continue;
+        }
+        let (cache, usage) = (Arc::clone(cache), Arc::clone(&usage));
         // After any failure the connection closes, which its reader reports.
         let _ = thread::Builder::new().spawn(move || {
             let mut reservations = HashSet::new();
-            let _ = serve(&connection, &cache, &mut reservations);
+            let _ = serve(&connection, &cache, &usage, &mut reservations);
+            let freed = reservation_bytes(&reservations);
+            usage.reservation_bytes.fetch_sub(freed, Ordering::Relaxed);
             cache.update(&[], &Vec::from_iter(reservations));
         });
     }
@@ -136,12 +164,14 @@ fn accept(listener: &UnixListener, cache: &Arc<Cache>) {
 fn serve(
     connection: &UnixStream,
     cache: &Cache,
+    usage: &Usage,
     reservations: &mut HashSet<Block>,
 ) -> io::Result<()> {
     let mut requests = BufReader::new(connection);
     loop {
-        let (_, request) = read_frame(&mut requests, MAX_REQUEST_BYTES)?;
-        match serde_json::from_slice(&request)? {
+        let (_, length) = read_header(&mut requests, MAX_REQUEST_BYTES)?;
+        let _turn = (u64::from(length) > SHORT_REQUEST_BYTES).then(|| locked(&usage.long_request));
+        match serde_json::from_slice(&read_body(&mut requests, length)?)? {
             Request::Read(address) => cache.read(&address, &mut |reply| match reply {
                 Reply::Bytes(bytes) => write_frame(connection, BYTES, &bytes),
                 Reply::Waiting { reason, is_outage } => {
@@ -155,8 +185,17 @@ fn serve(
                 mut reserved,
                 mut released,
             } => {
+                let held = &usage.reservation_bytes;
+                // Reservations only affect speed.
+                if held.load(Ordering::Relaxed) + reservation_bytes(&reserved)
+                    > MAX_RESERVATION_BYTES
+                {
+                    reserved.clear();
+                }
                 reserved.retain(|block| reservations.insert(block.clone()));
                 released.retain(|block| reservations.remove(block));
+                held.fetch_add(reservation_bytes(&reserved), Ordering::Relaxed);
+                held.fetch_sub(reservation_bytes(&released), Ordering::Relaxed);
                 cache.update(&reserved, &released);
             }
         }
@@ -261,6 +300,12 @@ fn write_frame(mut connection: &UnixStream, kind: u8, bytes: &[u8]) -> io::Resul
 }
 
 fn read_frame(mut connection: impl Read, max_bytes: u64) -> io::Result<(u8, Vec<u8>)> {
+    let (kind, length) = read_header(&mut connection, max_bytes)?;
+    Ok((kind, read_body(connection, length)?))
+}
+
+/// Returns a frame's kind and length.
+fn read_header(mut connection: impl Read, max_bytes: u64) -> io::Result<(u8, u32)> {
     let mut header = [0; 5];
     connection.read_exact(&mut header)?;
     let [kind, length @ ..] = header;
@@ -268,7 +313,11 @@ fn read_frame(mut connection: impl Read, max_bytes: u64) -> io::Result<(u8, Vec<
     if u64::from(length) > max_bytes {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
+    Ok((kind, length))
+}
+
+fn read_body(mut connection: impl Read, length: u32) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; length as usize];
     connection.read_exact(&mut bytes)?;
-    Ok((kind, bytes))
+    Ok(bytes)
 }
