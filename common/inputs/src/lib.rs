@@ -30,7 +30,7 @@ pub use lease::Lease;
 pub use list::{
     ContentId, Entry, EntryKind, FileList, ListOrigin, MAX_FILES, MAX_LIST_BYTES, Root, entry_name,
 };
-pub use pinned::{FileMismatches, PinnedFiles};
+pub use pinned::{FileMismatches, PinnedFiles, STORE_VARIABLE};
 pub use progress::{Progress, StagingStatus};
 pub use stamps::{Stamp, Stamps, parallel_map};
 pub use store::{Claim, Store};

@@ -10,6 +10,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use convoy_files::FileError;
+use rustix::fs::{Access, access};
 
 use crate::{
     ContentId, Entry, EntryKind, FileList, InputError, Progress, Stamps, Store, digest_of,
@@ -17,8 +18,10 @@ use crate::{
 
 /// The number of files listed in an error message.
 const MAX_EXAMPLES: usize = 3;
+/// The environment variable with the folder of the store in which a worker finds its data.
+pub const STORE_VARIABLE: &str = "CONVOY_DATA_STORE";
 /// Environment variables for the list's id, the store's folder and the base folder.
-const VARIABLES: [&str; 3] = ["CONVOY_DATA_LIST", "CONVOY_DATA_STORE", "CONVOY_DATA_BASE"];
+const VARIABLES: [&str; 3] = ["CONVOY_DATA_LIST", STORE_VARIABLE, "CONVOY_DATA_BASE"];
 
 /// Finds and verifies the files of an input.
 #[derive(Debug)]
@@ -122,15 +125,18 @@ impl PinnedFiles {
         Ok(self.path_of(entry, content))
     }
 
-    /// Where to cache the decompressed form of file `name`: in the store if the file is stored
-    /// there, otherwise at `sibling_path`, translated to this node.
+    /// Where to cache the decompressed form of file `name`: at `sibling_path`, translated to this
+    /// node, unless the file is in the store or nothing can be created beside it.
     #[must_use]
     pub fn unpacked_path(&self, name: &Path, sibling_path: &Path) -> PathBuf {
+        let sibling = self.list.origin().location(sibling_path, &self.base);
+        let folder = sibling.with_file_name(".");
+        let is_usable = sibling.exists() || access(folder, Access::WRITE_OK).is_ok();
         match self.file(name) {
-            Ok((_, content)) if self.store.has(&content.digest) => {
+            Ok((_, content)) if self.store.has(&content.digest) || !is_usable => {
                 self.store.unpacked_path(&content.digest)
             }
-            Ok(_) | Err(_) => self.list.origin().location(sibling_path, &self.base),
+            Ok(_) | Err(_) => sibling,
         }
     }
 

@@ -39,8 +39,14 @@ const DEFAULT_LIMIT_MB: u64 = 200_000;
 const CLAIMS: &str = "claims";
 const COMPLETE: &str = "complete";
 const INCOMING: &str = "incoming";
+const OBJECTS: &str = "objects";
 const UNPACKED: &str = "unpacked";
 const VIEWS: &str = "views";
+
+/// The extension of an empty file among the unpacked ones that reports a damaged object.
+const DAMAGED: &str = "damaged";
+/// Each report costs reading the object.
+const MAX_DAMAGE_REPORTS: usize = 100;
 
 /// A cloneable handle to a store. Nothing is created on disk until the first write.
 #[derive(Clone, Debug)]
@@ -99,7 +105,18 @@ impl Store {
     #[must_use]
     pub fn object_path(&self, digest: &Digest) -> PathBuf {
         let name = digest.to_string();
-        self.folder.join(format!("objects/{}/{name}", &name[..2]))
+        self.folder.join(format!("{OBJECTS}/{}/{name}", &name[..2]))
+    }
+
+    #[must_use]
+    pub fn objects_folder(&self) -> PathBuf {
+        self.folder.join(OBJECTS)
+    }
+
+    /// The only folder that workers need to write to.
+    #[must_use]
+    pub fn unpacked_folder(&self) -> PathBuf {
+        self.folder.join(UNPACKED)
     }
 
     #[must_use]
@@ -126,11 +143,41 @@ impl Store {
         FileList::parse(bytes).map(Some)
     }
 
-    /// Deletes an object that was found damaged, so that it is fetched again.
+    /// Deletes an object that was found damaged, so that it is fetched again. A process that may
+    /// not leaves a report for [`Store::discard_reported`].
     pub fn discard(&self, digest: &Digest) {
         let path = self.object_path(digest);
         tracing::warn!(path = %path.display(), "deleting a damaged object");
-        let _ = fs::remove_file(path);
+        if fs::remove_file(path).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
+            let _ = File::create(self.unpacked_path(digest).with_extension(DAMAGED));
+        }
+    }
+
+    /// Deletes the objects that were reported in `folder`, a sandbox's [`Store::unpacked_folder`],
+    /// if they really are damaged.
+    pub fn discard_reported(&self, folder: &Path) {
+        let paths = fs::read_dir(folder).into_iter().flatten().flatten();
+        let reports = paths
+            .map(|entry| entry.path())
+            .filter(|path| path.extension() == Some(DAMAGED.as_ref()));
+        for report in reports.take(MAX_DAMAGE_REPORTS) {
+            if let Some(digest) = report
+                .file_stem()
+                .and_then(|name| name.to_str()?.parse().ok())
+            {
+                self.discard_if_damaged(&digest, &Progress::default());
+            }
+            let _ = fs::remove_file(report);
+        }
+    }
+
+    /// Reads an object, and deletes it if it has another hash.
+    pub fn discard_if_damaged(&self, digest: &Digest, progress: &Progress) {
+        let path = self.object_path(digest);
+        let actual = Stamps::default().hash_file(&path, "checking its inputs", progress);
+        if actual.is_ok_and(|actual| actual.digest != *digest) {
+            self.discard(digest);
+        }
     }
 
     /// Whether all of an input has arrived.
@@ -161,7 +208,7 @@ impl Store {
     /// Where readers may cache an object's decompressed form. It is evicted with the object.
     pub(crate) fn unpacked_path(&self, digest: &Digest) -> PathBuf {
         // A failure is reported by the subsequent write.
-        let _ = ensure_folder(&self.folder.join(UNPACKED));
+        let _ = ensure_folder(&self.unpacked_folder());
         self.path(UNPACKED, digest)
     }
 

@@ -259,6 +259,23 @@ fn corrupt_object_is_deleted_on_read_and_fetched_again() {
 }
 
 #[test]
+fn reported_object_is_deleted_only_if_it_is_damaged() {
+    let (_base, upload) = make_upload(&[("a", random_bytes(1, 500)), ("b", random_bytes(2, 500))]);
+    let (folder, store) = store(1);
+    transfer(&upload, &store, 9).unwrap();
+    let digests = [1, 2].map(|seed| digest_of(&random_bytes(seed, 500)));
+    fs::write(store.object_path(&digests[0]), "other").unwrap();
+    // Like a sandbox's store, this one can't delete its objects: they are folders.
+    let sandbox = Store::new(folder.path().join("sandbox"), None);
+    for digest in &digests {
+        fs::create_dir_all(sandbox.object_path(digest)).unwrap();
+        sandbox.discard(digest);
+    }
+    store.discard_reported(&sandbox.unpacked_folder());
+    assert_eq!(digests.map(|digest| store.has(&digest)), [false, true]);
+}
+
+#[test]
 fn digest_cache_skips_unchanged_files_but_detects_rewrites_with_the_old_mtime() {
     let (folder, store) = store(1);
     let path = folder.path().join("file");

@@ -33,7 +33,8 @@ impl CheckpointFolder {
         let (Some(job_path), Some(name)) = (path.parent(), path.file_name()) else {
             return Ok(None);
         };
-        let Some(opened_root) = open_folder(CWD, root, OFlags::empty(), root)? else {
+        // A worker in a sandbox may not list the root.
+        let Some(opened_root) = open_folder(CWD, root, OFlags::PATH, root)? else {
             return Ok(None);
         };
         let job_name = Path::new(job.as_str());

@@ -26,7 +26,7 @@ impl Claim {
     pub fn stage_code(
         &self,
         files: &PinnedFiles,
-        original: &Path,
+        original: Option<&Path>,
         progress: &Progress,
     ) -> Result<PathBuf, InputError> {
         let folder = self.code_folder();
@@ -50,8 +50,10 @@ impl Claim {
             }
             progress.advance(bytes.len() as u64)
         })?;
-        for subfolder in subfolders {
-            link_unpinned(&original.join(subfolder), &folder.join(subfolder), progress)?;
+        if let Some(original) = original {
+            for subfolder in subfolders {
+                link_unpinned(&original.join(subfolder), &folder.join(subfolder), progress)?;
+            }
         }
         Ok(folder)
     }

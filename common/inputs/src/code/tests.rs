@@ -56,7 +56,7 @@ impl Project {
 
     fn stage(&self, files: &PinnedFiles) -> Result<PathBuf, InputError> {
         let claim = self.store().claim(files.list().id()).unwrap();
-        claim.stage_code(files, &self.path(""), &Progress::default())
+        claim.stage_code(files, Some(&self.path("")), &Progress::default())
     }
 }
 

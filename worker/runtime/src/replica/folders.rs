@@ -112,7 +112,7 @@ impl FolderDetector {
     /// The nonzero id of this worker's folder. It is cached, because the file system may hang just
     /// when the group has to recover.
     fn own_id(&mut self, rank: Rank) -> i64 {
-        self.id = self.id.or_else(|| folder_id(&self.root));
+        self.id = self.id.or_else(|| folder_id(&self.root, &self.job));
         // An inaccessible folder gets an id that no other member has.
         self.id.unwrap_or(i64::from(rank.0) + 1)
     }
@@ -170,8 +170,15 @@ impl FolderDetector {
 
 /// Creates the folder if needed and returns an id that is the same for all processes on this
 /// machine. `None` if the folder is inaccessible.
-fn folder_id(root: &Path) -> Option<i64> {
+fn folder_id(root: &Path, job: &JobId) -> Option<i64> {
     let metadata = fs::create_dir_all(root).and_then(|()| fs::metadata(root));
+    // In a sandbox the root is in memory, and only the job's folder is the real one.
+    let metadata = metadata.map(
+        |parent| match fs::symlink_metadata(root.join(job.as_str())) {
+            Ok(mounted) if mounted.dev() != parent.dev() => mounted,
+            Ok(_) | Err(_) => parent,
+        },
+    );
     let boot_id = fs::read("/proc/sys/kernel/random/boot_id");
     match (metadata, boot_id) {
         (Ok(folder), Ok(boot_id)) => {
