@@ -210,6 +210,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
             "convoy-step",
         ],
     ),
+    ("convoy-sandbox", &["convoy-output", "convoy-process"]),
     (
         "convoy-agent",
         &[
@@ -229,6 +230,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
             "convoy-output",
             "convoy-process",
             "convoy-proto",
+            "convoy-sandbox",
             "convoy-setup",
             "convoy-session",
             "convoy-stores",
@@ -360,6 +362,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
             "convoy-output",
             "convoy-process",
             "convoy-proto",
+            "convoy-sandbox",
             "convoy-setup",
             "convoy-status",
             "convoy-stores",

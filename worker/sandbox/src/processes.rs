@@ -1,0 +1,189 @@
+//! A sandbox's launcher and init. They pass the parent's `SIGTERM` in, and the program's exit
+//! status out. Both have a single thread, which `unshare` requires.
+
+use std::ffi::c_int;
+use std::io::stdin;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Command, ExitCode, Stdio};
+use std::{env, fs};
+
+use anyhow::{Context, Result, ensure};
+use convoy_output::eprint_line;
+use convoy_process::{Signal, die_with_parent, signal_process};
+use nix::sched::{CloneFlags, unshare};
+use rustix::process::{
+    DumpableBehavior, Resource, Rlimit, WaitOptions, getgid, getrlimit, getuid,
+    set_dumpable_behavior, set_parent_process_death_signal, setrlimit, wait,
+};
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1};
+use signal_hook::iterator::exfiltrator::WithOrigin;
+use signal_hook::iterator::{Signals, SignalsInfo};
+
+use crate::policy::{Policy, Program};
+use crate::{mounts, restrictions};
+
+pub(crate) const LAUNCHER_ARGUMENT: &str = "sandbox";
+const INIT_ARGUMENT: &str = "sandbox-init";
+
+pub(crate) const ERROR_PREFIX: &str = "error: the sandbox failed: ";
+
+/// An init can't die of its own signal, so it exits with this plus the program's, as shells do.
+const SIGNAL_EXIT_BASE: c_int = 128;
+/// The standard signals.
+const MAX_SIGNAL: c_int = 31;
+
+/// The id of a program that root starts. With id 0, it would keep its capabilities.
+const NOBODY: u32 = 65_534;
+
+/// Runs the launcher or the init if this process was started as one, and returns its exit code.
+#[must_use]
+pub fn run_if_requested() -> Option<ExitCode> {
+    let words = env::args_os().skip(1);
+    let words = Vec::from_iter(words.map(|word| word.to_string_lossy().into_owned()));
+    let result = match words.as_slice() {
+        [role, _, parent] if role == LAUNCHER_ARGUMENT => launch(parent.parse().ok()?),
+        [role, user, group] if role == INIT_ARGUMENT => {
+            init(user.parse().ok()?, group.parse().ok()?)
+        }
+        _ => return None,
+    };
+    let code = result.unwrap_or_else(|error| {
+        eprint_line(format_args!("{ERROR_PREFIX}{error:#}"));
+        1
+    });
+    Some(u8::try_from(code).unwrap_or(1).into())
+}
+
+fn launch(parent: u32) -> Result<c_int> {
+    die_with_parent(parent, Signal::KILL)?;
+    close_inherited_files()?;
+    // Wait until the parent has put this process into its cgroup.
+    let count = rustix::io::read(stdin(), &mut [0])?;
+    ensure!(count == 1, "it got no policy");
+    // A core dump would be handled outside the sandbox.
+    lower_limit(Resource::Core, 0)?;
+    let ids = [getuid().as_raw(), getgid().as_raw()];
+    let ids = ids.map(|id| if id == 0 { NOBODY } else { id }.to_string());
+    enter_user_namespace(0, 0)?;
+    unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWIPC)
+        .context("cannot create mount, PID and IPC namespaces")?;
+    let mut signals = SignalsInfo::<WithOrigin>::new([SIGCHLD, SIGHUP, SIGINT, SIGTERM])?;
+    let mut init = Command::new("/proc/self/exe")
+        .arg(INIT_ARGUMENT)
+        .args(ids)
+        .spawn()
+        .context("cannot start its first process")?;
+    let status = loop {
+        if let Some(status) = init.try_wait()? {
+            break status;
+        }
+        for origin in signals.wait() {
+            // Inside, all senders from outside look alike. So the parent's request to stop becomes
+            // another signal, and what is sent to the whole process group is left to the parent.
+            let sender = origin.process.map(|process| process.pid.unsigned_abs());
+            if origin.signal == SIGTERM && sender == Some(parent) {
+                signal_process(init.id(), Signal::USR1)?;
+            }
+        }
+    };
+    let code = status.code().unwrap_or(1);
+    let signal = status.signal().unwrap_or(code - SIGNAL_EXIT_BASE);
+    if (1..=MAX_SIGNAL).contains(&signal) {
+        die_of(signal);
+    }
+    Ok(code)
+}
+
+/// Returns only if `signal` is one that ends no process.
+fn die_of(signal: c_int) {
+    let stops = [libc::SIGSTOP, libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU];
+    if !stops.contains(&signal) {
+        let _ = signal_hook::low_level::emulate_default_handler(signal);
+    }
+}
+
+fn init(user: u32, group: u32) -> Result<c_int> {
+    let mut signals = Signals::new([SIGCHLD, SIGUSR1])?;
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    let mut line = String::new();
+    stdin().read_line(&mut line)?;
+    let policy: Policy = serde_json::from_str(&line).context("its policy is invalid")?;
+    let paths = mounts::enter(&policy)?;
+    // The mounts belong to the outer user namespace, so nothing in this one can change them.
+    enter_user_namespace(user, group)?;
+    // Keeps the program out of this process's memory and open files.
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+    lower_limit(Resource::Nproc, policy.max_processes)?;
+    restrictions::apply(&paths)?;
+    let program = policy.program.as_ref().map(start).transpose()?;
+    // This fails if the launcher's parent died before the launcher and this process were tied.
+    rustix::io::write(stdin(), b"\n").context("its parent is gone")?;
+    let Some(program) = program else {
+        return Ok(0);
+    };
+    loop {
+        if let Some(code) = reap_children(program)? {
+            return Ok(code);
+        }
+        if signals.wait().any(|signal| signal == SIGUSR1) {
+            signal_process(program, Signal::TERM)?;
+        }
+    }
+}
+
+fn start(program: &Program) -> Result<u32> {
+    let child = Command::new(&program.path)
+        .args(&program.arguments)
+        .env_clear()
+        .envs(&program.environment)
+        .current_dir(&program.working_dir)
+        .stdin(Stdio::null())
+        .spawn()
+        .with_context(|| format!("cannot start {}", program.path.display()))?;
+    Ok(child.id())
+}
+
+/// Reaps the processes that have ended, orphans too. Returns the exit code if `program` is one.
+fn reap_children(program: u32) -> Result<Option<c_int>> {
+    while let Some((pid, status)) = wait(WaitOptions::NOHANG)? {
+        if pid.as_raw_nonzero().get().unsigned_abs() == program {
+            let signal = status.terminating_signal();
+            let signal_code = signal.map(|signal| SIGNAL_EXIT_BASE + signal);
+            return Ok(signal_code.or(status.exit_status()).or(Some(1)));
+        }
+    }
+    Ok(None)
+}
+
+/// Moves into a new user namespace, in which this process has these ids.
+fn enter_user_namespace(user: u32, group: u32) -> Result<()> {
+    let files = [
+        ("setgroups", "deny".to_owned()),
+        ("uid_map", format!("{user} {} 1", getuid().as_raw())),
+        ("gid_map", format!("{group} {} 1", getgid().as_raw())),
+    ];
+    unshare(CloneFlags::CLONE_NEWUSER).context("cannot create a user namespace")?;
+    for (name, content) in files {
+        fs::write(format!("/proc/self/{name}"), content)
+            .with_context(|| format!("cannot write the {name} of a user namespace"))?;
+    }
+    Ok(())
+}
+
+/// Closes what the parent itself inherited, and so did not mark as close-on-exec.
+fn close_inherited_files() -> Result<()> {
+    let entries = fs::read_dir("/proc/self/fd").context("cannot list its open files")?;
+    let numbers = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let numbers: Vec<c_int> = numbers.collect();
+    for number in numbers.into_iter().filter(|number| *number > 2) {
+        // One of them was the listing's own.
+        let _ = nix::unistd::close(number);
+    }
+    Ok(())
+}
+
+fn lower_limit(resource: Resource, limit: u64) -> Result<()> {
+    let current = Some(getrlimit(resource).maximum.unwrap_or(limit).min(limit));
+    let maximum = current;
+    Ok(setrlimit(resource, Rlimit { current, maximum })?)
+}

@@ -1,0 +1,108 @@
+//! Restricts this process and its descendants: files with Landlock, system calls with seccomp.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use landlock::{
+    ABI, Access as _, AccessFs, BitFlags, Ruleset, RulesetAttr, RulesetCreatedAttr, RulesetStatus,
+    path_beneath_rules,
+};
+use seccompiler::{
+    BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
+    SeccompRule,
+};
+
+use crate::mounts::PROC;
+use crate::policy::Access;
+
+/// Kernels with an older ABI enforce what they know. Newer ones add rights for devices and sockets,
+/// which the mounts decide here.
+const LANDLOCK_ABI: ABI = ABI::V3;
+
+/// Calls that reach state shared with the host, or parts of the kernel that training does not need.
+/// They fail as if they did not exist, so that libraries fall back to others.
+const DENIED_CALLS: [i64; 21] = [
+    // The keyrings of the user and the session.
+    libc::SYS_add_key,
+    libc::SYS_keyctl,
+    libc::SYS_request_key,
+    // Namespaces and mounts. The flags of `clone3` are out of a filter's reach.
+    libc::SYS_clone3,
+    libc::SYS_fsopen,
+    libc::SYS_mount,
+    libc::SYS_mount_setattr,
+    libc::SYS_move_mount,
+    libc::SYS_open_by_handle_at,
+    libc::SYS_open_tree,
+    libc::SYS_pivot_root,
+    libc::SYS_setns,
+    libc::SYS_umount2,
+    libc::SYS_unshare,
+    // Frequent sources of kernel bugs, and the kernel's log.
+    libc::SYS_bpf,
+    libc::SYS_fanotify_init,
+    libc::SYS_io_uring_setup,
+    libc::SYS_perf_event_open,
+    libc::SYS_ptrace,
+    libc::SYS_syslog,
+    libc::SYS_userfaultfd,
+];
+
+/// Marks a call of the x32 ABI, which seccomp sees under the architecture of x86-64.
+const X32_BIT: i64 = 0x4000_0000;
+/// The x32 ABI has its own number for `ptrace`.
+const X32_PTRACE: i64 = 521;
+
+pub(crate) fn apply(paths: &BTreeMap<PathBuf, Access>) -> Result<()> {
+    restrict_files(paths).context("cannot use Landlock")?;
+    restrict_calls().context("cannot use seccomp")
+}
+
+fn rights(access: Access) -> BitFlags<AccessFs> {
+    let all = AccessFs::from_all(LANDLOCK_ABI);
+    let special_files = AccessFs::MakeSym | AccessFs::MakeFifo | AccessFs::MakeSock;
+    match access {
+        Access::Hidden => BitFlags::EMPTY,
+        Access::ReadByName => AccessFs::ReadFile.into(),
+        Access::Read => AccessFs::from_read(LANDLOCK_ABI),
+        Access::Device => rights(Access::Read) | AccessFs::WriteFile | AccessFs::Truncate,
+        Access::WriteFiles => all & !(special_files | AccessFs::MakeChar | AccessFs::MakeBlock),
+        Access::Write => all,
+    }
+}
+
+fn restrict_files(paths: &BTreeMap<PathBuf, Access>) -> Result<()> {
+    let mut ruleset = Ruleset::default()
+        .handle_access(AccessFs::from_all(LANDLOCK_ABI))?
+        .create()?
+        .add_rules(path_beneath_rules([PROC], rights(Access::Device)))?
+        // Drivers list the devices.
+        .add_rules(path_beneath_rules(["/dev"], AccessFs::ReadDir))?;
+    for (path, access) in paths {
+        if *access != Access::Hidden {
+            ruleset = ruleset.add_rules(path_beneath_rules([path], rights(*access)))?;
+        }
+    }
+    let status = ruleset.restrict_self()?.ruleset;
+    ensure!(
+        status != RulesetStatus::NotEnforced,
+        "the kernel lacks it, or was not started with it in `lsm=`"
+    );
+    Ok(())
+}
+
+fn restrict_calls() -> Result<()> {
+    let new_user = u64::from(libc::CLONE_NEWUSER.unsigned_abs());
+    let has_flag = SeccompCmpOp::MaskedEq(new_user);
+    let condition = SeccompCondition::new(0, SeccompCmpArgLen::Dword, has_flag, new_user)?;
+    // A call without rules always matches.
+    let mut calls = BTreeMap::from(DENIED_CALLS.map(|call| (call, Vec::new())));
+    calls.insert(libc::SYS_clone, vec![SeccompRule::new(vec![condition])?]);
+    let x32_calls = calls.clone().into_iter().chain([(X32_PTRACE, Vec::new())]);
+    calls.extend(x32_calls.map(|(call, rules)| (call | X32_BIT, rules)));
+    let denied = SeccompAction::Errno(libc::ENOSYS.unsigned_abs());
+    let architecture = std::env::consts::ARCH.try_into()?;
+    let filter = SeccompFilter::new(calls, SeccompAction::Allow, denied, architecture)?;
+    Ok(seccompiler::apply_filter(&BpfProgram::try_from(filter)?)?)
+}
