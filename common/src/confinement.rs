@@ -1,7 +1,8 @@
-//! Restricts code and environment variables in job specs of *members* (non-admin users). Path
+//! Restricts the environment variables in job specs of *members* (non-admin users). Path
 //! restrictions depend on the node and are enforced by the agent.
 //!
-//! **Invariant:** no variable that a member may set names a file, a library, a program or a host.
+//! **Invariant:** outside a sandbox, no variable that a member may set names a file, a library, a
+//! program or a host.
 
 #[cfg(test)]
 mod tests;
@@ -53,19 +54,20 @@ pub const MEMBER_VARIABLES: [&str; 28] = [
     "PYTORCH_CUDA_ALLOC_CONF",
 ];
 
+/// The beginnings of further variables for a script, which always runs in a sandbox. The agent
+/// reads none of them.
+pub const SCRIPT_PREFIXES: [&str; 6] =
+    ["JOB_", "COMET_", "MLFLOW_", "PYTORCH_", "TORCH_", "WANDB_"];
+
 /// Why a member may not submit a spec. Never quotes a value, which may be a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberSpecError {
-    /// The spec has `[python]`.
-    #[error(
-        "members may not submit jobs with [python]: a script runs on the nodes with all rights of their agents. Have an admin submit the job, or export the network with `convoy model export`"
-    )]
-    Script,
     /// The variable is not in [`MEMBER_VARIABLES`].
     #[error(
-        "members may not set {} in [env]: variables can make a node load code, or send its files and credentials elsewhere. Remove it, or have an admin submit the job. Members may set {}",
+        "members may not set {} in [env]: variables can make a node load code, or send its files and credentials elsewhere. Remove it, or have an admin submit the job. Members may set {}; and for a script, names that begin with {}",
         quoted(name),
-        MEMBER_VARIABLES.join(", ")
+        MEMBER_VARIABLES.join(", "),
+        SCRIPT_PREFIXES.join(", ")
     )]
     Variable { name: String },
     /// An empty value counts as unset.
@@ -84,12 +86,12 @@ pub enum MemberSpecError {
 /// using the spec.
 ///
 /// # Errors
-/// If it has a script, or a variable in `[env]` whose name or value is not allowed.
+/// If it has a variable in `[env]` whose name or value is not allowed.
 pub fn check_member_spec(spec: &JobSpec) -> Result<(), MemberSpecError> {
-    if spec.python.is_some() {
-        return Err(MemberSpecError::Script);
-    }
-    for (name, value) in &spec.env {
+    let is_for_script = |name: &str| {
+        spec.python.is_some() && SCRIPT_PREFIXES.iter().any(|start| name.starts_with(start))
+    };
+    for (name, value) in spec.env.iter().filter(|(name, _)| !is_for_script(name)) {
         let name = name.clone();
         if !MEMBER_VARIABLES.contains(&name.as_str()) {
             return Err(MemberSpecError::Variable { name });

@@ -20,6 +20,8 @@ pub enum ExitCause {
     /// An external `SIGKILL` or `SIGTERM`, or the agent exited.
     Killed,
     OutOfMemory(MemoryLimit),
+    /// It had too many processes, or was filling a disk. That fails its job.
+    OverLimit,
 }
 
 /// The limit that a worker ran into.
@@ -27,7 +29,7 @@ pub enum ExitCause {
 pub enum MemoryLimit {
     /// The kernel's OOM killer, at the host's or a cgroup's limit.
     Kernel,
-    /// The agent killed the worker for exceeding `worker_memory_limit_mib`.
+    /// The agent's `worker_memory_limit_mib`, or the share of the worker's slots.
     Agent,
     /// An allocation on the host failed, as under `ulimit -v` or without overcommit.
     Allocation,
@@ -85,7 +87,11 @@ impl ExitCause {
     pub fn is_crash(self) -> bool {
         match self {
             Self::Failed | Self::Crashed => true,
-            Self::Completed | Self::NotStarted | Self::Killed | Self::OutOfMemory(_) => false,
+            Self::Completed
+            | Self::NotStarted
+            | Self::Killed
+            | Self::OutOfMemory(_)
+            | Self::OverLimit => false,
         }
     }
 
@@ -94,9 +100,12 @@ impl ExitCause {
     pub fn memory_limit(self) -> Option<MemoryLimit> {
         match self {
             Self::OutOfMemory(limit) => Some(limit),
-            Self::Completed | Self::NotStarted | Self::Failed | Self::Crashed | Self::Killed => {
-                None
-            }
+            Self::Completed
+            | Self::NotStarted
+            | Self::Failed
+            | Self::Crashed
+            | Self::Killed
+            | Self::OverLimit => None,
         }
     }
 }

@@ -10,6 +10,10 @@ use serde::{Deserialize, Serialize};
 /// The label that names a node's GPU model. Agents set it unless their configuration does.
 pub const GPU_LABEL: &str = "gpu";
 
+/// The label that agents set if they run members' jobs in a sandbox, and its value. A member's
+/// script, or a network with operators that are not listed, requires it.
+pub const SANDBOX_LABEL: (&str, &str) = ("convoy/sandbox", "yes");
+
 /// A job can preempt (shrink or pause) jobs of lower priority.
 #[derive(
     Clone,
@@ -156,6 +160,13 @@ impl JobRequest {
                     || (key == GPU_LABEL && has_words(value, required))
             })
         })
+    }
+
+    /// Keeps the job off nodes without a sandbox.
+    pub fn require_sandbox(&mut self) {
+        let (name, value) = SANDBOX_LABEL;
+        self.required_labels
+            .insert(name.to_owned(), value.to_owned());
     }
 
     /// Formats the required labels as `gpu=h100, rack=r1`.

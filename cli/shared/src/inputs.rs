@@ -5,6 +5,7 @@ mod code;
 mod comparison;
 mod hub;
 mod nodes;
+mod operators;
 mod upload;
 
 use std::path::{Path, PathBuf};
@@ -53,6 +54,8 @@ pub struct UploadSummary {
     pub uses_batch_statistics: bool,
     /// Whether some node reports a GPU.
     pub has_gpus: bool,
+    /// Whether the network calls operators that this user may run only in a sandbox.
+    pub needs_sandbox: bool,
 }
 
 /// The state of one call to [`InputUploader::prepare_inputs`].
@@ -83,6 +86,7 @@ impl InputUploader<'_> {
             .map(|network| NetworkFile::open(&network.path));
         let opened = opened.transpose().context("model.file can't be used")?;
         let uses_batch_statistics = uses_batch_statistics(&spec.model, opened.as_ref());
+        let needs_sandbox = operators::need_sandbox(self.caller, opened.as_ref()).await?;
         let task = declared_task(&spec.model, opened.as_ref());
         // A fork already has its parent's code.
         let has_new_code = spec.python.is_some() && !spec.inputs.contains_key(&InputKind::Network);
@@ -127,6 +131,7 @@ impl InputUploader<'_> {
         Ok(UploadSummary {
             uses_batch_statistics,
             has_gpus: submission.nodes.has_gpus(),
+            needs_sandbox,
         })
     }
 }

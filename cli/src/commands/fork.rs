@@ -155,7 +155,7 @@ async fn submit(
         inputs: spec.inputs.clone(),
         ..apply_overrides(&spec, arguments)?
     };
-    let (parent_workers, request) = original_request(&submitted)?;
+    let (parent_workers, mut request) = original_request(&submitted)?;
     let workers = arguments.workers.unwrap_or(parent_workers);
     check_range(&fork, workers)?;
     let uploader = InputUploader {
@@ -165,7 +165,9 @@ async fn submit(
         plain: arguments.plain,
         print_line: &|line| eprint_line(line),
     };
-    uploader.prepare_inputs(&mut fork).await?;
+    if uploader.prepare_inputs(&mut fork).await?.needs_sandbox {
+        request.require_sandbox();
+    }
     drop(folder);
     eprint_line(format_args!("fork: continues {checkpoint}"));
     let (plain, started) = (arguments.plain, Instant::now());

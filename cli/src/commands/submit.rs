@@ -31,7 +31,7 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         .spec
         .read(&JobLocator::cluster(&arguments.coordinators))?;
     check_range(&spec, arguments.workers)?;
-    let request = job_request(arguments)?;
+    let mut request = job_request(arguments)?;
     starting_weights::check_built_in_metric(&spec, &spec.model)?;
     let folder = arguments.spec.folder()?;
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
@@ -45,6 +45,9 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         };
         let original_spec = spec.clone();
         let upload = uploader.prepare_inputs(&mut spec).await?;
+        if upload.needs_sandbox {
+            request.require_sandbox();
+        }
         let lineage = match bucket::prepare(arguments, &jobs, &spec, &original_spec).await? {
             ControlFlow::Continue(lineage) => lineage,
             ControlFlow::Break(code) => return Ok(code),

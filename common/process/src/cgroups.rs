@@ -1,20 +1,25 @@
-//! Finds the files of this process's memory cgroups.
+//! Finds the files of this process's cgroups.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The possible paths of a memory controller file in all of this process's cgroups. `names` are the
+/// The possible paths of a controller's file in all of this process's cgroups. `names` are the
 /// file's names in cgroup v1 and v2.
 #[must_use]
-pub fn cgroup_files(names: [&str; 2]) -> Vec<PathBuf> {
+pub fn cgroup_files(controller: &str, names: [&str; 2]) -> Vec<PathBuf> {
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    candidate_files(&cgroups, Path::new("/sys/fs/cgroup"), names)
+    candidate_files(&cgroups, Path::new("/sys/fs/cgroup"), controller, names)
 }
 
 /// Derives the paths from `/proc/PID/cgroup` (cgroups(7)), innermost cgroup first. Ancestors matter
 /// if the controller is not enabled further down, or if a container mounts its own cgroup as the
 /// root.
-fn candidate_files(cgroups: &str, mount: &Path, [v1, v2]: [&str; 2]) -> Vec<PathBuf> {
+fn candidate_files(
+    cgroups: &str,
+    mount: &Path,
+    controller: &str,
+    [v1, v2]: [&str; 2],
+) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in cgroups.lines() {
         // A line is `ID:CONTROLLERS:PATH`. In cgroup v2 the list of controllers is empty.
@@ -26,7 +31,9 @@ fn candidate_files(cgroups: &str, mount: &Path, [v1, v2]: [&str; 2]) -> Vec<Path
         };
         let (root, name) = match controllers {
             "" => (mount.to_owned(), v2),
-            "memory" => (mount.join("memory"), v1),
+            _ if controllers.split(',').any(|listed| listed == controller) => {
+                (mount.join(controller), v1)
+            }
             _ => continue,
         };
         let ancestors = Path::new(path.trim_start_matches('/')).ancestors();
@@ -44,6 +51,7 @@ mod tests {
         let files = candidate_files(
             "5:cpu:/x\n4:memory:/job\n0::/a/b\n",
             Path::new("/c"),
+            "memory",
             ["memory.oom_control", "memory.events"],
         );
         let expected = [

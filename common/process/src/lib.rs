@@ -34,7 +34,9 @@ pub use exit::ExitDescription;
 pub use forced_exit::{ForcedExitError, force_exit, force_exit_after};
 pub use open_files::raise_open_files;
 pub use parent_death::{ParentDeathError, die_with_parent};
-pub use resources::{SLOT_CPUS_VARIABLE, available_cpus, cpus_per_slot, memory_limit_bytes};
+pub use resources::{
+    PROCESS_LIMIT_VARIABLE, SLOT_CPUS_VARIABLE, available_cpus, cpus_per_slot, memory_limit_bytes,
+};
 pub use rustix::process::Signal;
 pub use shutdown::{ShutdownRequest, ShutdownSignal, SignalDebouncer, listen_for_shutdown};
 pub use sibling::{SiblingError, sibling_binary};

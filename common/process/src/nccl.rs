@@ -8,6 +8,9 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 /// The setting that selects the network interfaces of NCCL's sockets.
 pub const INTERFACE: &str = "NCCL_SOCKET_IFNAME";
 
+/// The setting that keeps NCCL from copying directly between GPUs.
+pub const P2P_DISABLE: &str = "NCCL_P2P_DISABLE";
+
 /// The fix for an error of [`raise_locked_memory`].
 pub const LOCKED_MEMORY_HINT: &str = "have an admin set LimitMEMLOCK=infinity for slurmd, the container runtime or the agent's service; until then, NCCL_IB_DISABLE=1 uses TCP";
 

@@ -7,6 +7,9 @@ use crate::cgroup_files;
 /// Passes [`cpus_per_slot`] to a child, which can't know how many processes share its CPUs.
 pub const SLOT_CPUS_VARIABLE: &str = "CONVOY_SLOT_CPUS";
 
+/// Passes a child's limit on processes and threads, so that it can explain a failed `fork`.
+pub const PROCESS_LIMIT_VARIABLE: &str = "CONVOY_PROCESS_LIMIT";
+
 /// The CPUs that the affinity mask and the cgroup quota allow.
 #[must_use]
 pub fn available_cpus() -> u32 {
@@ -25,7 +28,7 @@ pub fn cpus_per_slot(slots: u32) -> u32 {
 #[must_use]
 pub fn memory_limit_bytes() -> u64 {
     let read = |file| fs::read_to_string(file).ok()?.trim().parse().ok();
-    let cgroups = cgroup_files(["memory.limit_in_bytes", "memory.max"]);
+    let cgroups = cgroup_files("memory", ["memory.limit_in_bytes", "memory.max"]);
     let host = rustix::system::sysinfo();
     let host = host.totalram.saturating_mul(host.mem_unit.into());
     cgroups.into_iter().filter_map(read).fold(host, u64::min)

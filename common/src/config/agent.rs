@@ -24,6 +24,9 @@ const HOUR_S: u64 = 3_600;
 /// More than any machine has.
 const MAX_MEMORY_MIB: u64 = 1 << 24;
 
+/// The most that Linux allows.
+const MAX_PROCESSES: u64 = 1 << 22;
+
 /// More than any disk has.
 const MAX_INPUT_MB: u64 = 1 << 40;
 
@@ -91,9 +94,9 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(range(min = 1, max = MAX_INPUT_MB))]
     pub input_limit_mb: Option<u64>,
-    /// Folders that jobs of users with the role `member` may read and write, and URL prefixes
-    /// (`s3://bucket/folder`) that they may read with this node's credentials. Default: none;
-    /// members upload their data.
+    /// Folders in which jobs of users with the role `member` may read and keep checkpoints, and URL
+    /// prefixes (`s3://bucket/folder`) that they may read with this node's credentials. Default:
+    /// none; members upload their data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[garde(inner(custom(file_path)))]
     pub member_folders: Vec<PathBuf>,
@@ -102,6 +105,16 @@ pub struct AgentConfig {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[garde(inner(custom(crate::bucket::bucket_address)))]
     pub member_buckets: Vec<String>,
+    /// Names of the agent's environment variables that members' workers get in their sandbox,
+    /// besides those of libraries. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[garde(skip)]
+    pub member_variables: Vec<String>,
+    /// Run members' jobs in a sandbox if this node can build one. Without it, the node takes only
+    /// their networks of listed operators.
+    #[serde(default = "default_sandbox", skip_serializing_if = "Clone::clone")]
+    #[garde(skip)]
+    pub sandbox: bool,
     /// The worker to run. Default: `convoy-worker` beside the agent.
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
@@ -112,10 +125,15 @@ pub struct AgentConfig {
     #[garde(inner(custom(file_path)))]
     pub python: Option<PathBuf>,
     /// Memory limit per worker in MiB, excluding mapped files. A worker that exceeds it is
-    /// terminated.
+    /// terminated. Default: its slots' share with `--delegated-cgroup`, otherwise none.
     #[serde(default)]
     #[garde(range(min = 1, max = MAX_MEMORY_MIB))]
     pub worker_memory_limit_mib: Option<u64>,
+    /// How many processes and threads a worker may have, with `--delegated-cgroup` or in a sandbox.
+    /// Default: its slots' share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 1, max = MAX_PROCESSES))]
+    pub worker_process_limit: Option<u64>,
     /// Milliseconds between SIGTERM and SIGKILL when stopping a worker.
     #[serde(default = "default_stop_grace_ms")]
     #[garde(range(max = HOUR_MS))]
@@ -150,6 +168,10 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(skip)]
     pub allow_chaos: bool,
+}
+
+fn default_sandbox() -> bool {
+    true
 }
 
 /// Enough to finish a step and exit, without a long wait.

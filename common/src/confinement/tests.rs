@@ -37,6 +37,23 @@ fn member_may_not_load_code_nor_redirect_files_or_credentials() {
 }
 
 #[test]
+fn only_a_script_gets_variables_of_its_own() {
+    let check_script = |name: &str| {
+        let spec = serde_json::json!({
+            "name": "toy",
+            "python": {"script": "train.py"},
+            "training": {"epochs": 1, "global_batch": 64},
+            "checkpoints": {"folder": "checkpoints"},
+            "env": {name: "value"},
+        });
+        check_member_spec(&JobSpec::from_json(&spec.to_string()).unwrap())
+    };
+    assert_eq!(check_script("WANDB_API_KEY"), Ok(()));
+    assert!(check_script("AWS_ENDPOINT_URL").is_err());
+    assert!(check("WANDB_API_KEY", "value").is_err());
+}
+
+#[test]
 fn member_may_not_unset_a_variable_of_the_node() {
     let name = "AWS_ACCESS_KEY_ID".to_owned();
     assert_eq!(check(&name, " "), Err(MemberSpecError::EmptyValue { name }));

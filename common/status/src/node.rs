@@ -42,6 +42,10 @@ pub struct Node {
     pub address: String,
     /// Labels set by the node's operator.
     pub labels: BTreeMap<String, String>,
+    /// Why it can't run members' jobs in a sandbox, and so gets none of their scripts. Null if it
+    /// can, or if its agent does not say.
+    #[serde(default)]
+    pub sandbox_error: Option<String>,
     /// The agent's build version.
     pub build: String,
     /// The agent's protocol version.
@@ -208,6 +212,7 @@ impl From<v1::NodeView> for Node {
         Self {
             state,
             reason: reason_with_warnings(&node),
+            sandbox_error: sandbox_error(&node).map(str::to_owned),
             slots: node.slots,
             used: used.collect(),
             withheld: node.withheld.map(|withheld| Withheld {
@@ -228,12 +233,17 @@ impl From<v1::NodeView> for Node {
     }
 }
 
+fn sandbox_error(node: &v1::NodeView) -> Option<&str> {
+    node.load.as_ref()?.sandbox_error.as_deref()
+}
+
 fn reason_with_warnings(node: &v1::NodeView) -> String {
     let mut parts = vec![reason(node)];
     if !node.slow_for_jobs.is_empty() {
         let jobs = short_list(&node.slow_for_jobs);
         parts.push(format!("is used last, as it was slow for {jobs}"));
     }
+    parts.extend(sandbox_error(node).map(|error| format!("has no sandbox: {error}")));
     parts.extend(node.drain_waits_for.clone());
     match &node.would_lose {
         Some(lost) => parts.push(format!("warning: {lost}")),

@@ -6,6 +6,7 @@ use convoy_common::accounts::Role;
 use convoy_common::confinement::check_member_spec;
 use convoy_common::ids::{JobId, UserName};
 use convoy_common::redaction::masked_spec;
+use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::{JobSpec, SpecErrors};
 use convoy_state_machine::command::Origin;
 use convoy_state_machine::spec::StoredSpec;
@@ -75,15 +76,19 @@ pub(super) fn origin(caller: &Principal, client_id: String, sequence: u64) -> Op
 }
 
 /// Rejects an invalid spec. For non-admins, also rejects up front what the agents would reject
-/// later.
+/// later, and makes the `request` of a script require a sandbox.
 pub(super) fn validate_spec(
     caller: &Principal,
     spec: Result<JobSpec, SpecErrors>,
+    request: &mut JobRequest,
 ) -> Result<StoredSpec, Status> {
     let invalid = |errors: SpecErrors| Status::invalid_argument(errors.to_string());
     let spec = spec.map_err(invalid)?;
     if caller.role() != Some(Role::Admin) {
         check_member_spec(&spec).map_err(|error| Status::permission_denied(error.to_string()))?;
+        if spec.python.is_some() {
+            request.require_sandbox();
+        }
     }
     StoredSpec::new(&spec).map_err(invalid)
 }

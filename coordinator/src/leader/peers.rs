@@ -1,6 +1,7 @@
 //! Admits the sessions of agents and workers, and dispatches their reports to the leader's
 //! components.
 
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_common::owner::OwnerToken;
 use convoy_proto::PROTOCOL_VERSION;
@@ -8,7 +9,7 @@ use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::job::{ExitReport, Job};
 use convoy_state_machine::node::WithheldSlots;
 use convoy_state_machine::version::ClusterVersion;
-use convoy_state_machine::{Command, CommandResult};
+use convoy_state_machine::{Command, CommandResult, Rejection};
 
 use super::copies::{CopyOutcome, CopyReport};
 use super::jobs::check_incarnation;
@@ -69,6 +70,12 @@ impl<L: Log> Leader<L> {
             reply,
         } = attach;
         let (node, offer) = (hello.agent.node, hello.offer);
+        if let Err(rejection @ Rejection::ClusterVersionNeeded { .. }) = &result
+            && self.cluster.version() == ClusterVersion::FIRST
+        {
+            // A new cluster raises its version soon after its first election.
+            return reply.send(Err(LeaderError::RetryLater(rejection.to_string())));
+        }
         if let Err(rejection) = result {
             tracing::warn!(%node, refusal = %rejection, "agent refused");
             return reply.send(Err(LeaderError::State(rejection)));
@@ -214,7 +221,11 @@ impl<L: Log> Leader<L> {
         mut exit_report: ExitReport,
     ) {
         tracing::info!(%worker, how = %exit_report.description, cause = ?exit_report.cause(), "worker ended");
-        if self.cluster.version() < ClusterVersion::PORTABLE {
+        let first_version = match exit_report.cause {
+            Some(ExitCause::OverLimit) => ClusterVersion::DURABLE,
+            Some(_) | None => ClusterVersion::PORTABLE,
+        };
+        if self.cluster.version() < first_version {
             exit_report.cause = None;
         }
         self.sessions.stop_monitoring(&Peer::Worker(worker.clone()));

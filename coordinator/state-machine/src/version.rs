@@ -34,7 +34,8 @@ impl ClusterVersion {
 
     /// Copies of checkpoints are verified, and their loss is recorded. A job is queued again after
     /// a start on a bad node, a quota ends with its user, and revoked nodes are marked. Jobs have
-    /// spares, and slow workers are recorded and replaced. The authority can be rotated.
+    /// spares, and slow workers are recorded and replaced. A worker over its node's limits fails
+    /// its job. The certificate authority can be rotated.
     pub const DURABLE: Self = Self(6);
 
     /// The newest version that this build supports.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::{WorkerId, WorkerRef};
 use convoy_common::units::id_ranges;
 
@@ -79,6 +80,20 @@ impl Job {
             Some(_) | None => 0,
         }
     }
+}
+
+/// The job's failure reason if a worker exceeded its node's limit on processes or disk space. It is
+/// not replaced, because the next one would take from the neighbours again.
+#[must_use]
+pub fn limit_failure(job: &Job) -> Option<String> {
+    job.current_workers().find_map(|(id, worker)| {
+        let WorkerProcess::Ended(exit_report) = &worker.process else {
+            return None;
+        };
+        let (node, description) = (&worker.node, &exit_report.description);
+        (exit_report.cause() == ExitCause::OverLimit)
+            .then(|| format!("worker {id} on node {node} was ended: {description}"))
+    })
 }
 
 /// The job's failure reason if every worker has exited and reached [`MAX_FAILED_STARTS`].

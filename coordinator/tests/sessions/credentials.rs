@@ -447,7 +447,7 @@ async fn backup_includes_the_authority_only_over_tls_and_never_a_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_admins_submit_scripts() {
+async fn only_scripts_of_members_require_a_sandbox() {
     let cluster = SecuredCluster::start(false).await;
     let spec = serde_json::json!({
         "name": "train",
@@ -455,12 +455,11 @@ async fn only_admins_submit_scripts() {
         "training": {"epochs": 1, "global_batch": 64},
         "checkpoints": {"folder": "checkpoints"},
     });
-    let member = cluster.user("one", "member").await;
-    let refused = jobs(&cluster, &member).submit(spec.to_string(), 1).await;
-    assert_contains(refused.unwrap_err(), "may not submit jobs with [python]");
-    let admin = cluster.user("root", "admin").await;
-    jobs(&cluster, &admin)
-        .submit(spec.to_string(), 1)
-        .await
-        .unwrap();
+    for (name, role, is_required) in [("one", "member", true), ("root", "admin", false)] {
+        let jobs = jobs(&cluster, &cluster.user(name, role).await);
+        let job = jobs.submit(spec.to_string(), 1).await.unwrap();
+        let scheduling = jobs.describe(&job).await.unwrap().scheduling.unwrap();
+        let labels = scheduling.request.unwrap().required_labels;
+        assert_eq!(labels.contains_key("convoy/sandbox"), is_required);
+    }
 }

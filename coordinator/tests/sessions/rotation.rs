@@ -187,6 +187,25 @@ async fn connections_are_closed_at_the_end_and_a_starting_job_carries_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn coordinator_refuses_the_keys_of_a_step_that_it_is_not_at_and_new_peers() {
+    let cluster = SecuredCluster::start(false).await;
+    let admin = cluster.user("ann", "admin").await;
+    advance(cluster.caller(&admin), true).await.unwrap();
+    // The first step is complete, and the folder still has its keys.
+    let keys = Authority::read(&cluster.credentials_folder()).unwrap();
+    let (authority, peer) = (keys.to_pem().to_string(), cluster.coordinator_credentials());
+    let refused = v1::accounts_client::AccountsClient::new(cluster.connect(&peer).await)
+        .install_authority(v1::InstallAuthorityRequest { authority })
+        .await;
+    assert_contains(refused.unwrap_err(), "another step");
+    let accounts = AccountsClient::new(cluster.caller(&peer));
+    assert_contains(
+        accounts.reserve_coordinator().await.unwrap_err(),
+        "is rotated",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rotation_is_refused_without_tls_or_with_a_cluster_key() {
     let (_coordinator, endpoints, _folder) = super::start().await;
     let refused = advance(Caller::new(endpoints), true).await.unwrap_err();

@@ -74,6 +74,8 @@ struct Agent {
     chaos: Option<Arc<Chaos>>,
     /// The processes of the running workers.
     processes: Processes,
+    /// Their pids. The process of a sandboxed worker is only its launcher.
+    pids: BTreeMap<WorkerRef, u32>,
     /// Dropping a worker's sender stops that worker.
     stop_senders: BTreeMap<WorkerRef, oneshot::Sender<()>>,
     reporter: Option<Reporter<AgentSide>>,
@@ -117,6 +119,9 @@ pub(crate) async fn run(
     } = settings;
     let shared_status = SharedStatus::new(AgentStatus::new(hello.node_id.clone(), slots));
     listeners.serve_metrics(&shared_status).await?;
+    if let Ok(sandboxes) = &context.sandboxes {
+        sandboxes.remove_leftovers();
+    }
     let (chaos, context) = with_chaos(allow_chaos, context).await?;
     let inputs = Inputs::new(Arc::clone(&context), hello.node_id.clone().try_into()?);
     let mut hello = listeners.serve_copies(hello, &inputs).await?;
@@ -130,6 +135,7 @@ pub(crate) async fn run(
         roster: Roster::new(slots),
         chaos,
         processes: Processes::new(),
+        pids: BTreeMap::new(),
         stop_senders: BTreeMap::new(),
         reporter: None,
         meter: start_meter(events.clone())?,
@@ -199,12 +205,14 @@ impl Agent {
                 self.shared_status
                     .update(|status| status.workers_started += 1);
                 self.processes.insert(started.worker.clone(), process);
+                self.pids.insert(started.worker.clone(), started.pid);
                 let actions = self.roster.on_started(started);
                 self.perform(actions).await;
             }
             Event::WorkerExited(exit_report) => {
                 tracing::info!(worker = %exit_report.worker, pid = exit_report.pid, how = exit_report.description, "ended");
                 self.processes.remove(&exit_report.worker);
+                self.pids.remove(&exit_report.worker);
                 self.shared_status
                     .update(|status| status.record_exit(&exit_report));
                 // Stopping a worker removes its sender. If the sender is still there, the agent did
@@ -221,9 +229,8 @@ impl Agent {
                 drop(permit);
             }
             Event::LoadTick => {
-                let pid = |(worker, process): (&WorkerRef, &Child)| (worker.clone(), process.pid());
                 self.meter
-                    .request_sample(self.processes.iter().map(pid).collect());
+                    .request_sample(self.pids.clone().into_iter().collect());
                 // An empty update shows the liveness check that this loop is running.
                 self.shared_status.update(|_| ());
                 self.persist_cluster().await;

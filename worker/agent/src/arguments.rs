@@ -20,13 +20,17 @@ const HOUR_S: u64 = 3_600;
 #[derive(Clone, Debug, Parser)]
 #[command(name = "convoy-agent", version)]
 pub(crate) struct Arguments {
-    /// TOML configuration file of this node; replaces all other flags except --allow-chaos and
-    /// --check.
+    /// TOML configuration file of this node; replaces all other flags except --allow-chaos, --check
+    /// and --delegated-cgroup.
     #[arg(long, value_name = "FILE", conflicts_with_all = CONFIG_FLAGS)]
     config: Option<PathBuf>,
     /// Check the configuration, credentials, interface, GPUs and folders, then exit.
     #[arg(long)]
     pub(crate) check: bool,
+    /// Limit each worker's memory, CPUs and processes by a cgroup below the agent's, which must
+    /// have no other process.
+    #[arg(long)]
+    pub(crate) delegated_cgroup: bool,
     /// Coordinator addresses, http://HOST:PORT,http://HOST:PORT; one is enough to discover the
     /// others.
     #[arg(long, required_unless_present = "config")]
@@ -155,9 +159,12 @@ impl Arguments {
             input_limit_mb: None,
             member_folders: Vec::new(),
             member_buckets: Vec::new(),
+            member_variables: Vec::new(),
+            sandbox: true,
             worker_binary: self.worker_binary,
             python: self.python,
             worker_memory_limit_mib: None,
+            worker_process_limit: None,
             stop_grace_ms: self.stop_grace_ms,
             drain_s: self.drain_s,
             coordinator_timeout_ms: self.coordinator_timeout_ms,

@@ -1,4 +1,5 @@
-//! Restricts what the jobs of *members* (users who are not admins) may read and write on this node.
+//! Restricts the paths and addresses that the specs of *members* (users who are not admins) may
+//! name. A sandbox does not replace this: the agent itself reads inputs and writes copies.
 //!
 //! **Invariant:** paths are checked after resolving `..` and symlinks. Members can't access the
 //! agent's own files, even under a folder listed in `member_folders`.
@@ -103,6 +104,18 @@ impl Confinement {
             return Err(ConfinementError::Bucket(redacted(address)));
         }
         Ok(())
+    }
+
+    /// What stays closed even below an opened folder.
+    pub(crate) fn private_paths(&self) -> impl Iterator<Item = &PathBuf> {
+        self.private.iter().chain([&self.work_dir])
+    }
+
+    /// The `member_folders` that a sandbox may contain.
+    pub(crate) fn opened_folders(&self) -> impl Iterator<Item = &PathBuf> {
+        let checker = self.paths();
+        let folders = self.folders.iter();
+        folders.filter(move |folder| checker.check_read(folder).is_ok())
     }
 
     /// Returns a checker with the folders' symlinks resolved as of now. Like all checks here, this

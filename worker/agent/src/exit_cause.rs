@@ -5,13 +5,13 @@ use std::os::unix::process::ExitStatusExt;
 use convoy_common::exit::{ExitCause, MemoryLimit};
 use convoy_process::{ExitDescription, Signal};
 
-use crate::memory::MemoryExcess;
+use crate::limits::Violation;
 
 /// What the agent knows about a process's exit.
 pub(crate) struct ExitEvidence<'a> {
     pub(crate) exit: &'a ExitDescription,
-    /// Set if the agent killed the process for exceeding its memory limit.
-    pub(crate) excess: Option<MemoryExcess>,
+    /// The limit of this node that the process exceeded, if any.
+    pub(crate) violation: Option<Violation>,
     /// Whether the kernel's OOM killer ran just before the exit.
     pub(crate) follows_oom_kill: bool,
     /// The last lines of the process's log, oldest first.
@@ -22,8 +22,8 @@ impl ExitEvidence<'_> {
     /// Returns the cause and a human-readable description.
     pub(crate) fn explain(&self) -> (ExitCause, String) {
         let (cause, description) = (self.cause(), &self.exit.message);
-        if let Some(excess) = self.excess {
-            return (cause, format!("{excess}: {description}"));
+        if let Some(violation) = &self.violation {
+            return (cause, format!("{violation}: {description}"));
         }
         let reason = match cause.memory_limit() {
             None | Some(MemoryLimit::Agent) => return (cause, description.clone()),
@@ -35,8 +35,8 @@ impl ExitEvidence<'_> {
     }
 
     fn cause(&self) -> ExitCause {
-        if self.excess.is_some() {
-            return ExitCause::OutOfMemory(MemoryLimit::Agent);
+        if let Some(violation) = &self.violation {
+            return violation.cause();
         }
         let Some(status) = self.exit.status else {
             return ExitCause::Failed;
@@ -72,7 +72,7 @@ mod tests {
     fn cause(wait_status: i32, follows_oom_kill: bool, last_line: &str) -> ExitCause {
         let evidence = ExitEvidence {
             exit: &ExitStatus::from_raw(wait_status).into(),
-            excess: None,
+            violation: None,
             follows_oom_kill,
             last_lines: &[last_line.to_owned()],
         };

@@ -46,6 +46,13 @@ impl JobFolders {
     pub(crate) fn spec_file(&self) -> PathBuf {
         self.work.join(SPEC_FILE)
     }
+
+    /// The folders in which workers create files: for checkpoints, and for TensorBoard.
+    pub(crate) fn outputs(&self, job: &JobId) -> Vec<PathBuf> {
+        let roots = self.spec.logging.tensorboard.iter();
+        let roots = roots.chain([&self.spec.checkpoints.folder]);
+        roots.map(|root| root.join(job.as_str())).collect()
+    }
 }
 
 impl Folders {

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::env;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, anyhow, ensure};
@@ -30,6 +31,8 @@ const NCCL_HOST: &str = "NCCL_HOSTID";
 pub(crate) struct Gpus {
     /// In slot order. Empty if workers run on CPUs.
     all: Vec<Gpu>,
+    /// By index into `all`, for the GPUs that have one of their own.
+    device_files: BTreeMap<usize, PathBuf>,
     /// The driver's name for the first GPU.
     model: Option<String>,
     state: Arc<Mutex<State>>,
@@ -93,8 +96,13 @@ impl Gpus {
         }
         let first = gpus.iter().find_map(|gpu| gpu.index).unwrap_or(0);
         let model = nvml.device_by_index(first).and_then(|device| device.name());
+        let device_files = gpus.iter().enumerate().filter_map(|(index, gpu)| {
+            let minor = nvml.device_by_index(gpu.index?).ok()?.minor_number().ok()?;
+            Some((index, format!("/dev/nvidia{minor}").into()))
+        });
         Ok(Self {
             model: model.ok(),
+            device_files: device_files.collect(),
             ..Self::new(gpus)
         })
     }
@@ -107,6 +115,7 @@ impl Gpus {
     fn new(all: Vec<Gpu>) -> Self {
         Self {
             all,
+            device_files: BTreeMap::new(),
             model: None,
             state: Arc::default(),
         }
@@ -114,6 +123,12 @@ impl Gpus {
 
     pub(crate) fn count(&self) -> u32 {
         u32::try_from(self.all.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Whether a sandbox can be given each usable GPU without the others.
+    pub(crate) fn have_device_files(&self) -> bool {
+        let mut gpus = self.all.iter().enumerate();
+        gpus.all(|(index, gpu)| gpu.uuid.is_err() || self.device_files.contains_key(&index))
     }
 
     /// Records the faults that the driver reports.
@@ -215,7 +230,11 @@ impl Gpus {
         };
         let (indexes, uuids): (Vec<usize>, Vec<&str>) = leased.iter().copied().unzip();
         state.leased.extend(&indexes);
+        let device_files = indexes
+            .iter()
+            .filter_map(|index| self.device_files.get(index));
         Ok(Some(GpuLease {
+            device_files: device_files.cloned().collect(),
             indexes,
             uuids: uuids.join(","),
             state: Arc::clone(&self.state),
@@ -299,6 +318,7 @@ pub(crate) enum GpuLeaseError {
 #[derive(Debug)]
 pub(crate) struct GpuLease {
     indexes: Vec<usize>,
+    pub(crate) device_files: Vec<PathBuf>,
     /// The value for `CUDA_VISIBLE_DEVICES`.
     uuids: String,
     state: Arc<Mutex<State>>,

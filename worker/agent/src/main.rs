@@ -5,7 +5,8 @@
 //! it, over a leader session from `convoy_client`. `worker_process` runs one worker after `inputs`
 //! has staged its files. `node_health` decides which slots to offer, based on `trial`. `load`
 //! measures the node's load, and `status` serves load and health over HTTP. `chaos` injects faults
-//! if allowed. `confinement` restricts what jobs of non-admins may read and write.
+//! if allowed. `limits` gives each slot its share of the node. `confinement` restricts what the
+//! specs of members may name, and `sandbox` what their workers may do.
 //!
 //! **Invariant:** no worker outlives the agent, however the agent exits.
 //!
@@ -22,10 +23,12 @@ mod copies;
 mod disk;
 mod environment;
 mod exit_cause;
+mod folder_tree;
 mod folders;
 mod gpus;
 mod inputs;
 mod interface;
+mod limits;
 mod links;
 mod load;
 mod log_file;
@@ -36,6 +39,7 @@ mod node_health;
 mod oom_kills;
 mod preflight;
 mod renewal;
+mod sandbox;
 mod settings;
 mod slice_part;
 mod spec_file;
@@ -58,9 +62,13 @@ use convoy_telemetry::LogTarget;
 use tokio::sync::mpsc;
 
 use arguments::Arguments;
+use limits::Cgroups;
 use settings::Settings;
 
 fn main() -> ExitCode {
+    if let Some(code) = convoy_sandbox::run_if_requested() {
+        return code;
+    }
     match run(Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -80,9 +88,11 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     convoy_process::check_timeouts()?;
     let (runs_trials, specs_from) = (!arguments.untried, arguments.specs_from.clone());
     let (check_only, is_in_allocation) = (arguments.check, arguments.in_allocation);
+    let has_delegated_cgroup = arguments.delegated_cgroup;
     let config = arguments.into_config()?;
     let label = convoy_telemetry::init(&LogTarget::Stderr, "info")?;
     label.set(format!("agent {}", config.node_id));
+    settings::warn_of_ineffective(&config, has_delegated_cgroup || check_only);
     let signals = shutdown_signals(parent)?;
     let mut settings = Settings {
         runs_trials,
@@ -91,6 +101,12 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     if check_only {
         convoy_output::print_line("the configuration is valid");
         return Ok(());
+    }
+    if has_delegated_cgroup {
+        let cgroups = Cgroups::take_over().inspect_err(|error| {
+            tracing::warn!(%error, "workers get no cgroups: this needs cgroup v2 with Delegate=yes, or root");
+        });
+        settings.context.limits.cgroups = cgroups.ok();
     }
     if let Some(folder) = specs_from {
         settings.context.spec_base_dir = folder;

@@ -1,56 +1,25 @@
-//! Enforces a worker's memory limit by polling `/proc`.
+//! Measures a worker's memory in `/proc`, which enforces its limit where it has no cgroup.
 //!
 //! Anonymous pages, shared memory and swap count. Mapped files, such as a dataset, don't, because
 //! the kernel can reclaim them. `RLIMIT_AS` would limit address space, of which libtorch and CUDA
-//! reserve far more than they use. A cgroup would be exact, but must be delegated to the agent's
-//! user; polling needs no setup and reacts only slightly late.
+//! reserve far more than they use.
 //!
 //! A worker's child processes, such as a script's data loaders, count too.
 
-use std::time::Duration;
-
 use convoy_process::python::TEARDOWN_PROCESS_NAME;
-use tokio::task::spawn_blocking;
-use tokio::time::{MissedTickBehavior, interval};
 
-/// A worker that allocates 1 GB/s is caught within 200 MB of its limit. A poll takes tens of
-/// microseconds.
-const POLL_PERIOD: Duration = Duration::from_millis(200);
+use crate::limits::Violation;
 
 const MIB: u64 = 1 << 20;
 
-/// The memory use of a worker that exceeded its limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "it used {used_mib} MiB of memory, more than the {limit_mib} MiB that this node allows \
-     (worker_memory_limit_mib), and was killed by the agent"
-)]
-pub(crate) struct MemoryExcess {
-    used_mib: u64,
-    limit_mib: u64,
-}
-
-/// Completes when the process uses more than `limit_mib`. Never completes if there is no limit.
-pub(crate) async fn wait_until_exceeded(pid: u32, limit_mib: Option<u64>) -> MemoryExcess {
-    let Some(limit_mib) = limit_mib else {
-        return std::future::pending().await;
-    };
-    let mut ticks = interval(POLL_PERIOD);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        // Process exit is detected elsewhere.
-        let measure = move || used_with_children(pid, limit_mib.saturating_mul(MIB));
-        let Ok(Some(used)) = spawn_blocking(measure).await else {
-            continue;
-        };
-        if used > limit_mib.saturating_mul(MIB) {
-            return MemoryExcess {
-                used_mib: used.div_ceil(MIB),
-                limit_mib,
-            };
-        }
-    }
+/// Set if the process and its descendants use more than `limit_mib`. Blocks.
+pub(crate) fn violation(pid: u32, limit_mib: u64) -> Option<Violation> {
+    let limit_bytes = limit_mib.saturating_mul(MIB);
+    let used = used_with_children(pid, limit_bytes).filter(|used| *used > limit_bytes)?;
+    Some(Violation::PolledMemory {
+        used_mib: used.div_ceil(MIB),
+        limit_mib,
+    })
 }
 
 /// One slot's share of the host's or cgroup's memory, capped at `limit_mib`.
@@ -87,8 +56,9 @@ fn shares_address_space(child: u32) -> bool {
     name.trim_ascii_end() == TEARDOWN_PROCESS_NAME.to_bytes()
 }
 
-/// All descendants. The kernel lists children under the thread that forked them.
-fn children_of(pid: u32) -> Vec<u32> {
+/// All descendants, each before its own. The kernel lists children under the thread that forked
+/// them, oldest first.
+pub(crate) fn children_of(pid: u32) -> Vec<u32> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
     let mut children = Vec::new();
     for thread in threads.into_iter().flatten().flatten() {
@@ -152,7 +122,7 @@ mod tests {
 
     #[test]
     fn excess_message_includes_usage_and_limit() {
-        let excess = MemoryExcess {
+        let excess = Violation::PolledMemory {
             used_mib: 17_000,
             limit_mib: 16_384,
         };

@@ -1,19 +1,17 @@
 //! Detects whether a worker was killed by the kernel's OOM killer.
 //!
 //! The victim gets an ordinary `SIGKILL`, and only root can read the kernel log. However, the
-//! kernel counts OOM kills per memory cgroup, whichever limit was reached, and workers share their
-//! agent's cgroup. A `SIGKILL` shortly after that counter increases is attributed to the OOM
-//! killer.
+//! kernel counts OOM kills per memory cgroup, whichever limit was reached. A `SIGKILL`
+//! shortly after the counter of the worker's cgroup increases is attributed to the OOM killer.
 
 use std::convert::Infallible;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use convoy_process::cgroup_files;
 
-/// The files with the counter in cgroup v1 and v2.
-const COUNTER_FILES: [&str; 2] = ["memory.oom_control", "memory.events"];
+use crate::limits::{OOM_COUNTER_FILES, WorkerCgroup, read_counter};
+
 /// The counter is polled so that an earlier kill of another process is not mistaken for a recent
 /// one.
 const READ_PERIOD: Duration = Duration::from_secs(1);
@@ -31,9 +29,10 @@ pub(crate) struct OomKills {
 }
 
 impl OomKills {
-    /// Counts from now on, in the cgroup of this process, or on the whole host if it has none.
-    pub(crate) fn new() -> Self {
-        let mut files = cgroup_files(COUNTER_FILES).into_iter();
+    /// Counts from now on, in the worker's own cgroup, else in the agent's, else on the host.
+    pub(crate) fn new(cgroup: Option<&WorkerCgroup>) -> Self {
+        let own = cgroup.map(WorkerCgroup::oom_counter).into_iter();
+        let mut files = own.chain(cgroup_files("memory", OOM_COUNTER_FILES));
         let file = files.find(|file| read_count(file).is_some());
         Self::from_file(file.unwrap_or_else(|| "/proc/vmstat".into()))
     }
@@ -73,9 +72,7 @@ impl OomKills {
 }
 
 fn read_count(file: &Path) -> Option<u64> {
-    let text = fs::read_to_string(file).ok()?;
-    let mut lines = text.lines();
-    lines.find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
+    read_counter(file, "oom_kill ")
 }
 
 #[cfg(test)]
@@ -88,7 +85,7 @@ mod tests {
         let file = folder.path().join("memory.events");
         let count = |kills: u32| {
             let text = format!("oom_kill_disable 0\noom 9\noom_kill {kills}\n");
-            fs::write(&file, text).unwrap();
+            std::fs::write(&file, text).unwrap();
         };
         count(4);
         let (mut kills, now) = (OomKills::from_file(file.clone()), Instant::now());

@@ -11,7 +11,7 @@ use convoy_access::tls::Identity;
 use convoy_client::{Endpoints, random_u64};
 use convoy_common::config::AgentConfig;
 use convoy_common::limits::MAX_LABELS;
-use convoy_common::scheduling::GPU_LABEL;
+use convoy_common::scheduling::{GPU_LABEL, SANDBOX_LABEL};
 use convoy_inputs::Store;
 use convoy_process::{Spawner, nccl};
 use convoy_proto::{PROTOCOL_VERSION, v1};
@@ -21,7 +21,9 @@ use crate::confinement::{Confinement, CredentialFiles};
 use crate::folders::Folders;
 use crate::gpus::Gpus;
 use crate::interface::{interface_address, interface_name};
+use crate::limits::NodeLimits;
 use crate::preflight::Preflight;
+use crate::sandbox::{NoSandbox, Sandboxes};
 use crate::worker_process::{DataPlane, WorkerContext};
 
 pub(crate) struct Settings {
@@ -80,41 +82,65 @@ impl Settings {
         };
         // Validation ensures that `slots` or `gpus` is set.
         let slots = config.slots.unwrap_or_else(|| gpus.count());
+        let mut context =
+            worker_context(&config, slots, gpus, listen, advertised, endpoints, spawner)?;
+        // Only a node with a lasting certificate gets the jobs of members.
+        if config.credentials.is_some() && !is_in_allocation {
+            context.sandboxes = Sandboxes::new(&config, &context.work_dir, &context.gpus);
+        }
         Ok(Self {
-            hello: hello(&config, slots, gpus.model(), advertised),
+            hello: hello(&config, &context, advertised),
             slots,
             coordinator_timeout: Duration::from_millis(config.coordinator_timeout_ms),
             drain_timeout: Duration::from_secs(config.drain_s),
             runs_trials: true,
             allow_chaos: config.allow_chaos,
             listeners: Listeners::new(access, &config, SocketAddr::new(listen, config.copy_port)),
-            context: worker_context(config, slots, gpus, listen, advertised, endpoints, spawner)?,
+            context,
         })
     }
 }
 
-fn hello(
-    config: &AgentConfig,
-    slots: u32,
-    gpu: Option<&str>,
-    advertised: IpAddr,
-) -> v1::AgentHello {
+/// Warns of settings that are valid, and change nothing on this host at the moment.
+pub(crate) fn warn_of_ineffective(config: &AgentConfig, may_have_cgroups: bool) {
+    let is_missing = |path: &&PathBuf| !path.to_string_lossy().contains("://") && !path.exists();
+    for folder in config.member_folders.iter().filter(is_missing) {
+        tracing::warn!(folder = %folder.display(), "member_folders names a folder that does not exist");
+    }
+    if config
+        .member_variables
+        .iter()
+        .any(|name| name.contains('='))
+    {
+        tracing::warn!("member_variables takes names: set the values in the agent's environment");
+    }
+    let is_root = rustix::process::getuid().is_root();
+    if config.worker_process_limit.is_some() && is_root && !may_have_cgroups {
+        tracing::warn!("as root, worker_process_limit needs --delegated-cgroup");
+    }
+}
+
+fn hello(config: &AgentConfig, context: &WorkerContext, advertised: IpAddr) -> v1::AgentHello {
     let mut labels = config.labels.clone();
     // Add the GPU model as a label, unless the configuration sets it or the labels are at their
     // limit.
-    if let Some(model) = gpu
+    if let Some(model) = context.gpus.model()
         && labels.len() < MAX_LABELS
     {
         labels
             .entry(GPU_LABEL.to_owned())
             .or_insert_with(|| model.to_owned());
     }
+    if context.sandboxes.is_ok() && labels.len() < MAX_LABELS {
+        let (name, value) = SANDBOX_LABEL;
+        labels.insert(name.to_owned(), value.to_owned());
+    }
     v1::AgentHello {
         protocol_version: PROTOCOL_VERSION,
         build: env!("CARGO_PKG_VERSION").to_owned(),
         node_id: config.node_id.to_string(),
         incarnation: random_u64(),
-        slots,
+        slots: context.limits.slots,
         advertised_host: advertised.to_string(),
         labels,
         worker_memory_bytes: config.worker_memory_limit_mib.map(|mib| mib << 20),
@@ -130,7 +156,7 @@ fn hello(
 }
 
 fn worker_context(
-    config: AgentConfig,
+    config: &AgentConfig,
     slots: u32,
     gpus: Gpus,
     listen: IpAddr,
@@ -163,6 +189,7 @@ fn worker_context(
     let has_fallback = endpoints.credentials().key().is_some();
     let worker_key = config.cluster_key.as_deref().filter(|_| has_fallback);
     Ok(WorkerContext {
+        sandboxes: Err(NoSandbox::NoMembers),
         confinement: Confinement::new(&config.member_folders, work_dir.clone(), private)?
             .with_buckets(&config.member_buckets)?,
         credential_files: CredentialFiles::new(
@@ -186,7 +213,7 @@ fn worker_context(
         },
         worker_binary: config.worker_binary.as_deref().map(absolute).transpose()?,
         python: config.python.clone(),
-        memory_limit_mib: config.worker_memory_limit_mib,
+        limits: NodeLimits::new(config, slots),
         memory_share_bytes: crate::memory::share_bytes(config.worker_memory_limit_mib, slots),
         cpus_per_slot: convoy_process::cpus_per_slot(slots),
         stop_grace: Duration::from_millis(config.stop_grace_ms),

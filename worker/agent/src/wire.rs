@@ -12,6 +12,7 @@ use convoy_wire::{MalformedMessage, parse_worker_ref, worker_ref};
 use crate::load::{Device, NodeLoad};
 use crate::log_part::{LogPart, LogStart};
 use crate::node_health::WithheldSlots;
+use crate::sandbox::NoSandbox;
 
 /// Returns the worker whose log is requested and where to start reading.
 pub(crate) fn parse_log_request(
@@ -67,6 +68,7 @@ pub(crate) fn load(
     load: NodeLoad,
     disk_free_bytes: Option<u64>,
     withheld_slots: Option<&WithheldSlots>,
+    no_sandbox: Option<&NoSandbox>,
 ) -> Report {
     let workers = load.workers.iter().map(|(worker, load)| v1::WorkerLoad {
         worker: Some(worker_ref(worker)),
@@ -79,6 +81,9 @@ pub(crate) fn load(
         memory_bytes: load.memory_bytes,
         memory_used_bytes: load.memory_used_bytes,
         disk_free_bytes,
+        sandbox_error: no_sandbox
+            .filter(|reason| !matches!(reason, NoSandbox::NoMembers))
+            .map(ToString::to_string),
         workers: workers.collect(),
         devices: load.devices.into_iter().map(device).collect(),
     };

@@ -1,4 +1,5 @@
-//! The operator allow-list for networks submitted by members (users who are not admins).
+//! The operators that a network of a member (a user who is not an admin) may call on a node without
+//! a sandbox.
 //!
 //! libtorch has thousands of operators, some of which open files, take raw memory offsets or don't
 //! validate their arguments. The list has the purely computational ones that users call from
@@ -35,12 +36,12 @@ const FILL_OPERATORS: [&str; 7] = [
 pub enum OperatorNotAllowed {
     /// The operator is not on the list.
     #[error(
-        "the network calls {0:?}, which is not among the operators that members may use: write it with other operators, or have an admin submit the job"
+        "the network calls {0:?}, which members may use only in a sandbox: write it with other operators, use a node with a sandbox, or have an admin submit the job"
     )]
     Unlisted(String),
     /// The operator returns uninitialised memory that is read before being filled.
     #[error(
-        "the network uses the uninitialised memory of {0:?}, which members may not: make the tensor with zeros, or have an admin submit the job"
+        "the network uses the uninitialised memory of {0:?}, which members may only in a sandbox: make the tensor with zeros, use a node with a sandbox, or have an admin submit the job"
     )]
     Uninitialised(String),
 }

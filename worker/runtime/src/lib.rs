@@ -6,6 +6,7 @@
 mod arguments;
 mod convert;
 pub mod json_lines;
+mod node_hints;
 mod out_of_memory;
 mod relay_port;
 mod replica;

@@ -31,6 +31,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::BUILD;
 use crate::arguments::WorkerConfig;
 use crate::convert;
+use crate::node_hints;
 use crate::relay_port::RelayPort;
 use crate::replica::{Checkpoint, Event, Liveness, Progress, Replica, ReplicaOutputs};
 use crate::write_retry::WriteErrors;
@@ -282,12 +283,16 @@ impl Worker<'_> {
             Event::ShardDigest(report) => self.report(convert::shard_digest(&report)).await,
             Event::SliceWritten(written) => self.report(convert::slice_written(written)).await,
             Event::ScriptFailed { reason } => {
+                let reason = node_hints::explain(reason);
                 return ControlFlow::Break(ExitReason::ScriptFailed { reason });
             }
             Event::Failed { reason } if self.loading.files.has_failed_object() => {
                 return ControlFlow::Break(ExitReason::ScriptFailed { reason });
             }
-            Event::Failed { reason } => return ControlFlow::Break(ExitReason::Failed { reason }),
+            Event::Failed { reason } => {
+                let reason = node_hints::explain(reason);
+                return ControlFlow::Break(ExitReason::Failed { reason });
+            }
         }
         ControlFlow::Continue(())
     }

@@ -19,3 +19,9 @@ use std::time::Duration;
 /// How often rank 0 reports the job's progress and every worker its position. This is enough for a
 /// display.
 pub const PROGRESS_PERIOD: Duration = Duration::from_millis(500);
+
+/// Names the folder for a script's own files in its worker's environment.
+pub const OUTPUT_VARIABLE: &str = "CONVOY_OUTPUT_DIR";
+
+/// Set in the environment of a worker that runs in a sandbox.
+pub const SANDBOX_VARIABLE: &str = "CONVOY_SANDBOX";

@@ -143,6 +143,7 @@ fn check_node(
             ),
         ),
     }
+    check_sandbox(report, node);
     match &skew_ms {
         Ok(..=MAX_SKEW_MS) => {}
         Ok(skew) => report.note(
@@ -160,4 +161,16 @@ fn check_node(
         ),
     }
     skew_ms.is_ok()
+}
+
+fn check_sandbox(report: &DoctorReport, node: &v1::NodeView) {
+    let name = &node.node_id;
+    if let Some(error) = node
+        .load
+        .as_ref()
+        .and_then(|load| load.sandbox_error.as_ref())
+    {
+        let message = format!("{name} has no sandbox, so it runs no scripts of members: {error}");
+        report.note("sandbox", &message, convoy_sandbox::REQUIREMENTS);
+    }
 }

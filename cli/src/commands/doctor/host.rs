@@ -51,6 +51,7 @@ pub(super) fn check(report: &mut DoctorReport, arguments: &DoctorArguments) {
             }
         }
     }
+    check_sandbox(report);
     check_clock(report);
     // The data folder may not exist yet, so use its nearest existing ancestor.
     let configured_dir = coordinator
@@ -107,6 +108,21 @@ fn check_ports(report: &DoctorReport, key: &str, program: &str, [first, last]: [
             "ports",
             &format!("{port} ({key}): {error}"),
             &format!("set {key} above 1023"),
+        ),
+    }
+}
+
+fn check_sandbox(report: &DoctorReport) {
+    // A missing program is reported with the libraries.
+    let Ok(agent) = convoy_process::sibling_binary("convoy-agent") else {
+        return;
+    };
+    match convoy_sandbox::check(&agent) {
+        Ok(()) => report.ok("sandbox", "this user can build one for members' jobs"),
+        Err(error) => report.note(
+            "sandbox",
+            &format!("this user can't build one for members' jobs: {error:#}"),
+            convoy_sandbox::REQUIREMENTS,
         ),
     }
 }

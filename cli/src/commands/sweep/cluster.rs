@@ -33,6 +33,8 @@ pub(super) struct ClusterQueue {
     existing_jobs: Vec<JobSummary>,
     /// Upload messages printed so far; most trials would repeat them.
     printed: RefCell<BTreeSet<String>>,
+    /// The names of the trials that need a sandbox.
+    sandboxed: RefCell<BTreeSet<String>>,
 }
 
 impl ClusterQueue {
@@ -58,6 +60,7 @@ impl ClusterQueue {
             workers,
             existing_jobs,
             printed: RefCell::default(),
+            sandboxed: RefCell::default(),
         })
     }
 
@@ -87,7 +90,13 @@ impl ClusterQueue {
                 }
             },
         };
-        uploader.prepare_inputs(&mut trial.spec).await?;
+        if uploader
+            .prepare_inputs(&mut trial.spec)
+            .await?
+            .needs_sandbox
+        {
+            self.sandboxed.borrow_mut().insert(trial.spec.name.clone());
+        }
         check_size(&trial.spec.to_json()?, self.workers)?;
         Ok(trial)
     }
@@ -152,10 +161,13 @@ impl ClusterQueue {
         if let Some(id) = known_id {
             return Ok(JobId::try_from(id.clone())?);
         }
-        let request = JobRequest {
+        let mut request = JobRequest {
             min_workers: self.workers.min,
             ..JobRequest::default()
         };
+        if self.sandboxed.borrow().contains(&trial.spec.name) {
+            request.require_sandbox();
+        }
         let id = self
             .jobs
             .submit_with(trial.spec.to_json()?, self.workers.max, &request)

@@ -22,7 +22,7 @@ use convoy_state_machine::records::{
 use convoy_wire::{self as common_wire};
 use tonic::Status;
 
-use super::{chaos, copies, inputs, load, logs, numerics, recovery, switch};
+use super::{chaos, copies, inputs, load, logs, numerics, recovery, sizes, switch};
 use crate::api::callers;
 use crate::leader::{
     Activity, AgentHello, AgentReport, SliceWritten, Submission, WorkerHello, WorkerReport,
@@ -53,7 +53,10 @@ pub(in crate::api) fn submission(
     caller: &Principal,
     request: v1::SubmitRequest,
 ) -> Result<Submission, Status> {
-    let mut spec = callers::validate_spec(caller, JobSpec::from_json(&request.spec_json))?;
+    let mut job_request =
+        common_wire::scheduling::parse_request(request.request).map_err(malformed)?;
+    let spec = JobSpec::from_json(&request.spec_json);
+    let mut spec = callers::validate_spec(caller, spec, &mut job_request)?;
     if spec.has_bucket() && !request.continues.is_empty() {
         let record = convoy_state_machine::codec::decode_record(&request.continues);
         spec.continues = Some(Box::new(record.map_err(Status::invalid_argument)?));
@@ -63,7 +66,7 @@ pub(in crate::api) fn submission(
         origin: origin.ok_or_else(|| missing("client_id"))?,
         spec,
         workers: request.workers,
-        request: common_wire::scheduling::parse_request(request.request).map_err(malformed)?,
+        request: job_request,
     })
 }
 
@@ -149,7 +152,7 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
 }
 
 pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHello, Status> {
-    let Some(FromWorker::Hello(hello)) = message.report else {
+    let Some(FromWorker::Hello(hello)) = sizes::checked(message)? else {
         return Err(Status::invalid_argument(
             "a worker's session begins with its hello",
         ));
@@ -169,7 +172,7 @@ pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHe
 }
 
 pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerReport, Status> {
-    Ok(match message.report.ok_or_else(unknown_report)? {
+    Ok(match sizes::checked(message)?.ok_or_else(unknown_report)? {
         FromWorker::Hello(_) => {
             return Err(Status::invalid_argument("a second hello in one session"));
         }

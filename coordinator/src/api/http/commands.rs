@@ -90,7 +90,7 @@ pub(super) async fn submit(
         priority: params.priority.unwrap_or_default(),
         ..JobRequest::default()
     };
-    let (spec, workers, request) = match (body.media_type.as_str(), params.workers) {
+    let (spec, workers, mut request) = match (body.media_type.as_str(), params.workers) {
         ("application/toml", Some(workers)) => (from_toml(&body)?, workers, query_request),
         ("application/toml", None) => {
             let detail = "a spec in TOML needs the number of workers: POST /v1/jobs?workers=2";
@@ -126,7 +126,7 @@ pub(super) async fn submit(
     };
     let submission = Box::new(Submission {
         origin: requester.origin,
-        spec: callers::validate_spec(&requester.caller, spec)?,
+        spec: callers::validate_spec(&requester.caller, spec, &mut request)?,
         workers,
         request,
     });

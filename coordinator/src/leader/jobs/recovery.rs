@@ -24,7 +24,7 @@ use convoy_state_machine::membership::FormationAttempt;
 use convoy_state_machine::node::NodeState;
 use convoy_state_machine::scheduler::is_state_unreachable;
 use convoy_state_machine::time::{MonotonicTime, Seconds};
-use convoy_state_machine::worker_set::{WorkerSet, startup_failure};
+use convoy_state_machine::worker_set::{WorkerSet, limit_failure, startup_failure};
 
 use super::activity::Stall;
 use super::comparisons::exclude_incompatible;
@@ -357,7 +357,9 @@ impl LiveJob {
 
     /// Records a fault if replacing workers can't save the job.
     pub(super) fn record_unrecoverable(&mut self, cx: &mut JobContext<'_>) {
-        let reason = poison_failure(cx.job).or_else(|| startup_failure(cx.job));
+        let reason = limit_failure(cx.job)
+            .or_else(|| poison_failure(cx.job))
+            .or_else(|| startup_failure(cx.job));
         if let Some(reason) = reason.or_else(|| self.losses.failure(cx)) {
             self.record_fault_once(cx, Cause::CoordinatorDecision(reason));
         }

@@ -1,5 +1,6 @@
 //! Commands that pause jobs, and resume paused, failed or cancelled ones.
 
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::{Attempt, Generation, JobId, StepIndex, WorkerId};
 
 use super::Cluster;
@@ -99,6 +100,13 @@ impl Cluster {
     fn reopen(&mut self, id: &JobId) -> Result<(), Rejection> {
         let job = self.job_mut(id)?;
         (job.crashes, job.suspicion, job.times.ended) = (None, None, None);
+        for worker in job.workers.values_mut() {
+            if let WorkerProcess::Ended(exit_report) = &mut worker.process
+                && exit_report.cause == Some(ExitCause::OverLimit)
+            {
+                exit_report.cause = Some(ExitCause::Killed);
+            }
+        }
         job.evict_all(REOPENED_REASON);
         if job.generations.is_empty() || job.has_only_inherited_generations() {
             // The job never trained, and its input files may have been fixed since.

@@ -1,6 +1,7 @@
 //! The cluster version that each command requires, so that replicas agree during a rolling upgrade.
 
 use convoy_common::accounts::AccountChange;
+use convoy_common::exit::ExitCause;
 
 use super::{Command, Formation, PlannedFormation};
 use crate::version::ClusterVersion;
@@ -16,6 +17,11 @@ impl Command {
             // Always allowed, or the version could never be raised.
             Self::SetClusterVersion { .. } => ClusterVersion(0),
             Self::CopyLost(_) | Self::ForgetNode(_) | Self::RequeueJob(_) | Self::WorkerSlow(_) => {
+                ClusterVersion::DURABLE
+            }
+            Self::WorkerEnded { exit_report, .. }
+                if exit_report.cause == Some(ExitCause::OverLimit) =>
+            {
                 ClusterVersion::DURABLE
             }
             Self::SubmitJob { spec, .. } if spec.spares() > 0 || spec.has_bucket() => {

@@ -152,6 +152,7 @@ impl Agent {
             load,
             self.node_health.disk.free_bytes,
             self.withheld.as_ref(),
+            self.context.sandboxes.as_ref().err(),
         );
         if let Some(reporter) = &self.reporter
             && !matches!(reporter.try_send(report), Ok(true))

@@ -74,8 +74,10 @@ async fn download_from(
     let is_valid = location.matches(&manifest) && manifest.check().is_ok();
     ensure!(is_valid, "the source has a different checkpoint");
     let folder = location.folder();
-    let bytes = manifest.slices.iter().map(|slice| slice.bytes).sum();
-    crate::disk::check_free_space(&location.root, bytes)?;
+    // The job may have written the manifest itself, and its copy must leave room for other jobs.
+    let reserve = convoy_files::free_bytes(&location.root).map_or(0, crate::limits::reserve_bytes);
+    let bytes = manifest.slices.iter().map(|slice| slice.bytes);
+    crate::disk::check_free_space(&location.root, bytes.fold(reserve, u64::saturating_add))?;
     convoy_files::ensure_folder(&folder)?;
     let (mut transfer_result, mut created_files) = (Ok(()), Vec::new());
     for slice in &manifest.slices {

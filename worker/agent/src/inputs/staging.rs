@@ -11,7 +11,7 @@ use convoy_common::ids::JobId;
 use convoy_common::inputs::{Digest, InputKind, InputSource, JobInputOrder, StagingStep};
 use convoy_common::spec::{JobSpec, WeightsSource, is_remote};
 use convoy_data::stream::SOCKET_VARIABLE;
-use convoy_inputs::{Claim, PinnedFiles, Progress, Stamps};
+use convoy_inputs::{Claim, PinnedFiles, Progress};
 use convoy_session::agent::Assignment;
 use tokio::time::timeout;
 
@@ -39,6 +39,19 @@ pub(crate) struct StagedInputs {
 }
 
 impl StagedInputs {
+    /// What workers open, besides the objects of the data.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = PathBuf> {
+        let code = self.script.as_deref().and_then(Path::parent);
+        let socket = self.cache.as_ref().map(|cache| &*cache.socket);
+        let paths = [
+            self.network.as_deref(),
+            self.weights.as_deref(),
+            code,
+            socket,
+        ];
+        paths.into_iter().flatten().map(Path::to_owned)
+    }
+
     /// Points `spec` to the staged files, using only keys that older workers understand.
     pub(crate) fn apply(&self, spec: &mut JobSpec) {
         spec.inputs.clear();
@@ -75,6 +88,9 @@ impl Inputs {
     ) -> anyhow::Result<Arc<StagedInputs>> {
         let (job, token) = (&assignment.worker.job, assignment.owner.token);
         if assignment.is_confined {
+            if let (Some(_), Err(reason)) = (&spec.python, &self.context.sandboxes) {
+                bail!("a member's script needs a sandbox, and this node has none: {reason}");
+            }
             let (context, job) = (Arc::clone(&self.context), job.clone());
             let spec = self.resolved_spec(spec);
             run_on_thread(move || context.confinement.check_job(&spec, &job, token)).await?;
@@ -105,8 +121,9 @@ impl Stager<'_> {
             if self.trust == Trust::Confined {
                 let (files, progress) = (&fetched.files, &self.task.progress);
                 self.inputs.check_member_files(files, progress).await?;
-                if kind == InputKind::Network {
-                    check_operators(single_file(&fetched).await?).await?;
+                if let (InputKind::Network, Err(reason)) = (kind, &self.inputs.context.sandboxes) {
+                    let checked = check_operators(single_file(&fetched).await?).await;
+                    checked.with_context(|| format!("this node has no sandbox ({reason})"))?;
                 }
             }
             match kind {
@@ -143,10 +160,15 @@ impl Stager<'_> {
             false => script.with_file_name(""),
         };
         let progress = Arc::clone(&self.task.progress);
+        let (context, is_trusted) = (Arc::clone(&self.inputs.context), self.trust == Trust::Full);
         let stage = move || {
-            let copy = claim.stage_code(&files, &original, &progress)?;
+            // A member can name any folder as the original, and links would reveal its entries.
+            let linked = is_trusted.then_some(&*original);
+            let copy = claim.stage_code(&files, linked, &progress)?;
+            let is_open = is_trusted || context.confinement.paths().check_read(&original).is_ok();
             // The folder may exist and be closed to the agent's user.
-            anyhow::Ok((copy, original.read_dir().is_ok().then_some(original)))
+            let is_readable = is_open && original.read_dir().is_ok();
+            anyhow::Ok((copy, is_readable.then_some(original)))
         };
         let (copy, original) = run_on_thread(stage).await?;
         self.staged.script = Some(copy.join(name));
@@ -349,11 +371,7 @@ async fn discard_if_damaged(
             .entries()
             .filter_map(|(_, entry)| entry.kind.content())
         {
-            let path = store.object_path(&content.digest);
-            let actual = Stamps::default().hash_file(&path, "checking its inputs", &progress);
-            if actual.is_ok_and(|actual| actual != content) {
-                store.discard(&content.digest);
-            }
+            store.discard_if_damaged(&content.digest, &progress);
         }
     };
     run_on_thread(check).await;

@@ -55,7 +55,7 @@ async fn missing_python_is_named_with_the_cure() {
 }
 
 #[tokio::test]
-async fn script_of_a_member_is_refused() {
+async fn script_of_a_member_is_refused_without_a_sandbox() {
     let mut coordinator = Coordinator::start().await;
     let agent = Agent::with_extension(&coordinator, &fake_worker());
     let mut session = coordinator.session().await;
@@ -63,5 +63,8 @@ async fn script_of_a_member_is_refused() {
     worker.is_confined = true;
     session.set_workers(vec![worker]).await;
     let how = session.exited().await.how;
-    assert!(how.contains("may not submit jobs with [python]"), "{how}");
+    assert!(
+        how.contains("needs a sandbox, and this node has none"),
+        "{how}"
+    );
 }

@@ -1,0 +1,112 @@
+//! Measures and deletes folders that a job controls. The job may change them meanwhile, put links
+//! into them, nest them without end, or take away their owner's permissions.
+
+use std::fs::{self, File, Metadata, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags};
+
+/// Far deeper than any cache, and within the stack of a thread.
+const MAX_DEPTH: u32 = 256;
+
+const OWNER_ACCESS: u32 = 0o700;
+
+/// What an inode counts as, so that a disk without free inodes is full.
+pub(crate) const INODE_BYTES: u64 = 4096;
+
+/// The disk space that a file takes. POSIX counts blocks of 512 bytes on every file system.
+pub(crate) fn allocated_bytes(file: &Metadata) -> u64 {
+    file.blocks().saturating_mul(512).max(INODE_BYTES)
+}
+
+/// The disk space of everything in `folder` that can be read. `None` if it is nested too deeply.
+pub(crate) fn used_bytes(folder: &Path) -> Option<u64> {
+    let mut bytes = Some(0_u64);
+    let _ = visit(folder, 0, &mut |_, entry, depth| {
+        let sum = bytes.map(|bytes| bytes.saturating_add(allocated_bytes(entry)));
+        bytes = sum.filter(|_| depth < MAX_DEPTH);
+        Ok(())
+    });
+    bytes
+}
+
+/// Deletes as much of `folder` as possible. No process of the job may be left.
+pub(crate) fn remove(folder: &Path) -> io::Result<()> {
+    loop {
+        let mut has_moved = false;
+        visit(folder, 0, &mut |path, entry, depth| match entry.is_dir() {
+            // The next pass reaches what is below.
+            true if depth == MAX_DEPTH => {
+                has_moved = true;
+                fs::set_permissions(path, Permissions::from_mode(OWNER_ACCESS))?;
+                fs::rename(path, folder.join(format!("nested-{}", entry.ino())))
+            }
+            true => fs::remove_dir(path),
+            false => fs::remove_file(path),
+        })?;
+        if !has_moved {
+            return fs::remove_dir(folder);
+        }
+    }
+}
+
+/// Visits the entries below `folder` down to [`MAX_DEPTH`], children first, each with its depth.
+/// Continues after an error, and returns it.
+fn visit(
+    folder: &Path,
+    depth: u32,
+    on_entry: &mut dyn FnMut(&Path, &Metadata, u32) -> io::Result<()>,
+) -> io::Result<()> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let handle = File::from(rustix::fs::open(folder, flags, Mode::empty())?);
+    // This path stays with the open folder, even if a link takes its name.
+    let folder = PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd()));
+    let mode = handle.metadata()?.mode();
+    if mode & OWNER_ACCESS != OWNER_ACCESS {
+        fs::set_permissions(&folder, Permissions::from_mode(mode | OWNER_ACCESS))?;
+    }
+    let mut result = Ok(());
+    for entry in fs::read_dir(&folder)?.flatten() {
+        let (path, Ok(metadata)) = (entry.path(), entry.metadata()) else {
+            continue;
+        };
+        if metadata.is_dir() && depth < MAX_DEPTH {
+            result = result.and(visit(&path, depth + 1, on_entry));
+        }
+        result = result.and(on_entry(&path, &metadata, depth));
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locked_folders_count_and_go_but_targets_of_links_do_not() {
+        let root = tempfile::tempdir().unwrap();
+        let (job, other) = (root.path().join("job"), root.path().join("other"));
+        for folder in [job.join("locked"), other.clone()] {
+            fs::create_dir_all(&folder).unwrap();
+            fs::write(folder.join("file"), vec![1; 1 << 20]).unwrap();
+        }
+        std::os::unix::fs::symlink(&other, job.join("link")).unwrap();
+        fs::set_permissions(job.join("locked"), Permissions::from_mode(0o0)).unwrap();
+        assert_eq!(used_bytes(&job).unwrap() >> 20, 1);
+        remove(&job).unwrap();
+        assert!(!job.exists() && other.join("file").exists());
+    }
+
+    #[test]
+    fn folders_that_are_too_deep_to_measure_are_still_deleted() {
+        let root = tempfile::tempdir().unwrap();
+        let job = root.path().join("job");
+        fs::create_dir_all(job.join("a/".repeat(3 * MAX_DEPTH as usize))).unwrap();
+        assert_eq!(used_bytes(&job), None);
+        remove(&job).unwrap();
+        assert!(!job.exists());
+    }
+}

@@ -1,0 +1,189 @@
+//! Finds the worker whose job is filling a disk, before the disk is full for its neighbours.
+//!
+//! Measuring a job's files is slow, so that happens only when the free space has halved. A job is
+//! at fault if the disk is nearly full by then, and the job took most of what went.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use tokio::task::spawn_blocking;
+
+use super::{POLL_PERIOD, Violation};
+use crate::folder_tree::{INODE_BYTES, allocated_bytes, used_bytes};
+use crate::memory::children_of;
+
+/// A disk is nearly full below this, or below a tenth of what was free when the worker started.
+const MAX_RESERVE_BYTES: u64 = 10_000_000_000;
+const RESERVE_DIVISOR: u64 = 10;
+
+/// How much of `free_bytes` one job may not take.
+pub(crate) fn reserve_bytes(free_bytes: u64) -> u64 {
+    MAX_RESERVE_BYTES.min(free_bytes / RESERVE_DIVISOR)
+}
+
+/// Watches the disks of a job's folders while one of its workers runs.
+#[derive(Debug, Default)]
+pub(crate) struct DiskMonitor(Vec<Disk>);
+
+#[derive(Debug)]
+struct Disk {
+    device: u64,
+    /// The job's folders on it; none contains another.
+    folders: Vec<PathBuf>,
+    history: History,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    free_bytes: u64,
+    job_bytes: u64,
+}
+
+#[derive(Debug)]
+struct History {
+    first: Sample,
+    last: Sample,
+}
+
+impl DiskMonitor {
+    /// Takes the first sample. Blocks.
+    pub(crate) fn new(folders: &[PathBuf]) -> Self {
+        let mut real = Vec::from_iter(folders.iter().flat_map(fs::canonicalize));
+        real.sort_unstable();
+        real.dedup_by(|inner, outer| inner.starts_with(outer));
+        let mut by_device: BTreeMap<u64, Vec<PathBuf>> = BTreeMap::new();
+        for folder in real {
+            if let Ok(metadata) = folder.metadata() {
+                by_device.entry(metadata.dev()).or_default().push(folder);
+            }
+        }
+        let disks = by_device.into_iter().filter_map(|(device, folders)| {
+            let first = Sample {
+                free_bytes: free_bytes(&folders[0])?,
+                job_bytes: folders.iter().filter_map(|folder| used_bytes(folder)).sum(),
+            };
+            let history = History { first, last: first };
+            Some(Disk {
+                device,
+                folders,
+                history,
+            })
+        });
+        Self(disks.collect())
+    }
+
+    /// Completes when the job of the process `pid` is filling a disk.
+    pub(crate) async fn wait_until_filling(mut self, pid: u32) -> Violation {
+        while !self.0.is_empty() {
+            tokio::time::sleep(POLL_PERIOD).await;
+            let check = move || (self.0.iter_mut().find_map(|disk| disk.check(pid)), self);
+            self = match spawn_blocking(check).await.unwrap_or_default() {
+                (Some(violation), _) => return violation,
+                (None, monitor) => monitor,
+            };
+        }
+        std::future::pending().await
+    }
+}
+
+impl Disk {
+    fn check(&mut self, pid: u32) -> Option<Violation> {
+        let free_bytes = free_bytes(&self.folders[0])?;
+        if !self.history.is_sample_due(free_bytes) {
+            return None;
+        }
+        // A folder that can't be measured may hold everything that has gone.
+        let gone = self.history.first.free_bytes.saturating_sub(free_bytes);
+        let size = |folder: &PathBuf| used_bytes(folder).unwrap_or(gone);
+        let sizes = Vec::from_iter(self.folders.iter().map(|folder| (size(folder), folder)));
+        let named_bytes: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
+        let grown_bytes = self.history.record(Sample {
+            free_bytes,
+            job_bytes: named_bytes + unlinked_bytes(pid, self.device),
+        })?;
+        Some(Violation::Disk {
+            folder: sizes.into_iter().max()?.1.clone(),
+            grown_mb: grown_bytes / 1_000_000,
+            free_mb: free_bytes / 1_000_000,
+        })
+    }
+}
+
+impl History {
+    fn is_sample_due(&self, free_bytes: u64) -> bool {
+        free_bytes < self.last.free_bytes / 2 || free_bytes / 2 > self.last.free_bytes
+    }
+
+    /// Returns by how much the job has grown in all, if it is at fault.
+    fn record(&mut self, now: Sample) -> Option<u64> {
+        let last = std::mem::replace(&mut self.last, now);
+        let reserve = reserve_bytes(self.first.free_bytes);
+        let taken = last.free_bytes.checked_sub(now.free_bytes)?;
+        let growth_since = |sample: Sample| now.job_bytes.saturating_sub(sample.job_bytes);
+        // A small job is not to blame for taking the last bytes that others have left.
+        let is_at_fault = growth_since(last) > taken / 2 && growth_since(self.first) > reserve;
+        (now.free_bytes < reserve && is_at_fault).then(|| growth_since(self.first))
+    }
+}
+
+/// The free space of the folder's disk, or what its free inodes count as, if that is less.
+fn free_bytes(folder: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(folder).ok()?;
+    let bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+    // Some file systems have no limit on inodes.
+    Some(match disk.f_files {
+        0 => bytes,
+        _ => bytes.min(disk.f_favail.saturating_mul(INODE_BYTES)),
+    })
+}
+
+/// The space of the files on `device` that have no name, and that `pid` or its descendants hold.
+fn unlinked_bytes(pid: u32, device: u64) -> u64 {
+    let processes = children_of(pid).into_iter().chain([pid]);
+    let descriptors = processes.flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")));
+    let files = descriptors.flatten().flatten();
+    let files = files.flat_map(|descriptor| fs::metadata(descriptor.path()));
+    let unlinked = files.filter(|file| file.dev() == device && file.nlink() == 0);
+    let by_inode = BTreeMap::from_iter(unlinked.map(|file| (file.ino(), allocated_bytes(&file))));
+    by_inode.into_values().sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each sample is the free space and the job's size. Returns the free space at which the job is
+    /// stopped.
+    fn stopped_at(samples: &[(u64, u64)]) -> Option<u64> {
+        let mut samples = samples.iter().map(|&(free_bytes, job_bytes)| Sample {
+            free_bytes,
+            job_bytes,
+        });
+        let first = samples.next().unwrap();
+        let mut history = History { first, last: first };
+        let stop = samples.find(|sample| {
+            history.is_sample_due(sample.free_bytes) && history.record(*sample).is_some()
+        });
+        stop.map(|sample| sample.free_bytes)
+    }
+
+    #[test]
+    fn job_that_takes_the_space_is_stopped_only_when_the_disk_is_nearly_full() {
+        assert_eq!(stopped_at(&[(1000, 0), (400, 600), (150, 850)]), None);
+        assert_eq!(stopped_at(&[(1000, 0), (150, 850), (70, 930)]), Some(70));
+    }
+
+    #[test]
+    fn job_is_stopped_although_others_took_more_before_it() {
+        assert_eq!(stopped_at(&[(1000, 0), (200, 0), (60, 140)]), Some(60));
+    }
+
+    #[test]
+    fn neighbours_of_the_job_that_fills_the_disk_are_not_stopped() {
+        let large = [(1000, 0), (400, 600), (150, 600), (70, 610), (0, 620)];
+        assert_eq!(stopped_at(&large), None);
+        assert_eq!(stopped_at(&[(1000, 0), (20, 0), (5, 15)]), None);
+    }
+}

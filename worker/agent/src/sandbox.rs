@@ -1,0 +1,89 @@
+//! Runs the workers of members' jobs in a sandbox (`convoy_sandbox`). `policy` decides what is in
+//! it, `scratch` owns a job's temporary folders, and `process` follows the running sandbox.
+
+mod policy;
+mod process;
+mod python;
+mod scratch;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, Weak};
+
+use convoy_common::config::AgentConfig;
+use convoy_common::ids::JobId;
+use convoy_common::owner::OwnerToken;
+use convoy_files::FileError;
+
+use crate::gpus::Gpus;
+use crate::sync::locked;
+
+pub(crate) use policy::WorkerNeeds;
+pub(crate) use process::SandboxProcess;
+pub(crate) use python::PythonInstallation;
+use scratch::{Scratch, ScratchRoots};
+
+/// This program, even after an upgrade has replaced its file.
+const LAUNCHER: &str = "/proc/self/exe";
+
+/// Why a node has no sandbox.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NoSandbox {
+    #[error("its cluster has no members")]
+    NoMembers,
+    #[error("the agent has sandbox = false")]
+    Disabled,
+    #[error("its GPUs are slices (MIG), or the driver names no device file for them")]
+    InseparableGpus,
+    #[error("{0:#}")]
+    Failed(anyhow::Error),
+}
+
+/// What a node that can build sandboxes needs for them.
+#[derive(Debug)]
+pub(crate) struct Sandboxes {
+    /// The agent's variables that workers get besides the usual ones.
+    member_variables: Vec<String>,
+    roots: ScratchRoots,
+    /// By job id and token. They are owned by the workers of each job.
+    scratches: Mutex<BTreeMap<(JobId, u64), Weak<Scratch>>>,
+}
+
+impl Sandboxes {
+    /// Builds an empty sandbox as a test.
+    pub(crate) fn new(
+        config: &AgentConfig,
+        work_dir: &Path,
+        gpus: &Gpus,
+    ) -> Result<Self, NoSandbox> {
+        if !config.sandbox {
+            return Err(NoSandbox::Disabled);
+        }
+        if !gpus.have_device_files() {
+            return Err(NoSandbox::InseparableGpus);
+        }
+        convoy_sandbox::check(Path::new(LAUNCHER)).map_err(NoSandbox::Failed)?;
+        Ok(Self {
+            member_variables: config.member_variables.clone(),
+            roots: ScratchRoots::new(&config.node_id, work_dir),
+            scratches: Mutex::default(),
+        })
+    }
+
+    /// Deletes the temporary folders that a killed agent of this node left behind.
+    pub(crate) fn remove_leftovers(&self) {
+        self.roots.remove_leftovers();
+    }
+
+    /// The temporary folders that the job's workers on this node share. Blocks.
+    fn scratch(&self, job: &JobId, token: OwnerToken) -> Result<Arc<Scratch>, FileError> {
+        let (mut scratches, key) = (locked(&self.scratches), (job.clone(), token.0));
+        if let Some(scratch) = scratches.get(&key).and_then(Weak::upgrade) {
+            return Ok(scratch);
+        }
+        let scratch = Arc::new(self.roots.create()?);
+        scratches.retain(|_, scratch| scratch.strong_count() > 0);
+        scratches.insert(key, Arc::downgrade(&scratch));
+        Ok(scratch)
+    }
+}

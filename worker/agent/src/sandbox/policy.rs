@@ -1,0 +1,231 @@
+//! Decides which files, devices and variables a member's worker gets.
+
+use std::collections::BTreeMap;
+use std::env;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use convoy_checkpoint::OWNER_FILE;
+use convoy_inputs::{STORE_VARIABLE, Store};
+use convoy_process::python::EXTENSION_FILE;
+use convoy_process::{PARENT_PID_FLAG, nccl, sibling_binary};
+use convoy_sandbox::{Access, Policy, Program};
+use convoy_session::SANDBOX_VARIABLE;
+use convoy_session::agent::Assignment;
+
+use super::scratch::{SHARED_MEMORY, Scratch};
+use super::{PythonInstallation, SandboxProcess, Sandboxes};
+use crate::limits::WorkerLimits;
+use crate::worker_process::WorkerContext;
+
+/// Paths in the sandbox. They lie below no granted folder, whose rights they would inherit.
+const HOME: &str = "/.convoy/home";
+const STORE: &str = "/.convoy/inputs";
+
+/// What each GPU needs besides its own device.
+const SHARED_GPU_DEVICES: [&str; 5] = [
+    "/dev/nvidiactl",
+    "/dev/nvidia-uvm",
+    "/dev/nvidia-uvm-tools",
+    "/dev/gdrdrv",
+    "/dev/infiniband",
+];
+
+/// The agent's variables that a worker gets; `*` stands for any rest. Others may be credentials.
+const INHERITED_VARIABLES: [&str; 28] = [
+    "ATEN_*",
+    "CONVOY_HEARTBEAT_TIMEOUT_S",
+    "CONVOY_LOG",
+    "CONVOY_STARTUP_TIMEOUT_S",
+    "CUBLAS_*",
+    "CUDA_*",
+    "CUDNN_*",
+    "FI_*",
+    "HF_ENDPOINT",
+    "LANG",
+    "LC_*",
+    "LD_*",
+    "MALLOC_*",
+    "MKL_*",
+    "NCCL_*",
+    "NVIDIA_TF32_OVERRIDE",
+    "OMP_*",
+    "ONEDNN_*",
+    "OPENBLAS_*",
+    "PATH",
+    "PYTHON*",
+    "PYTORCH_*",
+    "REQUESTS_CA_BUNDLE",
+    "RUST_BACKTRACE",
+    "SSL_CERT_*",
+    "TORCH_*",
+    "TZ",
+    "UCX_*",
+];
+
+/// Variables that name what libraries load.
+const PATH_VARIABLES: [&str; 7] = [
+    "LD_LIBRARY_PATH",
+    "LD_PRELOAD",
+    "NCCL_CONF_FILE",
+    "NCCL_TOPO_FILE",
+    "REQUESTS_CA_BUNDLE",
+    "SSL_CERT_DIR",
+    "SSL_CERT_FILE",
+];
+
+/// Where a user's credentials are, in case an opened folder contains the agent's home.
+const PRIVATE_IN_HOME: [&str; 6] = [
+    ".aws",
+    ".cache/huggingface",
+    ".config",
+    ".local/state",
+    ".netrc",
+    ".ssh",
+];
+
+/// What one worker needs of the node.
+pub(crate) struct WorkerNeeds<'a> {
+    pub(crate) assignment: &'a Assignment,
+    /// The command that would start it without a sandbox.
+    pub(crate) command: &'a Command,
+    pub(crate) python: Option<&'a PythonInstallation>,
+    /// Its spec file and staged inputs.
+    pub(crate) inputs: Vec<PathBuf>,
+    /// The paths of `[data]`, which may lead into an opened folder through a link.
+    pub(crate) data: Vec<PathBuf>,
+    /// The job's own folders.
+    pub(crate) outputs: &'a [PathBuf],
+    /// The device files of its GPUs.
+    pub(crate) gpus: &'a [PathBuf],
+    pub(crate) limits: WorkerLimits,
+}
+
+impl Sandboxes {
+    /// Returns the sandbox of a worker, and the command of its launcher.
+    pub(crate) fn prepare(
+        &self,
+        context: &WorkerContext,
+        needs: &WorkerNeeds<'_>,
+    ) -> anyhow::Result<(SandboxProcess, Command)> {
+        let (assignment, command) = (needs.assignment, needs.command);
+        let scratch = self.scratch(&assignment.worker.job, assignment.owner.token)?;
+        for folder in needs.outputs {
+            convoy_files::ensure_folder(folder)?;
+        }
+        let environment = self.environment(needs);
+        let mut policy = Policy::system();
+        (policy.tmp_bytes, policy.max_processes) =
+            (needs.limits.memory_bytes, needs.limits.processes);
+        policy.grant(Access::Read, [command.get_program()]);
+        policy.grant(Access::Read, libraries(&environment, needs.python));
+        if needs.python.is_some() {
+            policy.grant(Access::Read, [sibling_binary(EXTENSION_FILE)?]);
+        }
+        grant_job_files(&mut policy, context, needs, &scratch);
+        if !needs.gpus.is_empty() {
+            policy.grant(Access::Device, needs.gpus);
+            policy.grant(Access::Device, SHARED_GPU_DEVICES);
+        }
+        let parent = [PARENT_PID_FLAG, "1"].map(OsString::from);
+        let arguments = command.get_args().map(OsString::from).chain(parent);
+        policy.program = Some(Program {
+            path: command.get_program().into(),
+            arguments: arguments.collect(),
+            environment,
+            working_dir: command.get_current_dir().unwrap_or(Path::new(HOME)).into(),
+        });
+        Ok(SandboxProcess::new(&policy, scratch)?)
+    }
+
+    fn environment(&self, needs: &WorkerNeeds<'_>) -> BTreeMap<String, OsString> {
+        let is_inherited = |name: &String| {
+            self.member_variables.contains(name)
+                || (INHERITED_VARIABLES.iter()).any(|pattern| match pattern.strip_suffix('*') {
+                    Some(start) => name.starts_with(start),
+                    None => name == pattern,
+                })
+        };
+        let inherited = env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok().filter(is_inherited)?, value))
+        });
+        let mut environment = BTreeMap::from_iter(inherited);
+        let mut set = |name: &str, value: OsString| environment.insert(name.to_owned(), value);
+        if !needs.gpus.is_empty() && nccl::setting(nccl::P2P_DISABLE).is_none() {
+            // Direct copies between GPUs need the other worker's device.
+            set(nccl::P2P_DISABLE, "1".into());
+        }
+        if let Some(python) = needs.python {
+            set("PYTHONUSERBASE", python.user_base.clone().into());
+        }
+        for (name, value) in needs.command.get_envs() {
+            set(&name.to_string_lossy(), value.unwrap_or_default().into());
+        }
+        set(SANDBOX_VARIABLE, "1".into());
+        set("HOME", HOME.into());
+        set("TMPDIR", HOME.into());
+        set("USER", "convoy".into());
+        set(STORE_VARIABLE, STORE.into());
+        environment
+    }
+}
+
+fn grant_job_files(
+    policy: &mut Policy,
+    context: &WorkerContext,
+    needs: &WorkerNeeds<'_>,
+    scratch: &Scratch,
+) {
+    policy.grant(Access::Read, context.confinement.opened_folders());
+    policy.grant(Access::Hidden, context.confinement.private_paths());
+    let in_home = |home: PathBuf| PRIVATE_IN_HOME.map(|name| home.join(name));
+    policy.grant(
+        Access::Hidden,
+        env::home_dir().into_iter().flat_map(in_home),
+    );
+    policy.grant(Access::Read, &needs.inputs);
+    policy.linked_paths.clone_from(&needs.data);
+    policy
+        .linked_paths
+        .extend(needs.command.get_current_dir().map(Path::to_owned));
+    policy.grant(Access::WriteFiles, needs.outputs);
+    // Without this file, `convoy rm` would take the folder for another job's.
+    policy.grant(
+        Access::Read,
+        needs.outputs.iter().map(|folder| folder.join(OWNER_FILE)),
+    );
+    policy.grant_at(Access::Write, scratch.home(), HOME);
+    policy.grant_at(Access::Write, scratch.in_memory.clone(), SHARED_MEMORY);
+    // Objects are named by the hash of their content, and a worker learns only those of its data.
+    let (objects, store) = (
+        context.store.objects_folder(),
+        Store::new(STORE.into(), None),
+    );
+    policy.grant_at(Access::ReadByName, objects, store.objects_folder());
+    policy.grant_at(
+        Access::WriteFiles,
+        scratch.unpacked(),
+        store.unpacked_folder(),
+    );
+}
+
+/// The folders and files from which a worker with this environment loads code.
+fn libraries(
+    environment: &BTreeMap<String, OsString>,
+    python: Option<&PythonInstallation>,
+) -> Vec<PathBuf> {
+    let values = PATH_VARIABLES
+        .iter()
+        .filter_map(|name| environment.get(*name));
+    let mut paths = Vec::from_iter(values.flat_map(env::split_paths));
+    // PyTorch's libtorch loads CUDA from the package beside its own.
+    let libtorch = paths
+        .iter()
+        .find(|path| path.join("libtorch_cpu.so").exists());
+    paths.extend(libtorch.map(|folder| folder.join("../../nvidia")));
+    paths.extend(python.into_iter().flat_map(|python| python.paths.clone()));
+    // An empty or relative entry means the working folder, which is the root for the query.
+    paths.retain(|path| path.is_absolute() && path.parent().is_some());
+    paths
+}
