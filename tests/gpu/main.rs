@@ -16,6 +16,7 @@ mod options;
 mod pixels;
 mod python;
 mod pytorch;
+mod sandbox;
 mod stages;
 mod startup;
 mod step;

@@ -19,7 +19,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 pub const TINY_SCRIPT: &str = include_str!("python/tiny.py");
 
 /// Five steps an epoch with [`TINY_SCRIPT`].
-const SPEC: &str = "name = 'train'\n[python]\nscript = 'train.py'\nclip_norm = 0.5\n\
+pub const SPEC: &str = "name = 'train'\n[python]\nscript = 'train.py'\nclip_norm = 0.5\n\
                     [training]\nepochs = 4\nglobal_batch = 16\ndata_shards = 4\n\
                     [checkpoints]\nfolder = 'checkpoints'\n";
 

@@ -28,7 +28,16 @@ impl Team {
     /// If temporary files can't be written.
     #[must_use]
     pub fn new(hosts: u8) -> Option<Self> {
-        let folder = tempfile::tempdir().expect("temporary files can be written");
+        Self::new_in(hosts, &std::env::temp_dir())
+    }
+
+    /// Like [`Team::new`], with the hosts' folders below `parent`.
+    ///
+    /// # Panics
+    /// If that can't be written to.
+    #[must_use]
+    pub fn new_in(hosts: u8, parent: &Path) -> Option<Self> {
+        let folder = tempfile::tempdir_in(parent).expect("temporary files can be written");
         let network = Network::new(hosts, folder.path())?;
         Some(Self {
             daemons: BTreeMap::new(),

@@ -73,6 +73,11 @@ Result nvmlDeviceGetUUID(Handle device, char* text, unsigned length) {
   return answer_text(text, length, slice < 0 ? device_uuid(index) : slice_uuid(index, slice));
 }
 
+// In reverse, since a GPU's number in /dev need not be its index.
+Result nvmlDeviceGetMinorNumber(Handle device, unsigned* minor) {
+  return answer(minor, installed_devices() - device);
+}
+
 Result nvmlDeviceGetMaxMigDeviceCount(Handle, unsigned* count) { return answer(count, 7); }
 
 // Index 0 is unused, as when that slice belongs to another pod.

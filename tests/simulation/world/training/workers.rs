@@ -60,6 +60,10 @@ impl GroupHandle {
 }
 
 /// A message from the replica thread to the session loop.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly all messages are the large one"
+)]
 pub(crate) enum ReplicaMessage {
     Loaded,
     Group(Input<v1::Manifest>),
