@@ -7,7 +7,6 @@
 mod cgroup;
 mod disk_filling;
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use tokio::task::spawn_blocking;
 
 use crate::memory;
 
-pub(crate) use cgroup::{Cgroups, OOM_COUNTER_FILES, WorkerCgroup, read_counter};
+pub(crate) use cgroup::{Cgroups, OOM_COUNTER_FILES, WorkerCgroup, read_oom_kills};
 pub(crate) use disk_filling::{DiskMonitor, reserve_bytes};
 
 /// A worker that allocates or writes 1 GB/s is caught within 200 MB. A poll takes tens of
@@ -89,7 +88,7 @@ impl Violation {
 impl NodeLimits {
     /// Has no cgroups yet.
     pub(crate) fn new(config: &AgentConfig, slots: u32) -> Self {
-        let read = |file| fs::read_to_string(file).ok()?.trim().parse().ok();
+        let read = |file: PathBuf| cgroup::read_counter(&file, "");
         let kernel_files =
             ["threads-max", "pid_max"].map(|name| format!("/proc/sys/kernel/{name}"));
         let files = convoy_process::cgroup_files("pids", ["pids.max"; 2]).into_iter();

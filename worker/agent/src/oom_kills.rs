@@ -5,12 +5,12 @@
 //! shortly after the counter of the worker's cgroup increases is attributed to the OOM killer.
 
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use convoy_process::cgroup_files;
 
-use crate::limits::{OOM_COUNTER_FILES, WorkerCgroup, read_counter};
+use crate::limits::{OOM_COUNTER_FILES, WorkerCgroup, read_oom_kills};
 
 /// The counter is polled so that an earlier kill of another process is not mistaken for a recent
 /// one.
@@ -33,13 +33,13 @@ impl OomKills {
     pub(crate) fn new(cgroup: Option<&WorkerCgroup>) -> Self {
         let own = cgroup.map(WorkerCgroup::oom_counter).into_iter();
         let mut files = own.chain(cgroup_files("memory", OOM_COUNTER_FILES));
-        let file = files.find(|file| read_count(file).is_some());
+        let file = files.find(|file| read_oom_kills(file).is_some());
         Self::from_file(file.unwrap_or_else(|| "/proc/vmstat".into()))
     }
 
     fn from_file(file: PathBuf) -> Self {
         Self {
-            count: read_count(&file),
+            count: read_oom_kills(&file),
             file,
             increased_at: None,
         }
@@ -61,7 +61,7 @@ impl OomKills {
     }
 
     fn read(&mut self, now: Instant) {
-        let Some(count) = read_count(&self.file) else {
+        let Some(count) = read_oom_kills(&self.file) else {
             return;
         };
         let previous = self.count.replace(count);
@@ -69,10 +69,6 @@ impl OomKills {
             self.increased_at = Some(now);
         }
     }
-}
-
-fn read_count(file: &Path) -> Option<u64> {
-    read_counter(file, "oom_kill ")
 }
 
 #[cfg(test)]

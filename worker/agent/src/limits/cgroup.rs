@@ -166,7 +166,7 @@ impl WorkerCgroup {
         let peak_file = self.file_by_version(["memory.max_usage_in_bytes", "memory.peak"]);
         let reached_limit =
             read_counter(&peak_file, "").is_none_or(|peak| peak >= memory_bytes / 20 * 19);
-        let was_killed = read_counter(&self.oom_counter(), "oom_kill ") > Some(0);
+        let was_killed = read_oom_kills(&self.oom_counter()) > Some(0);
         (was_killed && reached_limit).then_some(Violation::Memory {
             limit_mib: memory_bytes >> 20,
         })
@@ -185,8 +185,12 @@ impl Drop for WorkerCgroup {
     }
 }
 
+pub(crate) fn read_oom_kills(file: &Path) -> Option<u64> {
+    read_counter(file, "oom_kill ")
+}
+
 /// The number on the line of `file` that begins with `prefix`.
-pub(crate) fn read_counter(file: &Path, prefix: &str) -> Option<u64> {
+pub(super) fn read_counter(file: &Path, prefix: &str) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     let mut lines = text.lines();
     lines.find_map(|line| line.strip_prefix(prefix)?.parse().ok())
