@@ -48,7 +48,7 @@ pub struct Authority {
     certificate_pem: Arc<str>,
     /// For each earlier authority, newest first: the certificate that it issued to its successor,
     /// and its own. In PEM.
-    endorsements: Arc<[Arc<str>]>,
+    cross_certificates: Arc<[Arc<str>]>,
     /// During a rotation, the other authority. It is trusted, but does not sign.
     partner: Option<Arc<Self>>,
 }
@@ -97,7 +97,7 @@ impl Authority {
         Ok(Self::from_single_pem(signer)?.with_partner(Some(&Self::from_single_pem(partner)?)))
     }
 
-    /// Reads a key, its certificate and any endorsements.
+    /// Reads a key, its certificate and any cross-certificates.
     fn from_single_pem(pem: &str) -> Result<Self, rcgen::Error> {
         let mut parts = pem.split(CERTIFICATE_START);
         let key = parts.next().unwrap_or_default();
@@ -110,7 +110,7 @@ impl Authority {
             return Err(rcgen::Error::CouldNotParseCertificate);
         }
         Ok(Self {
-            endorsements: certificates.map(Arc::from).collect(),
+            cross_certificates: certificates.map(Arc::from).collect(),
             ..Self::from_parts(key, &own)?
         })
     }
@@ -127,7 +127,7 @@ impl Authority {
             issuer: Arc::new(Issuer::new(ca_parameters(&key), key)),
             root: Root::new(der),
             certificate_pem: certificate.into(),
-            endorsements: Arc::default(),
+            cross_certificates: Arc::default(),
             partner: None,
         })
     }
@@ -141,8 +141,16 @@ impl Authority {
             .as_deref()
             .map(Self::to_pem)
             .unwrap_or_default();
-        let endorsements = self.endorsements.concat();
-        Zeroizing::new([key.as_str(), &self.certificate_pem, &endorsements, &partner].concat())
+        let cross_certificates = self.cross_certificates.concat();
+        Zeroizing::new(
+            [
+                key.as_str(),
+                &self.certificate_pem,
+                &cross_certificates,
+                &partner,
+            ]
+            .concat(),
+        )
     }
 
     /// The certificates of the trusted authorities in PEM, the signer's first.
@@ -197,7 +205,7 @@ impl Authority {
     }
 
     /// The certificate also covers `host` and loopback, for browsers and scripts that trust this
-    /// authority. The chain ends with the endorsements, for clients that pin an earlier one.
+    /// authority. The chain ends with cross-certificates, for clients that pin an earlier one.
     pub(super) fn certify_coordinator(
         &self,
         host: &str,
@@ -221,7 +229,7 @@ impl Authority {
             key.public_key_raw(),
             lifetime_s,
         )?;
-        Ok(chain + &self.endorsements.concat())
+        Ok(chain + &self.cross_certificates.concat())
     }
 
     fn certify(
@@ -250,7 +258,7 @@ impl Authority {
     /// # Errors
     /// If the system's random number generator fails.
     pub fn sign(&self, claims: &Claims) -> Result<Token, rcgen::Error> {
-        // Agents present no endorsements.
+        // Agents present no cross-certificates.
         let pinned = match claims.audience {
             Audience::All => self.oldest_trusted(),
             Audience::Agents => self,

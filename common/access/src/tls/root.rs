@@ -40,18 +40,26 @@ impl Root {
     }
 
     /// Checks that `leaf` is valid at `now`, and that this authority signed it: directly, or by
-    /// way of successors whose `endorsements` are given.
+    /// way of successors whose `cross_certificates` are given.
     pub(super) fn verify(
         &self,
         leaf: &EndEntityCert<'_>,
-        endorsements: &[CertificateDer<'_>],
+        cross_certificates: &[CertificateDer<'_>],
         usage: impl ExtendedKeyUsageValidator,
         now: UnixTime,
     ) -> Result<(), webpki::Error> {
         let anchors = [webpki::anchor_from_trusted_cert(&self.certificate)?];
         let algorithms = PROVIDER.signature_verification_algorithms.all;
-        leaf.verify_for_usage(algorithms, &anchors, endorsements, now, usage, None, None)
-            .map(drop)
+        leaf.verify_for_usage(
+            algorithms,
+            &anchors,
+            cross_certificates,
+            now,
+            usage,
+            None,
+            None,
+        )
+        .map(drop)
     }
 
     /// Verifies a client certificate and returns its owner.

@@ -10,10 +10,10 @@ use super::{Authority, ca_parameters};
 
 /// A client that missed more rotations needs a new token. webpki follows at most six intermediate
 /// certificates.
-const MAX_ENDORSED_ROTATIONS: usize = 5;
+const MAX_MISSED_ROTATIONS: usize = 5;
 
 impl Authority {
-    /// Generates an authority that this one endorses, and returns both with the successor as the
+    /// Generates an authority that this one cross-signs, and returns both with the successor as the
     /// signer.
     ///
     /// # Errors
@@ -21,15 +21,18 @@ impl Authority {
     pub fn generate_successor(&self) -> Result<Self, rcgen::Error> {
         let successor = Self::generate()?;
         let mut parameters = ca_parameters(successor.issuer.key());
-        // Later endorsements lie below this one in a chain.
+        // Later cross-certificates lie below this one in a chain.
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.use_authority_key_identifier_extension = true;
-        let endorsement = parameters.signed_by(successor.issuer.key(), &self.issuer)?;
-        let endorsements = [endorsement.pem().into(), Arc::clone(&self.certificate_pem)]
-            .into_iter()
-            .chain(self.endorsements.iter().cloned());
+        let cross_certificate = parameters.signed_by(successor.issuer.key(), &self.issuer)?;
+        let cross_certificates = [
+            cross_certificate.pem().into(),
+            Arc::clone(&self.certificate_pem),
+        ]
+        .into_iter()
+        .chain(self.cross_certificates.iter().cloned());
         Ok(Self {
-            endorsements: endorsements.take(2 * MAX_ENDORSED_ROTATIONS).collect(),
+            cross_certificates: cross_certificates.take(2 * MAX_MISSED_ROTATIONS).collect(),
             ..successor.with_partner(Some(self))
         })
     }
@@ -45,13 +48,14 @@ impl Authority {
 
     /// Whether this authority has replaced another one, which is no longer trusted.
     pub(crate) fn is_rotated(&self) -> bool {
-        self.partner.is_none() && !self.endorsements.is_empty()
+        self.partner.is_none() && !self.cross_certificates.is_empty()
     }
 
     /// The authority for clients to pin: during a rotation, only the old one vouches for all
     /// coordinators, whichever step they are in.
     pub(super) fn oldest_trusted(&self) -> &Self {
-        let is_predecessor = |other: &&Self| self.endorsements.contains(&other.certificate_pem);
+        let is_predecessor =
+            |other: &&Self| self.cross_certificates.contains(&other.certificate_pem);
         self.partner
             .as_deref()
             .filter(is_predecessor)
