@@ -41,7 +41,7 @@ pub enum OperatorNotAllowed {
     Unlisted(String),
     /// The operator returns uninitialised memory that is read before being filled.
     #[error(
-        "the network uses the uninitialised memory of {0:?}, which members may only in a sandbox: make the tensor with zeros, use a node with a sandbox, or have an admin submit the job"
+        "the network uses the uninitialised memory of {0:?}, which members may do only in a sandbox: make the tensor with zeros, use a node with a sandbox, or have an admin submit the job"
     )]
     Uninitialised(String),
 }

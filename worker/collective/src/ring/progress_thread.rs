@@ -132,12 +132,12 @@ impl ProgressThread<'_> {
         Ok(())
     }
 
-    /// Whether an operation is sent in chunks, so that it can overlap with its like. All ranks
+    /// Whether an operation is sent in chunks, so that it can overlap with others. All ranks
     /// choose alike. Older members know neither chunks nor shortcuts, and groups that are too small
     /// for shortcuts have few hops.
     fn overlaps(&self, header: &Header) -> bool {
         let bytes = header.elements as usize * header.dtype.bytes();
-        // Chunks take more system calls, which an operation that is alone in its phase is spared.
+        // Chunks take more system calls, so the first operation of a phase uses none.
         // The first bucket of a step is small, and starts long before the others.
         matches!(header.op, Op::Reduce(_))
             && header.tag.bucket > 0
