@@ -19,8 +19,8 @@ use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability_note;
 use convoy_common::spec::{JobSpec, Reproducibility};
 use convoy_network::{NetworkFile, check_member_network};
-use convoy_process::PARENT_PID_FLAG;
 use convoy_process::python::{find_python, python_worker_command};
+use convoy_process::{PARENT_PID_FLAG, job_environment};
 use convoy_proto::v1;
 use convoy_replay::inspection::SampleDescription;
 use convoy_replay::protocol::{LoadedJob, Reply, Request, StateComparison, StepInspection};
@@ -111,13 +111,9 @@ impl ReplayWorker {
 
         let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
         let was_on_gpu = ledger.numerics.as_ref().is_some_and(|class| class.on_gpu());
-        let mut command = worker_command(&spec, flags, &inputs, folder.path())?;
+        let on_gpu = was_on_gpu && !flags.cpu && has_gpu();
+        let mut command = worker_command(&spec, flags, &inputs, folder.path(), on_gpu)?;
         command.args(["--job", job.id.as_str()]);
-        if was_on_gpu && !flags.cpu && has_gpu() {
-            // Agents set the same, which cuBLAS needs to be deterministic.
-            command.env("CUBLAS_WORKSPACE_CONFIG", ":4096:8");
-            command.arg("--gpu");
-        }
         let mut process = WorkerProcess::spawn(command)?;
         let Reply::Loaded(loaded) = process.receive()? else {
             bail!(UNEXPECTED_REPLY);
@@ -249,6 +245,7 @@ fn worker_command(
     flags: &ReplayFlags,
     inputs: &LocalInputs,
     folder: &Path,
+    on_gpu: bool,
 ) -> anyhow::Result<Command> {
     let (spec_file, json) = (folder.join("spec.json"), spec.to_json()?);
     // The spec may have secrets in `[env]`.
@@ -265,10 +262,11 @@ fn worker_command(
             command
         }
     };
-    let threads = spec.training.threads_per_worker.to_string();
-    command.envs(&spec.env).env("OMP_NUM_THREADS", threads);
+    let threads = spec.training.threads_per_worker;
+    command.envs(job_environment(&spec.env, threads, on_gpu));
     command.envs(inputs.environment.iter().cloned());
     command.args(["replay", "--spec-file"]).arg(spec_file);
+    command.args(on_gpu.then_some("--gpu"));
     command.args([PARENT_PID_FLAG, &std::process::id().to_string()]);
     Ok(command)
 }

@@ -9,7 +9,9 @@ use convoy_cli::inputs::code_files;
 use convoy_common::script::ScriptReport;
 use convoy_common::spec::JobSpec;
 use convoy_output::{eprint_line, print_line};
+use convoy_process::job_environment;
 use convoy_process::python::{find_python, python_worker_command};
+use convoy_session::OUTPUT_VARIABLE;
 
 /// Checks the size of the code and then the script, and prints its notes and warnings. The paths of
 /// `spec` must be absolute.
@@ -33,10 +35,13 @@ pub(crate) fn check(
         python.display()
     ));
     let mut command = python_worker_command(&python)?;
-    command.arg("check").envs(&spec.env);
+    let uses_gpu = on_gpus && has_gpu();
+    let threads = spec.training.threads_per_worker;
+    command.arg("check");
+    command.envs(job_environment(&spec.env, threads, uses_gpu));
     // Workers run there too, so relative paths in the script mean the same.
     command.current_dir(script.parent().unwrap_or(script));
-    if on_gpus && has_gpu() {
+    if uses_gpu {
         command.arg("--gpu");
     } else if on_gpus {
         eprint_line("note: this machine has no GPU, so the check uses the CPU");
@@ -83,6 +88,10 @@ fn run(mut command: Command, spec: &JobSpec) -> anyhow::Result<ScriptReport> {
     let json = spec.to_json()?;
     // The spec may have secrets in `[env]`.
     convoy_files::replace_private(&spec_file, |file| file.write_all(json.as_bytes()))?;
+    // There is no job yet, so the script's own files are discarded.
+    let output = folder.path().join("output");
+    convoy_files::ensure_folder(&output)?;
+    command.env(OUTPUT_VARIABLE, output);
     command.arg("--spec-file").arg(spec_file);
     command.arg("--report").arg(&report_file);
     command.args(["--parent-pid", &std::process::id().to_string()]);

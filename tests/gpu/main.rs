@@ -17,6 +17,7 @@ mod options;
 mod pixels;
 mod python;
 mod pytorch;
+mod replay;
 mod sandbox;
 mod stages;
 mod startup;

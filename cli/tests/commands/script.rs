@@ -114,6 +114,15 @@ fn parameter_from_a_flag_reaches_the_check_and_the_spec() {
 }
 
 #[test]
+fn check_has_the_environment_of_the_jobs_workers() {
+    let script =
+        r#"[ -d "$CONVOY_OUTPUT_DIR" ] && echo "$OMP_NUM_THREADS threads, $OMP_WAIT_POLICY""#;
+    let project = Project::with_script(script);
+    let command = "new train.py --set training.threads_per_worker=3";
+    project.expect(command, 1, "3 threads, passive");
+}
+
+#[test]
 fn failed_check_is_shown_and_no_spec_is_written() {
     for (script, phrase) in [
         (

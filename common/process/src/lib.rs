@@ -12,6 +12,7 @@
 
 mod cgroups;
 mod child;
+mod environment;
 mod exit;
 mod forced_exit;
 pub mod gpus;
@@ -30,6 +31,7 @@ mod tests;
 
 pub use cgroups::cgroup_files;
 pub use child::{Child, PauseGuard, SignalError, signal_process};
+pub use environment::{Environment, default_environment, job_environment};
 pub use exit::ExitDescription;
 pub use forced_exit::{ForcedExitError, force_exit, force_exit_after};
 pub use open_files::raise_open_files;

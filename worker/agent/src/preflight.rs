@@ -1,14 +1,14 @@
 //! Runs `convoy-worker --check` before the first worker starts, so that a problem such as a missing
 //! library is reported once, with a hint, instead of crashing every worker.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use convoy_process::python::PythonNotFound;
-use convoy_process::{Child, ExitDescription, STARTUP_TIMEOUT, SpawnError, Spawner};
+use convoy_process::{Child, Environment, ExitDescription, STARTUP_TIMEOUT, SpawnError, Spawner};
 use convoy_setup::libtorch::{self, SETUP_HINT, VERSION as LIBTORCH_VERSION};
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::timeout;
@@ -33,9 +33,6 @@ const SYMBOL_LOOKUP_PREFIX: &str = "symbol lookup error: ";
 
 /// Starts a worker's fatal error message (`worker/runtime/src/lib.rs`).
 const ERROR_PREFIX: &str = "error: ";
-
-/// The variables that a worker gets in addition to the agent's environment.
-pub(crate) type Environment = BTreeMap<String, String>;
 
 /// The worker binary can't work here.
 #[derive(Debug, thiserror::Error)]

@@ -1,10 +1,10 @@
 //! Runs a *trial*: a worker that only loads its libraries and exits, to test whether workers can
 //! start on this node.
 
-use convoy_process::SiblingError;
+use convoy_process::{Environment, SiblingError, default_environment};
 
-use crate::environment::base_environment;
-use crate::preflight::{Check, CheckFailure, Environment, check_python};
+use crate::environment::network_environment;
+use crate::preflight::{Check, CheckFailure, check_python};
 use crate::worker_process::WorkerContext;
 
 /// Why a worker can't start here.
@@ -58,7 +58,8 @@ async fn run_check(
     on_gpu: bool,
 ) -> Result<(), TrialError> {
     let program = context.worker_program()?;
-    let mut environment = base_environment(&context.data_plane, on_gpu);
+    let mut environment = default_environment(on_gpu);
+    environment.extend(network_environment(&context.data_plane, on_gpu));
     environment.extend(device_env);
     let check = Check {
         program: &program,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_output::eprint_line;
+use convoy_process::default_environment;
 use convoy_testbed::bench::python::Python;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::child_process::ChildProcess;
@@ -245,8 +246,8 @@ impl ScriptRunner {
             .args(["--address", &host.address.to_string()])
             .env("OMP_NUM_THREADS", "1")
             .env("MKL_NUM_THREADS", "1")
-            // As Convoy sets it for its workers.
-            .env("OMP_WAIT_POLICY", "passive")
+            // As Convoy sets them for its workers.
+            .envs(default_environment(false))
             .env("GLOO_SOCKET_IFNAME", host.interface())
             // Otherwise restarted workers find stale addresses in torchrun's store, and may retry
             // them forever.

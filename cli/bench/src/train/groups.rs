@@ -4,6 +4,7 @@
 
 use anyhow::Context;
 use convoy_cli::worker_program::WorkerProgram;
+use convoy_process::default_environment;
 use convoy_testbed::bench::arguments::developer::TrainArguments;
 use convoy_testbed::bench::group::{ProcessGroup, TurnResult};
 use convoy_testbed::bench::python::Python;
@@ -68,8 +69,7 @@ impl CompetitorGroups {
                         command
                             .args(["bench-train", "--config", &config])
                             .args(competitor.uses_tls().then_some("--tls"))
-                            // Required for deterministic cuBLAS results.
-                            .env("CUBLAS_WORKSPACE_CONFIG", ":4096:8");
+                            .envs(default_environment(arguments.gpu));
                         command
                     };
                     ProcessGroup::start("convoy", workers, command).await?

@@ -13,19 +13,22 @@ use convoy_common::ids::{ClusterEpoch, WorkerRef};
 use convoy_common::spec::{JobSpec, SpecErrors};
 use convoy_data::MEMORY_VARIABLE;
 use convoy_process::python::python_worker_command;
-use convoy_process::{Child, PROCESS_LIMIT_VARIABLE, SLOT_CPUS_VARIABLE, SiblingError, SpawnError};
+use convoy_process::{
+    Child, Environment, PROCESS_LIMIT_VARIABLE, SLOT_CPUS_VARIABLE, SiblingError, SpawnError,
+    job_environment,
+};
 use convoy_session::OUTPUT_VARIABLE;
 use convoy_session::agent::{Assignment, ExitReport};
 use tokio::sync::oneshot;
 
 use super::{DataPlane, WorkerContext};
-use crate::environment::base_environment;
+use crate::environment::network_environment;
 use crate::folders::JobFolders;
 use crate::gpus::{GpuLease, GpuLeaseError};
 use crate::inputs::{Inputs, StagedInputs, error_chain};
 use crate::limits::{DiskMonitor, WorkerCgroup, WorkerLimits};
 use crate::log_file::LogFile;
-use crate::preflight::{Check, CheckFailure, Environment, GPU_FLAG};
+use crate::preflight::{Check, CheckFailure, GPU_FLAG};
 use crate::sandbox::{PythonInstallation, SandboxProcess, WorkerNeeds};
 
 /// Why a worker process could not be started.
@@ -321,13 +324,10 @@ impl DataPlane {
 
 /// The variables that the worker gets in addition to the agent's environment.
 fn environment(spec: &JobSpec, gpu: Option<&GpuLease>, plane: &DataPlane) -> Environment {
-    let mut environment = base_environment(plane, gpu.is_some());
-    environment.extend(spec.env.clone());
+    let on_gpu = gpu.is_some();
+    let threads = spec.training.threads_per_worker;
+    let mut environment = network_environment(plane, on_gpu);
+    environment.extend(job_environment(&spec.env, threads, on_gpu));
     environment.extend(gpu.into_iter().flat_map(GpuLease::environment));
-    // `training.threads_per_worker` takes precedence over the spec's `env`.
-    environment.insert(
-        "OMP_NUM_THREADS".to_owned(),
-        spec.training.threads_per_worker.to_string(),
-    );
     environment
 }
