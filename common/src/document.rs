@@ -34,10 +34,10 @@ use syntax::syntax_errors;
 pub use encoding::decode_text;
 pub use finding::Finding;
 pub(crate) use finding::quoted;
-pub(crate) use key_path::KeyPath;
-pub(crate) use paths::file_path;
-pub use paths::{expand_home, resolve_paths};
+pub use key_path::KeyPath;
+pub use paths::{expand_home, file_path, resolve_paths};
 pub use problem::{DocumentErrors, Problem, SourceLocation};
+pub use shape::is_schema_supported;
 pub(crate) use shape::{Shape, json_schema};
 
 /// A struct that is read from a document.

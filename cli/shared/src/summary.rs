@@ -1,18 +1,21 @@
 //! Builds the machine-readable summary of a run (`--summary`).
 
+mod format;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use convoy_checkpoint::{Digest, MANIFEST_FILE};
 use convoy_common::ids::JobId;
 use convoy_common::metrics::NO_LOSS;
-use convoy_common::summary::{Outcome, RunSummary, SUMMARY_FORMAT, SkippedSteps};
 use convoy_files::FileError;
 use convoy_proto::v1;
 use convoy_status::Job;
 use convoy_wire::not_finite::parse_not_finite_step;
 
 use crate::goodput::goodput;
+
+pub use format::{Outcome, RunSummary, SUMMARY_FORMAT, SkippedSteps};
 
 /// More than a summary needs with the maximum number of workers and the longest log paths.
 const MAX_SUMMARY_BYTES: u64 = 4 << 20;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::document::{Document, Shape, expand_home, json_schema, resolve_paths};
+use crate::document::{Document, expand_home, is_schema_supported, resolve_paths};
 use crate::listen::ListenPolicy;
 
 const AGENT: &str = r#"node_id = "gpu-01"
@@ -497,7 +497,7 @@ fn flags_are_checked_like_files() {
 
 #[test]
 fn shape_check_supports_all_config_schemas() {
-    assert!(Shape::from_schema(&json_schema::<AgentConfig>()).is_supported());
-    assert!(Shape::from_schema(&json_schema::<CoordinatorConfig>()).is_supported());
-    assert!(Shape::from_schema(&json_schema::<ClientConfig>()).is_supported());
+    assert!(is_schema_supported::<AgentConfig>());
+    assert!(is_schema_supported::<CoordinatorConfig>());
+    assert!(is_schema_supported::<ClientConfig>());
 }

@@ -68,7 +68,7 @@ impl Findings {
 
 impl Finding {
     /// An error in the value at `path`.
-    pub(crate) fn value(path: KeyPath, reason: impl Into<String>) -> Self {
+    pub fn value(path: KeyPath, reason: impl Into<String>) -> Self {
         Self {
             paths: vec![path],
             focus: Focus::Value,
@@ -78,20 +78,20 @@ impl Finding {
     }
 
     /// An error in the last key of `path`.
-    pub(crate) fn key(path: KeyPath, reason: impl Into<String>) -> Self {
+    pub fn key(path: KeyPath, reason: impl Into<String>) -> Self {
         Self {
             focus: Focus::Key,
             ..Self::value(path, reason)
         }
     }
 
-    pub(crate) fn note(mut self, note: impl Into<String>) -> Self {
+    pub fn note(mut self, note: impl Into<String>) -> Self {
         self.note = Some(note.into());
         self
     }
 
     /// Adds a fallback key to point at if the document omits the first.
-    pub(crate) fn or_at(mut self, path: KeyPath) -> Self {
+    pub fn or_at(mut self, path: KeyPath) -> Self {
         self.paths.push(path);
         self
     }

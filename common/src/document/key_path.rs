@@ -13,20 +13,20 @@ pub(crate) enum Segment {
 
 /// The path from the document's root to a value; empty for the root.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct KeyPath(Vec<Segment>);
+pub struct KeyPath(Vec<Segment>);
 
 impl KeyPath {
     /// Parses garde's path syntax. Our field names contain neither '.' nor '['.
-    pub(crate) fn parse(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         let parts = text.split(['.', '[']).filter(|part| !part.is_empty());
         Self(parts.map(parse_segment).collect())
     }
 
-    pub(crate) fn key(&self, key: &str) -> Self {
+    pub fn key(&self, key: &str) -> Self {
         self.join(Segment::Key(key.to_owned()))
     }
 
-    pub(crate) fn index(&self, index: usize) -> Self {
+    pub fn index(&self, index: usize) -> Self {
         self.join(Segment::Index(index))
     }
 

@@ -54,7 +54,10 @@ fn join_lexically(folder: &Path, path: &Path) -> PathBuf {
 }
 
 /// garde validator for a path.
-pub(crate) fn file_path(path: &Path, (): &()) -> garde::Result {
+///
+/// # Errors
+/// If the path is empty or contains NUL.
+pub fn file_path(path: &Path, (): &()) -> garde::Result {
     if path.as_os_str().is_empty() {
         return Err(garde::Error::new("must not be empty"));
     }

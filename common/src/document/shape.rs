@@ -22,6 +22,13 @@ pub(crate) fn json_schema<D: JsonSchema>() -> Value {
         .to_value()
 }
 
+/// Whether every key of a document has a type whose values can be checked. Each kind of document
+/// asserts this in a test.
+#[must_use]
+pub fn is_schema_supported<D: JsonSchema>() -> bool {
+    Shape::from_schema(&json_schema::<D>()).is_supported()
+}
+
 /// The expected type and range of a value.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Shape {
@@ -164,10 +171,9 @@ impl Shape {
     }
 }
 
-#[cfg(test)]
 impl Shape {
     /// Whether no part of the shape is `Unsupported`.
-    pub(crate) fn is_supported(&self) -> bool {
+    fn is_supported(&self) -> bool {
         match self {
             Self::Unsupported => false,
             Self::Table(fields) => fields.values().all(|field| field.shape.is_supported()),

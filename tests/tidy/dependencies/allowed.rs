@@ -423,6 +423,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
             "convoy-coordinator",
             "convoy-data",
             "convoy-datasets",
+            "convoy-documents",
             "convoy-inputs",
             "convoy-journal",
             "convoy-membership",

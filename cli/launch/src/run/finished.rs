@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf, absolute};
 use anyhow::{Context, bail};
 use convoy_cleanup::names::FINISHED_FILE;
 use convoy_cli::spec_file;
+use convoy_cli::summary::RunSummary;
 use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::spec::JobSpec;
-use convoy_common::summary::RunSummary;
 use convoy_files::FileError;
 use serde::{Deserialize, Serialize};
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use convoy_cli::audit::audit_job;
 use convoy_cli::display::Screen;
+use convoy_cli::summary::Outcome;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_client::{JobWatch, JobsClient};
 use convoy_common::ids::JobId;
-use convoy_common::summary::Outcome;
 use convoy_process::ExitDescription;
 use convoy_proto::v1;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};

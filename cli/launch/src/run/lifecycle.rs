@@ -8,9 +8,9 @@ use std::time::Duration;
 use convoy_cleanup::names::LOGS_FOLDER;
 use convoy_cli::browser::open_in_browser;
 use convoy_cli::display::Screen;
+use convoy_cli::summary::Outcome;
 use convoy_cli::{Interrupts, spec_file};
 use convoy_client::JobsClient;
-use convoy_common::summary::Outcome;
 use convoy_output::eprint_line;
 use convoy_process::force_exit_after;
 

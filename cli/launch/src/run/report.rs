@@ -9,9 +9,9 @@ use std::time::Instant;
 use anyhow::Context;
 use convoy_cli::Interrupt;
 use convoy_cli::display::{summary_rows, table};
+use convoy_cli::summary::{Outcome, RunSummary};
 use convoy_cli::{failure, not_finite, result_file, summary};
 use convoy_common::ids::JobId;
-use convoy_common::summary::{Outcome, RunSummary};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 

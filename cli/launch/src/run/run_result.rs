@@ -1,7 +1,7 @@
 //! The result of following a job in `convoy run` or `convoy submit --wait`.
 
 use convoy_cli::Interrupt;
-use convoy_common::summary::Outcome;
+use convoy_cli::summary::Outcome;
 use convoy_proto::v1;
 
 pub(crate) struct RunResult {

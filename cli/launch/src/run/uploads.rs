@@ -6,11 +6,11 @@ use anyhow::{Context, anyhow, ensure};
 use convoy_cli::audit::audit_job;
 use convoy_cli::display::Screen;
 use convoy_cli::formatting::one_line;
+use convoy_cli::summary::{Outcome, RunSummary};
 use convoy_cli::{Interrupt, Interrupts, block_on, summary};
 use convoy_client::JobsClient;
 use convoy_common::bucket::{UPLOAD_WARNING, UPLOADED_ANNOTATION, is_bucket, uploaded_note};
 use convoy_common::ids::JobId;
-use convoy_common::summary::{Outcome, RunSummary};
 use convoy_output::eprint_line;
 
 use super::bucket_access::starts_from_bucket;

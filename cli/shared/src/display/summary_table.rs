@@ -9,8 +9,8 @@ use comfy_table::{ContentArrangement, Row, Table};
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability_note;
 use convoy_common::metrics::{self, ACCURACY, LOSS};
-use convoy_common::summary::{Outcome, RunSummary, SkippedSteps};
 
+use crate::summary::{Outcome, RunSummary, SkippedSteps};
 use crate::{formatting, goodput};
 
 /// Keeps lines readable when the output goes to a file.
@@ -170,9 +170,9 @@ mod tests {
 
     use convoy_common::goodput::Goodput;
     use convoy_common::ids::JobId;
-    use convoy_common::summary::SUMMARY_FORMAT;
 
     use super::*;
+    use crate::summary::SUMMARY_FORMAT;
 
     #[test]
     fn many_logs_are_named_by_their_folder() {

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use convoy_cli::formatting::{count, percent};
+use convoy_cli::summary::{Outcome, RunSummary};
 use convoy_cli::{Interrupts, result_file};
-use convoy_common::summary::{Outcome, RunSummary};
 use convoy_output::{eprint_line, print_line};
 use serde_json::Value;
 

@@ -8,8 +8,8 @@ use convoy_cli::display::Screen;
 use convoy_cli::failure::UsageError;
 use convoy_cli::inputs::InputUploader;
 use convoy_client::Caller;
-use convoy_common::scenario::Scenario;
 use convoy_common::spec::{JobSpec, Reproducibility};
+use convoy_documents::scenario::Scenario;
 use convoy_proto::v1;
 
 use super::local_cluster::LocalCluster;

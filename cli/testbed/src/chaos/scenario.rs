@@ -4,8 +4,8 @@ use std::path::Path;
 
 use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::count;
-use convoy_common::scenario::{FaultSpec, Scenario};
 use convoy_common::spec::JobSpec;
+use convoy_documents::scenario::{FaultSpec, Scenario};
 
 use super::arguments::ChaosArguments;
 use super::job::{EPOCHS, no_job_error};

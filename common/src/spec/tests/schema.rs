@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::document::Shape;
-use crate::spec::json_schema;
+use crate::document::is_schema_supported;
+use crate::spec::{JobSpec, json_schema};
 
 #[test]
 fn the_schema_has_the_ranges_names_and_defaults_of_the_structs() {
@@ -27,5 +27,5 @@ fn the_schema_has_the_ranges_names_and_defaults_of_the_structs() {
 
 #[test]
 fn shape_check_supports_the_spec_schema() {
-    assert!(Shape::from_schema(&json_schema()).is_supported());
+    assert!(is_schema_supported::<JobSpec>());
 }

@@ -1,4 +1,4 @@
-use convoy_common::scenario::Scenario;
+use convoy_documents::scenario::Scenario;
 
 use super::*;
 

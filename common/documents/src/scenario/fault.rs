@@ -1,11 +1,11 @@
 //! One fault in a `convoy chaos` scenario: its trigger, action, target and duration.
 
+use convoy_common::ids::NodeId;
 use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{DAY_S, MAX_FAULT_S};
-use crate::ids::NodeId;
 
 /// A fault to inject.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
@@ -66,7 +66,7 @@ pub struct FaultSpec {
     pub leave_mib: Option<u64>,
     /// Workers of an urgent job. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[garde(range(min = 1, max = crate::limits::MAX_DATA_SHARDS))]
+    #[garde(range(min = 1, max = convoy_common::limits::MAX_DATA_SHARDS))]
     pub workers: Option<u32>,
 }
 

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use convoy_common::document;
+
 use super::*;
-use crate::document::{self, Shape, json_schema};
 
 const VALID: &str = r#"name = "everything"
 
@@ -190,7 +191,7 @@ fn scenario_without_faults_is_refused() {
 
 #[test]
 fn shape_check_supports_the_scenario_schema() {
-    assert!(Shape::from_schema(&json_schema::<Scenario>()).is_supported());
+    assert!(document::is_schema_supported::<Scenario>());
 }
 
 #[test]

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use convoy_common::goodput::Goodput;
+use convoy_common::ids::JobId;
+use convoy_common::not_finite::NotFiniteStep;
+use convoy_common::skipped::SkippedSamples;
 use serde::{Deserialize, Serialize};
-
-use crate::goodput::Goodput;
-use crate::ids::JobId;
-use crate::not_finite::NotFiniteStep;
-use crate::skipped::SkippedSamples;
 
 /// Format version. Incremented when a field is removed or changes its meaning, not when one is
 /// added.
@@ -86,7 +85,7 @@ pub struct RunSummary {
 pub struct SkippedSteps {
     pub count: u64,
     /// Zero-based indexes of the first
-    /// [`MAX_LISTED_SKIPPED_STEPS`](crate::limits::MAX_LISTED_SKIPPED_STEPS) such steps.
+    /// [`MAX_LISTED_SKIPPED_STEPS`](convoy_common::limits::MAX_LISTED_SKIPPED_STEPS) such steps.
     pub first: Vec<u64>,
 }
 

@@ -1,9 +1,10 @@
 //! Cross-field validation of a `convoy chaos` scenario: cluster size, and each fault's trigger,
 //! action and target.
 
+use convoy_common::document::{Finding, KeyPath};
+use convoy_common::scheduling::WorkerRange;
+
 use super::{Action, FaultSpec, Links, Scenario, Target};
-use crate::document::{Finding, KeyPath};
-use crate::scheduling::WorkerRange;
 
 /// Returns all violations. Every check must tolerate out-of-range values.
 pub(super) fn check(scenario: &Scenario) -> Vec<Finding> {

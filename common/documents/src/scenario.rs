@@ -1,7 +1,7 @@
 //! The scenario file of `convoy chaos`: a job, the faults to inject while it trains, and the checks
 //! to run afterwards.
 //!
-//! **Invariant:** these structs are the only definition of the format; [`crate::document`]
+//! **Invariant:** these structs are the only definition of the format; [`convoy_common::document`]
 //! validates files against them.
 
 mod fault;
@@ -11,14 +11,13 @@ mod tests;
 
 use std::path::PathBuf;
 
+use convoy_common::document::{self, Document, Finding, file_path};
+use convoy_common::limits::{MAX_DATA_SHARDS, MAX_FAULT_MS, MAX_SLOTS};
 use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::document::{self, Document, Finding, file_path};
-use crate::limits::{MAX_DATA_SHARDS, MAX_FAULT_MS, MAX_SLOTS};
-
-pub use crate::document::DocumentErrors as ScenarioErrors;
+pub use convoy_common::document::DocumentErrors as ScenarioErrors;
 pub use fault::{Action, FaultSpec, Links, Target};
 
 /// Upper bound for times in a scenario.
@@ -160,7 +159,7 @@ pub struct ScenarioChecks {
     pub longest_recovery_s: Option<f64>,
     /// Minimum number of nodes that hold each input when the job ends.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[garde(range(min = 1, max = crate::limits::MAX_INPUT_SOURCES))]
+    #[garde(range(min = 1, max = convoy_common::limits::MAX_INPUT_SOURCES))]
     pub least_input_copies: Option<usize>,
 }
 
