@@ -40,6 +40,7 @@ pub mod timeline;
 pub mod topology;
 pub mod trained;
 pub mod units;
+pub mod worker_stage;
 
 pub use nearest::nearest;
 

@@ -226,7 +226,7 @@ impl From<v1::JobView> for Job {
         let state = view.state().into();
         let times = view.times.unwrap_or_default();
         let workers = workers(view.generation, view.workers);
-        let training = workers.iter().filter(|worker| worker.state == "training");
+        let training = workers.iter().filter(|worker| worker.is_training());
         let skipped_samples = SkippedSamples::from_evaluations(&view.evaluations);
         let evaluations = Vec::from_iter(view.evaluations.into_iter().map(Evaluation::from));
         let checkpoints = view.checkpoints.into_iter();

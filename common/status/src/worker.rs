@@ -1,5 +1,6 @@
 //! Status API types for a job's workers, their step timings, and the straggler among them.
 
+use convoy_common::worker_stage::WorkerStage;
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -44,15 +45,21 @@ pub struct Worker {
 }
 
 impl Worker {
+    /// Whether it owns data shards in the current generation.
+    #[must_use]
+    pub fn is_training(&self) -> bool {
+        WorkerStage::parse(&self.state) == Some(WorkerStage::Training)
+    }
+
     /// The word under which a summary counts the worker.
     #[must_use]
     pub fn category(&self, straggler: Option<&Straggler>) -> &str {
-        match self.state.as_str() {
+        match WorkerStage::parse(&self.state) {
             _ if self.lost => "lost",
             _ if self.released.is_some() => "released",
             _ if self.slow || straggler.is_some_and(|slow| slow.worker == self.worker) => "slow",
-            "assigned" | "started" | "attached" | "ready" => "loading",
-            state => state,
+            Some(stage) if stage.is_joining() => "loading",
+            Some(_) | None => &self.state,
         }
     }
 }
@@ -97,7 +104,7 @@ pub(crate) fn workers(generation: u64, workers: Vec<v1::WorkerView>) -> Vec<Work
 
 fn convert_worker(generation: u64, communication_us: u64, worker: v1::WorkerView) -> Worker {
     // Ranks are only assigned once the first generation has formed.
-    let is_member = ["training", "spare", "exited"].contains(&worker.state.as_str());
+    let has_joined = WorkerStage::parse(&worker.state).is_some_and(|stage| !stage.is_joining());
     let times = worker.step_times.map(|times| StepTimes {
         data_ms: us_to_ms(times.data_us),
         forward_ms: us_to_ms(times.forward_us),
@@ -109,7 +116,7 @@ fn convert_worker(generation: u64, communication_us: u64, worker: v1::WorkerView
     Worker {
         worker: worker.worker_id,
         incarnation: worker.incarnation,
-        rank: (generation > 0 && is_member).then_some(worker.rank),
+        rank: (generation > 0 && has_joined).then_some(worker.rank),
         state: worker.state,
         node: worker.node_id,
         slot: worker.slot,
@@ -178,6 +185,17 @@ mod tests {
         let parts = |times: &StepTimes| (times.communication_ms, times.waiting_ms);
         assert_eq!(parts(&times[0]), (2.0, 7.0));
         assert_eq!(parts(&times[1]), (2.0, 0.0));
+    }
+
+    #[test]
+    fn stage_of_a_newer_coordinator_is_shown_as_it_is() {
+        let mut view = view(0, 0, 0);
+        view.state = "hibernating".to_owned();
+        let worker = workers(1, vec![view]).remove(0);
+        assert_eq!(worker.state, "hibernating");
+        assert_eq!(worker.category(None), "hibernating");
+        assert_eq!(worker.rank, None);
+        assert!(!worker.is_training());
     }
 
     #[test]

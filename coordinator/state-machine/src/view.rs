@@ -32,7 +32,7 @@ pub use capacity::Capacity;
 pub use inputs::{InputView, LiveInputs};
 pub use lists::{JobSummary, NodeView, SlotUse, job_summary, node_view};
 pub use scheduling::SchedulingView;
-pub use workers::{Pace, StepTimes, WorkerStage, WorkerView};
+pub use workers::{Pace, StepTimes, WorkerView};
 
 /// A job as a user sees it.
 #[derive(Clone, Debug, PartialEq)]

@@ -10,6 +10,7 @@ use convoy_cli::summary::Outcome;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_client::{JobWatch, JobsClient};
 use convoy_common::ids::JobId;
+use convoy_common::worker_stage::WorkerStage;
 use convoy_process::ExitDescription;
 use convoy_proto::v1;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
@@ -387,7 +388,8 @@ impl<'a> JobFollower<'a> {
 }
 
 fn all_workers_exited(view: &v1::JobView) -> bool {
-    view.workers.iter().all(|worker| worker.state == "exited")
+    let mut workers = view.workers.iter();
+    workers.all(|worker| WorkerStage::parse(&worker.state) == Some(WorkerStage::Exited))
 }
 
 async fn sleep_until_deadline(deadline: Option<Instant>) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use convoy_cli::Interrupt;
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
+use convoy_common::worker_stage::WorkerStage;
 use convoy_process::ExitDescription;
 use convoy_proto::v1;
 
@@ -117,6 +118,7 @@ impl WorkerHost<'_> {
 }
 
 fn is_loading(view: &v1::JobView) -> bool {
-    let mut live = view.workers.iter().filter(|worker| worker.gone.is_none());
-    live.any(|worker| matches!(worker.state.as_str(), "assigned" | "started"))
+    let live = view.workers.iter().filter(|worker| worker.gone.is_none());
+    let mut stages = live.filter_map(|worker| WorkerStage::parse(&worker.state));
+    stages.any(|stage| matches!(stage, WorkerStage::Assigned | WorkerStage::Started))
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use convoy_checkpoint::MANIFEST_FILE;
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability_note;
+use convoy_common::worker_stage::WorkerStage;
 use convoy_proto::v1;
 use convoy_status::{Capacity, Evaluation};
 
@@ -106,7 +107,7 @@ impl EventLines {
         let members = view
             .workers
             .iter()
-            .filter(|worker| worker.state == "training");
+            .filter(|worker| WorkerStage::parse(&worker.state) == Some(WorkerStage::Training));
         let members = members.count() as u64;
         if members == 0 {
             return Some(one_line(&view.reason));
@@ -136,7 +137,8 @@ impl EventLines {
         let running = matches!(view.state(), v1::JobState::Forming | v1::JobState::Training)
             || (view.state() == v1::JobState::Waiting && view.generation > 0);
         let mut new = Vec::from_iter(view.workers.iter().filter(|worker| {
-            running && worker.state == "exited" && (worker.is_lost || !is_large(view))
+            let has_exited = WorkerStage::parse(&worker.state) == Some(WorkerStage::Exited);
+            running && has_exited && (worker.is_lost || !is_large(view))
         }));
         new.retain(|worker| self.ended.insert((worker.worker_id, worker.incarnation)));
         worker_lines(view, &new, "ended", |worker| match &worker.gone {

@@ -10,6 +10,7 @@ use convoy_client::{Caller, JobWatch, JobsClient, RemovalsClient};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::JobSpec;
+use convoy_common::worker_stage::WorkerStage;
 use convoy_output::eprint_line;
 use convoy_proto::v1;
 use tokio::time::timeout;
@@ -153,7 +154,10 @@ impl JobRunner {
         let _ = self.jobs.cancel(job, "the benchmark is over").await;
         let mut watch = self.jobs.watch(job).await?;
         let mut view = self.jobs.describe(job).await?;
-        while view.workers.iter().any(|worker| worker.state != "exited") {
+        let has_exited = |worker: &v1::WorkerView| {
+            WorkerStage::parse(&worker.state) == Some(WorkerStage::Exited)
+        };
+        while !view.workers.iter().all(has_exited) {
             view = match watch.next().await? {
                 Some(view) => view,
                 None => self.jobs.describe(job).await?,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use convoy_common::worker_stage::WorkerStage;
 use convoy_proto::v1;
 use serde::Serialize;
 
@@ -48,11 +49,13 @@ impl Spans {
 
     /// Records the activity of the job's workers.
     pub(super) fn observe_job(&mut self, at: UnixMicros, view: &v1::JobView) {
-        let activity = |worker: &v1::WorkerView| match worker.state.as_str() {
+        let activity = |worker: &v1::WorkerView| match WorkerStage::parse(&worker.state)? {
             _ if worker.gone.is_some() => None,
-            "training" | "spare" => Some(Activity::Trains(view.generation)),
-            "started" | "attached" | "ready" => Some(Activity::Joins),
-            _ => None,
+            WorkerStage::Training | WorkerStage::Spare => Some(Activity::Trains(view.generation)),
+            WorkerStage::Started | WorkerStage::Attached | WorkerStage::Ready => {
+                Some(Activity::Joins)
+            }
+            WorkerStage::Assigned | WorkerStage::Exited => None,
         };
         let workers = view.workers.iter();
         let observed = workers.map(|worker| (Subject::Worker(worker.worker_id), activity(worker)));

@@ -6,6 +6,7 @@ use std::fmt;
 
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::ids::NodeId;
+use convoy_common::worker_stage::WorkerStage;
 use convoy_documents::scenario::{Action, FaultSpec, Links, Target};
 use convoy_proto::v1;
 use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;
@@ -183,9 +184,10 @@ fn select_workers<'a>(
         .job
         .workers
         .iter()
-        .filter(|worker| worker.gone.is_none() && worker.pid > 0 && worker.state != "exited");
-    let (mut training, mut joining): (Vec<_>, Vec<_>) =
-        live.partition(|worker| matches!(worker.state.as_str(), "training" | "spare"));
+        .filter(|worker| worker.gone.is_none() && worker.pid > 0)
+        .filter(|worker| WorkerStage::parse(&worker.state) != Some(WorkerStage::Exited));
+    let (mut training, mut joining): (Vec<_>, Vec<_>) = live
+        .partition(|worker| WorkerStage::parse(&worker.state).is_some_and(WorkerStage::is_member));
     let worker = match (fault.target, fault.rank) {
         (Target::AllWorkers, _) if training.is_empty() => return Err("no worker trains".to_owned()),
         (Target::AllWorkers, _) => return Ok([training, joining].concat()),
@@ -363,7 +365,10 @@ fn add_node(snapshot: &ClusterSnapshot) -> Result<FaultTarget, String> {
 /// Postponed until the previous urgent job is gone and the scenario's job has all its workers back.
 fn urgent_job(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> Result<FaultTarget, String> {
     let workers = snapshot.job.workers.iter();
-    let training = workers.filter(|worker| worker.state == "training").count();
+    let stages = workers.filter_map(|worker| WorkerStage::parse(&worker.state));
+    let training = stages
+        .filter(|stage| *stage == WorkerStage::Training)
+        .count();
     if snapshot.has_urgent_job || training < snapshot.job.workers_wanted.max(1) as usize {
         return Err("the job did not train with all its workers again".to_owned());
     }

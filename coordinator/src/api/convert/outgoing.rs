@@ -9,7 +9,7 @@ use convoy_state_machine::Rejection;
 use convoy_state_machine::job::{JobTimes, PhaseName};
 use convoy_state_machine::records::{ClassResult, Evaluation, Progress};
 use convoy_state_machine::retention::{best_checkpoint, best_step};
-use convoy_state_machine::view::{WorkerStage, WorkerView};
+use convoy_state_machine::view::WorkerView;
 use convoy_wire as common_wire;
 use convoy_wire::redirect::Redirect;
 use tonic::Status;
@@ -292,15 +292,6 @@ pub(in crate::api) fn job_state(phase: PhaseName) -> v1::JobState {
 }
 
 fn worker_view(worker: &WorkerView) -> v1::WorkerView {
-    let state = match worker.stage {
-        WorkerStage::Assigned => "assigned",
-        WorkerStage::Started => "started",
-        WorkerStage::Attached => "attached",
-        WorkerStage::Ready => "ready",
-        WorkerStage::Training => "training",
-        WorkerStage::Spare => "spare",
-        WorkerStage::Exited => "exited",
-    };
     v1::WorkerView {
         worker_id: worker.worker.0,
         incarnation: worker.incarnation.0,
@@ -312,7 +303,7 @@ fn worker_view(worker: &WorkerView) -> v1::WorkerView {
         is_slow: worker.is_slow,
         released: worker.released.clone(),
         log_path: worker.log_path.clone(),
-        state: state.to_owned(),
+        state: worker.stage.to_string(),
         rank: worker.rank.0,
         shard_us: worker.pace.shard_us,
         shards: worker.shards.iter().map(|shard| shard.0).collect(),

@@ -298,10 +298,7 @@ impl TrainingMetrics {
             let value = i64::try_from(value).unwrap_or(i64::MAX);
             family.get_or_create(&labels).set(value);
         };
-        let members = job
-            .workers
-            .iter()
-            .filter(|worker| worker.state == "training");
+        let members = job.workers.iter().filter(|worker| worker.is_training());
         set_gauge(&self.generation, job.generation);
         set_gauge(&self.workers, members.clone().count() as u64);
         set_gauge(&self.cannot_save, job.cannot_save.into());

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{EpochIndex, Generation, JobId, ShardIndex, StepIndex, WorkerId};
+use convoy_common::worker_stage::WorkerStage;
 
 use super::fixtures::*;
 use crate::actions::{WorkerAction, describe_outcome, desired_workers, pending_actions};
@@ -15,7 +16,7 @@ use crate::membership::{
 use crate::records::{CheckpointKey, DatasetFingerprint, Progress};
 use crate::slices::SliceCollector;
 use crate::time::MonotonicTime;
-use crate::view::{LiveState, WorkerStage, job_summary, job_view};
+use crate::view::{LiveState, job_summary, job_view};
 use crate::{Cluster, Rejection};
 
 fn start_forming(scenario: &Scenario) -> FormationAttempt {

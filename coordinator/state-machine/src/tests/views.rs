@@ -1,13 +1,14 @@
 //! Tests of what views say about spares, the cost of a loss, and many workers.
 
 use convoy_common::ids::WorkerId;
+use convoy_common::worker_stage::WorkerStage;
 
 use super::fixtures::*;
 use crate::command::Command;
 use crate::event::{Event, EventSubject, Fact};
 use crate::job::{Job, WorkerProcess};
 use crate::version::ClusterVersion;
-use crate::view::{WorkerStage, job_summary, job_view};
+use crate::view::{job_summary, job_view};
 
 /// A job of two workers, with worker 2 as a spare. The first `lost` workers were just killed.
 fn job_with_spare(lost: usize) -> (Scenario, Job) {

@@ -1,6 +1,7 @@
 //! Builds the view of a worker that users see: its placement, stage and speed.
 
 use convoy_common::ids::{Incarnation, NodeId, Rank, ShardIndex, SlotIndex, WorkerId, WorkerRef};
+use convoy_common::worker_stage::WorkerStage;
 
 use super::LiveState;
 use crate::job::{AssignedWorker, Job, JobPhase, WorkerProcess};
@@ -60,25 +61,6 @@ pub struct StepTimes {
     pub reduction_us: u64,
     /// The optimizer update.
     pub update_us: u64,
-}
-
-/// A worker's lifecycle stage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WorkerStage {
-    /// It has a slot.
-    Assigned,
-    /// Its process runs.
-    Started,
-    /// It has a session with the leader.
-    Attached,
-    /// It is ready for a generation.
-    Ready,
-    /// It is a member of the current generation, with data shards.
-    Training,
-    /// It is a member without data shards.
-    Spare,
-    /// Its process is gone.
-    Exited,
 }
 
 pub(super) fn worker_view(
