@@ -3,7 +3,7 @@
 use convoy_state_machine::{Cluster, Command};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::leader::{ClientRequest, Event, Reply};
+use crate::leader::{Event, Reply, StateRead, WriteRequest};
 use crate::replication::Directory;
 
 /// Access to the cluster's events and to the current leader.
@@ -18,25 +18,25 @@ impl EventSource {
     /// Queries this coordinator's local copy of the state.
     pub(crate) async fn stale_read<T>(
         &self,
-        request: impl FnOnce(Reply<T>) -> ClientRequest,
+        request: impl FnOnce(Reply<T>) -> StateRead,
     ) -> Option<T> {
         self.call(|reply| Event::StaleRead(request(reply))).await
     }
 
     /// The state with every committed command, if this coordinator is the leader.
     pub(crate) async fn leader_state(&self) -> Option<Cluster> {
-        self.call(|reply| Event::Client(ClientRequest::State { reply }))
+        self.call(|reply| Event::client(StateRead::State { reply }))
             .await
     }
 
     /// Returns `None` unless the command is known to be applied.
     pub(crate) async fn commit(&self, command: Command) -> Option<()> {
-        let request = |reply| ClientRequest::Change {
+        let request = |reply| WriteRequest::Change {
             change: command.into(),
             origin: None,
             reply,
         };
-        self.call(|reply| Event::Client(request(reply))).await
+        self.call(|reply| Event::client(request(reply))).await
     }
 
     async fn call<T>(&self, event: impl FnOnce(Reply<T>) -> Event) -> Option<T> {

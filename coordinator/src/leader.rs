@@ -71,8 +71,9 @@ use decide::RoundTask;
 pub(crate) use error::LeaderError;
 pub(crate) use event::{
     AgentAttach, AgentDirective, AgentHello, AgentReport, ClientRequest, ClusterInfo,
-    CoordinatorRequest, DesiredWorker, DetachReason, Event, ReplaceProgress, Reply, SliceWritten,
-    StateChange, Submission, WireLoad, WorkerAttach, WorkerDirective, WorkerHello, WorkerReport,
+    CoordinatorRequest, DesiredWorker, DetachReason, Event, LiveRequest, ReplaceProgress, Reply,
+    SliceWritten, StateChange, StateRead, Submission, WireLoad, WorkerAttach, WorkerDirective,
+    WorkerHello, WorkerReport, WriteRequest,
 };
 use inputs::Inputs;
 use jobs::LiveJob;
@@ -258,7 +259,7 @@ impl<L: Log> Leader<L> {
                 }
             }
             Event::Client(request) => self.on_client_request(request),
-            Event::StaleRead(request) => self.serve_stale(request),
+            Event::StaleRead(read) => self.serve_stale(read),
             Event::Coordinator(request) => {
                 let (cluster, directory) = (&self.cluster, &self.directory);
                 let proposals = &mut self.proposals;

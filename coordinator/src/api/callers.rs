@@ -13,7 +13,7 @@ use convoy_state_machine::spec::StoredSpec;
 use tonic::{Request, Status};
 
 use super::Api;
-use crate::leader::{ClientRequest, Event};
+use crate::leader::{Event, StateRead};
 use crate::random::random_u64;
 
 impl Api {
@@ -44,7 +44,7 @@ impl Api {
             return Ok(());
         }
         let spec_request = |reply| {
-            Event::Client(ClientRequest::Spec {
+            Event::client(StateRead::Spec {
                 job: job.clone(),
                 reply,
             })

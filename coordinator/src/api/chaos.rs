@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Api, convert};
 use crate::chaos::ChaosError;
-use crate::leader::{ClientRequest, Event};
+use crate::leader::{Event, LiveRequest};
 
 #[tonic::async_trait]
 impl Chaos for Api {
@@ -23,7 +23,7 @@ impl Chaos for Api {
         let node = convert::node_id(node_id)?;
         let fault = convert::node_fault(fault)?;
         let description = self
-            .call_leader(|reply| Event::Client(ClientRequest::InjectFault { node, fault, reply }))
+            .call_leader(|reply| Event::client(LiveRequest::InjectFault { node, fault, reply }))
             .await?;
         Ok(Response::new(v1::DisturbReply { done: description }))
     }

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::{Api, convert};
-use crate::leader::{ClientRequest, Event};
+use crate::leader::{Event, StateRead};
 
 /// Shorter than the timeouts of proxies. A client that wants to wait longer polls again.
 pub(super) const MAX_POLL_WAIT: Duration = Duration::from_secs(20);
@@ -22,10 +22,10 @@ pub(super) enum ReadSource {
 }
 
 impl ReadSource {
-    pub(super) fn event(self, request: ClientRequest) -> Event {
+    pub(super) fn event(self, read: StateRead) -> Event {
         match self {
-            Self::Leader => Event::Client(request),
-            Self::Local => Event::StaleRead(request),
+            Self::Leader => Event::client(read),
+            Self::Local => Event::StaleRead(read),
         }
     }
 }
@@ -47,7 +47,7 @@ impl Api {
             let page_query = query.clone();
             let page = self
                 .call_leader(|reply| {
-                    source.event(ClientRequest::Events {
+                    source.event(StateRead::Events {
                         query: page_query,
                         reply,
                     })

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::events::ReadSource;
 use super::{Api, ResponseStream, callers, convert};
-use crate::leader::{ClientRequest, Event, StateChange};
+use crate::leader::{Event, LiveRequest, StateChange, StateRead, WriteRequest};
 
 #[tonic::async_trait]
 impl Jobs for Api {
@@ -23,7 +23,7 @@ impl Jobs for Api {
         let submission = Box::new(convert::submission(&caller, request)?);
         self.await_first_version().await?;
         let job = self
-            .call_leader(|reply| Event::Client(ClientRequest::Submit { submission, reply }))
+            .call_leader(|reply| Event::client(WriteRequest::Submit { submission, reply }))
             .await?;
         Ok(Response::new(v1::SubmitReply {
             job_id: job.to_string(),
@@ -100,7 +100,7 @@ impl Jobs for Api {
     ) -> Result<Response<v1::ListJobsReply>, Status> {
         let query = convert::job_query(&request.into_inner());
         let page = self
-            .call_leader(|reply| Event::Client(ClientRequest::ListJobs { query, reply }))
+            .call_leader(|reply| Event::client(StateRead::ListJobs { query, reply }))
             .await?;
         Ok(Response::new(convert::jobs(page)))
     }
@@ -126,7 +126,7 @@ impl Jobs for Api {
         let (caller, request) = self.split_request(request)?;
         let job = convert::job_id(&request.job_id)?;
         let spec = self
-            .call_leader(|reply| Event::Client(ClientRequest::Spec { job, reply }))
+            .call_leader(|reply| Event::client(StateRead::Spec { job, reply }))
             .await?;
         Ok(Response::new(convert::submitted_spec(&caller, &spec)))
     }
@@ -138,7 +138,7 @@ impl Jobs for Api {
         let (caller, request) = self.split_request(request)?;
         let job = convert::job_id(&request.job_id)?;
         let mut ledger = self
-            .call_leader(|reply| Event::Client(ClientRequest::Ledger { job, reply }))
+            .call_leader(|reply| Event::client(StateRead::Ledger { job, reply }))
             .await?;
         if let Some(masked) =
             callers::mask_secrets(&caller, ledger.owner.as_ref(), &ledger.spec_json)
@@ -163,7 +163,7 @@ impl Jobs for Api {
     ) -> Result<Response<v1::CurveReply>, Status> {
         let job = convert::job_id(&request.into_inner().job_id)?;
         let points = self
-            .call_leader(|reply| Event::Client(ClientRequest::Curve { job, reply }))
+            .call_leader(|reply| Event::client(StateRead::Curve { job, reply }))
             .await?;
         Ok(Response::new(convert::curve(&points)))
     }
@@ -174,7 +174,7 @@ impl Jobs for Api {
     ) -> Result<Response<v1::LogPart>, Status> {
         let query = convert::parse_log_request(request.into_inner())?;
         let part = self
-            .call_leader(|reply| Event::Client(ClientRequest::ReadLog { query, reply }))
+            .call_leader(|reply| Event::client(LiveRequest::ReadLog { query, reply }))
             .await?;
         Ok(Response::new(convert::log_part(part)))
     }
@@ -185,7 +185,7 @@ impl Jobs for Api {
     ) -> Result<Response<v1::SlicePart>, Status> {
         let query = convert::parse_slice_request(request.into_inner())?;
         let part = self
-            .call_leader(|reply| Event::Client(ClientRequest::ReadSlice { query, reply }))
+            .call_leader(|reply| Event::client(LiveRequest::ReadSlice { query, reply }))
             .await?;
         let bytes = part.bytes;
         Ok(Response::new(v1::SlicePart { bytes }))
@@ -197,7 +197,7 @@ impl Jobs for Api {
     ) -> Result<Response<v1::SlicePart>, Status> {
         let query = convert::parse_losses_query(request.into_inner())?;
         let part = self
-            .call_leader(|reply| Event::Client(ClientRequest::ReadLosses { query, reply }))
+            .call_leader(|reply| Event::client(LiveRequest::ReadLosses { query, reply }))
             .await?;
         Ok(Response::new(v1::SlicePart { bytes: part.bytes }))
     }
@@ -208,7 +208,7 @@ impl Jobs for Api {
     ) -> Result<Response<v1::JobView>, Status> {
         let job = convert::job_id(&request.into_inner().job_id)?;
         let view = self
-            .call_leader(|reply| Event::Client(ClientRequest::Describe { job, reply }))
+            .call_leader(|reply| Event::client(StateRead::Describe { job, reply }))
             .await?;
         Ok(Response::new(convert::job_view(&view)))
     }
@@ -221,7 +221,7 @@ impl Jobs for Api {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let job = convert::job_id(&request.into_inner().job_id)?;
         let views = self
-            .call_leader(|reply| Event::Client(ClientRequest::Watch { job, reply }))
+            .call_leader(|reply| Event::client(LiveRequest::Watch { job, reply }))
             .await?;
         let responses = WatchStream::new(views).map(|view| Ok(convert::job_view(&view)));
         // The views end when this coordinator loses leadership, so redirect the client then.

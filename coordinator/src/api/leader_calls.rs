@@ -11,8 +11,8 @@ use tonic::Status;
 use super::events::ReadSource;
 use super::{Api, convert};
 use crate::leader::{
-    ClientRequest, ClusterInfo, CoordinatorRequest, Event, LeaderError, ListedNode, Page, Reply,
-    SessionId, StateChange,
+    ClusterInfo, CoordinatorRequest, Event, LeaderError, ListedNode, Page, Reply, SessionId,
+    StateChange, StateRead, WriteRequest,
 };
 
 impl Api {
@@ -34,7 +34,7 @@ impl Api {
 
     /// The whole replicated state, which is cheap to clone.
     pub(super) async fn state(&self, source: ReadSource) -> Result<Cluster, Status> {
-        self.call_leader(|reply| source.event(ClientRequest::State { reply }))
+        self.call_leader(|reply| source.event(StateRead::State { reply }))
             .await
     }
 
@@ -51,7 +51,7 @@ impl Api {
         source: ReadSource,
     ) -> Result<Page<ListedNode>, Status> {
         self.call_leader(|reply| {
-            source.event(ClientRequest::ListNodes {
+            source.event(StateRead::ListNodes {
                 after,
                 limit,
                 reply,
@@ -73,7 +73,7 @@ impl Api {
     ) -> Result<(), Status> {
         let change = change.into();
         self.call_leader(|reply| {
-            Event::Client(ClientRequest::Change {
+            Event::client(WriteRequest::Change {
                 change,
                 origin,
                 reply,

@@ -5,7 +5,7 @@ use convoy_proto::v1::nodes_server::Nodes;
 use tonic::{Request, Response, Status};
 
 use super::{Api, callers, convert};
-use crate::leader::{ClientRequest, Event, StateChange};
+use crate::leader::{Event, StateChange, StateRead};
 
 #[tonic::async_trait]
 impl Nodes for Api {
@@ -15,7 +15,7 @@ impl Nodes for Api {
     ) -> Result<Response<v1::NodeView>, Status> {
         let node = convert::node_id(request.into_inner().node_id)?;
         let node = self
-            .call_leader(|reply| Event::Client(ClientRequest::Node { node, reply }))
+            .call_leader(|reply| Event::client(StateRead::Node { node, reply }))
             .await?;
         Ok(Response::new(convert::node(node)))
     }

@@ -10,9 +10,7 @@ use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::{Api, callers, convert};
-use crate::leader::{
-    CleanDirective, CleanOptions, CleanupRequest, ClientRequest, Event, RemovedJob,
-};
+use crate::leader::{CleanDirective, CleanOptions, CleanupRequest, Event, LiveRequest, RemovedJob};
 
 #[tonic::async_trait]
 impl Removals for Api {
@@ -62,7 +60,7 @@ impl Removals for Api {
             self.check_manages_job(&caller, job).await?;
         }
         let clean = |reply| {
-            Event::Client(ClientRequest::Clean {
+            Event::client(LiveRequest::Clean {
                 cleanup: clean_request,
                 reply,
             })

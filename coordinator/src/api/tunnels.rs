@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Api, ResponseStream, convert};
-use crate::leader::{ClientRequest, Event};
+use crate::leader::{Event, StateRead};
 
 /// One submission uses up to 16 tunnels at once.
 const MAX_TUNNELS: usize = 256;
@@ -39,7 +39,7 @@ impl TunnelService {
     /// Connects only to the address that the node's agent advertised.
     async fn connect(&self, node_id: String) -> Result<TcpStream, Status> {
         let node = convert::node_id(node_id)?;
-        let node_request = |reply| Event::StaleRead(ClientRequest::Node { node, reply });
+        let node_request = |reply| Event::StaleRead(StateRead::Node { node, reply });
         let view = self.api.call_leader(node_request).await?.view;
         let unreachable = |reason: String| {
             let (node, address) = (&view.id, &view.copies_address);

@@ -22,7 +22,10 @@ use tokio::sync::watch;
 use super::jobs::may_move;
 use super::proposals::Waiter;
 use super::sessions::Sessions;
-use super::{ClientRequest, Leader, LeaderError, NumberedView, Reply, StateChange, Submission};
+use super::{
+    ClientRequest, Leader, LeaderError, LiveRequest, NumberedView, Reply, StateChange, StateRead,
+    Submission, WriteRequest,
+};
 use crate::command_log::Log;
 use chaos::FaultRequests;
 use logs::FileReads;
@@ -71,8 +74,24 @@ impl Clients {
 
 impl<L: Log> Leader<L> {
     pub(super) fn on_client_request(&mut self, request: ClientRequest) {
-        let (command, waiter) = match request {
-            ClientRequest::Submit { submission, reply } => {
+        match request {
+            ClientRequest::Write(_) => self.serve(request),
+            ClientRequest::Read(_) | ClientRequest::Live(_) => self.start_read(request),
+        }
+    }
+
+    /// Serves a request from the current state, without confirming leadership.
+    fn serve(&mut self, request: ClientRequest) {
+        match request {
+            ClientRequest::Write(request) => self.propose_write(request),
+            ClientRequest::Read(read) => self.serve_state_read(read),
+            ClientRequest::Live(request) => self.serve_live(request),
+        }
+    }
+
+    fn propose_write(&mut self, request: WriteRequest) {
+        match request {
+            WriteRequest::Submit { submission, reply } => {
                 let Submission {
                     origin,
                     spec,
@@ -84,33 +103,21 @@ impl<L: Log> Leader<L> {
                     workers,
                     request,
                 };
-                (command.with_origin(Some(origin)), Waiter::Submit(reply))
+                let command = command.with_origin(Some(origin));
+                self.proposals.propose(command, Waiter::Submit(reply));
             }
-            ClientRequest::Change {
+            WriteRequest::Change {
                 change,
                 origin,
                 reply,
             } => match self.command_for(change) {
-                Ok(command) => (command.with_origin(origin), Waiter::Client(reply)),
-                Err(error) => return reply.send(Err(error)),
+                Ok(command) => {
+                    let command = command.with_origin(origin);
+                    self.proposals.propose(command, Waiter::Client(reply));
+                }
+                Err(error) => reply.send(Err(error)),
             },
-            read @ (ClientRequest::Describe { .. }
-            | ClientRequest::Watch { .. }
-            | ClientRequest::Spec { .. }
-            | ClientRequest::Ledger { .. }
-            | ClientRequest::Node { .. }
-            | ClientRequest::Events { .. }
-            | ClientRequest::Curve { .. }
-            | ClientRequest::ReadLog { .. }
-            | ClientRequest::ReadSlice { .. }
-            | ClientRequest::ReadLosses { .. }
-            | ClientRequest::Clean { .. }
-            | ClientRequest::InjectFault { .. }
-            | ClientRequest::ListJobs { .. }
-            | ClientRequest::State { .. }
-            | ClientRequest::ListNodes { .. }) => return self.start_read(read),
-        };
-        self.proposals.propose(command, waiter);
+        }
     }
 
     fn command_for(&mut self, change: StateChange) -> Result<Command, LeaderError> {
@@ -142,86 +149,71 @@ impl<L: Log> Leader<L> {
     }
 
     /// Serves a read from the local state, even on a follower, which lacks the leader's volatile
-    /// state. Requests that need the leader are redirected.
-    pub(super) fn serve_stale(&mut self, request: ClientRequest) {
+    /// state.
+    pub(super) fn serve_stale(&mut self, read: StateRead) {
         if self.leadership.is_leader() {
-            return self.serve(request);
+            return self.serve_state_read(read);
         }
         if matches!(
-            request,
-            ClientRequest::Describe { .. } | ClientRequest::ListJobs { .. }
+            read,
+            StateRead::Describe { .. } | StateRead::ListJobs { .. }
         ) {
             self.replan();
         }
-        match request {
-            ClientRequest::Describe { job, reply } => reply.send(self.local_view(job)),
-            read @ (ClientRequest::Spec { .. }
-            | ClientRequest::Ledger { .. }
-            | ClientRequest::Node { .. }
-            | ClientRequest::Events { .. }
-            | ClientRequest::Curve { .. }
-            | ClientRequest::ListJobs { .. }
-            | ClientRequest::State { .. }
-            | ClientRequest::ListNodes { .. }) => self.serve(read),
-            other @ (ClientRequest::Submit { .. }
-            | ClientRequest::Change { .. }
-            | ClientRequest::Watch { .. }
-            | ClientRequest::ReadLog { .. }
-            | ClientRequest::ReadSlice { .. }
-            | ClientRequest::ReadLosses { .. }
-            | ClientRequest::Clean { .. }
-            | ClientRequest::InjectFault { .. }) => {
-                other.reject(LeaderError::not_leader(&self.directory))
-            }
+        if let StateRead::Describe { job, reply } = read {
+            reply.send(self.local_view(job));
+        } else {
+            self.serve_state_read(read);
         }
     }
 
-    /// Serves a read from the current state, without confirming leadership.
-    fn serve(&mut self, request: ClientRequest) {
-        let now = self.clock.now();
-        match request {
-            ClientRequest::Describe { job, reply } => {
+    fn serve_state_read(&mut self, read: StateRead) {
+        match read {
+            StateRead::Describe { job, reply } => {
                 reply.send(self.with_latest_view(job, |sender| sender.borrow().clone()));
             }
-            ClientRequest::Watch { job, reply } => {
-                reply.send(self.with_latest_view(job, watch::Sender::subscribe));
-            }
-            ClientRequest::Spec { job, reply } => reply.send(self.submitted_spec(job)),
-            ClientRequest::Ledger { job, reply } => reply.send(self.ledger(job)),
-            ClientRequest::Events { query, reply } => reply.send(Ok(self.events(&query))),
-            ClientRequest::Curve { job, reply } => reply.send(self.curve(job)),
-            ClientRequest::ReadLog { query, reply } => {
-                let files = &mut self.clients.files;
-                files.read_log(query, reply, &self.cluster, &self.sessions, now);
-            }
-            ClientRequest::ReadSlice { query, reply } => {
-                let files = &mut self.clients.files;
-                files.read_slice(query, reply, &self.cluster, &self.sessions, now);
-            }
-            ClientRequest::ReadLosses { query, reply } => {
-                let files = &mut self.clients.files;
-                files.read_losses(query, reply, &self.cluster, &self.sessions, now);
-            }
-            ClientRequest::InjectFault { node, fault, reply } => {
-                let faults = &mut self.clients.faults;
-                faults.inject(node, fault, reply, &self.cluster, &self.sessions, now);
-            }
-            ClientRequest::Clean { cleanup, reply } => {
-                let cleanups = &mut self.clients.cleanups;
-                cleanups.clean(cleanup, reply, &self.cluster, &self.sessions, now);
-            }
-            ClientRequest::ListJobs { query, reply } => reply.send(Ok(self.list_jobs(query))),
-            ClientRequest::State { reply } => reply.send(Ok(self.cluster.clone())),
-            ClientRequest::Node { node, reply } => reply.send(self.listed_node(node)),
-            ClientRequest::ListNodes {
+            StateRead::Spec { job, reply } => reply.send(self.submitted_spec(job)),
+            StateRead::Ledger { job, reply } => reply.send(self.ledger(job)),
+            StateRead::Node { node, reply } => reply.send(self.listed_node(node)),
+            StateRead::Events { query, reply } => reply.send(Ok(self.events(&query))),
+            StateRead::Curve { job, reply } => reply.send(self.curve(job)),
+            StateRead::State { reply } => reply.send(Ok(self.cluster.clone())),
+            StateRead::ListJobs { query, reply } => reply.send(Ok(self.list_jobs(query))),
+            StateRead::ListNodes {
                 after,
                 limit,
                 reply,
             } => {
                 reply.send(Ok(self.list_nodes(after.as_ref(), limit)));
             }
-            write @ (ClientRequest::Submit { .. } | ClientRequest::Change { .. }) => {
-                self.on_client_request(write)
+        }
+    }
+
+    fn serve_live(&mut self, request: LiveRequest) {
+        let now = self.clock.now();
+        match request {
+            LiveRequest::Watch { job, reply } => {
+                reply.send(self.with_latest_view(job, watch::Sender::subscribe));
+            }
+            LiveRequest::ReadLog { query, reply } => {
+                let files = &mut self.clients.files;
+                files.read_log(query, reply, &self.cluster, &self.sessions, now);
+            }
+            LiveRequest::ReadSlice { query, reply } => {
+                let files = &mut self.clients.files;
+                files.read_slice(query, reply, &self.cluster, &self.sessions, now);
+            }
+            LiveRequest::ReadLosses { query, reply } => {
+                let files = &mut self.clients.files;
+                files.read_losses(query, reply, &self.cluster, &self.sessions, now);
+            }
+            LiveRequest::InjectFault { node, fault, reply } => {
+                let faults = &mut self.clients.faults;
+                faults.inject(node, fault, reply, &self.cluster, &self.sessions, now);
+            }
+            LiveRequest::Clean { cleanup, reply } => {
+                let cleanups = &mut self.clients.cleanups;
+                cleanups.clean(cleanup, reply, &self.cluster, &self.sessions, now);
             }
         }
     }

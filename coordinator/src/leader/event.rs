@@ -3,6 +3,7 @@
 
 mod clients;
 mod coordinators;
+mod reply;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,7 +25,6 @@ use convoy_state_machine::records::{
     SliceReport,
 };
 use convoy_state_machine::replica::Replica;
-use tokio::sync::oneshot;
 
 use super::{
     Activity, CheckpointQuery, CheckpointRef, CopyReport, DirectiveSender, LeaderError, LogPart,
@@ -33,8 +33,11 @@ use super::{
 };
 use crate::command_log::LogEvent;
 
-pub(crate) use clients::{ClientRequest, StateChange, Submission};
+pub(crate) use clients::{
+    ClientRequest, LiveRequest, StateChange, StateRead, Submission, WriteRequest,
+};
 pub(crate) use coordinators::{ClusterInfo, CoordinatorRequest, ReplaceProgress};
+pub(crate) use reply::Reply;
 
 /// An input to the leader loop.
 #[derive(Debug)]
@@ -43,7 +46,7 @@ pub(crate) enum Event {
     Log(Vec<LogEvent>),
     Client(ClientRequest),
     /// A read that any coordinator serves from its local state, which may be stale.
-    StaleRead(ClientRequest),
+    StaleRead(StateRead),
     Coordinator(CoordinatorRequest),
     /// Another coordinator has connected and described itself. It is rejected if its build is too
     /// old.
@@ -82,15 +85,17 @@ pub(crate) enum Event {
     Shutdown,
 }
 
-/// The channel for a response. The caller may have disconnected meanwhile.
-#[derive(Debug)]
-pub(crate) struct Reply<T>(pub(crate) oneshot::Sender<Result<T, LeaderError>>);
-
 impl Event {
+    /// A client's request of any kind, which only the leader serves.
+    pub(crate) fn client(request: impl Into<ClientRequest>) -> Self {
+        Self::Client(request.into())
+    }
+
     /// Sends `error` to the caller, if the event has one.
     pub(super) fn reject(self, error: LeaderError) {
         match self {
-            Self::Client(request) | Self::StaleRead(request) => request.reject(error),
+            Self::Client(request) => request.reject(error),
+            Self::StaleRead(read) => read.reject(error),
             Self::Coordinator(request) => request.reject(error),
             Self::AgentAttach(attach) => attach.reply.send(Err(error)),
             Self::WorkerAttach(attach) => attach.reply.send(Err(error)),
@@ -105,17 +110,6 @@ impl Event {
             | Self::Idle
             | Self::Shutdown => {}
         }
-    }
-}
-
-impl<T> Reply<T> {
-    /// Whether the caller is still waiting.
-    pub(super) fn is_awaited(&self) -> bool {
-        !self.0.is_closed()
-    }
-
-    pub(super) fn send(self, result: Result<T, LeaderError>) {
-        let _ = self.0.send(result);
     }
 }
 

@@ -40,9 +40,7 @@ use convoy_state_machine::{Cluster, Command, Envelope, Rejection};
 
 use super::proposals::Waiter;
 use super::sessions::MAX_QUEUED_DIRECTIVES;
-use super::{
-    AgentDirective, AgentReport, ClientRequest, LeaderError, WorkerDirective, WorkerReport,
-};
+use super::{AgentDirective, AgentReport, LeaderError, StateRead, WorkerDirective, WorkerReport};
 use crate::command_log::{InMemoryLog, Log, LogEvent, ProposalId, ReadId};
 use fixture::{Fixture, job_id, node, progress};
 
@@ -385,7 +383,7 @@ fn coordinator_waits_are_summed_over_workers() {
 fn unknown_job_error_names_the_job() {
     let mut fixture = Fixture::training();
     let job = job_id("other-7");
-    let error = fixture.request(|reply| ClientRequest::Describe {
+    let error = fixture.request(|reply| StateRead::Describe {
         job: job.clone(),
         reply,
     });

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::collector::connect;
 use super::spans::JobTraces;
 use crate::event_source::EventSource;
-use crate::leader::{ClientRequest, EventPage, EventQuery};
+use crate::leader::{EventPage, EventQuery, StateRead};
 
 /// Time allowed for the final flush. Shorter than the OTLP client's own timeout, because shutdown
 /// waits for it.
@@ -126,7 +126,7 @@ impl Exporter {
             newest: false,
         };
         self.source
-            .stale_read(|reply| ClientRequest::Events { query, reply })
+            .stale_read(|reply| StateRead::Events { query, reply })
             .await
     }
 
@@ -134,7 +134,7 @@ impl Exporter {
     async fn submitted_ms(&self, job: JobId) -> Option<u64> {
         let view = self
             .source
-            .stale_read(|reply| ClientRequest::Describe { job, reply })
+            .stale_read(|reply| StateRead::Describe { job, reply })
             .await?;
         view.view.times.submitted
     }

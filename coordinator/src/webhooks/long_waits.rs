@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::config::ms;
 use crate::event_source::EventSource;
-use crate::leader::ClientRequest;
+use crate::leader::StateRead;
 
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ async fn poll(
     source: &EventSource,
     waiting_since: &mut BTreeMap<JobId, Instant>,
 ) -> Option<()> {
-    let state = |reply| ClientRequest::State { reply };
+    let state = |reply| StateRead::State { reply };
     let (cluster, now) = (source.stale_read(state).await?, Instant::now());
     let since = |job: &JobId| (job.clone(), *waiting_since.get(job).unwrap_or(&now));
     *waiting_since = cluster.waiting_jobs().map(|job| since(&job.id)).collect();
@@ -56,7 +56,7 @@ async fn poll(
 }
 
 async fn record(source: &EventSource, job: &JobId, waited: Duration) -> Option<()> {
-    let describe = |reply| ClientRequest::Describe {
+    let describe = |reply| StateRead::Describe {
         job: job.clone(),
         reply,
     };

@@ -20,7 +20,7 @@ use super::super::{Api, callers, convert};
 use super::extract::{Checked, JsonBody, RawBody};
 use super::forward::IDEMPOTENCY_KEY;
 use super::problem::{ApiError, ErrorResponses};
-use crate::leader::{ClientRequest, Event, StateChange, Submission};
+use crate::leader::{Event, StateChange, Submission, WriteRequest};
 
 /// A job to train.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -132,7 +132,7 @@ pub(super) async fn submit(
     });
     api.await_first_version().await?;
     let job = api
-        .call_leader(|reply| Event::Client(ClientRequest::Submit { submission, reply }))
+        .call_leader(|reply| Event::client(WriteRequest::Submit { submission, reply }))
         .await?;
     let job = job.to_string();
     Ok((StatusCode::CREATED, Json(NewId { job })))

@@ -25,7 +25,7 @@ use super::super::{Api, convert};
 use super::extract::{Checked, Stale, read_source};
 use super::forward::EVENT_STREAM;
 use super::problem::{ApiError, ErrorResponses};
-use crate::leader::{ClientRequest, Event as LeaderEvent, NumberedView};
+use crate::leader::{Event as LeaderEvent, LiveRequest, NumberedView};
 
 /// The limit on open streams and long polls per coordinator. Each is a mostly idle connection.
 pub(in super::super) const MAX_STREAMS: usize = 2_000;
@@ -190,7 +190,7 @@ pub(super) async fn live(
         convert::job_id(&job)?,
     );
     let views = api
-        .call_leader(|reply| LeaderEvent::Client(ClientRequest::Watch { job, reply }))
+        .call_leader(|reply| LeaderEvent::client(LiveRequest::Watch { job, reply }))
         .await?;
     let job_stream = JobStream {
         views: WatchStream::new(views),

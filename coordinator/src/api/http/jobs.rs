@@ -23,7 +23,7 @@ use super::super::{Api, callers, convert};
 use super::events::acquire_stream_permit;
 use super::extract::{Checked, Freshness, Stale, read_source};
 use super::problem::{ApiError, ErrorResponses};
-use crate::leader::{ClientRequest, Event, JobFilter, JobQuery, NumberedView};
+use crate::leader::{Event, JobFilter, JobQuery, LiveRequest, NumberedView, StateRead};
 
 /// Filters and paging for jobs.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -79,9 +79,7 @@ pub(super) async fn jobs(
         newest_first: params.order == Some(Order::Newest),
     };
     let page = api
-        .call_leader(|reply| {
-            read_source(params.stale).event(ClientRequest::ListJobs { query, reply })
-        })
+        .call_leader(|reply| read_source(params.stale).event(StateRead::ListJobs { query, reply }))
         .await?;
     Ok(Json(convert::jobs(page).into()))
 }
@@ -140,7 +138,7 @@ async fn wait_for_end(api: &Api, job: &str, max_wait: Duration) -> Result<(), Ap
         convert::job_id(job)?,
     );
     let mut views = api
-        .call_leader(|reply| Event::Client(ClientRequest::Watch { job, reply }))
+        .call_leader(|reply| Event::client(LiveRequest::Watch { job, reply }))
         .await?;
     let has_ended = |latest: &NumberedView| latest.view.state.is_over();
     let _ = timeout(max_wait, views.wait_for(has_ended)).await;
@@ -150,7 +148,7 @@ async fn wait_for_end(api: &Api, job: &str, max_wait: Duration) -> Result<(), Ap
 async fn fetch_job(api: &Api, job: &str, stale: Option<Stale>) -> Result<Job, ApiError> {
     let job = convert::job_id(job)?;
     let view = api
-        .call_leader(|reply| read_source(stale).event(ClientRequest::Describe { job, reply }))
+        .call_leader(|reply| read_source(stale).event(StateRead::Describe { job, reply }))
         .await?;
     Ok(convert::job_view(&view).into())
 }
@@ -165,7 +163,7 @@ pub(super) async fn curve(
     let schedule = learning_rate_schedule(&api, &job, stale).await?;
     let job = convert::job_id(&job)?;
     let points = api
-        .call_leader(|reply| read_source(stale).event(ClientRequest::Curve { job, reply }))
+        .call_leader(|reply| read_source(stale).event(StateRead::Curve { job, reply }))
         .await?;
     let mut curve = Curve::from(convert::curve(&points));
     for point in &mut curve.points {
@@ -185,7 +183,7 @@ async fn learning_rate_schedule(
     let progress = fetch_job(api, job, stale).await?.progress;
     let job = convert::job_id(job)?;
     let submitted = api
-        .call_leader(|reply| read_source(stale).event(ClientRequest::Spec { job, reply }))
+        .call_leader(|reply| read_source(stale).event(StateRead::Spec { job, reply }))
         .await?;
     let spec_and_progress = JobSpec::from_json(&submitted.json).ok().zip(progress);
     Ok(spec_and_progress.map(|(spec, progress)| {
@@ -202,7 +200,7 @@ pub(super) async fn history(
 ) -> Result<Json<History>, ApiError> {
     let job = convert::job_id(&job)?;
     let ledger = api
-        .call_leader(|reply| read_source(stale).event(ClientRequest::Ledger { job, reply }))
+        .call_leader(|reply| read_source(stale).event(StateRead::Ledger { job, reply }))
         .await?;
     Ok(Json(convert::ledger(ledger).into()))
 }
@@ -244,7 +242,7 @@ pub(super) async fn spec(
 ) -> Result<Json<Submitted>, ApiError> {
     let job = convert::job_id(&job)?;
     let submitted = api
-        .call_leader(|reply| read_source(stale).event(ClientRequest::Spec { job, reply }))
+        .call_leader(|reply| read_source(stale).event(StateRead::Spec { job, reply }))
         .await?;
     let masked = callers::mask_secrets(
         &api.caller(&extensions)?,

@@ -27,7 +27,7 @@ use tonic::{Request, Status};
 use super::super::{Api, convert};
 use super::problem::ApiError;
 use crate::api::events::ReadSource;
-use crate::leader::{ClientRequest, Event, JobFilter, JobQuery, Page};
+use crate::leader::{Event, JobFilter, JobQuery, Page, StateRead};
 
 /// How long an ended job's evaluation is still exported. The last one comes just before the end,
 /// and a scrape could otherwise miss it.
@@ -158,7 +158,7 @@ async fn register_jobs(registry: &mut Registry, api: &Api) -> Result<(), ApiErro
             if state == JobState::Training || (state == JobState::Waiting && has_trained) {
                 let job = summary.id;
                 let view = api
-                    .call_leader(|reply| Event::StaleRead(ClientRequest::Describe { job, reply }))
+                    .call_leader(|reply| Event::StaleRead(StateRead::Describe { job, reply }))
                     .await?;
                 let job = Job::from(convert::job_view(&view));
                 training.add(&job);
@@ -194,7 +194,7 @@ async fn job_page(
         limit: None,
         newest_first: filter == JobFilter::Ended,
     };
-    api.call_leader(|reply| Event::StaleRead(ClientRequest::ListJobs { query, reply }))
+    api.call_leader(|reply| Event::StaleRead(StateRead::ListJobs { query, reply }))
         .await
 }
 

@@ -9,7 +9,7 @@ use utoipa::IntoParams;
 use super::super::{Api, convert};
 use super::extract::{Checked, Freshness, Stale, read_source};
 use super::problem::{ApiError, ErrorResponses};
-use crate::leader::ClientRequest;
+use crate::leader::StateRead;
 
 /// Paging for nodes.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -46,7 +46,7 @@ pub(super) async fn node(
 ) -> Result<Json<Node>, ApiError> {
     let node = convert::node_id(node)?;
     let node = api
-        .call_leader(|reply| read_source(stale).event(ClientRequest::Node { node, reply }))
+        .call_leader(|reply| read_source(stale).event(StateRead::Node { node, reply }))
         .await?;
     Ok(Json(convert::node(node).into()))
 }

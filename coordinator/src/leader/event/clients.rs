@@ -19,6 +19,14 @@ use super::Reply;
 /// A client's request and the channel for its response.
 #[derive(Debug)]
 pub(crate) enum ClientRequest {
+    Write(WriteRequest),
+    Read(StateRead),
+    Live(LiveRequest),
+}
+
+/// A request that becomes a command in the log.
+#[derive(Debug)]
+pub(crate) enum WriteRequest {
     Submit {
         submission: Box<Submission>,
         reply: Reply<JobId>,
@@ -28,13 +36,14 @@ pub(crate) enum ClientRequest {
         origin: Option<Origin>,
         reply: Reply<()>,
     },
+}
+
+/// A read that a follower can serve too, from its own copy of the replicated state.
+#[derive(Debug)]
+pub(crate) enum StateRead {
     Describe {
         job: JobId,
         reply: Reply<NumberedView>,
-    },
-    Watch {
-        job: JobId,
-        reply: Reply<watch::Receiver<NumberedView>>,
     },
     Spec {
         job: JobId,
@@ -56,6 +65,29 @@ pub(crate) enum ClientRequest {
         job: JobId,
         reply: Reply<Vec<CurvePoint>>,
     },
+    /// The whole replicated state, which is cheap to clone.
+    State {
+        reply: Reply<Cluster>,
+    },
+    ListJobs {
+        query: JobQuery,
+        reply: Reply<Page<JobSummary>>,
+    },
+    ListNodes {
+        after: Option<NodeId>,
+        /// Defaults to a full page.
+        limit: Option<usize>,
+        reply: Reply<Page<ListedNode>>,
+    },
+}
+
+/// A request that needs what only the leader has: its live views, or its sessions with agents.
+#[derive(Debug)]
+pub(crate) enum LiveRequest {
+    Watch {
+        job: JobId,
+        reply: Reply<watch::Receiver<NumberedView>>,
+    },
     ReadLog {
         query: LogQuery,
         reply: Reply<LogPart>,
@@ -74,49 +106,77 @@ pub(crate) enum ClientRequest {
         fault: WireFault,
         reply: Reply<String>,
     },
-    /// The whole replicated state, which is cheap to clone.
-    State {
-        reply: Reply<Cluster>,
-    },
     /// Makes an agent delete the files of removed jobs. The response is an encoded
     /// `CleanNodeReply`.
     Clean {
         cleanup: CleanupRequest,
         reply: Reply<Vec<u8>>,
     },
-    ListJobs {
-        query: JobQuery,
-        reply: Reply<Page<JobSummary>>,
-    },
-    ListNodes {
-        after: Option<NodeId>,
-        /// Defaults to a full page.
-        limit: Option<usize>,
-        reply: Reply<Page<ListedNode>>,
-    },
 }
 
 impl ClientRequest {
     pub(in crate::leader) fn reject(self, error: LeaderError) {
         match self {
+            Self::Write(request) => request.reject(error),
+            Self::Read(request) => request.reject(error),
+            Self::Live(request) => request.reject(error),
+        }
+    }
+}
+
+impl WriteRequest {
+    fn reject(self, error: LeaderError) {
+        match self {
             Self::Submit { reply, .. } => reply.send(Err(error)),
             Self::Change { reply, .. } => reply.send(Err(error)),
+        }
+    }
+}
+
+impl StateRead {
+    pub(in crate::leader) fn reject(self, error: LeaderError) {
+        match self {
             Self::Describe { reply, .. } => reply.send(Err(error)),
-            Self::Watch { reply, .. } => reply.send(Err(error)),
             Self::Spec { reply, .. } => reply.send(Err(error)),
             Self::Ledger { reply, .. } => reply.send(Err(error)),
             Self::Node { reply, .. } => reply.send(Err(error)),
             Self::Events { reply, .. } => reply.send(Err(error)),
             Self::Curve { reply, .. } => reply.send(Err(error)),
-            Self::ReadLog { reply, .. }
-            | Self::ReadSlice { reply, .. }
-            | Self::ReadLosses { reply, .. } => reply.send(Err(error)),
-            Self::InjectFault { reply, .. } => reply.send(Err(error)),
             Self::State { reply } => reply.send(Err(error)),
-            Self::Clean { reply, .. } => reply.send(Err(error)),
             Self::ListJobs { reply, .. } => reply.send(Err(error)),
             Self::ListNodes { reply, .. } => reply.send(Err(error)),
         }
+    }
+}
+
+impl LiveRequest {
+    fn reject(self, error: LeaderError) {
+        match self {
+            Self::Watch { reply, .. } => reply.send(Err(error)),
+            Self::ReadLog { reply, .. } => reply.send(Err(error)),
+            Self::ReadSlice { reply, .. } => reply.send(Err(error)),
+            Self::ReadLosses { reply, .. } => reply.send(Err(error)),
+            Self::InjectFault { reply, .. } => reply.send(Err(error)),
+            Self::Clean { reply, .. } => reply.send(Err(error)),
+        }
+    }
+}
+
+impl From<WriteRequest> for ClientRequest {
+    fn from(request: WriteRequest) -> Self {
+        Self::Write(request)
+    }
+}
+
+impl From<StateRead> for ClientRequest {
+    fn from(request: StateRead) -> Self {
+        Self::Read(request)
+    }
+}
+
+impl From<LiveRequest> for ClientRequest {
+    fn from(request: LiveRequest) -> Self {
+        Self::Live(request)
     }
 }
 

@@ -5,7 +5,7 @@ use convoy_state_machine::Rejection;
 use tokio::sync::oneshot;
 
 use super::super::{
-    AgentDirective, AgentReport, ClientRequest, Event, LeaderError, Reply, WireFault,
+    AgentDirective, AgentReport, Event, LeaderError, LiveRequest, Reply, WireFault,
 };
 use super::fixture::Fixture;
 use super::leadership::lose_leadership;
@@ -15,7 +15,7 @@ type Response = oneshot::Receiver<Result<String, LeaderError>>;
 
 fn request_fault<L: Log>(fixture: &mut Fixture<L>, node: &str) -> Response {
     let (reply, response) = oneshot::channel();
-    fixture.handle(Event::Client(ClientRequest::InjectFault {
+    fixture.handle(Event::client(LiveRequest::InjectFault {
         node: NodeId::try_from(node.to_owned()).unwrap(),
         fault: WireFault(vec![1, 2, 3]),
         reply: Reply(reply),

@@ -4,7 +4,7 @@ use convoy_common::ids::Phase;
 
 use super::fixture::{Fixture, job_id, position};
 use crate::config::{Timings, ms};
-use crate::leader::{ClientRequest, WorkerReport};
+use crate::leader::{StateRead, WorkerReport};
 
 fn heartbeat_with_errors(errors: &[&str]) -> WorkerReport {
     let errors = errors.iter().map(|error| (*error).to_owned());
@@ -26,7 +26,7 @@ fn write_error_on_the_final_checkpoint_is_shown_and_suspends_the_timeout() {
     let limit_ms = ms(Timings::default().final_checkpoint_timeout);
     fixture.advance_ms(2 * limit_ms, &[0, 1]);
     let job = job_id("talk-1");
-    let response = fixture.request(|reply| ClientRequest::Describe { job, reply });
+    let response = fixture.request(|reply| StateRead::Describe { job, reply });
     let view = response.unwrap().view;
     assert_eq!(view.warnings, ["worker 1 on node n1: it is full"]);
     let suffix = "; a checkpoint can't be written at the moment";

@@ -4,7 +4,7 @@ use convoy_state_machine::command::Origin;
 use convoy_state_machine::job::{JobPhase, PhaseName};
 use convoy_state_machine::{Command, Outcome, Rejection};
 
-use super::super::{ClientRequest, JobFilter, JobQuery, LeaderError};
+use super::super::{JobFilter, JobQuery, LeaderError, LiveRequest, StateRead};
 use super::fixture::{Fixture, job_id, origin};
 use crate::command_log::Log;
 
@@ -23,7 +23,7 @@ fn annotate<L: Log>(
 
 fn read_note<L: Log>(fixture: &mut Fixture<L>) -> Option<String> {
     let job = job_id("talk-1");
-    let view = fixture.request(|reply| ClientRequest::Describe { job, reply });
+    let view = fixture.request(|reply| StateRead::Describe { job, reply });
     let annotations = &view.expect("the job is there").view.annotations;
     annotations.get("note").cloned()
 }
@@ -85,7 +85,7 @@ fn watchers_of_queued_jobs_see_queue_changes_immediately() {
         fixture.submit(sequence, 2).unwrap();
     }
     let job = job_id("talk-3");
-    let views = fixture.request(|reply| ClientRequest::Watch { job, reply });
+    let views = fixture.request(|reply| LiveRequest::Watch { job, reply });
     let views = views.expect("the job is there");
     let reason = || views.borrow().view.reason.clone();
     assert!(
@@ -121,7 +121,7 @@ fn lists_have_an_entry_for_each_job_and_node() {
             limit: None,
             newest_first: false,
         };
-        let page = fixture.request(|reply| ClientRequest::ListJobs { query, reply });
+        let page = fixture.request(|reply| StateRead::ListJobs { query, reply });
         let page = page.expect("a list is always there");
         assert!(!page.more);
         let lines = page.items.into_iter();
@@ -132,7 +132,7 @@ fn lists_have_an_entry_for_each_job_and_node() {
     assert_eq!(list(true, 0), [waiting]);
     assert_eq!(list(false, 1), [waiting]);
     fixture.attach_agent("n2", 2);
-    let page = fixture.request(|reply| ClientRequest::ListNodes {
+    let page = fixture.request(|reply| StateRead::ListNodes {
         after: None,
         limit: None,
         reply,
@@ -144,7 +144,7 @@ fn lists_have_an_entry_for_each_job_and_node() {
         .collect();
     assert_eq!(used, [("n1", 2), ("n2", 2)]);
     let after = Some(lines[0].view.id.clone());
-    let page = fixture.request(|reply| ClientRequest::ListNodes {
+    let page = fixture.request(|reply| StateRead::ListNodes {
         after,
         limit: None,
         reply,
@@ -162,7 +162,7 @@ fn long_list_is_paginated() {
     let mut seen = Vec::new();
     loop {
         let cursor = after.clone();
-        let page = fixture.request(|reply| ClientRequest::ListNodes {
+        let page = fixture.request(|reply| StateRead::ListNodes {
             after: cursor,
             limit: None,
             reply,
@@ -182,7 +182,7 @@ fn long_list_is_paginated() {
 fn submitted_spec_can_be_read_back() {
     let mut fixture = Fixture::training();
     let job = job_id("talk-1");
-    let spec = fixture.request(|reply| ClientRequest::Spec { job, reply });
+    let spec = fixture.request(|reply| StateRead::Spec { job, reply });
     let spec = spec.expect("the job is there");
     assert!(spec.json.contains("\"talk\""), "{}", spec.json);
     assert_eq!(spec.workers, 2);

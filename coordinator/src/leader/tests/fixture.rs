@@ -25,9 +25,9 @@ use tokio::sync::{oneshot, watch};
 
 use super::super::{
     AgentAttach, AgentDirective, AgentHello, AgentReport, ClientRequest, DetachReason,
-    DirectiveReceiver, Event, Leader, LeaderError, LeaderParams, NumberedView, Reply, SessionId,
-    StateChange, Submission, SwitchReport, WorkerAttach, WorkerDirective, WorkerHello,
-    WorkerReport, channel,
+    DirectiveReceiver, Event, Leader, LeaderError, LeaderParams, LiveRequest, NumberedView, Reply,
+    SessionId, StateChange, StateRead, Submission, SwitchReport, WorkerAttach, WorkerDirective,
+    WorkerHello, WorkerReport, WriteRequest, channel,
 };
 use crate::command_log::{InMemoryLog, Log};
 use crate::config::Timings;
@@ -172,12 +172,12 @@ impl<L: Log> Fixture<L> {
     }
 
     /// Sends a client request and expects an immediate response.
-    pub(super) fn request<T>(
+    pub(super) fn request<T, R: Into<ClientRequest>>(
         &mut self,
-        request: impl FnOnce(Reply<T>) -> ClientRequest,
+        request: impl FnOnce(Reply<T>) -> R,
     ) -> Result<T, LeaderError> {
         let (reply, mut response) = oneshot::channel();
-        self.handle(Event::Client(request(Reply(reply))));
+        self.handle(Event::client(request(Reply(reply))));
         response.try_recv().expect("answered at once")
     }
 
@@ -188,7 +188,7 @@ impl<L: Log> Fixture<L> {
         origin: Option<Origin>,
     ) -> Result<(), LeaderError> {
         let change = change.into();
-        self.request(|reply| ClientRequest::Change {
+        self.request(|reply| WriteRequest::Change {
             change,
             origin,
             reply,
@@ -233,7 +233,7 @@ impl<L: Log> Fixture<L> {
             spec: StoredSpec::new(&spec).unwrap(),
             workers,
         });
-        self.request(|reply| ClientRequest::Submit { submission, reply })
+        self.request(|reply| WriteRequest::Submit { submission, reply })
     }
 
     pub(super) fn handle(&mut self, event: Event) {
@@ -531,7 +531,7 @@ impl<L: Log> Fixture<L> {
     /// The explanation of the job's status that users see.
     pub(super) fn reason(&mut self) -> String {
         let job = job_id("talk-1");
-        let view = self.request(|reply| ClientRequest::Describe { job, reply });
+        let view = self.request(|reply| StateRead::Describe { job, reply });
         view.unwrap().view.reason.clone()
     }
 
@@ -547,6 +547,6 @@ impl<L: Log> Fixture<L> {
 
     pub(super) fn watch(&mut self) -> Result<watch::Receiver<NumberedView>, LeaderError> {
         let job = job_id("talk-1");
-        self.request(|reply| ClientRequest::Watch { job, reply })
+        self.request(|reply| LiveRequest::Watch { job, reply })
     }
 }

@@ -6,7 +6,7 @@ use convoy_state_machine::spec::StoredSpec;
 
 use super::fixture::{Fixture, RunningCluster, SPEC, origin};
 use crate::command_log::InMemoryLog;
-use crate::leader::{ClientRequest, Event, Submission};
+use crate::leader::{Event, Submission, WriteRequest};
 
 const WORKERS: u32 = 200;
 
@@ -22,7 +22,7 @@ fn placed() -> Fixture<InMemoryLog> {
         workers: WORKERS,
     });
     fixture
-        .request(|reply| ClientRequest::Submit { submission, reply })
+        .request(|reply| WriteRequest::Submit { submission, reply })
         .unwrap();
     fixture
 }

@@ -7,7 +7,7 @@ use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::NodeState;
 use tokio::sync::oneshot;
 
-use super::super::{AgentDirective, ClientRequest, Event, LeaderError, Reply, WorkerDirective};
+use super::super::{AgentDirective, Event, LeaderError, Reply, StateRead, WorkerDirective};
 use super::fixture::{Fixture, job_id, node};
 use crate::command_log::{Log, LogEvent};
 
@@ -57,7 +57,7 @@ fn follower_rejects_client_requests() {
     let error = Err(LeaderError::NotLeader { leader: None });
     assert_eq!(fixture.submit(2, 2), error);
     let job = job_id("talk-1");
-    let response = fixture.request(|reply| ClientRequest::Describe { job, reply });
+    let response = fixture.request(|reply| StateRead::Describe { job, reply });
     assert!(matches!(response, Err(LeaderError::NotLeader { .. })));
 }
 
@@ -76,7 +76,7 @@ fn requests_are_deferred_until_the_new_leader_is_ready() {
     let (reply, mut response) = oneshot::channel();
     let job = job_id("talk-1");
     let reply = Reply(reply);
-    fixture.handle(Event::Client(ClientRequest::Describe { job, reply }));
+    fixture.handle(Event::client(StateRead::Describe { job, reply }));
     assert!(response.try_recv().is_err(), "not yet");
     win_leadership(&mut fixture, 3);
     let view = response.try_recv().unwrap().unwrap();

@@ -5,7 +5,7 @@ use convoy_consensus::Role;
 use tokio::sync::oneshot;
 
 use super::super::{
-    AgentDirective, AgentReport, ClientRequest, Event, LeaderError, LogPart, LogQuery, LogStart,
+    AgentDirective, AgentReport, Event, LeaderError, LiveRequest, LogPart, LogQuery, LogStart,
     Reply,
 };
 use super::fixture::Fixture;
@@ -20,7 +20,7 @@ fn read_log<L: Log>(fixture: &mut Fixture<L>) -> Response {
         from: LogStart::Offset(0),
     };
     let reply = Reply(reply);
-    fixture.handle(Event::Client(ClientRequest::ReadLog { query, reply }));
+    fixture.handle(Event::client(LiveRequest::ReadLog { query, reply }));
     response
 }
 

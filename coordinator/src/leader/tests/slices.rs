@@ -5,7 +5,7 @@ use convoy_common::ids::{Generation, Rank, StepIndex};
 use tokio::sync::oneshot;
 
 use super::super::{
-    AgentDirective, AgentReport, ClientRequest, Event, LeaderError, LogPart, Reply, SliceFile,
+    AgentDirective, AgentReport, Event, LeaderError, LiveRequest, LogPart, Reply, SliceFile,
     SliceQuery,
 };
 use super::fixture::{Fixture, job_id, node};
@@ -26,7 +26,7 @@ fn slice_query(step: u64) -> SliceQuery {
 fn read_slice(fixture: &mut Fixture<InMemoryLog>, query: SliceQuery) -> Response {
     let (reply, response) = oneshot::channel();
     let reply = Reply(reply);
-    fixture.handle(Event::Client(ClientRequest::ReadSlice { query, reply }));
+    fixture.handle(Event::client(LiveRequest::ReadSlice { query, reply }));
     response
 }
 
