@@ -374,7 +374,7 @@ impl<L: Log> Leader<L> {
     }
 
     fn verifies_copies(&self) -> bool {
-        !self.is_ephemeral && self.cluster.version() >= ClusterVersion::DURABLE
+        !self.is_ephemeral && self.cluster.version() >= ClusterVersion::COPY_VERIFICATION
     }
 
     /// This coordinator's copy of the replicated state.

@@ -133,10 +133,10 @@ impl Coordinators for Api {
         _: Request<v1::TestWebhooksRequest>,
     ) -> Result<Response<v1::TestWebhooksReply>, Status> {
         let version = self.state(ReadSource::Leader).await?.version();
-        if version < ClusterVersion::DURABLE {
+        if version < ClusterVersion::WEBHOOKS {
             return Err(Status::failed_precondition(format!(
                 "webhooks need cluster version {}, and this cluster has {version}: upgrade all coordinators",
-                ClusterVersion::DURABLE
+                ClusterVersion::WEBHOOKS
             )));
         }
         let results = self.webhooks.test().await.into_iter();

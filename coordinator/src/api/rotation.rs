@@ -131,10 +131,10 @@ impl Api {
     }
 
     async fn begin_rotation(&self, cluster: &Cluster) -> Result<(Rotation, Authority), Status> {
-        if cluster.version() < ClusterVersion::DURABLE {
+        if cluster.version() < ClusterVersion::AUTHORITY_ROTATION {
             return Err(Status::failed_precondition(format!(
                 "that needs cluster version {}, and the cluster has {}: upgrade all coordinators",
-                ClusterVersion::DURABLE,
+                ClusterVersion::AUTHORITY_ROTATION,
                 cluster.version()
             )));
         }

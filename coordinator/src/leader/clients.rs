@@ -124,7 +124,7 @@ impl<L: Log> Leader<L> {
         Ok(match change {
             StateChange::Command(command) => *command,
             StateChange::RemoveNode { node, force }
-                if self.cluster.version() >= ClusterVersion::DURABLE =>
+                if self.cluster.version() >= ClusterVersion::GUARDED_NODE_REMOVAL =>
             {
                 Command::ForgetNode(NodeRemoval { node, force })
             }

@@ -225,7 +225,7 @@ impl Copies {
     fn is_available(&self, node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> bool {
         let offer = cluster.node(node).map(|record| &record.offer);
         // An older cluster version couldn't record the result.
-        cluster.version() >= ClusterVersion::RESUMABLE
+        cluster.version() >= ClusterVersion::CHECKPOINT_COPIES
             && sessions.agent(node).is_some()
             && offer.is_some_and(|offer| !offer.copies_address.is_empty())
             && self.planner.order(node).is_none()

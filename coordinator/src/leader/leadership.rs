@@ -156,7 +156,7 @@ impl<L: Log> Leader<L> {
             }
         }
         self.needs_round = true;
-        if self.cluster.version() >= ClusterVersion::OBSERVED {
+        if self.cluster.version() >= ClusterVersion::EVENTS {
             let replica = self.directory.own_id();
             let elected = Command::LeaderElected { replica, term };
             self.proposals.propose(elected, Waiter::Nobody);

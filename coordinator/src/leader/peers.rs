@@ -192,7 +192,7 @@ impl<L: Log> Leader<L> {
         }
         if let CopyOutcome::Stored { is_shared, .. } = &mut copy_report.outcome {
             // Older cluster versions can't record that a copy is shared.
-            *is_shared &= self.cluster.version() >= ClusterVersion::PORTABLE;
+            *is_shared &= self.cluster.version() >= ClusterVersion::SHARED_COPIES;
         }
         self.views.mark_changed(&copy_report.job);
         if let Some(command) = self
@@ -222,8 +222,8 @@ impl<L: Log> Leader<L> {
     ) {
         tracing::info!(%worker, how = %exit_report.description, cause = ?exit_report.cause(), "worker ended");
         let first_version = match exit_report.cause {
-            Some(ExitCause::OverLimit) => ClusterVersion::DURABLE,
-            Some(_) | None => ClusterVersion::PORTABLE,
+            Some(ExitCause::OverLimit) => ClusterVersion::WORKER_LIMITS,
+            Some(_) | None => ClusterVersion::EXIT_CAUSES,
         };
         if self.cluster.version() < first_version {
             exit_report.cause = None;

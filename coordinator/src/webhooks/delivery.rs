@@ -69,7 +69,7 @@ impl Delivery {
     /// coordinator is not the leader.
     async fn advance(&mut self) -> Option<()> {
         let cluster = self.source.leader_state().await;
-        let cluster = cluster.filter(|cluster| cluster.version() >= ClusterVersion::DURABLE)?;
+        let cluster = cluster.filter(|cluster| cluster.version() >= ClusterVersion::WEBHOOKS)?;
         let Some(cursor) = cluster.webhook_cursor(&self.config.name) else {
             return self.commit_cursor(0).await;
         };

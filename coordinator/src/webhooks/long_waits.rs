@@ -35,7 +35,7 @@ async fn poll(
     let (cluster, now) = (source.stale_read(state).await?, Instant::now());
     let since = |job: &JobId| (job.clone(), *waiting_since.get(job).unwrap_or(&now));
     *waiting_since = cluster.waiting_jobs().map(|job| since(&job.id)).collect();
-    if !source.directory.is_leader() || cluster.version() < ClusterVersion::DURABLE {
+    if !source.directory.is_leader() || cluster.version() < ClusterVersion::LONG_WAITS {
         return None;
     }
     // A leader that has just started may still be applying its log.

@@ -321,7 +321,7 @@ impl Cluster {
 
     /// Whether the cluster version lets jobs survive the loss of workers.
     fn is_elastic(&self) -> bool {
-        self.version >= ClusterVersion::ELASTIC
+        self.version >= ClusterVersion::ELASTIC_JOBS
     }
 
     fn job_mut(&mut self, id: &JobId) -> Result<&mut Job, Rejection> {

@@ -35,7 +35,8 @@ pub struct Event {
     /// By the leader's clock. Never before the previous event, unless that event's clock was wrong.
     pub unix_ms: u64,
     pub kind: EventKind,
-    /// The preformatted message, stored instead of `fact` before [`ClusterVersion::RESUMABLE`].
+    /// The preformatted message, stored instead of `fact` before
+    /// [`ClusterVersion::STRUCTURED_EVENTS`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     text: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -55,7 +56,7 @@ impl Event {
         subject: EventSubject,
     ) -> Self {
         let kind = EventKind::from(&fact);
-        if version < ClusterVersion::RESUMABLE {
+        if version < ClusterVersion::STRUCTURED_EVENTS {
             let text = message::describe(&fact, &subject, format_all_workers);
             return Self::from_text(unix_ms, kind, text, subject);
         }
@@ -65,7 +66,8 @@ impl Event {
         }
     }
 
-    /// An event with a preformatted message, as stored before [`ClusterVersion::RESUMABLE`].
+    /// An event with a preformatted message, as stored before
+    /// [`ClusterVersion::STRUCTURED_EVENTS`].
     #[must_use]
     pub fn from_text(unix_ms: u64, kind: EventKind, text: String, subject: EventSubject) -> Self {
         Self {
@@ -196,7 +198,8 @@ pub enum Fact {
         /// None for a network without an accuracy.
         correct: Option<u64>,
         samples: u64,
-        /// The first test metrics as (name, `f64` bits); from [`ClusterVersion::PORTABLE`] on.
+        /// The first test metrics as (name, `f64` bits); from [`ClusterVersion::EVENT_METRICS`]
+        /// on.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         metrics: Vec<(String, u64)>,
     },

@@ -2,8 +2,10 @@
 //!
 //! [`Cluster::apply`] is the only way to change the state, and it is deterministic. It emits no
 //! side effects: [`actions`] derives them from the state, so that a new leader continues where the
-//! old one stopped. [`membership`], [`slices`], [`poll`] and [`cause`] hold the leader's soft
-//! state, which may be lost. They produce commands, which `apply` validates again.
+//! old one stopped.
+//!
+//! `apply` never reaches the modules in the folder `leader_only`, so they may change freely. An
+//! edit of any other module can change how old journals are replayed: see [`version`].
 //!
 //! [`codec`] serializes commands and snapshots. The state is cheap to clone, so snapshots can be
 //! written in the background.
@@ -13,44 +15,34 @@
 //!
 //! **Boundary:** nothing here knows of protobuf, sockets or consensus.
 
-pub mod actions;
-pub mod backups;
-pub mod cause;
-mod checkpoint_files;
 pub mod cluster;
 pub mod codec;
 pub mod command;
-pub mod copies;
 pub mod curve;
-pub mod digest_mismatch;
 pub mod event;
 pub mod goodput;
 pub mod hardware;
 pub mod history;
+mod holders;
 pub mod job;
 pub mod keyed_queue;
+mod leader_only;
 pub mod limits;
 pub mod lost_copies;
 pub mod member_losses;
 pub mod members;
-pub mod membership;
 pub mod node;
 pub mod numerics;
 pub mod planned;
-pub mod poll;
 pub mod records;
 pub mod rejection;
 pub mod replica;
 pub mod retention;
-pub mod scheduler;
 pub mod shared_map;
-pub mod slices;
 pub mod spec;
 pub mod suspicion;
 pub mod text;
-pub mod time;
 pub mod version;
-pub mod view;
 pub mod worker_set;
 
 #[cfg(test)]
@@ -58,4 +50,8 @@ mod tests;
 
 pub use cluster::Cluster;
 pub use command::{Command, CommandResult, Envelope, Outcome};
+pub use leader_only::{
+    actions, backups, cause, copies, digest_mismatch, hardware_search, membership, poll, scheduler,
+    slices, time, view,
+};
 pub use rejection::Rejection;

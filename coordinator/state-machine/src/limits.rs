@@ -8,7 +8,7 @@ pub use convoy_common::limits::{MAX_EVALUATIONS, MAX_LABELS};
 /// Every scheduler pass visits all open jobs.
 pub const MAX_OPEN_JOBS: usize = 20_000;
 /// [`MAX_OPEN_JOBS`] before cluster version 5.
-pub const MAX_OPEN_JOBS_BEFORE_PORTABLE: usize = 1_000;
+pub const MAX_OPEN_JOBS_BEFORE_LONG_QUEUE: usize = 1_000;
 
 /// Beyond this, the oldest ended job without worker processes is dropped. Its lasting results are
 /// stored with its checkpoints.
@@ -97,6 +97,9 @@ pub const MAX_LOSS_DESCRIPTION_BYTES: usize = 1 << 10;
 
 /// Checkpoint records per job. Older checkpoints stay on disk, each with its own manifest.
 pub const MAX_CHECKPOINTS: usize = 32;
+
+/// Each retained checkpoint should be on this many nodes that are neither lost nor draining.
+pub const COPIES: usize = 2;
 
 /// Incomplete checkpoints per job: one is being written, and the next may start meanwhile.
 pub const MAX_CHECKPOINTS_IN_FLIGHT: usize = 2;

@@ -11,9 +11,8 @@ use std::fmt;
 use convoy_common::ids::{Generation, JobId, NodeId, StepIndex};
 use serde::{Deserialize, Serialize};
 
-use crate::backups::COPIES;
 use crate::job::Job;
-use crate::limits::{MAX_CHECKPOINTS, MAX_EVENT_BYTES};
+use crate::limits::{COPIES, MAX_CHECKPOINTS, MAX_EVENT_BYTES};
 use crate::records::{Checkpoint, Holder};
 use crate::text::truncate_text;
 

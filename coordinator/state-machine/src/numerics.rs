@@ -83,7 +83,9 @@ impl NumericsClass {
     /// Drops the fields that this cluster version does not store.
     #[must_use]
     pub fn for_version(self, version: ClusterVersion) -> Self {
-        let on_gpu = self.on_gpu.filter(|_| version >= ClusterVersion::PORTABLE);
+        let on_gpu = self
+            .on_gpu
+            .filter(|_| version >= ClusterVersion::GPU_NUMERICS);
         Self { on_gpu, ..self }
     }
 

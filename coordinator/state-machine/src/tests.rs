@@ -34,4 +34,5 @@ mod reservations;
 mod sharing;
 mod suspicion;
 mod upgrades;
+mod version_names;
 mod views;

@@ -2,6 +2,13 @@
 //!
 //! Replicas of different builds apply the same log. All of them reject a new or changed command
 //! until its cluster version is committed, which requires that every replica supports that version.
+//!
+//! Each feature has one constant, which all its gates use: search for it to find them.
+//!
+//! **Invariant:** versions 1 to 6 are released and frozen. A new command, field or event, or a new
+//! effect of a command, is a feature of version 7: add its constant and raise
+//! [`ClusterVersion::NEWEST`]. `tests/golden/released.rs` checks this for commands, fields and
+//! events; no test can check it for effects.
 
 use std::fmt;
 
@@ -16,31 +23,134 @@ impl ClusterVersion {
     /// The version of a new cluster.
     pub const FIRST: Self = Self(1);
 
-    /// Jobs survive the loss of workers, which are evicted and replaced in a new generation.
-    pub const ELASTIC: Self = Self(2);
-
-    /// Events, job timestamps and training curves are recorded.
-    pub const OBSERVED: Self = Self(3);
-
-    /// Jobs can be paused and resumed, and wait for a node that has their only checkpoint. Events
-    /// are stored in structured form, and job outcomes are counted. Evaluations include the
-    /// validation split, per-class results and custom metrics.
-    pub const RESUMABLE: Self = Self(4);
-
-    /// Jobs pin their inputs and move to other hardware. Exit causes are typed, jobs can be
-    /// removed, a cluster can be recovered from a backup, and it has users. Jobs are resized and
-    /// preempted.
-    pub const PORTABLE: Self = Self(5);
-
-    /// Copies of checkpoints are verified, and their loss is recorded. A job is queued again after
-    /// a start on a bad node, a quota ends with its user, and revoked nodes are marked. Jobs have
-    /// spares, and slow workers are recorded and replaced. A worker over its node's limits fails
-    /// its job. The certificate authority can be rotated. Webhooks have cursors, and long
-    /// waits are events.
-    pub const DURABLE: Self = Self(6);
-
     /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::DURABLE;
+    pub const NEWEST: Self = Self(6);
+}
+
+/// The features of version 2, which is frozen.
+impl ClusterVersion {
+    /// Jobs survive the loss of workers, which are evicted and replaced in a new generation.
+    pub const ELASTIC_JOBS: Self = Self(2);
+    /// Generations record their numerics class, and jobs exclude nodes.
+    pub const NUMERICS_CLASSES: Self = Self(2);
+    /// Jobs record the step up to which their members were verified to be identical.
+    pub const VERIFIED_STEPS: Self = Self(2);
+    /// A generation can be committed while its predecessor trains.
+    pub const PLANNED_GENERATIONS: Self = Self(2);
+    /// Nodes can be drained, and agents announce that they leave.
+    pub const DRAINS: Self = Self(2);
+    /// Checkpoints are released and deleted.
+    pub const CHECKPOINT_RETENTION: Self = Self(2);
+    /// Nodes without a shared folder each write a copy of a checkpoint.
+    pub const LOCAL_CHECKPOINTS: Self = Self(2);
+    /// Progress reports say how the time was spent.
+    pub const GOODPUT: Self = Self(2);
+    /// The ledger keeps a summary of the epochs whose evaluations were dropped.
+    pub const COMPACTED_EPOCHS: Self = Self(2);
+}
+
+/// The features of version 3, which is frozen.
+impl ClusterVersion {
+    /// Events, job timestamps and training curves are recorded.
+    pub const EVENTS: Self = Self(3);
+}
+
+/// The features of version 4, which is frozen.
+impl ClusterVersion {
+    /// Jobs can be paused and resumed.
+    pub const PAUSES: Self = Self(4);
+    /// Checkpoints record the nodes that hold them, and agents copy them to other nodes.
+    pub const CHECKPOINT_COPIES: Self = Self(4);
+    /// A node's offer has an address for copies and withheld slots, and can change in a session.
+    pub const OFFER_UPDATES: Self = Self(4);
+    /// Lost nodes can be removed.
+    pub const NODE_REMOVAL: Self = Self(4);
+    /// Jobs record results by class.
+    pub const CLASS_RESULTS: Self = Self(4);
+    /// Evaluations have a validation split, custom metrics and a score, and may lack an accuracy.
+    pub const CUSTOM_METRICS: Self = Self(4);
+    /// Events are stored as facts instead of text.
+    pub const STRUCTURED_EVENTS: Self = Self(4);
+    /// Ended jobs are counted by outcome.
+    pub const OUTCOME_COUNTS: Self = Self(4);
+}
+
+/// The features of version 5, which is frozen.
+impl ClusterVersion {
+    /// Jobs pin their inputs, which clients can upload.
+    pub const PINNED_INPUTS: Self = Self(5);
+    /// A job can begin with the state of another job.
+    pub const FORKS: Self = Self(5);
+    /// A worker can take several slots.
+    pub const STAGES: Self = Self(5);
+    /// Jobs record the kinds of nodes, and move to another kind.
+    pub const HARDWARE_MOVES: Self = Self(5);
+    /// A numerics class says whether it is that of a GPU.
+    pub const GPU_NUMERICS: Self = Self(5);
+    /// Exit reports have a typed cause.
+    pub const EXIT_CAUSES: Self = Self(5);
+    /// Jobs count the members that they lose without progress.
+    pub const CRASH_LOOPS: Self = Self(5);
+    /// Jobs can be removed.
+    pub const JOB_REMOVAL: Self = Self(5);
+    /// After a recovery from a backup, jobs adopt newer checkpoints.
+    pub const BACKUP_RECOVERY: Self = Self(5);
+    /// The cluster has users, jobs have owners, and nodes have certificates.
+    pub const ACCOUNTS: Self = Self(5);
+    /// Jobs have priorities and measured rates, and are resized and preempted. Users have quotas.
+    pub const SCHEDULING: Self = Self(5);
+    /// The limit on open jobs is higher.
+    pub const LONG_QUEUE: Self = Self(5);
+    /// A paused job gets no slots, and a resumed one returns to the queue.
+    pub const QUEUE_AFTER_PAUSE: Self = Self(5);
+    /// Jobs record how long they were paused or preempted.
+    pub const IDLE_TIME: Self = Self(5);
+    /// Evaluations name the metric that ranks them, and count skipped samples.
+    pub const RANKED_EVALUATIONS: Self = Self(5);
+    /// The limits on evaluations and checkpoints don't drop the best ones.
+    pub const BEST_RESULTS: Self = Self(5);
+    /// The event of an evaluation has its first metrics.
+    pub const EVENT_METRICS: Self = Self(5);
+    /// A copy of a checkpoint records whether it is in a shared folder.
+    pub const SHARED_COPIES: Self = Self(5);
+}
+
+/// The features of version 6, which is frozen. Commit f4179da released it.
+impl ClusterVersion {
+    /// Copies of checkpoints are verified, and their loss is recorded.
+    pub const COPY_VERIFICATION: Self = Self(6);
+    /// The upgrade to this version records the holders that old checkpoints lack.
+    pub const HOLDER_BACKFILL: Self = Self(6);
+    /// Removing a node guards the last copies of checkpoints, and records their loss.
+    pub const GUARDED_NODE_REMOVAL: Self = Self(6);
+    /// Jobs keep checkpoints in buckets.
+    pub const BUCKETS: Self = Self(6);
+    /// A job is queued again after a start on a bad node.
+    pub const QUEUE_AFTER_BAD_START: Self = Self(6);
+    /// Jobs have spares.
+    pub const SPARES: Self = Self(6);
+    /// Slow workers are recorded and replaced.
+    pub const STRAGGLERS: Self = Self(6);
+    /// Jobs record that they shrank below their requested minimum.
+    pub const SHRINK_BELOW_MINIMUM: Self = Self(6);
+    /// Generations record the nodes of their members.
+    pub const GENERATION_NODES: Self = Self(6);
+    /// Crashes within one generation don't suffice to fail a job.
+    pub const SIMULTANEOUS_CRASHES: Self = Self(6);
+    /// A worker over its node's limits fails its job.
+    pub const WORKER_LIMITS: Self = Self(6);
+    /// Steps whose results are not finite are recorded.
+    pub const NOT_FINITE_STEPS: Self = Self(6);
+    /// A quota ends when its user is revoked.
+    pub const QUOTA_REVOCATION: Self = Self(6);
+    /// A node whose certificate is revoked is marked as lost.
+    pub const REVOKED_NODES: Self = Self(6);
+    /// The certificate authority can be rotated.
+    pub const AUTHORITY_ROTATION: Self = Self(6);
+    /// Webhooks have cursors.
+    pub const WEBHOOKS: Self = Self(6);
+    /// Long waits in the queue are events.
+    pub const LONG_WAITS: Self = Self(6);
 }
 
 impl Default for ClusterVersion {

@@ -163,7 +163,7 @@ impl<L: Log> Leader<L> {
             .node_copy_warning(id)
             .into_iter()
             .chain(straggler_warnings);
-        let pins_uploads = self.cluster.version() >= ClusterVersion::PORTABLE;
+        let pins_uploads = self.cluster.version() >= ClusterVersion::PINNED_INPUTS;
         ListedNode {
             view,
             warnings: warnings.take(MAX_SUMMARY_WARNINGS).collect(),

@@ -119,10 +119,10 @@ impl LiveJob {
         cx: &JobContext<'_>,
         workers: &[WorkerRef],
     ) -> BTreeMap<WorkerId, Candidate> {
-        let is_elastic = cx.cluster.version() >= ClusterVersion::ELASTIC;
+        let records_numerics = cx.cluster.version() >= ClusterVersion::NUMERICS_CLASSES;
         let candidates = workers.iter().filter_map(|worker| {
             let session = cx.sessions.worker(worker)?;
-            let numerics = session.numerics.clone().filter(|_| is_elastic);
+            let numerics = session.numerics.clone().filter(|_| records_numerics);
             let node = &cx.job.workers.get(&worker.worker)?.node;
             let candidate = Candidate {
                 node: node.clone(),

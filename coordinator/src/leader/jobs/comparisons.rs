@@ -119,7 +119,7 @@ pub(super) fn exclude_incompatible(cx: &JobContext<'_>) -> Vec<Command> {
             given: reported.clone(),
             pinned: pinned.clone(),
         };
-        let can_record_numerics = cx.cluster.version() >= ClusterVersion::PORTABLE;
+        let can_record_numerics = cx.cluster.version() >= ClusterVersion::HARDWARE_MOVES;
         Some(Command::ExcludeNode {
             worker,
             reason: reason.to_string(),

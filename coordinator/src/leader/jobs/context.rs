@@ -96,7 +96,7 @@ impl<'a> JobContext<'a> {
     /// Whether the worker can be in a generation with spares, and all coordinators can lead that.
     pub(super) fn supports_spares(&self, worker: &WorkerRef) -> bool {
         let session = self.sessions.worker(worker);
-        self.cluster.version() >= ClusterVersion::DURABLE
+        self.cluster.version() >= ClusterVersion::SPARES
             && session.is_some_and(|session| session.supports_spares)
     }
 

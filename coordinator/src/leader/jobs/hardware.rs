@@ -1,8 +1,8 @@
 //! Decides when a job moves to a different *kind* of node. Nodes of one kind compute bit-identical
 //! results, so a move ends the job's bitwise reproducibility. See
-//! [`convoy_state_machine::hardware`].
+//! [`convoy_state_machine::hardware_search`].
 
-use convoy_state_machine::hardware::HardwareSearch;
+use convoy_state_machine::hardware_search::HardwareSearch;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
@@ -48,5 +48,5 @@ pub(in crate::leader) fn may_move(cluster: &Cluster, job: &Job, sessions: &Sessi
     let members = job.members().map(|member| &member.worker);
     let active = members.filter(|worker| job.is_live(worker) && sessions.is_present(worker));
     let is_training = !job.phase.is_over() && active.count() >= job.min_members() as usize;
-    cluster.version() >= ClusterVersion::PORTABLE && job.numerics.is_some() && !is_training
+    cluster.version() >= ClusterVersion::HARDWARE_MOVES && job.numerics.is_some() && !is_training
 }

@@ -106,7 +106,7 @@ impl LiveJob {
         // One member reports the per-class results, and resends them to each new leader.
         let is_recorded = cx.job.classes.as_deref() == Some(&results);
         let is_new = !results.classes.is_empty() && !is_recorded;
-        if is_new && cx.cluster.version() >= ClusterVersion::RESUMABLE {
+        if is_new && cx.cluster.version() >= ClusterVersion::CLASS_RESULTS {
             cx.propose_report(worker, generation, |by| Command::RecordClasses {
                 by,
                 results,
@@ -180,7 +180,7 @@ fn on_loaded(
 /// Proposed at once, so that it precedes the end of the job in the log.
 fn on_not_finite(cx: &mut JobContext<'_>, worker: &WorkerRef, step: Box<NotFiniteStep>) {
     let is_new = cx.job.not_finite_index(step.step).is_some();
-    if is_new && cx.cluster.version() >= ClusterVersion::DURABLE {
+    if is_new && cx.cluster.version() >= ClusterVersion::NOT_FINITE_STEPS {
         let worker = worker.clone();
         cx.propose(Command::RecordNotFinite { worker, step });
     }

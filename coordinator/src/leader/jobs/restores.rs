@@ -58,7 +58,7 @@ impl LiveJob {
         else {
             return self.attempts.end();
         };
-        let tracks_copies = cx.cluster.version() >= ClusterVersion::DURABLE;
+        let tracks_copies = cx.cluster.version() >= ClusterVersion::COPY_VERIFICATION;
         let can_verify = tracks_copies && !cx.is_ephemeral;
         let has_holders = !checkpoint.holders.is_empty();
         if can_verify && !has_holders && track_shared(cx, worker) {

@@ -62,7 +62,7 @@ impl PendingResults {
     }
 
     /// Queues an evaluation. Only one is proposed at a time: a proposal may be deferred, and a
-    /// cluster below the `ELASTIC` version rejects an evaluation that a later one has overtaken.
+    /// cluster without `ELASTIC_JOBS` rejects an evaluation that a later one has overtaken.
     pub(super) fn on_evaluated(
         &mut self,
         cx: &mut JobContext<'_>,
@@ -72,13 +72,13 @@ impl PendingResults {
     ) {
         cx.ensure_started(worker, generation);
         // Omit what the current cluster version doesn't support.
-        if cx.cluster.version() < ClusterVersion::RESUMABLE {
+        if cx.cluster.version() < ClusterVersion::CUSTOM_METRICS {
             evaluation.validation = None;
             evaluation.metrics.clear();
             evaluation.score = None;
             evaluation.without_accuracy = false;
         }
-        if cx.cluster.version() < ClusterVersion::PORTABLE {
+        if cx.cluster.version() < ClusterVersion::RANKED_EVALUATIONS {
             evaluation.ranking = None;
             evaluation.skipped_samples = None;
         }

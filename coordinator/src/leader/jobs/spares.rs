@@ -22,7 +22,7 @@ impl LiveJob {
     ) -> Option<Command> {
         let job = cx.job;
         let trains = job.members().next().is_some() && worker_set.lost.is_empty();
-        let knows_spares = cx.cluster.version() >= ClusterVersion::DURABLE;
+        let knows_spares = cx.cluster.version() >= ClusterVersion::SPARES;
         if !knows_spares || !trains || !self.is_steady() || job.is_suspended() {
             return None;
         }

@@ -86,7 +86,7 @@ impl LiveJob {
     /// free slot. The job itself is then the likely cause.
     pub(super) fn retry_elsewhere(&mut self, cx: &JobContext<'_>, reason: &str) -> Option<Command> {
         let job = cx.job;
-        if job.phase != JobPhase::Forming || cx.cluster.version() < ClusterVersion::ELASTIC {
+        if job.phase != JobPhase::Forming || cx.cluster.version() < ClusterVersion::ELASTIC_JOBS {
             return None;
         }
         self.recovery.update_tried_nodes(job);
@@ -177,7 +177,7 @@ fn avoid_bad_nodes(
     stuck: &BTreeMap<WorkerId, &AssignedWorker>,
     reason: &str,
 ) -> Option<Command> {
-    if cx.is_ephemeral || cx.cluster.version() < ClusterVersion::DURABLE {
+    if cx.is_ephemeral || cx.cluster.version() < ClusterVersion::QUEUE_AFTER_BAD_START {
         return None;
     }
     let mut nodes = BTreeSet::from_iter(stuck.values().map(|worker| worker.node.clone()));

@@ -44,7 +44,7 @@ impl LiveJob {
         let mut findings = self.stragglers.update(&window);
         findings.extend(self.stragglers.recovered(cx.job, &window));
         findings.extend(self.replacements(cx, &window));
-        if cx.cluster.version() >= ClusterVersion::DURABLE {
+        if cx.cluster.version() >= ClusterVersion::STRAGGLERS {
             for slow in findings {
                 cx.propose(Command::WorkerSlow(slow));
             }

@@ -28,7 +28,7 @@ impl AgentSession {
     /// supports it.
     fn sync_offer(&self, node: &NodeId, cluster: &Cluster, proposals: &mut Proposals) {
         let stored = cluster.node(node).map(|stored| &stored.offer);
-        if cluster.version() >= ClusterVersion::RESUMABLE && stored != Some(&self.offer) {
+        if cluster.version() >= ClusterVersion::OFFER_UPDATES && stored != Some(&self.offer) {
             let (agent, offer) = (self.agent_ref(node), self.offer.clone());
             proposals.propose(Command::RegisterNode { agent, offer }, Waiter::Nobody);
         }
@@ -96,7 +96,7 @@ impl Sessions {
             session.leave_reason = Some(reason.clone());
             self.agents_to_sync.insert(agent.node.clone());
         }
-        let command = if cluster.version() >= ClusterVersion::ELASTIC {
+        let command = if cluster.version() >= ClusterVersion::DRAINS {
             Command::AgentLeaves { agent, reason }
         } else {
             Command::NodeLost { agent, reason }

@@ -69,7 +69,7 @@ impl Cluster {
             .find(|checkpoint| checkpoint.id() == (generation, step));
         let is_ignored = |checkpoint: &Checkpoint| {
             let has_no_holders = checkpoint.holders.is_empty();
-            if self.version >= ClusterVersion::DURABLE {
+            if self.version >= ClusterVersion::COPY_VERIFICATION {
                 // The first holder must have found the checkpoint in the shared folder.
                 has_no_holders && !is_shared
             } else {
@@ -109,9 +109,9 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Before [`ClusterVersion::RESUMABLE`], a checkpoint on one node's disk was recorded without a
-    /// holder, like one in a shared folder. Adds that holder for ended jobs, so that their
-    /// checkpoints are replicated too.
+    /// Before [`ClusterVersion::CHECKPOINT_COPIES`], a checkpoint on one node's disk was recorded
+    /// without a holder, like one in a shared folder. Adds that holder for ended jobs, so that
+    /// their checkpoints are replicated too.
     pub(super) fn backfill_checkpoint_holders(&mut self) {
         let mut new_holders = Vec::new();
         for job in self.jobs_from(0).filter(|job| job.phase.is_over()) {
@@ -151,7 +151,7 @@ impl Cluster {
         members: &[Member],
         folder: &str,
     ) -> Option<Holder> {
-        if self.version < ClusterVersion::RESUMABLE {
+        if self.version < ClusterVersion::CHECKPOINT_COPIES {
             return None;
         }
         let nodes = members

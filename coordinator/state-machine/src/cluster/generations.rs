@@ -175,7 +175,7 @@ pub(super) fn add_generation(job: &mut Job, generation: GenerationRecord) {
 
 /// Records the nodes of the newest generation, since its workers may later be replaced elsewhere.
 pub(super) fn record_nodes(job: &mut Job, version: ClusterVersion) {
-    if version < ClusterVersion::DURABLE {
+    if version < ClusterVersion::GENERATION_NODES {
         return;
     }
     let Some(newest) = job.generations.len().checked_sub(1) else {

@@ -19,7 +19,9 @@ impl Cluster {
             // A job with a bucket never trains unpinned, but may have inherited its dataset.
             let is_too_late =
                 *kind == InputKind::Data && job.dataset.is_some() && !job.spec.has_bucket();
-            self.version >= ClusterVersion::PORTABLE && !is_too_late && !pins.contains_key(kind)
+            self.version >= ClusterVersion::PINNED_INPUTS
+                && !is_too_late
+                && !pins.contains_key(kind)
         };
         InputKind::ALL.into_iter().filter(can_pin).collect()
     }

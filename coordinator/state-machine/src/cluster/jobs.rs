@@ -13,7 +13,7 @@ use crate::curve::Curve;
 use crate::hardware::HardwareHistory;
 use crate::job::{Job, JobPhase, JobTimes, SchedulingState};
 use crate::limits::{
-    MAX_ANNOTATIONS, MAX_ENDED_JOBS, MAX_OPEN_JOBS, MAX_OPEN_JOBS_BEFORE_PORTABLE,
+    MAX_ANNOTATIONS, MAX_ENDED_JOBS, MAX_OPEN_JOBS, MAX_OPEN_JOBS_BEFORE_LONG_QUEUE,
 };
 use crate::rejection::Rejection;
 use crate::spec::StoredSpec;
@@ -49,9 +49,9 @@ impl Cluster {
 
     /// Checks that the limit on open jobs allows one more.
     pub(super) fn check_open_jobs(&self) -> Result<(), Rejection> {
-        let limit = match self.version >= ClusterVersion::PORTABLE {
+        let limit = match self.version >= ClusterVersion::LONG_QUEUE {
             true => MAX_OPEN_JOBS,
-            false => MAX_OPEN_JOBS_BEFORE_PORTABLE,
+            false => MAX_OPEN_JOBS_BEFORE_LONG_QUEUE,
         };
         match self.jobs.open_len() {
             open if open >= limit => Err(Rejection::TooManyOpenJobs { open }),

@@ -60,7 +60,7 @@ impl Cluster {
 
     /// Adds a node, or reconnects or replaces its agent. A replaced agent can't register again.
     pub(super) fn register_node(&mut self, agent: AgentRef, mut offer: NodeOffer) -> CommandResult {
-        if self.version < ClusterVersion::RESUMABLE {
+        if self.version < ClusterVersion::OFFER_UPDATES {
             // Older builds drop these fields, and replicas must not diverge.
             offer.copies_address.clear();
             offer.withheld = None;
@@ -135,7 +135,7 @@ impl Cluster {
         let description =
             format!("ended with its agent: agent incarnation {old} was replaced by {incarnation}");
         self.end_workers_on(&node, &description);
-        if self.version >= ClusterVersion::PORTABLE {
+        if self.version >= ClusterVersion::HARDWARE_MOVES {
             // It may be another machine or release under the same name.
             self.lift_hardware_exclusions(Some(&node));
         }
@@ -164,7 +164,7 @@ impl Cluster {
             last_lines: Vec::new(),
             log_path: existing
                 .map_or_else(String::new, |(_, existing)| existing.log_path().to_owned()),
-            cause: (self.version >= ClusterVersion::PORTABLE).then_some(ExitCause::Killed),
+            cause: (self.version >= ClusterVersion::EXIT_CAUSES).then_some(ExitCause::Killed),
         };
         if existing.is_some_and(|(_, assigned)| assigned.is_live()) {
             self.count_member_loss(worker, ExitCause::Killed, &exit_report.description);
@@ -187,7 +187,7 @@ impl Cluster {
     /// Marks a node as lost because its certificate was revoked. An agent that uses the cluster key
     /// instead has no certificate, and stays connected.
     pub(super) fn mark_revoked(&mut self, id: &NodeId) {
-        if self.version >= ClusterVersion::DURABLE
+        if self.version >= ClusterVersion::REVOKED_NODES
             && let Some(node) = self.nodes.get_mut(id)
             && node.offer.has_certificate
         {

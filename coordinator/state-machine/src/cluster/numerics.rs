@@ -27,7 +27,7 @@ impl Cluster {
         let eviction_outcome = self.evict_worker(worker, reason.clone())?;
         // A command proposed just before the upgrade lacks the hardware kind. Don't exclude the
         // node, so that it is tried again and its kind is recorded.
-        let lacks_kind = self.version >= ClusterVersion::PORTABLE
+        let lacks_kind = self.version >= ClusterVersion::HARDWARE_MOVES
             && numerics.is_none()
             && is_legacy_kind_mismatch(&reason);
         if numerics.is_some() || lacks_kind {

@@ -1,5 +1,5 @@
 //! Records what users see of an applied command: events, job timestamps and training curves. Active
-//! from [`ClusterVersion::OBSERVED`] on.
+//! from [`ClusterVersion::EVENTS`] on.
 
 use convoy_common::accounts::Actor;
 use convoy_common::ids::JobId;
@@ -25,7 +25,7 @@ impl Cluster {
         command: Command,
         actor: Option<&Actor>,
     ) -> CommandResult {
-        if self.version < ClusterVersion::OBSERVED {
+        if self.version < ClusterVersion::EVENTS {
             return self.dispatch(command);
         }
         let unix_ms = self.events.advance_clock(unix_ms);
@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     /// Timestamps only the transitions made by this command. For a job that predates
-    /// [`ClusterVersion::OBSERVED`], the earlier times stay unknown.
+    /// [`ClusterVersion::EVENTS`], the earlier times stay unknown.
     fn record_times(&mut self, id: &JobId, unix_ms: u64, before: JobStage, is_progress: bool) {
         let after = JobStage::from_job(self.jobs.get(id));
         if after == before && !is_progress {
@@ -83,7 +83,7 @@ impl Cluster {
         if before < JobStage::Over && after == JobStage::Over {
             job.times.ended = Some(unix_ms);
             job.curve.compact();
-            if self.version >= ClusterVersion::RESUMABLE {
+            if self.version >= ClusterVersion::OUTCOME_COUNTS {
                 self.endings.record(&job.phase);
             }
         }
@@ -107,7 +107,7 @@ impl Cluster {
         let Some(job) = job.filter(|job| JobStage::from_job(Some(job)) == JobStage::Started) else {
             return;
         };
-        if self.version < ClusterVersion::PORTABLE {
+        if self.version < ClusterVersion::IDLE_TIME {
             return;
         }
         let (paused, idle_ms) = match (job.is_suspended(), idle_since) {

@@ -18,7 +18,7 @@ impl Cluster {
         origin: &Origin,
         unix_ms: Option<u64>,
     ) {
-        if self.version >= ClusterVersion::PORTABLE
+        if self.version >= ClusterVersion::ACCOUNTS
             && let Ok(Outcome::Submitted(id)) = result
             && let Some(job) = self.jobs.get_mut(id)
         {

@@ -27,7 +27,7 @@ impl Cluster {
         if self.open_job(id)?.paused.is_some() {
             return Ok(Outcome::Unchanged);
         }
-        let evicts_untrained_job = self.version >= ClusterVersion::PORTABLE;
+        let evicts_untrained_job = self.version >= ClusterVersion::QUEUE_AFTER_PAUSE;
         let job = self.job_mut(id)?;
         job.paused = Some(truncate_reason(reason));
         if evicts_untrained_job && job.phase == JobPhase::Forming {
@@ -67,7 +67,7 @@ impl Cluster {
             self.check_open_jobs()?;
         }
         let must_requeue =
-            self.version >= ClusterVersion::PORTABLE && (is_over || job.paused.is_some());
+            self.version >= ClusterVersion::QUEUE_AFTER_PAUSE && (is_over || job.paused.is_some());
         let job = self.job_mut(id)?;
         job.paused = None;
         job.member_losses = None;

@@ -1,5 +1,5 @@
 //! Scheduling commands: quotas, priorities, and shrinking, growing and requeueing jobs. Available
-//! from [`ClusterVersion::PORTABLE`] on.
+//! from [`ClusterVersion::SCHEDULING`] on.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +48,7 @@ impl Cluster {
 
     pub(super) fn set_quota(&mut self, user: UserName, quota: u32) -> CommandResult {
         // A revoked user's quota can only be removed, except at older cluster versions.
-        let allows_revoked_user = self.version < ClusterVersion::DURABLE || quota == 0;
+        let allows_revoked_user = self.version < ClusterVersion::QUOTA_REVOCATION || quota == 0;
         if !self
             .accounts
             .users()
@@ -65,7 +65,7 @@ impl Cluster {
     }
 
     pub(super) fn end_quotas_of_revoked_users(&mut self) {
-        if self.version >= ClusterVersion::DURABLE {
+        if self.version >= ClusterVersion::QUOTA_REVOCATION {
             for (name, _) in self.accounts.users().filter(|(_, user)| user.is_revoked) {
                 self.shares.remove(name);
             }
@@ -200,12 +200,12 @@ impl Cluster {
     }
 
     /// The job's size, or `None` if it is paused or has ended, or before
-    /// [`ClusterVersion::PORTABLE`].
+    /// [`ClusterVersion::SCHEDULING`].
     pub(super) fn scheduled_size(&self, id: &JobId) -> Option<u32> {
         let job = self
             .jobs
             .get(id)
-            .filter(|_| self.version >= ClusterVersion::PORTABLE)?;
+            .filter(|_| self.version >= ClusterVersion::SCHEDULING)?;
         (job.paused.is_none() && !job.phase.is_over()).then(|| job.size())
     }
 
@@ -243,8 +243,9 @@ impl Cluster {
             (Some(before), Some(size)) => {
                 scheduling.resized_unix_ms = Some(unix_ms);
                 let min = job.worker_range().min_workers();
-                scheduling.has_fallen |=
-                    self.version >= ClusterVersion::DURABLE && before >= min && size < min;
+                scheduling.has_fallen |= self.version >= ClusterVersion::SHRINK_BELOW_MINIMUM
+                    && before >= min
+                    && size < min;
             }
         }
         // Users take turns: starting a job, or giving up its slots, sends its owner to the back.

@@ -23,11 +23,11 @@ impl Cluster {
         mut progress: Progress,
     ) -> CommandResult {
         self.check_fence_is_newest(fence)?;
-        if !self.is_elastic() {
+        if self.version < ClusterVersion::GOODPUT {
             // Older builds drop this field, and replicas must not diverge.
             progress.time = None;
         }
-        let keeps_rate = self.version >= ClusterVersion::PORTABLE;
+        let keeps_rate = self.version >= ClusterVersion::SCHEDULING;
         let job = self.job_mut(&fence.worker.job)?;
         if keeps_rate {
             job.measure_rate(&progress);
@@ -55,15 +55,15 @@ impl Cluster {
         if is_duplicate {
             return Ok(Outcome::Unchanged);
         }
-        let is_elastic = self.is_elastic();
-        let keeps_best = self.version() >= ClusterVersion::PORTABLE;
+        let compacts_epochs = self.version >= ClusterVersion::COMPACTED_EPOCHS;
+        let keeps_best = self.version() >= ClusterVersion::BEST_RESULTS;
         let job = self.job_mut(&fence.worker.job)?;
         let evaluations = &mut job.evaluations;
         let index = evaluations.partition_point(|existing| existing.step < evaluation.step);
         evaluations.insert(index, evaluation);
         // Drop the oldest evaluations beyond the limit.
         if let Some(last_expired) = evaluations.len().checked_sub(MAX_EVALUATIONS + 1) {
-            if is_elastic {
+            if compacts_epochs {
                 job.compact_epoch(last_expired);
             }
             // Keep the best evaluation and those of retained checkpoints. Without its evaluation a
@@ -156,11 +156,12 @@ impl Cluster {
             return Ok(Outcome::Unchanged);
         }
         let newest = self.require_job(id)?.checkpoints.last();
-        if self.is_elastic() && newest.map(|newest| newest.key.step) > Some(step) {
+        let releases_checkpoints = self.version >= ClusterVersion::CHECKPOINT_RETENTION;
+        if releases_checkpoints && newest.map(|newest| newest.key.step) > Some(step) {
             // A repeated report of a checkpoint that was since released, and may be deleted.
             return Ok(Outcome::Unchanged);
         }
-        let keeps_best = self.version() >= ClusterVersion::PORTABLE;
+        let keeps_best = self.version() >= ClusterVersion::BEST_RESULTS;
         self.job_mut(id)?.insert_checkpoint(new, keeps_best);
         Ok(Outcome::Done)
     }

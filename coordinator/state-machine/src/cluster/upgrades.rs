@@ -54,11 +54,13 @@ impl Cluster {
         if version == self.version {
             return Ok(Outcome::Unchanged);
         }
-        if self.version < ClusterVersion::PORTABLE && version >= ClusterVersion::PORTABLE {
+        let previous = self.version;
+        let enables = |feature: ClusterVersion| previous < feature && version >= feature;
+        if enables(ClusterVersion::HARDWARE_MOVES) {
             // Older exclusions lack the hardware kind, which a move needs.
             self.lift_hardware_exclusions(None);
         }
-        if self.version < ClusterVersion::DURABLE && version >= ClusterVersion::DURABLE {
+        if enables(ClusterVersion::HOLDER_BACKFILL) {
             self.backfill_checkpoint_holders();
         }
         self.version = version;

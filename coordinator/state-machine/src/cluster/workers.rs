@@ -50,7 +50,7 @@ impl Cluster {
         placements: &[(WorkerId, NodeId, SlotIndex)],
     ) -> CommandResult {
         self.check_replacement(id, placements)?;
-        if self.version >= ClusterVersion::PORTABLE {
+        if self.version >= ClusterVersion::HARDWARE_MOVES {
             self.job_mut(id)?.remember_nodes();
         }
         let mut placed = Vec::with_capacity(placements.len());
@@ -123,7 +123,7 @@ impl Cluster {
     fn check_placement(&self, id: &JobId, slots: &[(NodeId, SlotIndex)]) -> Result<(), Rejection> {
         let job = self.require_job(id)?;
         // The pause may have been committed after the scheduler made its plan.
-        let is_paused = job.paused.is_some() && self.version >= ClusterVersion::PORTABLE;
+        let is_paused = job.paused.is_some() && self.version >= ClusterVersion::QUEUE_AFTER_PAUSE;
         if job.phase != JobPhase::Waiting || is_paused {
             return Err(Rejection::WrongPhase {
                 job: id.clone(),
@@ -289,7 +289,7 @@ impl Cluster {
         cause: ExitCause,
         description: &str,
     ) {
-        if self.version < ClusterVersion::PORTABLE || self.leave_reason(worker).is_some() {
+        if self.version < ClusterVersion::CRASH_LOOPS || self.leave_reason(worker).is_some() {
             return;
         }
         let job = self.jobs.get_mut(&worker.job);
@@ -321,7 +321,7 @@ impl Cluster {
         });
         // Many members can crash at once for a fault of their node, so only a repetition in
         // another generation completes the count.
-        let is_simultaneous = self.version >= ClusterVersion::DURABLE
+        let is_simultaneous = self.version >= ClusterVersion::SIMULTANEOUS_CRASHES
             && (job.member_losses.as_ref())
                 .is_some_and(|losses| losses.generation == newest.number);
         if crashes.workers.len() + usize::from(is_simultaneous) < MAX_CRASHES {

@@ -8,64 +8,67 @@ use crate::version::ClusterVersion;
 
 impl Command {
     /// The command is rejected until this cluster version is committed. A command that sets a field
-    /// added later needs that field's version, so the arms with conditions come before the plain
-    /// arm of the same command.
+    /// added later needs that field's version, so the arms are ordered from the newest version to
+    /// the oldest.
     #[must_use]
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     pub fn since(&self) -> ClusterVersion {
         match self {
             // Always allowed, or the version could never be raised.
             Self::SetClusterVersion { .. } => ClusterVersion(0),
-            Self::CopyLost(_)
-            | Self::ForgetNode(_)
-            | Self::RequeueJob(_)
-            | Self::WorkerSlow(_)
-            | Self::AdvanceWebhook { .. }
-            | Self::RecordLongWait { .. }
-            | Self::EndLongWait { .. }
-            | Self::RecordNotFinite { .. } => ClusterVersion::DURABLE,
+
+            // Version 6.
+            Self::CopyLost(_) => ClusterVersion::COPY_VERIFICATION,
+            Self::ForgetNode(_) => ClusterVersion::GUARDED_NODE_REMOVAL,
+            Self::RequeueJob(_) => ClusterVersion::QUEUE_AFTER_BAD_START,
+            Self::WorkerSlow(_) => ClusterVersion::STRAGGLERS,
+            Self::AdvanceWebhook { .. } => ClusterVersion::WEBHOOKS,
+            Self::RecordLongWait { .. } | Self::EndLongWait { .. } => ClusterVersion::LONG_WAITS,
+            Self::RecordNotFinite { .. } => ClusterVersion::NOT_FINITE_STEPS,
             Self::WorkerEnded { exit_report, .. }
                 if exit_report.cause == Some(ExitCause::OverLimit) =>
             {
-                ClusterVersion::DURABLE
+                ClusterVersion::WORKER_LIMITS
             }
-            Self::SubmitJob { spec, .. } if spec.spares() > 0 || spec.has_bucket() => {
-                ClusterVersion::DURABLE
-            }
+            Self::SubmitJob { spec, .. } if spec.spares() > 0 => ClusterVersion::SPARES,
+            Self::SubmitJob { spec, .. } if spec.has_bucket() => ClusterVersion::BUCKETS,
             Self::ChangeAccounts(
                 AccountChange::BeginRotation { .. } | AccountChange::CompleteRotationStep(_),
-            ) => ClusterVersion::DURABLE,
-            Self::AdoptCheckpoint(_)
-            | Self::PinInputs { .. }
-            | Self::ChangeJob { .. }
-            | Self::ResizeJob { .. }
-            | Self::SetQuota { .. }
-            | Self::ChangeAccounts(_)
-            | Self::RemoveJob { .. } => ClusterVersion::PORTABLE,
-            Self::SubmitJob { spec, request, .. }
-                if !spec.uploads().is_empty()
-                    || spec.inherited_epochs().is_some()
-                    || spec.slots_per_worker() > 1
-                    || spec.needs_same_hardware()
-                    || !request.is_default() =>
-            {
-                ClusterVersion::PORTABLE
+            ) => ClusterVersion::AUTHORITY_ROTATION,
+
+            // Version 5.
+            Self::AdoptCheckpoint(_) => ClusterVersion::BACKUP_RECOVERY,
+            Self::PinInputs { .. } => ClusterVersion::PINNED_INPUTS,
+            Self::ChangeJob { .. } | Self::ResizeJob { .. } | Self::SetQuota { .. } => {
+                ClusterVersion::SCHEDULING
             }
-            Self::RegisterNode { offer, .. } if offer.has_certificate => ClusterVersion::PORTABLE,
+            Self::ChangeAccounts(_) => ClusterVersion::ACCOUNTS,
+            Self::RemoveJob { .. } => ClusterVersion::JOB_REMOVAL,
+            Self::SubmitJob { spec, .. } if !spec.uploads().is_empty() => {
+                ClusterVersion::PINNED_INPUTS
+            }
+            Self::SubmitJob { spec, .. } if spec.inherited_epochs().is_some() => {
+                ClusterVersion::FORKS
+            }
+            Self::SubmitJob { spec, .. } if spec.slots_per_worker() > 1 => ClusterVersion::STAGES,
+            Self::SubmitJob { spec, .. } if spec.needs_same_hardware() => {
+                ClusterVersion::HARDWARE_MOVES
+            }
+            Self::SubmitJob { request, .. } if !request.is_default() => ClusterVersion::SCHEDULING,
+            Self::RegisterNode { offer, .. } if offer.has_certificate => ClusterVersion::ACCOUNTS,
             Self::RecordEvaluation { evaluation, .. }
                 if evaluation.ranking.is_some() || evaluation.skipped_samples.is_some() =>
             {
-                ClusterVersion::PORTABLE
+                ClusterVersion::RANKED_EVALUATIONS
             }
-            Self::LeaderElected { .. } => ClusterVersion::OBSERVED,
-            Self::MoveJob { .. }
-            | Self::CopyKept {
+            Self::CopyKept {
                 is_shared: true, ..
-            }
+            } => ClusterVersion::SHARED_COPIES,
+            Self::MoveJob { .. }
             | Self::ResumeJob { may_move: true, .. }
             | Self::ExcludeNode {
                 numerics: Some(_), ..
-            } => ClusterVersion::PORTABLE,
+            } => ClusterVersion::HARDWARE_MOVES,
             Self::FormGeneration(Formation {
                 numerics: Some(numerics),
                 ..
@@ -73,37 +76,51 @@ impl Command {
             | Self::PlanGeneration(PlannedFormation {
                 numerics: Some(numerics),
                 ..
-            }) if numerics.on_gpu.is_some() => ClusterVersion::PORTABLE,
+            }) if numerics.on_gpu.is_some() => ClusterVersion::GPU_NUMERICS,
             Self::WorkerEnded { exit_report, .. } if exit_report.cause.is_some() => {
-                ClusterVersion::PORTABLE
+                ClusterVersion::EXIT_CAUSES
             }
-            Self::PauseJob { .. }
-            | Self::ResumeJob { .. }
-            | Self::CopyKept { .. }
-            | Self::CopyDeleted { .. }
-            | Self::RecordClasses { .. }
-            | Self::RemoveNode { .. } => ClusterVersion::RESUMABLE,
-            Self::EvictWorker { .. }
-            | Self::ExcludeNode { .. }
-            | Self::RecordVerified { .. }
-            | Self::ReplaceWorkers { .. }
-            | Self::RestoreFrom { .. }
-            | Self::AttemptFailed { .. }
-            | Self::PlanGeneration(_)
-            | Self::GenerationStarted { start: Some(_), .. }
-            | Self::AgentLeaves { .. }
-            | Self::DrainNode { .. }
-            | Self::ReleaseCheckpoint { .. }
-            | Self::CommitCopies { .. }
-            | Self::CheckpointDeleted { .. } => ClusterVersion::ELASTIC,
+
+            // Version 4.
+            Self::PauseJob { .. } | Self::ResumeJob { .. } => ClusterVersion::PAUSES,
+            Self::CopyKept { .. } | Self::CopyDeleted { .. } => ClusterVersion::CHECKPOINT_COPIES,
+            Self::RecordClasses { .. } => ClusterVersion::CLASS_RESULTS,
+            Self::RemoveNode { .. } => ClusterVersion::NODE_REMOVAL,
             Self::RecordEvaluation { evaluation, .. }
                 if evaluation.validation.is_some()
                     || evaluation.without_accuracy
                     || evaluation.score.is_some()
                     || !evaluation.metrics.is_empty() =>
             {
-                ClusterVersion::RESUMABLE
+                ClusterVersion::CUSTOM_METRICS
             }
+
+            // Version 3.
+            Self::LeaderElected { .. } => ClusterVersion::EVENTS,
+
+            // Version 2.
+            Self::EvictWorker { .. }
+            | Self::ReplaceWorkers { .. }
+            | Self::RestoreFrom { .. }
+            | Self::AttemptFailed { .. }
+            | Self::FormGeneration(Formation {
+                current: Some(_), ..
+            }) => ClusterVersion::ELASTIC_JOBS,
+            Self::ExcludeNode { .. }
+            | Self::FormGeneration(Formation {
+                numerics: Some(_), ..
+            }) => ClusterVersion::NUMERICS_CLASSES,
+            Self::RecordVerified { .. } => ClusterVersion::VERIFIED_STEPS,
+            Self::PlanGeneration(_) | Self::GenerationStarted { start: Some(_), .. } => {
+                ClusterVersion::PLANNED_GENERATIONS
+            }
+            Self::AgentLeaves { .. } | Self::DrainNode { .. } => ClusterVersion::DRAINS,
+            Self::ReleaseCheckpoint { .. } | Self::CheckpointDeleted { .. } => {
+                ClusterVersion::CHECKPOINT_RETENTION
+            }
+            Self::CommitCopies { .. } => ClusterVersion::LOCAL_CHECKPOINTS,
+
+            // Version 1.
             Self::SubmitJob { .. }
             | Self::CancelJob { .. }
             | Self::AnnotateJob { .. }
@@ -112,6 +129,7 @@ impl Command {
             | Self::PlaceWorkers { .. }
             | Self::WorkerStarted { .. }
             | Self::WorkerEnded { .. }
+            | Self::FormGeneration(_)
             | Self::GenerationStarted { start: None, .. }
             | Self::RecordProgress { .. }
             | Self::RecordEvaluation { .. }
@@ -120,11 +138,7 @@ impl Command {
             | Self::FinishJob { .. }
             | Self::FailJob { .. }
             | Self::SetCoordinator { .. }
-            | Self::RemoveCoordinator { .. } => ClusterVersion(1),
-            Self::FormGeneration(Formation {
-                current, numerics, ..
-            }) if current.is_some() || numerics.is_some() => ClusterVersion::ELASTIC,
-            Self::FormGeneration(_) => ClusterVersion(1),
+            | Self::RemoveCoordinator { .. } => ClusterVersion::FIRST,
         }
     }
 }

@@ -207,8 +207,8 @@ impl World {
     /// Sends a client's next command, or retries its pending one.
     pub(crate) fn send_request(&mut self, id: u64) -> CheckResult {
         let version = self.coordinators.state().version();
-        let is_too_old = (self.plan.has_own_disks && version < ClusterVersion::RESUMABLE)
-            || (self.plan.spares > 0 && version < ClusterVersion::DURABLE);
+        let is_too_old = (self.plan.has_own_disks && version < ClusterVersion::CHECKPOINT_COPIES)
+            || (self.plan.spares > 0 && version < ClusterVersion::SPARES);
         let is_early = is_too_old || !self.prepare_submission();
         if is_early || (self.job.is_none() && id != OWNER) {
             // The cluster is not ready, or there is no job to annotate yet.

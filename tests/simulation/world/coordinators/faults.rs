@@ -266,9 +266,9 @@ impl World {
     /// like a first start.
     fn lose_disk(&mut self) {
         let version = self.coordinators.state().version();
-        let is_too_old = (self.plan.has_own_disks && version < ClusterVersion::RESUMABLE)
-            || (self.plan.inputs.is_some() && version < ClusterVersion::PORTABLE)
-            || (self.plan.spares > 0 && version < ClusterVersion::DURABLE);
+        let is_too_old = (self.plan.has_own_disks && version < ClusterVersion::CHECKPOINT_COPIES)
+            || (self.plan.inputs.is_some() && version < ClusterVersion::PINNED_INPUTS)
+            || (self.plan.spares > 0 && version < ClusterVersion::SPARES);
         if is_too_old {
             // The cluster version rises only when all members support it. Losing this member now
             // would block the job until it is replaced, which this run never does.

@@ -85,7 +85,7 @@ impl World {
     /// Injects a random fault from the plan. Holds off while a lost worker would fail the job:
     /// before it trains, and before the cluster version supports elasticity.
     pub(crate) fn inject_fault(&mut self) -> CheckResult {
-        let tolerates_losses = self.coordinators.state().version() >= ClusterVersion::ELASTIC;
+        let tolerates_losses = self.coordinators.state().version() >= ClusterVersion::ELASTIC_JOBS;
         let is_eligible = self.is_training() || self.allows_staging_faults();
         if self.faults_stopped() || !is_eligible || !tolerates_losses || self.plan.faults.is_empty()
         {

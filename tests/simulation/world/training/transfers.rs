@@ -68,7 +68,7 @@ impl World {
         let (Some(plan), None) = (self.plan.inputs, self.stores.history.submitted_us) else {
             return true;
         };
-        let supports_pins = self.coordinators.state().version() >= ClusterVersion::PORTABLE;
+        let supports_pins = self.coordinators.state().version() >= ClusterVersion::PINNED_INPUTS;
         if !supports_pins || (self.agents.len() as u64) < self.plan.nodes {
             return false;
         }

@@ -18,7 +18,7 @@ use crate::version::ClusterVersion;
 /// The evaluation's first metrics as (name, `f64` bits); bits, because events must be `Eq`. Empty
 /// at older cluster versions, whose coordinators don't store metrics in events.
 pub(super) fn metrics(cluster: &Cluster, evaluation: Option<&Evaluation>) -> Vec<(String, u64)> {
-    if cluster.version() < ClusterVersion::PORTABLE {
+    if cluster.version() < ClusterVersion::EVENT_METRICS {
         return Vec::new();
     }
     let all = evaluation
@@ -94,7 +94,7 @@ pub(super) fn worker_evicted(
 
 /// Splits the job's size. Older cluster versions know no spares.
 pub(super) fn workers_and_spares(cluster: &Cluster, job: &Job) -> (u32, u32) {
-    match cluster.version() < ClusterVersion::DURABLE {
+    match cluster.version() < ClusterVersion::SPARES {
         true => (job.size(), 0),
         false => (job.active_size(), job.size() - job.active_size()),
     }
@@ -144,7 +144,7 @@ pub(super) fn checkpoint_saved(
     let checkpoint = cluster.job(id)?.checkpoints.iter().find(is_target)?;
     let holders = checkpoint.holders.iter();
     let copies = holders.filter(|holder| holder.manifest_written).count();
-    if copies > 1 && cluster.version() >= ClusterVersion::RESUMABLE {
+    if copies > 1 && cluster.version() >= ClusterVersion::CHECKPOINT_COPIES {
         return None;
     }
     Some((Fact::CheckpointSaved, EventSubject::job(id).at_step(step)))

@@ -12,8 +12,7 @@ use crate::records::{Checkpoint, Holder};
 use crate::retention::{Retention, expired_checkpoints};
 use crate::scheduler::{NodeFilter, blocked_restore_nodes, free_slots};
 
-/// Each retained checkpoint should be on this many nodes that are neither lost nor draining.
-pub const COPIES: usize = 2;
+pub use crate::limits::COPIES;
 
 /// If all holders of an idle job's checkpoint are lost, at most this many nodes search for it in a
 /// shared folder.

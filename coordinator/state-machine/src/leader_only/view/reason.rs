@@ -6,7 +6,7 @@ use super::capacity::{Capacity, training_workers};
 use super::{LiveState, progress};
 use crate::actions::describe_outcome;
 use crate::cluster::{Cluster, RUN_ENDED};
-use crate::hardware::HardwareSearch;
+use crate::hardware_search::HardwareSearch;
 use crate::job::{AssignedWorker, Job, JobPhase, PhaseName};
 use crate::membership::describe_members;
 use crate::records::Progress;

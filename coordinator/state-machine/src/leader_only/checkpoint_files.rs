@@ -108,64 +108,15 @@ impl Job {
         !self.phase.is_over() && self.first_member_on(node).is_some()
     }
 
-    /// Whether this node has copies of the job's checkpoints.
-    pub(crate) fn has_files_on(&self, node: &NodeId) -> bool {
-        let mut all = self.checkpoints.iter().chain(&self.released);
-        all.any(|checkpoint| checkpoint.holder(node).is_some())
-    }
-
-    /// Drops a removed node as a holder, and the checkpoints that only it had.
-    pub(crate) fn remove_copies_on(&mut self, node: &NodeId) {
-        for checkpoints in [&mut self.checkpoints, &mut self.released] {
-            checkpoints.retain_mut(|checkpoint| {
-                let is_shared = checkpoint.holders.is_empty();
-                checkpoint.holders.retain(|holder| holder.node != *node);
-                is_shared || !checkpoint.holders.is_empty()
-            });
-        }
-    }
-
     /// Whether no live member has a manifest to write or a checkpoint to delete.
     #[must_use]
     pub fn has_no_file_actions(&self) -> bool {
         self.live_last_members()
             .all(|worker| self.file_actions(worker).is_empty())
     }
-
-    /// `None` unless `worker` is the current incarnation.
-    pub(crate) fn node_of(&self, worker: &WorkerRef) -> Option<&NodeId> {
-        let assigned = self.workers.get(&worker.worker);
-        let assigned = assigned.filter(|assigned| assigned.incarnation == worker.incarnation);
-        assigned.map(|assigned| &assigned.node)
-    }
-}
-
-impl Holder {
-    /// A node whose copy has no manifest yet.
-    pub(crate) fn pending(node: NodeId, folder: String) -> Self {
-        Self {
-            node,
-            folder,
-            manifest_written: false,
-            is_shared: false,
-        }
-    }
-
-    /// A node whose copy has its manifest.
-    pub(crate) fn complete(node: NodeId, folder: String) -> Self {
-        Self {
-            manifest_written: true,
-            ..Self::pending(node, folder)
-        }
-    }
 }
 
 impl Checkpoint {
-    /// Whether the node has a copy, or the checkpoint is in a folder that all nodes share.
-    pub(crate) fn is_readable_on(&self, node: &NodeId) -> bool {
-        self.holders.is_empty() || self.holder(node).is_some()
-    }
-
     /// A clone with all manifest flags cleared. The action that contains it then doesn't change
     /// when other holders finish, so it is not sent twice.
     fn for_manifest(&self) -> Self {

@@ -82,7 +82,7 @@ pub(super) fn allocate<'a>(
         }
     }
     // Clusters of older versions can't take slots from a job.
-    let lacks_preemption = cluster.version() < ClusterVersion::PORTABLE;
+    let lacks_preemption = cluster.version() < ClusterVersion::SCHEDULING;
     let mut users = users(cluster, claims);
     let ungranted = UngrantedSlots::new(claims, &slots);
     let mut allocator = Allocator {

@@ -49,7 +49,7 @@ pub(super) fn commands<'a>(
     let in_order = order.iter().map(|index| &claims[*index]);
     let mut gaining: Vec<&Claim<'a>> = in_order.filter(|claim| claim.gains()).collect();
     let mut commands = Vec::new();
-    if cluster.version() >= ClusterVersion::PORTABLE {
+    if cluster.version() >= ClusterVersion::SCHEDULING {
         let shrunk = claims
             .iter()
             .filter(|claim| !claim.is_queued)
@@ -120,7 +120,7 @@ impl CommandBuilder<'_, '_> {
         let is_training = job.phase == JobPhase::Training;
         if is_training && job.size() > job.max_size() {
             // Otherwise the surplus is the successor of a worker that is no longer slow.
-            let was_scaled = self.cluster.version() < ClusterVersion::DURABLE
+            let was_scaled = self.cluster.version() < ClusterVersion::STRAGGLERS
                 || job.scheduling.resized_unix_ms.is_none()
                 || job.active_members().count() > job.max_workers as usize;
             let reason = match was_scaled {

@@ -1,0 +1,176 @@
+//! Decides when a job moves to hardware whose results are not bit-identical, and to which.
+//!
+//! A node's *kind* is the [`NumericsClass`] that a worker of the job reports there, so it is known
+//! only for nodes that were tried. A node of another kind is excluded, its class is recorded, and
+//! the next node is tried. If the job lacks nodes of its own kind, [`HardwareSearch`] picks another
+//! kind and decides whether the job may move. The leader tracks how long it has waited.
+
+use std::collections::BTreeMap;
+
+use convoy_common::ids::NodeId;
+
+use crate::cluster::Cluster;
+use crate::job::{Job, JobPhase};
+use crate::limits::MAX_EXCLUDED_NODES;
+use crate::node::Node;
+use crate::numerics::NumericsClass;
+use crate::scheduler::replacement_slot_count;
+use crate::version::ClusterVersion;
+
+/// The options of a job that has too few nodes of its own kind to train.
+#[derive(Clone, Debug)]
+pub struct HardwareSearch<'a> {
+    job: &'a Job,
+    own_kind: &'a NumericsClass,
+    /// The best other kind that has enough slots, with one of its nodes.
+    other_kind: Option<(&'a NodeId, &'a NumericsClass)>,
+    /// Even if all nodes that were not tried yet are of its own kind, they are too few.
+    is_exhausted: bool,
+    /// A node is being tried, or is about to be.
+    is_trying_a_node: bool,
+}
+
+impl<'a> HardwareSearch<'a> {
+    /// `None` if the job is training or suspended, or has enough nodes of its kind, even busy ones.
+    /// `reported` has the node and numerics class of each live worker that reported one.
+    #[must_use]
+    pub fn new(
+        cluster: &'a Cluster,
+        job: &'a Job,
+        reported: &[(&'a NodeId, &'a NumericsClass)],
+    ) -> Option<Self> {
+        let own_kind = job.numerics.as_ref()?;
+        let min_members = job.min_members();
+        let members = job.live_members();
+        let is_stopped = job.phase == JobPhase::Training && members.count() < min_members as usize;
+        if !is_stopped || job.is_suspended() || cluster.version() < ClusterVersion::HARDWARE_MOVES {
+            return None;
+        }
+        let excluded = job.excluded_nodes.iter();
+        let excluded =
+            excluded.filter_map(|excluded| Some((&excluded.node, excluded.numerics.as_ref()?)));
+        // Slots are counted in workers, each of which may take several.
+        let slots_on = |id: &NodeId| {
+            let node = cluster
+                .node(id)
+                .filter(|node| node.accepts_workers() && job.request.matches(&node.offer.labels));
+            node.map_or(0, Node::usable_slots) / job.spec.slots_per_worker()
+        };
+        // The kind of every usable node that was tried. More recent sources override earlier ones.
+        let known = job.known_nodes().map(|node| (node, own_kind));
+        let mut kinds: BTreeMap<&NodeId, &NumericsClass> = BTreeMap::new();
+        kinds.extend(known.chain(reported.iter().copied()).chain(excluded));
+        kinds.retain(|id, _| !job.is_faulty_node(id) && slots_on(id) > 0);
+        let mut totals = BTreeMap::new();
+        for (id, kind) in &kinds {
+            let total = totals.entry(&kind.canary).or_insert(0);
+            *total = slots_on(id).saturating_add(*total);
+        }
+        let slots_of = |kind: &NumericsClass| totals.get(&kind.canary).copied().unwrap_or(0);
+        // Nodes of the job's kind are useless until its checkpoint can be copied to them.
+        let holder_kinds = foreign_holder_kinds(cluster, job);
+        if slots_of(own_kind) >= min_members && holder_kinds.is_empty() {
+            return None;
+        }
+        let untried = cluster.nodes().filter(|(id, node)| {
+            node.is_in_service()
+                && job.request.matches(&node.offer.labels)
+                && !kinds.contains_key(id)
+                && job.exclusion(id).is_none()
+        });
+        let untried = untried.map(|(_, node)| node.offer.slots / job.spec.slots_per_worker());
+        let max_own_slots = untried.fold(slots_of(own_kind), u32::saturating_add);
+        let others = kinds.iter().map(|(id, kind)| (*id, *kind));
+        let others = others.filter(|(_, kind)| {
+            let has_state = holder_kinds.is_empty()
+                || holder_kinds
+                    .iter()
+                    .any(|holder_kind| holder_kind.matches(kind));
+            has_state && slots_of(kind) >= min_members
+        });
+        // Of the kinds that have the state and enough slots, prefer GPUs, then more slots.
+        let other_kind = others.max_by_key(|(_, kind)| (kind.is_on_gpu(), slots_of(kind)));
+        // Beyond this limit old exclusions are dropped, so the search would never end.
+        let has_tried_enough = job.excluded_nodes.len() >= MAX_EXCLUDED_NODES;
+        Some(Self {
+            job,
+            own_kind,
+            other_kind: other_kind.filter(|_| is_checkpoint_reachable(cluster, job)),
+            is_exhausted: max_own_slots < min_members || has_tried_enough,
+            is_trying_a_node: !has_tried_enough
+                && other_kind.is_some()
+                && is_trying_a_node(cluster, job, reported.len()),
+        })
+    }
+
+    /// The kind to move to now, if any. `has_waited`: the job has lacked its own kind for long
+    /// enough.
+    ///
+    /// A job moves once it has waited and the search for its own kind is over, but never from GPUs
+    /// to CPUs. If a user requested the move, it may go to CPUs, and it doesn't wait if the untried
+    /// nodes can't suffice.
+    #[must_use]
+    pub fn destination(&self, has_waited: bool) -> Option<&'a NumericsClass> {
+        if self.job.spec.needs_same_hardware() {
+            return None;
+        }
+        let (_, other_kind) = self.other_kind?;
+        let is_requested = self.job.hardware.is_move_requested;
+        let is_search_done = self.is_exhausted || !self.is_trying_a_node;
+        let is_due = match is_requested {
+            true => self.is_exhausted || (has_waited && is_search_done),
+            false => has_waited && is_search_done && !self.leaves_gpus(other_kind),
+        };
+        is_due.then_some(other_kind)
+    }
+
+    /// A status message with a hint for the user; `None` while no other kind is known.
+    #[must_use]
+    pub fn describe_wait(&self) -> Option<String> {
+        let (node, other_kind) = self.other_kind?;
+        let id = &self.job.id;
+        let hint = if self.job.spec.needs_same_hardware() {
+            "elastic.same_hardware forbids a move".to_owned()
+        } else if self.job.hardware.is_move_requested {
+            "it moves there unless a node that was not tried yet is of its kind".to_owned()
+        } else if self.leaves_gpus(other_kind) {
+            format!("only `convoy resume {id}` moves it from GPUs to CPUs")
+        } else {
+            format!("it moves there if none comes, or at once with `convoy resume {id}`")
+        };
+        Some(format!(
+            "waits for a node of its kind: node {node} computes other bits, and {hint}; the job ran on {}",
+            self.own_kind.contrast("the node has", other_kind)
+        ))
+    }
+
+    fn leaves_gpus(&self, other_kind: &NumericsClass) -> bool {
+        self.own_kind.is_on_gpu() && !other_kind.is_on_gpu()
+    }
+}
+
+/// Whether a worker is still loading the job, or a slot is free for a lost worker.
+fn is_trying_a_node(cluster: &Cluster, job: &Job, reported: usize) -> bool {
+    let live = job.live_workers().count();
+    live > reported || (live < job.size() as usize && replacement_slot_count(cluster, job) > 0)
+}
+
+/// The kinds of the available nodes with the newest checkpoint. Empty unless the job excludes all
+/// of these nodes.
+fn foreign_holder_kinds<'a>(cluster: &Cluster, job: &'a Job) -> Vec<&'a NumericsClass> {
+    let holders = job.restore_nodes().into_iter();
+    let available = holders.filter(|id| cluster.node(id).is_some_and(Node::accepts_workers));
+    // This is `None` if any of the nodes is not excluded.
+    let exclusions: Option<Vec<_>> = available.map(|id| job.exclusion(id)).collect();
+    let exclusions = exclusions.into_iter().flatten();
+    exclusions
+        .filter_map(|exclusion| exclusion.numerics.as_ref())
+        .collect()
+}
+
+/// False if only lost nodes have the newest checkpoint. The job then waits for them.
+fn is_checkpoint_reachable(cluster: &Cluster, job: &Job) -> bool {
+    let holders = job.restore_nodes();
+    let is_alive = |id: &&NodeId| cluster.node(id).is_some_and(Node::is_alive);
+    holders.is_empty() || holders.iter().any(is_alive)
+}
