@@ -5,7 +5,9 @@ mod clippy_files;
 mod code;
 mod dependencies;
 mod documents;
+mod leader_only;
 mod module_cycles;
+mod module_paths;
 mod private_references;
 mod rust_source;
 mod tree;
@@ -48,6 +50,11 @@ fn only_the_worker_side_links_libtorch() {
 #[test]
 fn modules_of_the_command_line_have_no_import_cycles() {
     assert_no_findings(&module_cycles::findings(&tree::files(&tree::root())));
+}
+
+#[test]
+fn replicated_modules_use_no_leader_only_code() {
+    assert_no_findings(&leader_only::findings(&tree::files(&tree::root())));
 }
 
 #[test]
