@@ -5,7 +5,9 @@ mod inputs;
 mod portable;
 mod queue;
 mod rejections;
+mod released;
 mod samples;
+mod stored_names;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -22,7 +24,7 @@ use crate::{Cluster, Rejection};
 /// What to do when a golden file differs.
 const ADVICE: &str = "\
 Logs and snapshots with the old form exist: they must stay readable, and builds on both sides of an upgrade must agree.
-- A field was added: give it #[serde(default)].
+- A field was added: give it #[serde(default)], and set it only from a new cluster version on.
 - A command or a case was added: raise ClusterVersion::NEWEST, and say in Command::since which version brings it.
 - The form or meaning of something old changed: undo that, or raise COMMAND_FORMAT or SNAPSHOT_FORMAT and read both.
 Then write the files anew; the old form is kept in them as \"... (old N)\" and must stay readable:
@@ -192,9 +194,9 @@ fn encode_result(result: CommandResult) -> (CommandResult, Vec<u8>) {
     (result, bytes)
 }
 
-#[test]
-fn golden_commands() {
-    let commands = [
+/// At least one sample of each command.
+fn command_samples() -> Vec<Command> {
+    [
         samples::commands(),
         samples::elastic_commands(),
         samples::observed_commands(),
@@ -212,8 +214,12 @@ fn golden_commands() {
         vec![super::not_finite::record(0, 3)],
         super::notifications::commands(),
     ]
-    .concat();
-    let mut goldens = goldens_for_variants(commands, |command: Command| {
+    .concat()
+}
+
+#[test]
+fn golden_commands() {
+    let mut goldens = goldens_for_variants(command_samples(), |command: Command| {
         let envelope = Envelope::from(command);
         let bytes = codec::encode_command(&envelope).unwrap();
         (envelope, bytes)
