@@ -8,7 +8,7 @@ use std::process::Command;
 use std::{fs, thread};
 
 use convoy_gpu_stand_in::StandIn;
-use harness::{Run, TestBench, binary, files_below, report_skipped};
+use harness::{Run, TestBench, binary, files_below, report_forbidden};
 
 use crate::gpus::Gpus;
 
@@ -236,7 +236,7 @@ mount --rbind dev /dev; ulimit -l 64; ulimit -Sl 32; exec "$@""#;
         .status()
         .is_ok_and(|status| status.success())
     {
-        return report_skipped("needs `unshare -rm`, which this machine forbids");
+        return report_forbidden("needs `unshare -rm`, which this machine forbids");
     }
     let spec = bench.spec(1, |spec| spec);
     let outcome = bench

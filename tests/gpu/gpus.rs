@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use convoy_gpu_stand_in::{GpuCounts, StandIn};
-use harness::{Run, TestBench, binary, interruptible, report_skipped};
+use harness::{Run, TestBench, binary, interruptible, report_unsupported};
 use serde_json::Value;
 
 /// Set by `deploy/gpu/run`, to the number of the machine's GPUs.
@@ -25,7 +25,7 @@ impl Gpus {
             None => Some(StandIn::new().devices(count)),
             Some(real) if real >= count => None,
             Some(real) => {
-                report_skipped(&format!("needs {count} GPUs, and this machine has {real}"));
+                report_unsupported(&format!("needs {count} GPUs, and this machine has {real}"));
                 return None;
             }
         };
@@ -111,7 +111,7 @@ impl Drop for Gpus {
 pub(crate) fn skip_on_real_gpus() -> bool {
     let is_real = real_gpu_count().is_some();
     if is_real {
-        report_skipped("needs the stand-in, to inject faults or count calls");
+        report_unsupported("needs the stand-in, to inject faults or count calls");
     }
     is_real
 }

@@ -26,7 +26,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-pub use convoy_skip::report_skipped;
+pub use convoy_skip::{report_forbidden, report_skipped, report_unsupported};
 use tempfile::TempDir;
 
 pub use daemon::Daemon;
@@ -39,6 +39,10 @@ pub use thread_freezer::ThreadFreezer;
 
 /// Long enough that only a hang exceeds it.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Polling slows down as a wait gets longer, since each request takes CPU time from other tests.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(60);
 
 /// The timeout for runs that train an example to completion.
 const LONG_WAIT_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
@@ -374,6 +378,6 @@ fn eventually_within(timeout: Duration, description: &str, mut condition: impl F
             start.elapsed() < timeout,
             "waited for this in vain: {description}"
         );
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep((start.elapsed() / 4).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL));
     }
 }

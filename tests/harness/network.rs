@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 use convoy_testbed::namespace::{Namespace, bridge_port};
 
-use super::report_skipped;
+use super::report_forbidden;
 
 /// Two ways to create network and mount namespaces: as real root, or as root in a user namespace.
 const UNSHARE_FLAG_SETS: [&[&str]; 2] = [
@@ -182,7 +182,7 @@ fn permitted_unshare_flags() -> Option<&'static [&'static str]> {
         probe.output().is_ok_and(|output| output.status.success())
     });
     if flags.is_none() {
-        report_skipped(
+        report_forbidden(
             "hosts of their own need `ip`, `nsenter` and `setpriv`, and `unshare --net --mount` with links and mounts, which this \
              machine lacks or forbids",
         );

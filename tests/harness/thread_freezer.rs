@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use super::report_skipped;
+use super::report_forbidden;
 
 /// Reads a thread id from stdin, stops that thread with ptrace (no signal stops a single thread),
 /// and waits until it exits. Uses only Python's standard library.
@@ -74,7 +74,7 @@ impl ThreadFreezer {
         writeln!(self.input, "{id}").unwrap();
         let is_frozen = self.read_line() == "held";
         if !is_frozen {
-            report_skipped(
+            report_forbidden(
                 "this machine does not permit to trace another process, so that no thread can be held",
             );
         }

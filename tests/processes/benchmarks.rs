@@ -141,7 +141,8 @@ fn long_end_to_end_benchmark_trains_on_the_dataset() {
 fn run_bench_with_package(package: &str, arguments: &str) -> Option<(Value, String)> {
     // Benchmarks ignore PYTHONPATH, so a virtual environment must name its folders.
     let create = format!(
-        "import pathlib, sys, venv, {package}; venv.create('.', symlinks=True); \
+        "import pathlib, sys, venv; sys.path += sys.argv[1:]; import {package}; \
+         venv.create('.', symlinks=True); \
          site = next(pathlib.Path().glob('lib/*/site-packages')); \
          (site / 'packages.pth').write_text('\\n'.join(sys.path))"
     );
@@ -149,6 +150,8 @@ fn run_bench_with_package(package: &str, arguments: &str) -> Option<(Value, Stri
     let has_package = std::env::var_os("CONVOY_PYTHON").is_some_and(|python| {
         let mut python = Command::new(python);
         python.args(["-c", &create]).current_dir(venv.path());
+        let tools = crate::status_api::root().join(".tools");
+        python.args(["torchft", "torchft-dependencies"].map(|name| tools.join(name)));
         python.output().unwrap().status.success()
     });
     if !has_package {
@@ -294,7 +297,7 @@ fn can_create_namespaces() -> bool {
     let output = unshare.args(["--net", "ip", "link"]).output();
     let is_permitted = output.is_ok_and(|output| output.status.success());
     if !is_permitted {
-        harness::report_skipped("needs root and `ip`, to make network namespaces");
+        harness::report_forbidden("needs root and `ip`, to make network namespaces");
     }
     is_permitted
 }

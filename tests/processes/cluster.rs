@@ -1,20 +1,18 @@
 //! A test cluster of three coordinator processes, with blocking helpers to query and control them.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use convoy_client::{Caller, CoordinatorAddress, CoordinatorsClient, Endpoints, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_proto::v1;
 use convoy_proto::v1::coordinators_client::CoordinatorsClient as CoordinatorsStub;
 use convoy_proto::v1::jobs_client::JobsClient as JobsStub;
-use harness::WAIT_TIMEOUT;
 use harness::coordinators::Coordinators;
+use harness::{WAIT_TIMEOUT, eventually};
 use tokio::runtime::Runtime;
 
 /// The timeout of one status request. Callers retry.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A JSON job spec. The job stays queued, since the cluster has no nodes.
 pub(crate) fn spec(name: &str) -> String {
@@ -173,16 +171,11 @@ impl Cluster {
         description: &str,
         mut poll: impl FnMut() -> Option<T>,
     ) -> T {
-        let start = Instant::now();
-        loop {
-            if let Some(value) = poll() {
-                return value;
-            }
-            assert!(
-                start.elapsed() < WAIT_TIMEOUT,
-                "waited in vain for {description}"
-            );
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let mut value = None;
+        eventually(description, || {
+            value = poll();
+            value.is_some()
+        });
+        value.expect("the wait has ended with a value")
     }
 }

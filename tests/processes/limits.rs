@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use harness::{SharedNode, User, eventually, report_skipped, spec};
+use harness::{SharedNode, User, eventually, report_forbidden, report_unsupported, spec};
 
 use crate::sandbox::{has_pytorch, has_sandbox, submit_script};
 
@@ -29,16 +29,16 @@ impl DelegatedCgroups {
                     .any(|name| name == controller)
                     .then_some(path)
             });
-            let folder = path.map(|path| {
-                format!(
-                    "/sys/fs/cgroup/{controller}{path}/convoy-test-{}",
-                    std::process::id()
-                )
-            });
-            let Some(folder) = folder.filter(|folder| fs::create_dir(folder).is_ok()) else {
-                report_skipped("needs root and cgroup v1");
+            let Some(path) = path else {
+                report_unsupported("needs cgroup v1");
                 return None;
             };
+            let pid = std::process::id();
+            let folder = format!("/sys/fs/cgroup/{controller}{path}/convoy-test-{pid}");
+            if let Err(error) = fs::create_dir(&folder) {
+                report_forbidden(&format!("cannot create the cgroup {folder}: {error}"));
+                return None;
+            }
             cgroups.0.push(folder.into());
         }
         Some(cgroups)

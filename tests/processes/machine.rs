@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use harness::{RunOutcome, TestBench, binary, convoy, report_skipped};
+use harness::{RunOutcome, TestBench, binary, convoy, report_forbidden};
 
 use super::{assert_run_failed, unchanged};
 use crate::training::free_address;
@@ -30,7 +30,7 @@ pub(crate) fn mount_namespace() -> Option<&'static str> {
         result.is_ok_and(|status| status.success())
     });
     if namespace.is_none() {
-        report_skipped(
+        report_forbidden(
             "a disk of its own needs `unshare -rm` with `mount -t tmpfs`, which this machine forbids",
         );
     }

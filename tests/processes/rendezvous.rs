@@ -245,7 +245,7 @@ fn allreduce_across_four_hosts_identifies_the_slow_link() {
     let mut limit = hosts.network.host(3).command(Path::new("tc"));
     limit.args("qdisc add dev eth0 root tbf rate 20mbit burst 16kb latency 100ms".split(' '));
     if !limit.status().is_ok_and(|status| status.success()) {
-        return harness::report_skipped(
+        return harness::report_forbidden(
             "a slow link needs `tc` and the kernel's token bucket filter",
         );
     }

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::{env, fs};
 
 use harness::python::{SPEC, TINY_SCRIPT};
-use harness::{SIDE, SharedNode, User, eventually, report_skipped, signal, spec};
+use harness::{SIDE, SharedNode, User, eventually, report_forbidden, report_skipped, signal, spec};
 use serde_json::{Value, json};
 
 use crate::ENDLESS_EPOCHS;
@@ -46,7 +46,7 @@ pub(crate) fn has_sandbox(node: &SharedNode) -> bool {
         .iter()
         .any(|part| error.to_string().contains(part));
     if lacks_kernel_support {
-        report_skipped(&format!("this machine has no sandbox: {error}"));
+        report_forbidden(&format!("this machine has no sandbox: {error}"));
     }
     !lacks_kernel_support
 }
@@ -129,13 +129,15 @@ fn run_both_jobs() -> Option<Outcome> {
 
 fn outcome() -> Option<&'static Outcome> {
     static OUTCOME: OnceLock<Result<Option<Outcome>, ()>> = OnceLock::new();
+    if !has_pytorch() {
+        return None;
+    }
     // A failure is kept too, or each test would run the jobs again.
-    let run =
-        || std::panic::catch_unwind(|| has_pytorch().then(run_both_jobs).flatten()).map_err(drop);
+    let run = || std::panic::catch_unwind(run_both_jobs).map_err(drop);
     let outcome = OUTCOME.get_or_init(run).as_ref();
     let outcome = outcome.unwrap_or_else(|_| panic!("the jobs failed in another test"));
     if outcome.is_none() {
-        report_skipped("needs PyTorch, namespaces and Landlock");
+        report_forbidden("needs namespaces and Landlock");
     }
     outcome.as_ref()
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use harness::coordinators::Coordinators;
-use harness::{Run, RunOutcome, convoy, report_skipped, signal};
+use harness::{Run, RunOutcome, convoy, report_forbidden, signal};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -134,7 +134,7 @@ fn can_mount() -> bool {
     let result = Command::new("unshare").args(mount).output();
     let is_permitted = result.is_ok_and(|result| result.status.success());
     if !is_permitted {
-        report_skipped("a disk that is to be full needs root");
+        report_forbidden("a disk that is to be full needs root");
     }
     is_permitted
 }

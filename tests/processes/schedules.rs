@@ -28,8 +28,7 @@ const MAX_STEPS_BETWEEN_FAULTS: u64 = 40;
 /// remaining faults.
 fn run_schedule(seed: u64) {
     println!(
-        "seed {seed}; again: {SEED_VAR}={seed} {SCHEDULES_VAR}=1 cargo test --profile ci --workspace --test processes -- \
-         --test-threads=1 --nocapture jobs_survive_every_kind"
+        "seed {seed}; again: {SEED_VAR}={seed} {SCHEDULES_VAR}=1 cargo xtask test jobs_survive_every_kind"
     );
     let mut random = Random::new(seed);
     let mut pending = ALL_FAULTS.to_vec();

@@ -538,7 +538,7 @@ fn disk_that_fills_up_keeps_no_part_of_the_file() {
     if text.contains("running 1 test") {
         assert!(std_stream.status.success(), "{text}");
     } else {
-        convoy_skip::report_skipped(&format!(
+        convoy_skip::report_forbidden(&format!(
             "this user may mount no tiny disk: {}",
             String::from_utf8_lossy(&std_stream.stderr)
         ));

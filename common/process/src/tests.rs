@@ -240,7 +240,7 @@ fn forced_exit_works_for_pid_1_of_a_container() {
     let container = ["--map-root-user", "--pid", "--fork", "--kill-child"];
     let probe = Command::new("unshare").args(container).arg("true").status();
     if !probe.is_ok_and(|status| status.success()) {
-        convoy_skip::report_skipped("`unshare` may not begin a container here");
+        convoy_skip::report_forbidden("`unshare` may not begin a container here");
         return;
     }
     let hanging = role("hanging", Path::new("/"));

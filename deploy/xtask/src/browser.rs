@@ -1,28 +1,40 @@
 //! Sets up and runs the dashboard's browser tests, using the distribution's Chromium.
 
-use std::path::Path;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
-use crate::node;
 use crate::steps::Steps;
 use crate::workspace::Workspace;
+use crate::{node, system_packages};
 
 /// Holds the tests and their npm package list.
 const FOLDER: &str = "tests/browser";
 
-/// Installs the npm packages that the tests need.
-pub(crate) fn ensure(workspace: &Workspace, node: &Path, steps: &mut Steps) -> Result<()> {
+/// Installs Chromium, Node.js and the npm packages that the tests need.
+pub(crate) fn ensure(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
+    let description = "for the tests of the dashboard";
+    steps.run("Chromium", description, system_packages::ensure_chromium)?;
     let description = "playwright-core and axe-core, into tests/browser";
-    node::install(workspace, node, FOLDER, description, steps)
+    node::install(workspace, FOLDER, description, steps)
 }
 
-/// Returns the command that runs the tests against mock coordinators.
-pub(crate) fn test(workspace: &Workspace, node: &Path) -> Command {
-    let mut test = Command::new(node);
+/// Returns the command that runs the tests against mock coordinators: those in `{name}.test.js`, or
+/// else all.
+pub(crate) fn test(workspace: &Workspace, name: Option<&str>, cores: usize) -> Result<Command> {
+    let folder = workspace.root.join(FOLDER);
+    let mut test = Command::new(node::path(workspace));
+    test.args(["--test", "--test-reporter=spec"]);
     // By default Node leaves one core free, so on two cores it would run the files serially.
-    test.args(["--test", "--test-reporter=spec", "--test-concurrency=2"])
-        .current_dir(workspace.root.join(FOLDER));
-    test
+    test.arg(format!("--test-concurrency={cores}"));
+    if let Some(name) = name {
+        let file = format!("{name}.test.js");
+        ensure!(
+            folder.join(&file).exists(),
+            "there is no {FOLDER}/{file}; the tests of the dashboard are chosen by their file"
+        );
+        test.arg(file);
+    }
+    test.current_dir(folder);
+    Ok(test)
 }

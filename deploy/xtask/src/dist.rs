@@ -64,6 +64,24 @@ pub(crate) struct DistArguments {
     for_python: Option<PathBuf>,
 }
 
+impl DistArguments {
+    /// What `cargo xtask dist` builds without options.
+    pub(crate) fn all_packages() -> Self {
+        Self {
+            out: None,
+            wheel_only: false,
+            system_compiler: false,
+            images: vec![Variant::Cpu],
+            for_python: None,
+        }
+    }
+
+    pub(crate) fn out_folder(&self, workspace: &Workspace) -> PathBuf {
+        let default = || workspace.target.join("dist");
+        self.out.clone().unwrap_or_else(default)
+    }
+}
+
 /// Builds the programs and packs them.
 pub(crate) fn run(
     workspace: &Workspace,
@@ -82,10 +100,7 @@ pub(crate) fn run(
     setup::install_build_dependencies(workspace, libtorch_dir.or(detected.as_deref()), steps)?;
     let tool = python::WHEEL.ensure(workspace, steps)?;
     build_programs(workspace, arguments, steps)?;
-    let out = arguments
-        .out
-        .clone()
-        .unwrap_or_else(|| workspace.target.join("dist"));
+    let out = arguments.out_folder(workspace);
     steps.run("packages", &workspace.display_path(&out), || {
         // Packaged files must be readable by all users.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use convoy_output::eprint_line;
@@ -43,27 +44,14 @@ pub(crate) struct FuzzOptions {
     #[arg(value_name = "TARGET")]
     targets: Vec<String>,
     /// Seconds for each target.
-    #[arg(long, value_name = "N", default_value_t = 60)]
+    #[arg(long, value_name = "N", default_value_t = 60,
+          value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-}
-
-impl FuzzOptions {
-    /// The options used by `cargo xtask test --long`.
-    pub(crate) fn all_targets() -> Self {
-        Self {
-            targets: Vec::new(),
-            seconds: 60,
-        }
-    }
 }
 
 /// Builds the fuzzer and runs it, stopping at the first failure. The corpus is kept for later runs.
 pub(crate) fn run(workspace: &Workspace, options: &FuzzOptions, steps: &mut Steps) -> Result<()> {
-    steps.run("fuzzer", "the targets with libFuzzer", || {
-        commands::run(&mut build_command(workspace), "building the fuzzer")?;
-        Ok(StepOutcome::Done)
-    })?;
-    let all_targets = list_targets(workspace)?;
+    let all_targets = build(workspace, steps)?;
     let is_unknown = |name: &&String| !all_targets.contains(name);
     if let Some(name) = options.targets.iter().find(is_unknown) {
         bail!(
@@ -76,8 +64,44 @@ pub(crate) fn run(workspace: &Workspace, options: &FuzzOptions, steps: &mut Step
     } else {
         &options.targets
     };
-    let (count, seconds) = (targets.len(), options.seconds);
-    let description = format!("{count} targets for {seconds} s each");
+    fuzz_step(workspace, targets, options.seconds, steps)
+}
+
+/// Like [`run`], for all targets, which share `budget`.
+pub(crate) fn run_all_within(
+    workspace: &Workspace,
+    budget: Duration,
+    steps: &mut Steps,
+) -> Result<()> {
+    let targets = build(workspace, steps)?;
+    let cores = thread::available_parallelism()?.get();
+    let seconds = seconds_per_target(budget, targets.len(), cores);
+    fuzz_step(workspace, &targets, seconds, steps)
+}
+
+/// At least one, since libFuzzer takes zero for no limit.
+fn seconds_per_target(budget: Duration, targets: usize, cores: usize) -> u32 {
+    let rounds = targets.div_ceil(cores).max(1) as u64;
+    let seconds = (budget.as_secs() / rounds).max(1);
+    u32::try_from(seconds).unwrap_or(u32::MAX)
+}
+
+/// Returns the names of all targets.
+fn build(workspace: &Workspace, steps: &mut Steps) -> Result<Vec<String>> {
+    steps.run("fuzzer", "the targets with libFuzzer", || {
+        commands::run(&mut build_command(workspace), "building the fuzzer")?;
+        Ok(StepOutcome::Done)
+    })?;
+    list_targets(workspace)
+}
+
+fn fuzz_step(
+    workspace: &Workspace,
+    targets: &[String],
+    seconds: u32,
+    steps: &mut Steps,
+) -> Result<()> {
+    let description = format!("{} targets for {seconds} s each", targets.len());
     steps.run("fuzzing", &description, || {
         fuzz_all(workspace, targets, seconds).map(|()| StepOutcome::Done)
     })
@@ -179,6 +203,14 @@ fn fuzz(workspace: &Workspace, target: &str, seconds: u32) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn targets_share_the_budget_of_each_core() {
+        let budget = Duration::from_mins(1);
+        assert_eq!(seconds_per_target(budget, 5, 2), 20);
+        assert_eq!(seconds_per_target(budget, 5, 64), 60);
+        assert_eq!(seconds_per_target(budget, 500, 1), 1);
+    }
 
     #[test]
     fn build_scripts_and_macros_are_not_instrumented() {

@@ -1,7 +1,7 @@
-//! The steps of `cargo xtask test --long` that test against real Slurm and Kubernetes clusters. The
-//! scripts in `tests/launchers` start these in separate Linux namespaces.
+//! The steps of `cargo xtask test --long` that are Python scripts: real Slurm and Kubernetes
+//! clusters, and the installation of the packages. They run in separate Linux namespaces.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
@@ -36,24 +36,28 @@ const KUBERNETES_TOOLS: [&str; 5] = [
     "coredns",
 ];
 
-/// `torchvision` is the folder in which PyTorch is installed; the tests need its torchrun.
-pub(crate) fn test_slurm(
-    workspace: &Workspace,
-    torchvision: &Path,
-    steps: &mut Steps,
-) -> Result<()> {
+/// Fails early, before the step `name` installs or builds anything.
+pub(crate) fn require_root(name: &str) -> Result<()> {
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "the step {name} needs root, for its namespaces and daemons"
+    );
+    Ok(())
+}
+
+pub(crate) fn test_slurm(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     steps.run("packages of Slurm", "its daemons and munge", || {
         system_packages::ensure_by_files(&SLURM_PACKAGES)
     })?;
-    let mut test = test_script_command(workspace, "slurm")?;
-    python::enable_torchvision(&mut test, torchvision);
+    let mut test = test_script_command(workspace, "tests/launchers/test_slurm.py");
+    python::enable_torchvision(workspace, &mut test);
     steps.run("Slurm", "lost nodes and requeues on three nodes", || {
         commands::run(&mut test, "the tests on Slurm").map(|()| StepOutcome::Done)
     })
 }
 
 pub(crate) fn test_kubernetes(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
-    let mut test = test_script_command(workspace, "kubernetes")?;
+    let mut test = test_script_command(workspace, "tests/launchers/test_kubernetes.py");
     let tools = workspace.tools().join("kubernetes");
     steps.run(
         "packages of Kubernetes",
@@ -70,7 +74,7 @@ pub(crate) fn test_kubernetes(workspace: &Workspace, steps: &mut Steps) -> Resul
         || {
             let image = Image {
                 variant: Variant::Cpu,
-                programs: &bin_folder(workspace),
+                programs: &workspace.test_programs(),
                 torch: &workspace.libtorch_link(),
             };
             test.env("CONVOY_IMAGE", image.pack(image.programs)?);
@@ -80,24 +84,27 @@ pub(crate) fn test_kubernetes(workspace: &Workspace, steps: &mut Steps) -> Resul
     )
 }
 
-fn bin_folder(workspace: &Workspace) -> PathBuf {
-    workspace.target.join("ci")
+/// Installs the wheel and the .deb in `folder`, and the repository with pip, and trains with each.
+pub(crate) fn test_packages(workspace: &Workspace, folder: &Path, steps: &mut Steps) -> Result<()> {
+    let mut test = test_script_command(workspace, "tests/packages/test_packages.py");
+    test.env("CONVOY_DIST_DIR", folder);
+    test.env(
+        "CONVOY_TORCH_PACKAGES",
+        python::TORCHVISION.folder(workspace),
+    );
+    steps.run(
+        "installations",
+        "the wheel, the .deb and pip's own build",
+        || commands::run(&mut test, "the tests of the packages").map(|()| StepOutcome::Done),
+    )
 }
 
-fn test_script_command(workspace: &Workspace, name: &str) -> Result<Command> {
-    ensure!(
-        rustix::process::geteuid().is_root(),
-        "the step {name} needs root, for its namespaces and daemons"
-    );
+fn test_script_command(workspace: &Workspace, path: &str) -> Command {
     let mut script = Command::new("python3");
     script
-        .args([
-            "-B",
-            &format!("tests/launchers/test_{name}.py"),
-            "--verbose",
-        ])
+        .args(["-B", path, "--verbose"])
         .current_dir(&workspace.root)
-        .env("CONVOY_BIN_DIR", bin_folder(workspace))
+        .env("CONVOY_BIN_DIR", workspace.test_programs())
         .env("CONVOY_LIBTORCH", workspace.libtorch_link());
-    Ok(script)
+    script
 }

@@ -8,32 +8,36 @@ use convoy_output::eprint_line;
 use convoy_setup::commands;
 
 use crate::steps::{StepOutcome, Steps};
-use crate::system_packages::PythonRequirements;
-use crate::workspace::Workspace;
-use crate::{node, python, scripts, system_packages};
+use crate::workspace::{TEST_PROFILE, Workspace};
+use crate::{python, scripts, setup};
 
 const FETCH_ADVISORIES: &[&str] = &["fetch", "db"];
 const CHECK_ADVISORIES: &[&str] = &["--offline", "check", "advisories"];
 
-/// Runs the checks, stopping at the first failure.
+/// Installs the linters and runs them, stopping at the first failure.
 pub(crate) fn run(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     check_format(workspace, steps)?;
-    check_scripts(workspace, steps)?;
-    clippy(workspace, steps)?;
+    setup::install_pip(steps)?;
+    scripts::ensure_linters(workspace, steps)?;
+    python::CARGO_DENY.ensure(workspace, steps)?;
+    check_scripts_and_dependencies(workspace, steps)?;
+    clippy(workspace, steps)
+}
+
+/// Runs the linters of Python and JavaScript, and cargo-deny. They must be installed.
+pub(crate) fn check_scripts_and_dependencies(
+    workspace: &Workspace,
+    steps: &mut Steps,
+) -> Result<()> {
+    scripts::lint(workspace, steps)?;
     check_dependencies(workspace, steps)
 }
 
-/// Lints Python and JavaScript, which needs no build.
+/// Installs the linters of Python and JavaScript, and runs them.
 pub(crate) fn check_scripts(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
-    let python_requirements = PythonRequirements {
-        pip: true,
-        python: true,
-    };
-    steps.run("pip", "which brings the linters", || {
-        system_packages::ensure(&python_requirements)
-    })?;
-    let node = node::ensure(workspace, steps)?;
-    scripts::lint(workspace, &node, steps)
+    setup::install_pip(steps)?;
+    scripts::ensure_linters(workspace, steps)?;
+    scripts::lint(workspace, steps)
 }
 
 pub(crate) fn check_format(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
@@ -45,17 +49,17 @@ pub(crate) fn check_format(workspace: &Workspace, steps: &mut Steps) -> Result<(
 }
 
 /// Runs clippy with the tests' profile, so that the libtorch bindings are built only once.
-pub(crate) fn clippy(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
-    let mut clippy = workspace.cargo(&["clippy", "--locked", "--profile", "ci", "--workspace"]);
-    clippy.args(["--all-targets", "--", "--deny", "warnings"]);
+fn clippy(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
+    let mut clippy = workspace.cargo(&["clippy", "--locked", "--profile", TEST_PROFILE]);
+    clippy.args(["--workspace", "--all-targets", "--", "--deny", "warnings"]);
     steps.run("clippy", "no warning anywhere", || {
         commands::run(&mut clippy, "clippy").map(|()| StepOutcome::Done)
     })
 }
 
 /// Checks licences, banned crates and sources against `deny.toml`.
-pub(crate) fn check_dependencies(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
-    let folder = python::CARGO_DENY.ensure(workspace, steps)?;
+fn check_dependencies(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
+    let folder = python::CARGO_DENY.folder(workspace);
     let mut deny = cargo_deny(
         workspace,
         &folder,

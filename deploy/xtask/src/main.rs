@@ -3,6 +3,7 @@
 //! This crate does not link libtorch. Downloads are installed atomically under `.libtorch`, `.data`
 //! or `.tools`.
 
+mod apt;
 mod browser;
 mod conda;
 mod dist;
@@ -48,11 +49,10 @@ enum Command {
     Quickstart(CommonOptions),
     /// Build all programs into target/release, optimised for clusters and benchmarks too.
     Build(CommonOptions),
-    /// Set up and run every check and test.
+    /// Set up and run every check and test, or the named ones.
     Test {
-        /// Add the slow steps. With names, run only those steps.
-        #[arg(long, value_name = "STEP", num_args = 0.., value_delimiter = ',')]
-        long: Option<Vec<test_run::LongStep>>,
+        #[command(flatten)]
+        wanted: test_run::TestOptions,
         #[command(flatten)]
         common: CommonOptions,
     },
@@ -119,12 +119,9 @@ impl Command {
             Self::Setup(_) => setup::install_all(workspace, custom_libtorch.as_deref(), steps),
             Self::Quickstart(_) => quickstart::run(workspace, custom_libtorch.as_deref(), steps),
             Self::Build(_) => quickstart::build_all(workspace, custom_libtorch.as_deref(), steps),
-            Self::Test { long, .. } => test_run::run(
-                workspace,
-                custom_libtorch.as_deref(),
-                long.as_deref(),
-                steps,
-            ),
+            Self::Test { wanted, .. } => {
+                test_run::run(workspace, custom_libtorch.as_deref(), wanted, steps)
+            }
             Self::Lint { scripts: true, .. } => lint::check_scripts(workspace, steps),
             Self::Lint { scripts: false, .. } => {
                 setup::install_build_dependencies(workspace, custom_libtorch.as_deref(), steps)?;
@@ -157,33 +154,5 @@ fn main() -> ExitCode {
             eprint_line(format_args!("error: {error:#}"));
             commands::exit_code_of(&error)
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::test_run::LongStep;
-
-    fn long_steps(line: &str) -> Result<Option<Vec<LongStep>>, clap::Error> {
-        let Command::Test { long, .. } = Arguments::try_parse_from(line.split(' '))?.command else {
-            panic!("{line} is another command");
-        };
-        Ok(long)
-    }
-
-    #[test]
-    fn slow_steps_are_chosen_by_name() {
-        assert_eq!(long_steps("xtask test").unwrap(), None);
-        assert_eq!(
-            long_steps("xtask test --long --json a").unwrap(),
-            Some(vec![])
-        );
-        assert_eq!(
-            long_steps("xtask test --long accuracy fuzz").unwrap(),
-            Some(vec![LongStep::Accuracy, LongStep::Fuzz])
-        );
-        let error = long_steps("xtask test --long nothing").unwrap_err();
-        assert!(error.to_string().contains("process-tests"), "{error}");
     }
 }

@@ -2,7 +2,7 @@
 //! `.tools`.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 
 use anyhow::{Context, Result};
 use convoy_setup::commands;
@@ -11,6 +11,7 @@ use crate::steps::{StepOutcome, Steps};
 use crate::workspace::Workspace;
 
 /// Packages that are installed together.
+#[derive(Debug, PartialEq)]
 pub(crate) struct Packages {
     /// The name of both the folder and the installation step.
     name: &'static str,
@@ -42,30 +43,48 @@ pub(crate) const TORCHVISION: Packages = Packages {
 
 /// What `deploy/examples/python` needs besides [`TORCHVISION`]. Packages that depend on torch are
 /// a separate set without dependencies, or pip would install torch again.
-pub(crate) const EXAMPLE_PACKAGES: [Packages; 2] = [
-    Packages {
-        name: "example-packages",
-        description: "transformers and what the Python examples need, into .tools",
-        requirements: &[
-            "transformers==5.27.1",
-            "lightning-utilities",
-            "pycocotools",
-            "scipy",
-        ],
-        check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/transformers-5.27.1.dist-info')",
-    },
-    Packages {
-        name: "lightning",
-        description: "Lightning under both its names, and torchmetrics, into .tools",
-        requirements: &[
-            "--no-deps",
-            "lightning==2.6.6",
-            "pytorch-lightning==2.6.6",
-            "torchmetrics==1.9.0",
-        ],
-        check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/lightning-2.6.6.dist-info')",
-    },
-];
+pub(crate) const EXAMPLE_PACKAGES: Packages = Packages {
+    name: "example-packages",
+    description: "transformers and what the Python examples need, into .tools",
+    requirements: &[
+        "transformers==5.27.1",
+        "lightning-utilities",
+        "pycocotools",
+        "scipy",
+    ],
+    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/transformers-5.27.1.dist-info')",
+};
+
+pub(crate) const LIGHTNING: Packages = Packages {
+    name: "lightning",
+    description: "Lightning under both its names, and torchmetrics, into .tools",
+    requirements: &[
+        "--no-deps",
+        "lightning==2.6.6",
+        "pytorch-lightning==2.6.6",
+        "torchmetrics==1.9.0",
+    ],
+    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/lightning-2.6.6.dist-info')",
+};
+
+/// What [`TORCHFT`] needs besides torch. Newer versions lack what it imports.
+pub(crate) const TORCHFT_DEPENDENCIES: Packages = Packages {
+    name: "torchft-dependencies",
+    description: "OpenTelemetry, which torchft imports, into .tools",
+    requirements: &[
+        "opentelemetry-sdk==1.39.0",
+        "opentelemetry-exporter-otlp-proto-http==1.39.0",
+    ],
+    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/opentelemetry_sdk-1.39.0.dist-info')",
+};
+
+/// What `convoy bench recovery` compares with.
+pub(crate) const TORCHFT: Packages = Packages {
+    name: "torchft",
+    description: "torchft, for the test of the recovery benchmark, into .tools",
+    requirements: &["--no-deps", "torchft==0.2.0"],
+    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/torchft-0.2.0.dist-info')",
+};
 
 /// The libraries of `--track`, with MLflow's server.
 pub(crate) const TRACKERS: Packages = Packages {
@@ -175,29 +194,21 @@ pub(crate) const LINTERS: Packages = Packages {
 impl Packages {
     /// Installs the packages if they are missing, and returns their folder.
     pub(crate) fn ensure(&self, workspace: &Workspace, steps: &mut Steps) -> Result<PathBuf> {
-        self.start_installation(workspace)?.finish(steps)
-    }
-
-    /// Starts pip in the background, unless the packages are installed.
-    pub(crate) fn start_installation(&self, workspace: &Workspace) -> Result<Installation<'_>> {
         let folder = self.folder(workspace);
-        let mut pip = Command::new("python3");
-        pip.args(["-m", "pip", "install", "--disable-pip-version-check"])
-            .args(["--upgrade", "--target"])
-            .arg(&folder)
-            .args(self.requirements);
-        let running = if self.is_installed_in(&folder) {
-            None
-        } else {
-            let child = pip.spawn();
-            Some(child.with_context(|| commands::spawn_error_message(&pip, self.name))?)
-        };
-        Ok(Installation {
-            packages: self,
-            folder,
-            pip,
-            running,
-        })
+        steps.run(self.name, self.description, || {
+            if self.is_installed_in(&folder) {
+                return Ok(StepOutcome::UpToDate(workspace.display_path(&folder)));
+            }
+            let mut pip = Command::new("python3");
+            pip.args(["-m", "pip", "install", "--disable-pip-version-check"])
+                .args(["--upgrade", "--target"])
+                .arg(&folder)
+                .args(self.requirements);
+            commands::run(&mut pip, &format!("installing {}", self.name))
+                .context("checks need it; with network, the same command tries again")?;
+            Ok(StepOutcome::Done)
+        })?;
+        Ok(folder)
     }
 
     pub(crate) fn folder(&self, workspace: &Workspace) -> PathBuf {
@@ -213,44 +224,9 @@ impl Packages {
     }
 }
 
-/// An installation that may still be running.
-pub(crate) struct Installation<'a> {
-    packages: &'a Packages,
-    folder: PathBuf,
-    pip: Command,
-    /// `None` if the packages were installed already.
-    running: Option<Child>,
-}
-
-impl Installation<'_> {
-    /// Waits for pip, and returns the folder of the packages.
-    pub(crate) fn finish(mut self, steps: &mut Steps) -> Result<PathBuf> {
-        let name = self.packages.name;
-        steps.run(name, self.packages.description, || {
-            let Some(mut running) = self.running.take() else {
-                return Ok(StepOutcome::UpToDate(format!("{name} is there")));
-            };
-            commands::check_status(running.wait()?, &self.pip, &format!("installing {name}"))
-                .context("checks need it; with network, the same command tries again")?;
-            Ok(StepOutcome::Done)
-        })?;
-        Ok(self.folder.clone())
-    }
-}
-
-impl Drop for Installation<'_> {
-    /// After another step has failed, lets pip finish: killing it could leave half a package.
-    fn drop(&mut self) {
-        if let Some(running) = &mut self.running {
-            let _ = running.wait();
-        }
-    }
-}
-
-/// Makes the tests run by `command` compare against the torchvision in `folder`, and fail if they
-/// cannot.
-pub(crate) fn enable_torchvision(command: &mut Command, folder: &Path) {
+/// Makes the tests run by `command` use [`TORCHVISION`], and fail if they cannot.
+pub(crate) fn enable_torchvision(workspace: &Workspace, command: &mut Command) {
     command
         .env("CONVOY_PYTHON", "python3")
-        .env("PYTHONPATH", folder);
+        .env("PYTHONPATH", TORCHVISION.folder(workspace));
 }

@@ -25,12 +25,16 @@ const NPM_FOLDER: &str = "tests/lint";
 const TSC_OPTIONS: &str = "--allowJs --checkJs --noEmit --strict --pretty false --target es2023 \
      --module es2022 --moduleResolution bundler --lib es2023,dom,dom.iterable";
 
-/// Installs the linters and runs them, stopping at the first one that reports a problem.
-pub(crate) fn lint(workspace: &Workspace, node: &Path, steps: &mut Steps) -> Result<()> {
+pub(crate) fn ensure_linters(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     python::LINTERS.ensure(workspace, steps)?;
     let description = "ESLint and TypeScript, into tests/lint";
-    node::install(workspace, node, NPM_FOLDER, description, steps)?;
-    let linters = Linters::new(workspace, node, &workspace.root);
+    node::install(workspace, NPM_FOLDER, description, steps)
+}
+
+/// Runs the installed linters, stopping at the first one that reports a problem.
+pub(crate) fn lint(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
+    let node = node::path(workspace);
+    let linters = Linters::new(workspace, &node, &workspace.root);
     let scripts = Scripts::find(&workspace.root)?;
     for linter in Linter::ALL {
         let (name, description) = linter.name_and_description();

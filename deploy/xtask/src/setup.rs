@@ -18,9 +18,14 @@ pub(crate) fn install_all(
     custom_libtorch: Option<&Path>,
     steps: &mut Steps,
 ) -> Result<()> {
+    let needs_python = dataset::is_missing(&workspace.dataset());
+    prepare(workspace, custom_libtorch, needs_python, steps)?;
+    install_dataset(workspace, steps)
+}
+
+pub(crate) fn install_dataset(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     let dataset_folder = workspace.dataset();
     let is_missing = dataset::is_missing(&dataset_folder);
-    prepare(workspace, custom_libtorch, is_missing, steps)?;
     steps.run("dataset", "Fashion-MNIST, 31 MB", || {
         dataset::ensure_installed(&dataset_folder)?;
         Ok(if is_missing {
@@ -37,6 +42,22 @@ pub(crate) fn install_build_dependencies(
     steps: &mut Steps,
 ) -> Result<()> {
     prepare(workspace, custom_libtorch, false, steps)
+}
+
+/// Installs what a build without libtorch needs.
+pub(crate) fn install_compilers(steps: &mut Steps) -> Result<()> {
+    let requirements = PythonRequirements {
+        pip: false,
+        python: false,
+    };
+    steps.run("system packages", "C++ compiler", || {
+        system_packages::ensure(&requirements)
+    })
+}
+
+pub(crate) fn install_pip(steps: &mut Steps) -> Result<()> {
+    let description = "which installs the tools of checks and tests";
+    steps.run("pip", description, system_packages::ensure_pip)
 }
 
 /// Installs system packages and libtorch. Python is required if `python` is set, or to fetch

@@ -4,9 +4,10 @@
 use std::cmp::Reverse;
 use std::fs;
 use std::path::Path;
+use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow, ensure};
 use convoy_output::eprint_line;
 use serde_json::json;
 
@@ -14,6 +15,8 @@ use crate::timed_tests::{Outcome, TimedTest};
 
 /// How many of the slowest tests are shown.
 const SLOWEST_TEST_COUNT: usize = 20;
+
+const NOT_RUN: &str = "NOT RUN";
 
 /// The outcome of a step that did not fail.
 pub(crate) enum StepOutcome {
@@ -25,7 +28,7 @@ pub(crate) enum StepOutcome {
 }
 
 struct Step {
-    name: &'static str,
+    name: String,
     outcome: &'static str,
     note: String,
     duration: Duration,
@@ -33,16 +36,36 @@ struct Step {
 }
 
 /// The steps so far, in order.
-#[derive(Default)]
 pub(crate) struct Steps {
     finished: Vec<Step>,
+    started: Instant,
+}
+
+/// A sequence of steps that runs beside others, on a thread of its own.
+pub(crate) type Sequence<'a> = Box<dyn FnOnce(&mut Steps) -> Result<()> + Send + 'a>;
+
+impl Default for Steps {
+    fn default() -> Self {
+        Self {
+            finished: Vec::new(),
+            started: Instant::now(),
+        }
+    }
+}
+
+/// Fails with the messages of all errors among `results`.
+pub(crate) fn combine_errors(results: Vec<Result<()>>) -> Result<()> {
+    let errors = results.into_iter().filter_map(Result::err);
+    let errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
+    ensure!(errors.is_empty(), "{}", errors.join("\n"));
+    Ok(())
 }
 
 impl Steps {
     /// Announces and runs a step. `description` is one line shown to the user.
     pub(crate) fn run(
         &mut self,
-        name: &'static str,
+        name: &str,
         description: &str,
         work: impl FnOnce() -> Result<StepOutcome>,
     ) -> Result<()> {
@@ -53,7 +76,7 @@ impl Steps {
     /// argument, even if one fails.
     pub(crate) fn run_tests(
         &mut self,
-        name: &'static str,
+        name: &str,
         description: &str,
         work: impl FnOnce(&mut Vec<TimedTest>) -> Result<StepOutcome>,
     ) -> Result<()> {
@@ -65,20 +88,68 @@ impl Steps {
         let (outcome, note) = match &result {
             Ok(StepOutcome::Done) => ("done", String::new()),
             Ok(StepOutcome::UpToDate(reason)) => ("up to date", reason.clone()),
-            Ok(StepOutcome::NotRun(reason)) => ("NOT RUN", reason.clone()),
+            Ok(StepOutcome::NotRun(reason)) => (NOT_RUN, reason.clone()),
             Err(_) => ("FAILED", String::new()),
         };
         if !note.is_empty() {
             eprint_line(format_args!("    {outcome}: {note}"));
         }
+        if result.is_err() {
+            eprint_line(format_args!("    {outcome}: {name}"));
+        }
         self.finished.push(Step {
-            name,
+            name: name.to_owned(),
             outcome,
             note,
             duration,
             tests,
         });
         result.map(drop)
+    }
+
+    /// Runs all `sequences` at the same time, each to its end or its first failure.
+    pub(crate) fn run_concurrently(&mut self, sequences: Vec<Sequence<'_>>) -> Result<()> {
+        let run = |sequence: Sequence<'_>| {
+            let mut steps = Self::default();
+            let result = sequence(&mut steps);
+            (steps, result)
+        };
+        let mut results = Vec::new();
+        thread::scope(|scope| {
+            let sequences = sequences.into_iter();
+            let threads = Vec::from_iter(sequences.map(|each| scope.spawn(move || run(each))));
+            for thread in threads {
+                match thread.join() {
+                    Ok((steps, result)) => {
+                        self.finished.extend(steps.finished);
+                        results.push(result);
+                    }
+                    Err(_) => results.push(Err(anyhow!("a step panicked"))),
+                }
+            }
+        });
+        combine_errors(results)
+    }
+
+    /// Runs the steps of `work`, and lists them indented below one row with their time and outcome.
+    pub(crate) fn run_group(
+        &mut self,
+        name: &str,
+        description: &str,
+        work: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<()> {
+        let mut group = Self::default();
+        let result = self.run(name, description, || {
+            work(&mut group)?;
+            let not_run = group.finished.iter().find(|step| step.outcome == NOT_RUN);
+            let reason = not_run.map(|step| step.note.clone());
+            Ok(reason.map_or(StepOutcome::Done, StepOutcome::NotRun))
+        });
+        for mut step in group.finished {
+            step.name.insert_str(0, "  ");
+            self.finished.push(step);
+        }
+        result
     }
 
     /// Prints the steps, their durations and the slowest tests to stderr, if any step ran.
@@ -109,11 +180,11 @@ impl Steps {
         };
         let steps = self.finished.iter();
         let mut lines: Vec<String> = steps
-            .map(|step| row(step.name, step.duration, step.outcome, &step.note))
+            .map(|step| row(&step.name, step.duration, step.outcome, &step.note))
             .collect();
         lines.extend(self.slowest_tests());
         lines.extend(self.test_counts());
-        lines.push(row("total", self.total_duration(), "", ""));
+        lines.push(row("total", self.started.elapsed(), "", ""));
         lines
     }
 
@@ -142,9 +213,10 @@ impl Steps {
     fn test_counts(&self) -> Vec<String> {
         let tests = || self.finished.iter().flat_map(|step| &step.tests);
         let skipped = tests().filter_map(|test| match &test.outcome {
-            Outcome::Skipped(reason) => {
-                Some(format!("skipped {} {}: {reason}", test.program, test.name))
-            }
+            Outcome::Skipped(skip) => Some(format!(
+                "skipped {} {}: {}",
+                test.program, test.name, skip.reason
+            )),
             Outcome::Passed | Outcome::Failed => None,
         });
         let mut lines: Vec<String> = skipped.collect();
@@ -153,14 +225,10 @@ impl Steps {
             let (passed, failed) = (count(Outcome::Passed), count(Outcome::Failed));
             let skipped_count = lines.len();
             lines.push(format!(
-                "tests: {passed} passed, {skipped_count} skipped, {failed} failed"
+                "tests: {passed} passed, {failed} failed, {skipped_count} skipped"
             ));
         }
         lines
-    }
-
-    fn total_duration(&self) -> Duration {
-        self.finished.iter().map(|step| step.duration).sum()
     }
 
     /// Writes the steps and their tests as one JSON object.
@@ -177,11 +245,11 @@ impl Steps {
                                "outcome": test.outcome.name(), "seconds": test.duration.as_secs_f64()})
                     })
                     .collect();
-                json!({"name": step.name, "outcome": step.outcome, "note": step.note,
+                json!({"name": step.name.trim_start(), "outcome": step.outcome, "note": step.note,
                        "seconds": step.duration.as_secs_f64(), "tests": tests})
             })
             .collect();
-        let report = json!({"steps": steps, "seconds": self.total_duration().as_secs_f64()});
+        let report = json!({"steps": steps, "seconds": self.started.elapsed().as_secs_f64()});
         fs::write(path, format!("{report:#}\n"))
             .with_context(|| format!("cannot write the step times to {}", path.display()))
     }
@@ -198,92 +266,4 @@ fn format_duration(duration: Duration) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn table_lists_all_steps_including_the_failed_one() {
-        let mut steps = Steps::default();
-        steps
-            .run("libtorch", "a", || {
-                Ok(StepOutcome::UpToDate("2.11.0".into()))
-            })
-            .unwrap();
-        let failed = steps.run("clippy", "b", || anyhow::bail!("3 warnings"));
-        assert_eq!(failed.unwrap_err().to_string(), "3 warnings");
-        let table = steps.table().join("\n");
-        assert!(table.contains("up to date (2.11.0)"), "{table}");
-        assert!(table.contains("clippy    "), "{table}");
-        assert!(table.contains("FAILED"), "{table}");
-        assert!(table.contains("total"), "{table}");
-    }
-
-    /// Adds a step with one test per duration. The 1 s test is skipped and the 2 s test fails.
-    fn add_test_step(steps: &mut Steps, seconds: impl Iterator<Item = u64>) {
-        let test = |seconds| TimedTest {
-            program: "processes".into(),
-            name: format!("test_{seconds}"),
-            duration: Duration::from_secs(seconds),
-            outcome: match seconds {
-                1 => Outcome::Skipped("needs a GPU".into()),
-                2 => Outcome::Failed,
-                _ => Outcome::Passed,
-            },
-        };
-        let work = |tests: &mut Vec<TimedTest>| {
-            tests.extend(seconds.map(test));
-            Ok(StepOutcome::Done)
-        };
-        steps.run_tests("process tests", "a", work).unwrap();
-    }
-
-    #[test]
-    fn slowest_tests_are_listed_and_the_total_is_the_last_line() {
-        let mut steps = Steps::default();
-        add_test_step(&mut steps, 1..=25);
-        let table = steps.table();
-        assert!(table.contains(&"the slowest of 25 tests:".to_owned()));
-        assert!(table.contains(&"      25 s  processes test_25".to_owned()));
-        assert!(!table.iter().any(|line| line.ends_with("test_5")));
-        assert!(table.last().unwrap().starts_with("total"), "{table:#?}");
-    }
-
-    #[test]
-    fn skipped_test_is_named_and_not_counted_as_passed() {
-        let mut steps = Steps::default();
-        add_test_step(&mut steps, 1..=5);
-        let expected =
-            "skipped processes test_1: needs a GPU\ntests: 3 passed, 1 skipped, 1 failed\n";
-        assert!(steps.table().join("\n").contains(expected));
-    }
-
-    #[test]
-    fn json_report_carries_names_outcomes_and_seconds() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("steps.json");
-        let mut steps = Steps::default();
-        steps
-            .run("advisories", "a", || {
-                Ok(StepOutcome::NotRun("offline".into()))
-            })
-            .unwrap();
-        add_test_step(&mut steps, 3..=3);
-        steps.write_json(&path).unwrap();
-        let report: serde_json::Value =
-            serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
-        assert_eq!(report["steps"][0]["name"], "advisories");
-        assert_eq!(report["steps"][0]["outcome"], "NOT RUN");
-        assert!(report["seconds"].is_f64());
-        let test = &report["steps"][1]["tests"][0];
-        assert_eq!(test["name"], "test_3");
-        assert_eq!(test["outcome"], "passed");
-        assert_eq!(test["seconds"], 3.0);
-    }
-
-    #[test]
-    fn durations_are_shown_in_the_unit_that_fits() {
-        assert_eq!(format_duration(Duration::from_millis(420)), "0.4 s");
-        assert_eq!(format_duration(Duration::from_secs(42)), "42 s");
-        assert_eq!(format_duration(Duration::from_secs(192)), "3 m 12 s");
-    }
-}
+mod tests;

@@ -2,12 +2,12 @@
 //! that tests run.
 
 use std::env;
-use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use convoy_output::eprint_line;
 use convoy_setup::commands;
 
+use crate::apt;
 use crate::steps::StepOutcome;
 
 /// The Python tools that set-up needs in addition to the compilers.
@@ -31,9 +31,36 @@ pub(crate) fn ensure(requirements: &PythonRequirements) -> Result<StepOutcome> {
     install_missing(&required_programs(requirements))
 }
 
-/// Like [`ensure`], for the third-party programs that tests run.
-pub(crate) fn ensure_for_tests() -> Result<StepOutcome> {
-    install_missing(&programs_for_tests())
+/// Like [`ensure`], for Python and pip alone.
+pub(crate) fn ensure_pip() -> Result<StepOutcome> {
+    install_missing(&[pip()])
+}
+
+/// Like [`ensure`], for the programs with which tests simulate hosts.
+pub(crate) fn ensure_namespace_tools() -> Result<StepOutcome> {
+    install_missing(&[
+        Program {
+            name: "ip",
+            package: "iproute2",
+            is_installed: commands::succeeds("ip", &["-V"]),
+        },
+        Program {
+            name: "unshare and nsenter",
+            package: "util-linux",
+            is_installed: commands::succeeds("unshare", &["--version"])
+                && commands::succeeds("nsenter", &["--version"]),
+        },
+    ])
+}
+
+/// Like [`ensure`], for the browser in which tests open the dashboard.
+pub(crate) fn ensure_chromium() -> Result<StepOutcome> {
+    install_missing(&[Program {
+        name: "Chromium",
+        package: "chromium",
+        is_installed: env::var_os("CONVOY_CHROMIUM").is_some()
+            || commands::succeeds("chromium", &["--version"]),
+    }])
 }
 
 /// Like [`ensure`], for `(package, file)` pairs. A package counts as installed if its file exists.
@@ -67,7 +94,7 @@ fn install_missing(programs: &[Program]) -> Result<StepOutcome> {
         );
     }
     eprint_line(format_args!("    installing {}", packages.join(" ")));
-    install(&packages)?;
+    apt::install(&packages)?;
     Ok(StepOutcome::Done)
 }
 
@@ -107,57 +134,11 @@ fn pip() -> Program {
     }
 }
 
-/// Tests simulate hosts with linked network namespaces, compare results with Python programs, and
-/// open the dashboard in a browser.
-fn programs_for_tests() -> [Program; 4] {
-    [
-        Program {
-            name: "ip",
-            package: "iproute2",
-            is_installed: commands::succeeds("ip", &["-V"]),
-        },
-        Program {
-            name: "unshare and nsenter",
-            package: "util-linux",
-            is_installed: commands::succeeds("unshare", &["--version"])
-                && commands::succeeds("nsenter", &["--version"]),
-        },
-        pip(),
-        Program {
-            name: "Chromium",
-            package: "chromium",
-            is_installed: env::var_os("CONVOY_CHROMIUM").is_some()
-                || commands::succeeds("chromium", &["--version"]),
-        },
-    ]
-}
-
 fn missing(programs: &[Program]) -> Vec<&Program> {
     programs
         .iter()
         .filter(|program| !program.is_installed)
         .collect()
-}
-
-fn install(packages: &[&str]) -> Result<()> {
-    let apt = |arguments: &[&str]| {
-        let mut command = Command::new("apt-get");
-        command
-            .args(arguments)
-            .env("DEBIAN_FRONTEND", "noninteractive");
-        commands::capture(&mut command, &format!("apt-get {}", arguments[0]))
-    };
-    let arguments = [&["install", "--yes", "--no-install-recommends"], packages].concat();
-    // The usual cause of failure is a missing or stale package index, so update it and retry.
-    apt(&arguments)
-        .or_else(|_| apt(&["update"]).and_then(|_| apt(&arguments)))
-        .map(drop)
-        .with_context(|| {
-            format!(
-                "{} could not be installed; run the command again once apt-get can",
-                packages.join(", ")
-            )
-        })
 }
 
 #[cfg(test)]

@@ -1,15 +1,16 @@
-//! Runs a test command (cargo or Node.js), streams its output, and parses each test's outcome and
+//! Runs a test program (of Rust or Node.js), streams its output, and parses each test's outcome and
 //! duration from that output.
 
 use std::collections::BTreeMap;
-use std::io::{self, PipeReader, Read, Write};
+use std::io::{self, BufRead, BufReader, PipeReader, Write};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use convoy_setup::commands;
+use convoy_skip::{Report, Skip};
 
 /// How long to wait for remaining output after the program has exited.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,8 +30,8 @@ pub(crate) struct TimedTest {
 pub(crate) enum Outcome {
     Passed,
     Failed,
-    /// The machine lacks something that the test needs. Holds the reason that the test gave.
-    Skipped(String),
+    /// The test lacked something that it needs.
+    Skipped(Skip),
 }
 
 impl Outcome {
@@ -43,37 +44,39 @@ impl Outcome {
     }
 }
 
-/// Runs `command`, streaming its output, and appends every finished test to `tests`, even if the
-/// command fails.
-pub(crate) fn run(command: &mut Command, subject: &str, tests: &mut Vec<TimedTest>) -> Result<()> {
-    run_with_output(command, subject, tests, &mut io::stdout())
+/// Runs `command`, and appends every finished test to `tests`, even if the command fails.
+///
+/// Several programs run at once, so the output is passed on in whole lines that begin with
+/// `program`.
+pub(crate) fn run(command: &mut Command, program: &str, tests: &mut Vec<TimedTest>) -> Result<()> {
+    run_with_output(command, program, tests, &mut io::stdout())
 }
 
 fn run_with_output(
     command: &mut Command,
-    subject: &str,
+    program: &str,
     tests: &mut Vec<TimedTest>,
     sink: &mut dyn Write,
 ) -> Result<()> {
-    // Use one pipe for stdout and stderr, so that cargo's "Running" line precedes that binary's
-    // tests.
+    // Use one pipe for stdout and stderr, so that a skip report precedes its test's result.
     let (output, input) = io::pipe()?;
     command.stdout(input.try_clone()?).stderr(input);
     let child = command.spawn();
     // Drop our copies of the write end, or the reader would never see EOF.
     command.stdout(Stdio::inherit()).stderr(Stdio::inherit());
-    let mut child = child.with_context(|| commands::spawn_error_message(command, subject))?;
-    let chunks = spawn_reader(output);
+    let mut child = child.with_context(|| commands::spawn_error_message(command, program))?;
+    let lines = spawn_reader(output);
     let mut parser = OutputParser {
-        program: subject.to_owned(),
+        program: program.to_owned(),
         ..OutputParser::default()
     };
     loop {
-        match chunks.recv_timeout(DRAIN_TIMEOUT) {
-            Ok(chunk) => {
-                sink.write_all(&chunk)?;
-                sink.flush()?;
-                tests.extend(parser.feed(&chunk));
+        match lines.recv_timeout(DRAIN_TIMEOUT) {
+            Ok(line) => {
+                if !line.is_empty() {
+                    sink.write_all(format!("{program} | {line}\n").as_bytes())?;
+                }
+                tests.extend(parser.parse_line(&line));
             }
             Err(RecvTimeoutError::Disconnected) => break,
             // A process that the child left running may keep the pipe open forever.
@@ -81,21 +84,25 @@ fn run_with_output(
             Err(RecvTimeoutError::Timeout) => {}
         }
     }
-    commands::check_status(child.wait()?, command, subject)
+    tests.extend(parser.skips_without_result());
+    let status = child.wait()?;
+    let status_text = commands::describe_status(status);
+    ensure!(status.success(), "{program} failed ({status_text})");
+    Ok(())
 }
 
-/// Reads `output` on a new thread and returns a channel of its chunks.
-fn spawn_reader(mut output: PipeReader) -> Receiver<Vec<u8>> {
-    let (sender, chunks) = channel();
+/// Reads `output` on a new thread and returns a channel of its lines.
+fn spawn_reader(output: PipeReader) -> Receiver<String> {
+    let (sender, lines) = channel();
     thread::spawn(move || {
-        let mut buffer = [0; 8 << 10];
-        while let Ok(count @ 1..) = output.read(&mut buffer) {
-            if sender.send(buffer[..count].to_vec()).is_err() {
+        for line in BufReader::new(output).split(b'\n').map_while(Result::ok) {
+            let line = String::from_utf8_lossy(&line).into_owned();
+            if sender.send(line).is_err() {
                 break;
             }
         }
     });
-    chunks
+    lines
 }
 
 /// An incremental parser of test output.
@@ -104,47 +111,30 @@ struct OutputParser {
     program: String,
     /// The test that was announced last.
     test: String,
-    /// The line that is not complete yet.
-    partial_line: Vec<u8>,
     /// Whether Node's final summary, which repeats the failed tests, has started.
     in_failure_summary: bool,
     /// Node's current test group. Its result line looks like a test's.
     group: String,
-    /// Skip reasons by test name, for tests that reported a skip but have not finished yet.
-    skipped: BTreeMap<String, String>,
+    /// The skips of tests that have reported one but have not finished yet, by test name.
+    skipped: BTreeMap<String, Skip>,
     /// The start of a line that a skip report interrupted.
     interrupted_line: String,
 }
 
 impl OutputParser {
-    /// Consumes a chunk of output, and returns the tests whose result lines it completes.
-    fn feed(&mut self, bytes: &[u8]) -> Vec<TimedTest> {
-        self.partial_line.extend(bytes);
-        let Some(end) = self.partial_line.iter().rposition(|byte| *byte == b'\n') else {
-            return Vec::new();
-        };
-        let rest = self.partial_line.split_off(end + 1);
-        let complete = std::mem::replace(&mut self.partial_line, rest);
-        let text = String::from_utf8_lossy(&complete);
-        text.lines()
-            .filter_map(|line| self.parse_line(line))
-            .collect()
-    }
-
+    /// Returns the test whose result is in `line`, if any.
     fn parse_line(&mut self, line: &str) -> Option<TimedTest> {
         // A skip report may land in the middle of another line, whose rest then comes next.
-        if let Some((before, report)) = line.split_once(convoy_skip::MARKER)
-            && let Some((test, reason)) = report.split_once(convoy_skip::SEPARATOR)
-        {
-            self.skipped.insert(test.to_owned(), reason.to_owned());
-            self.interrupted_line.push_str(before);
+        if let Some(report) = Report::parse(line) {
+            self.interrupted_line.push_str(report.preceding_text);
+            // An expected skip must not hide an unexpected one of the same test.
+            let earlier = self.skipped.get(report.test);
+            if earlier.is_none_or(|skip| skip.is_expected) {
+                self.skipped.insert(report.test.to_owned(), report.skip);
+            }
             return None;
         }
         let line = &(std::mem::take(&mut self.interrupted_line) + line);
-        if let Some(program) = parse_program(line) {
-            program.clone_into(&mut self.program);
-            return None;
-        }
         self.in_failure_summary |= line.trim() == "✖ failing tests:";
         if let Some(group) = line.strip_prefix("▶ ") {
             group.clone_into(&mut self.group);
@@ -161,12 +151,21 @@ impl OutputParser {
             name.clone_into(&mut self.test);
         }
         let (duration, has_passed) = parse_rust_result(line)?;
-        let outcome = match (has_passed, self.skipped.remove(&self.test)) {
-            (false, _) => Outcome::Failed,
-            (true, Some(reason)) => Outcome::Skipped(reason),
-            (true, None) => Outcome::Passed,
+        let skip = self.skipped.remove(&self.test);
+        let outcome = if has_passed {
+            skip.map_or(Outcome::Passed, Outcome::Skipped)
+        } else {
+            Outcome::Failed
         };
         Some(self.timed_test(&self.test, duration, outcome))
+    }
+
+    /// The skips that no result line has claimed, such as those reported on another thread.
+    fn skips_without_result(&self) -> Vec<TimedTest> {
+        let skipped = |(name, skip): (&String, &Skip)| {
+            self.timed_test(name, Duration::ZERO, Outcome::Skipped(skip.clone()))
+        };
+        self.skipped.iter().map(skipped).collect()
     }
 
     fn timed_test(&self, name: &str, duration: Duration, outcome: Outcome) -> TimedTest {
@@ -177,17 +176,6 @@ impl OutputParser {
             outcome,
         }
     }
-}
-
-/// Extracts the binary's name from a line like
-/// `Running unittests src/lib.rs (target/ci/deps/convoy_common-0123456789abcdef)`.
-fn parse_program(line: &str) -> Option<&str> {
-    let (_, path) = line
-        .trim_start()
-        .strip_prefix("Running ")?
-        .rsplit_once('(')?;
-    let file = path.strip_suffix(')')?.rsplit('/').next()?;
-    Some(file.rsplit_once('-').map_or(file, |(name, _)| name))
 }
 
 /// Parses `test tests::name ... ok <0.012s>` into the duration and whether the test passed.
@@ -210,7 +198,10 @@ fn parse_node_result(line: &str) -> Option<(&str, Duration, Outcome)> {
     let outcome = match line.chars().next()? {
         '✔' => Outcome::Passed,
         '✖' => Outcome::Failed,
-        _ => Outcome::Skipped(note.trim_start_matches([' ', '#']).to_owned()),
+        _ => Outcome::Skipped(Skip {
+            reason: note.trim_start_matches([' ', '#']).to_owned(),
+            is_expected: false,
+        }),
     };
     Some((name.trim(), parse_duration(milliseconds, 1e-3)?, outcome))
 }
@@ -224,77 +215,98 @@ fn parse_duration(number: &str, seconds_per_unit: f64) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    fn parse(text: &str) -> Vec<(String, String, u128)> {
+    fn parse_tests(text: &str) -> Vec<TimedTest> {
         let mut parser = OutputParser::default();
-        let mut tests = Vec::new();
-        // Parsing must not depend on chunk boundaries.
-        for chunk in text.as_bytes().chunks(7) {
-            tests.extend(parser.feed(chunk));
-        }
-        let results = tests.into_iter();
+        Vec::from_iter(text.lines().filter_map(|line| parser.parse_line(line)))
+    }
+
+    fn parse(text: &str) -> Vec<(String, u128)> {
+        let results = parse_tests(text).into_iter();
         results
-            .map(|test| (test.program, test.name, test.duration.as_millis()))
+            .map(|test| (test.name, test.duration.as_millis()))
             .collect()
     }
 
     #[test]
-    fn parses_program_name_and_duration_of_each_test() {
+    fn parses_name_and_duration_of_each_test() {
         let tests = parse(
-            "     Running unittests src/lib.rs (target/ci/deps/convoy_common-0a1b)\n\nrunning 3 tests\n\
+            "\nrunning 3 tests\n\
              test ids::tests::a ... ok <0.012s>\ntest b ... FAILED <1.500s>\ntest c ... ignored, minutes\n\
              test result: FAILED. 1 passed; 1 failed; 1 ignored\n",
         );
-        let entry = |name: &str, duration| ("convoy_common".to_owned(), name.to_owned(), duration);
+        let entry = |name: &str, duration| (name.to_owned(), duration);
         assert_eq!(tests, [entry("ids::tests::a", 12), entry("b", 1_500)]);
     }
 
     #[test]
     fn test_output_between_name_and_result_is_ignored() {
         let tests = parse("test slow ... 30 schedules <fast>\n  2 seen\nok <31.000s>\n");
-        assert_eq!(tests, [(String::new(), "slow".to_owned(), 31_000)]);
+        assert_eq!(tests, [("slow".to_owned(), 31_000)]);
     }
 
     fn outcomes(text: &str) -> Vec<Outcome> {
-        let tests = OutputParser::default().feed(text.as_bytes());
+        let tests = parse_tests(text);
         tests.into_iter().map(|test| test.outcome).collect()
+    }
+
+    fn skipped(reason: &str, is_expected: bool) -> Outcome {
+        Outcome::Skipped(Skip {
+            reason: reason.to_owned(),
+            is_expected,
+        })
     }
 
     #[test]
     fn skip_report_is_attributed_to_its_test_even_mid_line() {
-        let skip = |test| format!("{}{test}: needs a: b\n", convoy_skip::MARKER);
+        let skip = |test| format!("SKIPPED test (unexpected) {test}: needs a: b\n");
         let text = format!(
             "test a ... ok{} <0.1s>\ntest m::b ... ok <0.1s>\ntest c ... {}FAILED <0.1s>\n\
              ﹣ d (0.5ms) # needs a: b\n✖ e (1ms)\n",
             skip("m::b"),
             skip("c")
         );
-        let skipped = || Outcome::Skipped("needs a: b".to_owned());
         let expected = [
             Outcome::Passed,
-            skipped(),
+            skipped("needs a: b", false),
             Outcome::Failed,
-            skipped(),
+            skipped("needs a: b", false),
             Outcome::Failed,
         ];
         assert_eq!(outcomes(&text), expected);
     }
 
     #[test]
-    fn real_test_that_lacks_a_tool_counts_as_skipped() {
-        const IS_CHILD: &str = "CONVOY_TEST_LACKS_A_TOOL";
-        if std::env::var_os(IS_CHILD).is_some() {
-            return convoy_skip::report_skipped("needs\na tool");
+    fn skip_of_a_real_test_is_expected_only_if_the_machine_cannot_run_it() {
+        const LACKS: &str = "CONVOY_TEST_LACKS";
+        if let Ok(lacks) = std::env::var(LACKS) {
+            if lacks.contains("tool") {
+                convoy_skip::report_skipped("needs\na tool");
+            }
+            if lacks.contains("GPU") {
+                convoy_skip::report_unsupported("needs a GPU");
+            }
+            if lacks.contains("mount") {
+                convoy_skip::report_forbidden("needs a mount");
+            }
+            return;
         }
-        for threads in ["--test-threads=1", "--test-threads=2"] {
+        let is_privileged = commands::succeeds("unshare", &["--net", "--mount", "true"]);
+        for (lacks, threads, expected) in [
+            ("tool", "1", skipped("needs a tool", false)),
+            ("tool, GPU", "2", skipped("needs a tool", false)),
+            ("GPU", "2", skipped("needs a GPU", true)),
+            ("mount", "2", skipped("needs a mount", !is_privileged)),
+        ] {
             let mut command = Command::new(std::env::current_exe().unwrap());
             command
-                .args(["-Zunstable-options", "--report-time", threads])
+                .args(["-Zunstable-options", "--report-time"])
+                .args(["--test-threads", threads])
                 .args(["--exact", thread::current().name().unwrap()])
-                .envs([(IS_CHILD, "1"), ("RUSTC_BOOTSTRAP", "1")]);
+                .envs([(LACKS, lacks), ("RUSTC_BOOTSTRAP", "1")]);
             let mut tests = Vec::new();
             run_with_output(&mut command, "tests", &mut tests, &mut Vec::new()).unwrap();
             assert_eq!(tests.len(), 1);
-            assert_eq!(tests[0].outcome, Outcome::Skipped("needs a tool".into()));
+            assert_eq!(tests[0].outcome, expected);
         }
     }
 
@@ -304,7 +316,7 @@ mod tests {
             "✔ the theme is kept (1500.25ms)\n✖ logs follow (20.5ms)\nℹ tests 2\nℹ duration_ms 1600.1\n\n\
              ✖ failing tests:\n\n✖ logs follow (20.5ms)\n",
         );
-        let entry = |name: &str, duration| (String::new(), name.to_owned(), duration);
+        let entry = |name: &str, duration| (name.to_owned(), duration);
         assert_eq!(
             tests,
             [entry("the theme is kept", 1_500), entry("logs follow", 20)]
@@ -314,7 +326,7 @@ mod tests {
     #[test]
     fn group_of_dashboard_tests_is_not_counted_as_a_test() {
         let tests = parse("▶ a page\n  ✔ logs follow (20.5ms)\n✔ a page (21.5ms)\n");
-        assert_eq!(tests, [(String::new(), "logs follow".to_owned(), 20)]);
+        assert_eq!(tests, [("logs follow".to_owned(), 20)]);
     }
 
     #[test]
@@ -328,7 +340,16 @@ mod tests {
         assert!(error.to_string().contains("exit code 3"), "{error}");
         let names: Vec<_> = tests.iter().map(|test| test.name.as_str()).collect();
         assert_eq!(names, ["a", "b"]);
-        assert!(sink.starts_with(b"test a ... ok"));
+        assert!(sink.starts_with(b"tests | test a ... ok"));
+    }
+
+    #[test]
+    fn skip_that_belongs_to_no_result_is_not_lost() {
+        let mut command = Command::new("echo");
+        command.arg("SKIPPED test (unexpected) without a name: needs a tool");
+        let mut tests = Vec::new();
+        run_with_output(&mut command, "tests", &mut tests, &mut Vec::new()).unwrap();
+        assert_eq!(tests[0].outcome, skipped("needs a tool", false));
     }
 
     #[test]
@@ -337,7 +358,7 @@ mod tests {
         command.args(["-c", "sleep 600 & echo $!"]);
         let mut sink = Vec::new();
         run_with_output(&mut command, "tests", &mut Vec::new(), &mut sink).unwrap();
-        let pid = String::from_utf8(sink).unwrap();
+        let pid = String::from_utf8(sink).unwrap().replace("tests | ", "");
         assert!(
             commands::succeeds("kill", &[pid.trim()]),
             "{pid} still runs"

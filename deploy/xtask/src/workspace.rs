@@ -29,13 +29,24 @@ pub(crate) fn binaries() -> impl Iterator<Item = &'static str> {
 /// Runs the benchmarks for developers, which a first job does not need.
 pub(crate) const BENCH_PROGRAM: &str = "convoy-bench";
 
+/// The Cargo profile of everything that `cargo xtask test` runs.
+pub(crate) const TEST_PROFILE: &str = "ci";
+
 /// The checkout this run works on.
 pub(crate) struct Workspace {
     /// The folder of the workspace's `Cargo.toml`.
     pub(crate) root: PathBuf,
     /// Where cargo puts what it builds.
     pub(crate) target: PathBuf,
+    pub(crate) packages: Vec<Package>,
     cargo: OsString,
+}
+
+/// A member of the workspace.
+pub(crate) struct Package {
+    pub(crate) name: String,
+    /// The absolute path of the folder with its `Cargo.toml`.
+    pub(crate) folder: PathBuf,
 }
 
 impl Workspace {
@@ -53,7 +64,16 @@ impl Workspace {
                 .with_context(|| format!("cargo metadata names no {key}"))?
                 .into())
         };
+        let packages = metadata["packages"].as_array().into_iter().flatten();
+        let packages = packages.map(|package| {
+            let manifest = Path::new(package["manifest_path"].as_str()?);
+            Some(Package {
+                name: package["name"].as_str()?.to_owned(),
+                folder: manifest.parent()?.to_owned(),
+            })
+        });
         Ok(Self {
+            packages: Option::from_iter(packages).context("cargo metadata names no manifest")?,
             root: folder("workspace_root")?,
             target: folder("target_directory")?,
             cargo,
@@ -66,8 +86,31 @@ impl Workspace {
         Self {
             target: root.join("target"),
             root,
+            packages: Vec::new(),
             cargo: "cargo".into(),
         }
+    }
+
+    /// The innermost package whose folder contains `path`, which is absolute or relative to the
+    /// root.
+    pub(crate) fn package_of(&self, path: &Path) -> Option<&Package> {
+        let path = self.root.join(path);
+        let packages = self.packages.iter();
+        let enclosing = packages.filter(|package| path.starts_with(&package.folder));
+        enclosing.max_by_key(|package| package.folder.components().count())
+    }
+
+    /// The folder of the programs that tests run.
+    pub(crate) fn test_programs(&self) -> PathBuf {
+        self.target.join(TEST_PROFILE)
+    }
+
+    /// The paths that a git command prints, relative to the root. `arguments` must include `-z`.
+    pub(crate) fn git_paths(&self, arguments: &[&str]) -> Result<Vec<String>> {
+        let mut git = Command::new("git");
+        git.args(arguments).current_dir(&self.root);
+        let output = commands::capture(&mut git, "git")?;
+        Ok(output.split_terminator('\0').map(str::to_owned).collect())
     }
 
     /// The symlink through which all builds find libtorch. Must match `.cargo/config.toml`.

@@ -57,7 +57,7 @@ fn cases() -> Vec<Case> {
         "AVX2" => &[Winograd, NarrowWinograd, Depthwise, Direct],
         "AVX512" => &[Winograd, Depthwise],
         _ => {
-            convoy_skip::report_skipped("needs AVX2");
+            convoy_skip::report_unsupported("needs AVX2");
             &[]
         }
     };

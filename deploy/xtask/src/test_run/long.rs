@@ -1,0 +1,139 @@
+//! The slow steps of `cargo xtask test --long`. Each installs and builds only what it needs.
+
+use std::env;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::ValueEnum;
+use clap::builder::PossibleValue;
+use convoy_setup::commands;
+
+use super::needs::Need;
+use super::selection::{SLOW_PREFIX, Scope, Selection};
+use super::suites::{EXAMPLE_NEEDS, Suite};
+use super::{TestRun, argument_name, build};
+use crate::steps::{Steps, combine_errors};
+use crate::{dist, fuzz, launchers, lint, python, setup};
+
+/// The slow process tests that are a step of their own.
+const ACCURACY_TESTS: &str = "examples::long_";
+const ACCURACY_NEEDS: &[Need] = &[Need::Libtorch, Need::Dataset];
+
+/// The steps of `--long`, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+pub(crate) enum LongStep {
+    /// The slow tests of every crate.
+    UnitTests,
+    /// More simulated schedules, for --minutes.
+    Simulation,
+    /// The slow tests on real processes.
+    ProcessTests,
+    /// Train the examples to completion.
+    Accuracy,
+    /// Upgrade a cluster from the last release, and compare weights with it.
+    Upgrade,
+    /// Jobs on a real Slurm; needs root.
+    Slurm,
+    /// The image and the Helm chart on a real Kubernetes; needs root and micromamba.
+    Kubernetes,
+    /// The fuzzer, for --minutes.
+    Fuzz,
+    /// Known vulnerabilities of dependencies.
+    Advisories,
+    /// The quick start of the README.
+    Quickstart,
+    /// Build the packages, install each and train with it; needs root and micromamba.
+    Dist,
+}
+
+/// The slow steps take long, so one that fails does not keep the others from running.
+pub(super) fn run(run: &TestRun<'_>, long_steps: &[LongStep], steps: &mut Steps) -> Result<()> {
+    let run_step = |step: &LongStep| {
+        let name = step.name();
+        let result = steps.run_group(&format!("long {name}"), &step.description(), |steps| {
+            step.run(run, steps)
+        });
+        result.with_context(|| format!("`cargo xtask test --long {name}` failed"))
+    };
+    combine_errors(long_steps.iter().map(run_step).collect())
+}
+
+impl LongStep {
+    pub(super) fn name(self) -> String {
+        argument_name(&self)
+    }
+
+    fn description(self) -> String {
+        let value = self.to_possible_value();
+        let help = value.as_ref().and_then(PossibleValue::get_help);
+        help.map(ToString::to_string).unwrap_or_default()
+    }
+
+    fn run(self, run: &TestRun<'_>, steps: &mut Steps) -> Result<()> {
+        let workspace = run.workspace;
+        let slow_tests = |suite| Selection::filtered(suite, SLOW_PREFIX);
+        match self {
+            Self::UnitTests => run.test(&[slow_tests(Suite::UnitTests)], steps),
+            Self::Simulation => run.test(&[slow_tests(Suite::Simulation)], steps),
+            Self::ProcessTests => {
+                let mut processes = slow_tests(Suite::Processes);
+                processes.exclusion = Some(ACCURACY_TESTS);
+                run.test(&[processes, slow_tests(Suite::Gpu)], steps)
+            }
+            Self::Accuracy => {
+                let mut accuracy = Selection::filtered(Suite::Processes, ACCURACY_TESTS);
+                accuracy.own_needs = Some(ACCURACY_NEEDS);
+                run.test(&[accuracy], steps)
+            }
+            Self::Upgrade => run.test(&[slow_tests(Suite::Compat)], steps),
+            Self::Slurm => {
+                launchers::require_root("slurm")?;
+                let torchvision = [Need::Python(&python::TORCHVISION)];
+                prepare_launcher(run, &[&torchvision[..], &EXAMPLE_NEEDS].concat(), steps)?;
+                launchers::test_slurm(workspace, steps)
+            }
+            Self::Kubernetes => {
+                launchers::require_root("kubernetes")?;
+                prepare_launcher(run, &[], steps)?;
+                launchers::test_kubernetes(workspace, steps)
+            }
+            Self::Fuzz => {
+                setup::install_compilers(steps)?;
+                let budget = Duration::from_mins(run.options.minutes.into());
+                fuzz::run_all_within(workspace, budget, steps)
+            }
+            Self::Advisories => {
+                setup::install_pip(steps)?;
+                lint::check_advisories(workspace, steps)
+            }
+            Self::Quickstart => test_quickstart(run),
+            Self::Dist => {
+                launchers::require_root("dist")?;
+                let arguments = dist::DistArguments::all_packages();
+                dist::run(workspace, run.custom_libtorch, &arguments, steps)?;
+                let needs = [Need::Namespaces, Need::Python(&python::TORCHVISION)];
+                Need::install_for_tests(workspace, &needs, steps)?;
+                launchers::test_packages(workspace, &arguments.out_folder(workspace), steps)
+            }
+        }
+    }
+}
+
+/// Runs it in a process of its own, since it takes over the handling of Ctrl-C.
+fn test_quickstart(run: &TestRun<'_>) -> Result<()> {
+    let mut xtask = Command::new(env::current_exe().context("cannot find this program")?);
+    xtask.arg("quickstart");
+    if let Some(libtorch) = run.custom_libtorch {
+        xtask.arg("--libtorch").arg(libtorch);
+    }
+    commands::run(&mut xtask, "the quick start")
+}
+
+/// Installs `needs`, and builds the programs and the stand-in for GPUs.
+fn prepare_launcher(run: &TestRun<'_>, needs: &[Need], steps: &mut Steps) -> Result<()> {
+    let needs = [&[Need::Libtorch, Need::Namespaces], needs].concat();
+    Need::install_for_build(run.workspace, run.custom_libtorch, &needs, steps)?;
+    Need::install_for_tests(run.workspace, &needs, steps)?;
+    build::build(run.workspace, &[Scope::Suite(Suite::Gpu)], steps).map(drop)
+}

@@ -1,0 +1,90 @@
+//! Installs what tests need, and tells them where it is.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::python::{self, Packages};
+use crate::steps::Steps;
+use crate::workspace::Workspace;
+use crate::{browser, node, scripts, setup, system_packages};
+
+/// Something that is installed only if a chosen test needs it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Need {
+    /// C++ and nasm.
+    Compilers,
+    Libtorch,
+    /// Fashion-MNIST.
+    Dataset,
+    /// The programs that set up network namespaces.
+    Namespaces,
+    /// Chromium, Node.js and Playwright.
+    Browser,
+    /// ruff, mypy, ESLint and tsc.
+    Linters,
+    Python(&'static Packages),
+}
+
+impl Need {
+    /// Installs those of `needs` that a build needs.
+    pub(super) fn install_for_build(
+        workspace: &Workspace,
+        custom_libtorch: Option<&Path>,
+        needs: &[Self],
+        steps: &mut Steps,
+    ) -> Result<()> {
+        if needs.contains(&Self::Libtorch) {
+            setup::install_build_dependencies(workspace, custom_libtorch, steps)
+        } else if needs.contains(&Self::Compilers) {
+            setup::install_compilers(steps)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Installs the others, each once.
+    pub(super) fn install_for_tests(
+        workspace: &Workspace,
+        needs: &[Self],
+        steps: &mut Steps,
+    ) -> Result<()> {
+        let uses_pip = |need: &Self| !matches!(need, Self::Compilers | Self::Libtorch);
+        if needs.iter().any(uses_pip) {
+            setup::install_pip(steps)?;
+        }
+        for (index, need) in needs.iter().enumerate() {
+            if !needs[..index].contains(need) {
+                need.install(workspace, steps)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn install(self, workspace: &Workspace, steps: &mut Steps) -> Result<()> {
+        match self {
+            Self::Compilers | Self::Libtorch => Ok(()),
+            Self::Dataset => setup::install_dataset(workspace, steps),
+            Self::Namespaces => steps.run(
+                "ip and unshare",
+                "for tests in network namespaces",
+                system_packages::ensure_namespace_tools,
+            ),
+            Self::Browser => browser::ensure(workspace, steps),
+            Self::Linters => scripts::ensure_linters(workspace, steps),
+            Self::Python(packages) => packages.ensure(workspace, steps).map(drop),
+        }
+    }
+
+    /// Sets the variables through which the tests of `command` find this. They look for other
+    /// Python packages in `.tools`.
+    pub(super) fn configure(self, workspace: &Workspace, command: &mut Command) {
+        if matches!(self, Self::Browser | Self::Linters) {
+            command.env("CONVOY_NODE", node::path(workspace));
+        }
+        if self == Self::Python(&python::TORCHVISION) {
+            python::enable_torchvision(workspace, command);
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! Runs the selected tests, one step for each selection, and several queues of them at once.
+
+use std::num::NonZero;
+use std::process::{Command, Stdio};
+use std::thread;
+
+use anyhow::{Result, anyhow, bail, ensure};
+
+use super::TestRun;
+use super::build::TestProgram;
+use super::selection::{SLOW_PREFIX, Scope, Selection};
+use super::suites::{Queue, Suite};
+use crate::browser;
+use crate::steps::{Sequence, StepOutcome, Steps, combine_errors};
+use crate::timed_tests::{self, Outcome, TimedTest};
+
+/// Makes a test program report each test's duration. Needs `RUSTC_BOOTSTRAP`.
+const REPORT_TIME_FLAGS: [&str; 2] = ["-Zunstable-options", "--report-time"];
+
+/// A test that starts PyTorch several times takes some gigabytes, however many cores there are.
+const MAX_TEST_THREADS: usize = 16;
+
+/// Runs all `selections`, even if some fail.
+pub(super) fn run(
+    run: &TestRun<'_>,
+    selections: &[Selection],
+    programs: &[TestProgram],
+    steps: &mut Steps,
+) -> Result<()> {
+    let sequence = |queue: Queue| -> Sequence<'_> {
+        Box::new(move |steps| {
+            let queued = selections.iter().filter(|each| queue_of(each) == queue);
+            let results = queued.map(|selection| run_selection(run, selection, programs, steps));
+            combine_errors(results.collect())
+        })
+    };
+    steps.run_concurrently(Queue::ALL.map(sequence).into())
+}
+
+fn queue_of(selection: &Selection) -> Queue {
+    let has_queue = |queue| {
+        let mut scopes = selection.scopes.iter();
+        scopes.any(|scope| scope.suite().queue() == queue)
+    };
+    // Too many clusters at once would miss their deadlines.
+    if has_queue(Queue::Clusters) {
+        return Queue::Clusters;
+    }
+    selection.scopes[0].suite().queue()
+}
+
+fn run_selection(
+    run: &TestRun<'_>,
+    selection: &Selection,
+    programs: &[TestProgram],
+    steps: &mut Steps,
+) -> Result<()> {
+    let description = match (selection.scopes.as_slice(), &selection.filter) {
+        ([Scope::Suite(suite)], None) => suite.description(),
+        _ => "the tests of that name",
+    };
+    steps.run_tests(&selection.name, description, |tests| {
+        let mut results = Vec::new();
+        for program in programs {
+            if selection.scopes.iter().any(|scope| program.is_in(scope)) {
+                let mut command = test_command(run, selection, program);
+                results.push(timed_tests::run(&mut command, &program.name, tests));
+            }
+        }
+        if selection.scopes.contains(&Scope::Suite(Suite::Dashboard)) {
+            let mut command = browser::test(run.workspace, selection.filter.as_deref(), cores())?;
+            results.push(timed_tests::run(&mut command, "dashboard", tests));
+        }
+        combine_errors(results).map_err(|error| describe_failure(&error, selection, tests))?;
+        check_completeness(selection, tests, run.options.allow_skips)?;
+        Ok(StepOutcome::Done)
+    })
+}
+
+fn cores() -> usize {
+    thread::available_parallelism().map_or(1, NonZero::get)
+}
+
+/// How many tests of one program run at once.
+fn test_threads(selection: &Selection, suite: Suite) -> usize {
+    // Tests of clusters spend much of their time waiting for timeouts; the slow ones mostly
+    // compute.
+    let is_waiting = suite.queue() == Queue::Clusters && !selection.is_slow();
+    let tests_per_core = if is_waiting { 2 } else { 1 };
+    (tests_per_core * cores()).min(MAX_TEST_THREADS)
+}
+
+fn test_command(run: &TestRun<'_>, selection: &Selection, program: &TestProgram) -> Command {
+    let suite = program.scope.suite();
+    let mut command = Command::new(&program.executable);
+    // The slow simulation has a time budget, so it needs its share of the cores.
+    if suite.queue() == Queue::Background && !selection.is_slow() {
+        command = Command::new("nice");
+        command.arg("--adjustment=19").arg(&program.executable);
+    }
+    command.args(REPORT_TIME_FLAGS).args(&selection.filter);
+    if let Some(exclusion) = selection.exclusion {
+        command.args(["--skip", exclusion]);
+    }
+    if selection.is_slow() {
+        command.arg("--include-ignored");
+    }
+    if suite == Suite::Simulation {
+        // Each of its tests uses all cores, and prints what it has covered.
+        command.args(["--test-threads=1", "--nocapture"]);
+        let seconds = run.options.minutes * 60;
+        command.env("CONVOY_SIMULATION_SECONDS", seconds.to_string());
+    } else {
+        command.arg(format!("--test-threads={}", test_threads(selection, suite)));
+        if selection.filter.is_some() {
+            command.arg("--show-output");
+        }
+    }
+    command
+        .current_dir(&program.folder)
+        .stdin(Stdio::null())
+        .env("RUSTC_BOOTSTRAP", "1")
+        // Tests already run in parallel, so more OpenMP threads would only wait for each other.
+        .env("OMP_NUM_THREADS", "1")
+        .env("OMP_WAIT_POLICY", "passive")
+        .env("CONVOY_BIN_DIR", run.workspace.test_programs());
+    for need in selection.needs() {
+        need.configure(run.workspace, &mut command);
+    }
+    command
+}
+
+/// Adds the command that repeats the failed tests, or all of `selection` if a program crashed.
+fn describe_failure(
+    error: &anyhow::Error,
+    selection: &Selection,
+    tests: &[TimedTest],
+) -> anyhow::Error {
+    let failed = tests.iter().filter(|test| test.outcome == Outcome::Failed);
+    let mut names = Vec::from_iter(failed.map(selecting_name));
+    names.dedup();
+    if names.is_empty() {
+        names.push(selection.name.clone());
+    }
+    let names = names.join(" ");
+    anyhow!("{error:#}; to repeat only this:\n  cargo xtask test {names}")
+}
+
+/// The name by which `cargo xtask test` selects `test`.
+fn selecting_name(test: &TimedTest) -> String {
+    let scope = test.program.split('/').next().unwrap_or_default();
+    if scope == Suite::Dashboard.name() {
+        return scope.to_owned();
+    }
+    format!("{scope}::{}", test.name)
+}
+
+/// Fails if a filter matched no test, or if a test was skipped that could have run.
+fn check_completeness(selection: &Selection, tests: &[TimedTest], allow_skips: bool) -> Result<()> {
+    ensure!(
+        !tests.is_empty(),
+        "{} has no tests; for a slow one, the name must begin with {SLOW_PREFIX}",
+        selection.name
+    );
+    let unexpected = tests.iter().filter_map(|test| match &test.outcome {
+        Outcome::Skipped(skip) if !skip.is_expected => {
+            Some(format!("\n  {}: {}", selecting_name(test), skip.reason))
+        }
+        Outcome::Skipped(_) | Outcome::Passed | Outcome::Failed => None,
+    });
+    let unexpected = String::from_iter(unexpected);
+    if !unexpected.is_empty() && !allow_skips {
+        bail!(
+            "these tests were skipped, although this machine should be able to run them; provide \
+             what they need, or add --allow-skips:{unexpected}"
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use convoy_skip::Skip;
+
+    use super::*;
+
+    fn test(program: &str, name: &str, outcome: Outcome) -> TimedTest {
+        TimedTest {
+            program: program.to_owned(),
+            name: name.to_owned(),
+            duration: Duration::ZERO,
+            outcome,
+        }
+    }
+
+    fn skipped(is_expected: bool) -> [TimedTest; 1] {
+        let skip = Skip {
+            reason: "needs a tool".to_owned(),
+            is_expected,
+        };
+        [test("gpu", "a::b", Outcome::Skipped(skip))]
+    }
+
+    #[test]
+    fn unexpected_skip_fails_the_run_unless_it_is_allowed() {
+        let gpu = Selection::suite(Suite::Gpu);
+        let error = check_completeness(&gpu, &skipped(false), false).unwrap_err();
+        assert!(error.to_string().ends_with("gpu::a::b: needs a tool"));
+        check_completeness(&gpu, &skipped(false), true).unwrap();
+        check_completeness(&gpu, &skipped(true), false).unwrap();
+    }
+
+    #[test]
+    fn name_that_matches_no_test_fails_the_run() {
+        let selection = Selection::filtered(Suite::Gpu, "nothing");
+        let error = check_completeness(&selection, &[], true).unwrap_err();
+        assert!(error.to_string().starts_with("gpu::nothing has no tests"));
+    }
+
+    #[test]
+    fn failure_names_the_command_that_repeats_the_failed_tests() {
+        let selection = Selection::suite(Suite::UnitTests);
+        let tests = [
+            test("convoy/commands", "a::b", Outcome::Failed),
+            test("convoy-data", "c", Outcome::Passed),
+        ];
+        let repeat = |tests| describe_failure(&anyhow!("failed"), &selection, tests).to_string();
+        assert!(repeat(&tests).ends_with("\n  cargo xtask test convoy::a::b"));
+        assert!(repeat(&[]).ends_with("\n  cargo xtask test unit-tests"));
+    }
+}

@@ -1,0 +1,142 @@
+//! The suites of tests, and what each needs.
+
+use clap::ValueEnum;
+
+use super::argument_name;
+use super::needs::Need;
+use crate::python;
+
+/// The package whose test programs are suites of their own.
+pub(super) const SUITES_PACKAGE: &str = "cluster-tests";
+
+/// The suites, in the order in which they start. All but `UnitTests` and `Dashboard` are the test
+/// program of that name in [`SUITES_PACKAGE`].
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+pub(super) enum Suite {
+    Tidy,
+    UnitTests,
+    Compat,
+    Simulation,
+    Processes,
+    Gpu,
+    Dashboard,
+}
+
+/// Suites in different queues run at the same time, so that some compute while others wait.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Queue {
+    /// Tests that start clusters, and often wait for their timeouts.
+    Clusters,
+    /// Tests of single programs.
+    Programs,
+    /// Tests without deadlines. They run at the lowest priority, on idle cores.
+    Background,
+}
+
+impl Queue {
+    pub(super) const ALL: [Self; 3] = [Self::Programs, Self::Clusters, Self::Background];
+}
+
+/// What the tests of single crates need besides libtorch.
+const CRATE_NEEDS: [(&str, &[Need]); 3] = [
+    ("convoy-torch", &[Need::Python(&python::TORCHVISION)]),
+    ("convoy-training", &[Need::Python(&python::TORCHVISION)]),
+    (
+        "xtask",
+        &[
+            Need::Linters,
+            Need::Python(&python::CARGO_DENY),
+            Need::Python(&python::WHEEL),
+        ],
+    ),
+];
+
+/// What all tests on real processes need.
+const CLUSTER_NEEDS: [Need; 4] = [
+    Need::Compilers,
+    Need::Libtorch,
+    Need::Namespaces,
+    Need::Python(&python::TORCHVISION),
+];
+
+/// What `deploy/examples/python` needs besides PyTorch.
+pub(super) const EXAMPLE_NEEDS: [Need; 2] = [
+    Need::Python(&python::EXAMPLE_PACKAGES),
+    Need::Python(&python::LIGHTNING),
+];
+
+const PROCESS_NEEDS: [Need; 2] = [
+    Need::Python(&python::TENSORBOARD),
+    Need::Python(&python::SCHEMATHESIS),
+];
+
+const SLOW_PROCESS_NEEDS: [Need; 7] = [
+    Need::Dataset,
+    Need::Browser,
+    Need::Python(&python::OLDEST_TORCH),
+    Need::Python(&python::TRACKERS),
+    Need::Python(&python::NOTEBOOK),
+    Need::Python(&python::TORCHFT_DEPENDENCIES),
+    Need::Python(&python::TORCHFT),
+];
+
+impl Suite {
+    pub(super) fn name(self) -> String {
+        argument_name(&self)
+    }
+
+    pub(super) fn description(self) -> &'static str {
+        match self {
+            Self::Tidy => "the rules of the source tree",
+            Self::UnitTests => "the tests of each crate",
+            Self::Compat => "the interfaces and stored files of released commits",
+            Self::Simulation => "coordinators and jobs under simulated faults, by seeds",
+            Self::Processes => "clusters of real processes",
+            Self::Gpu => "jobs on a stand-in for GPUs",
+            Self::Dashboard => "in Chromium, against mock coordinators",
+        }
+    }
+
+    pub(super) fn queue(self) -> Queue {
+        match self {
+            Self::Processes | Self::Gpu => Queue::Clusters,
+            Self::Tidy | Self::UnitTests | Self::Compat | Self::Dashboard => Queue::Programs,
+            Self::Simulation => Queue::Background,
+        }
+    }
+
+    /// Whether its tests start the programs that we ship.
+    pub(super) fn starts_programs(self) -> bool {
+        matches!(self, Self::Compat | Self::Processes | Self::Gpu)
+    }
+
+    /// What its slow tests need, or else its other tests.
+    pub(super) fn needs(self, is_slow: bool) -> Vec<Need> {
+        let mut needs = match self {
+            Self::Tidy | Self::Simulation => vec![Need::Compilers],
+            Self::UnitTests if is_slow => crate_needs("convoy-training"),
+            Self::UnitTests => {
+                Vec::from_iter(CRATE_NEEDS.iter().flat_map(|row| crate_needs(row.0)))
+            }
+            Self::Compat | Self::Gpu => CLUSTER_NEEDS.to_vec(),
+            Self::Processes => [&CLUSTER_NEEDS[..], &PROCESS_NEEDS].concat(),
+            Self::Dashboard => vec![Need::Browser],
+        };
+        if is_slow && matches!(self, Self::Processes | Self::Gpu) {
+            needs.extend(EXAMPLE_NEEDS);
+        }
+        if is_slow && self == Self::Processes {
+            needs.extend(SLOW_PROCESS_NEEDS);
+        }
+        needs
+    }
+}
+
+/// What the tests of the crate `package` need.
+pub(super) fn crate_needs(package: &str) -> Vec<Need> {
+    let mut needs = vec![Need::Compilers, Need::Libtorch];
+    if let Some((_, more)) = CRATE_NEEDS.iter().find(|(name, _)| *name == package) {
+        needs.extend(*more);
+    }
+    needs
+}
