@@ -4,9 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use harness::coordinators::Coordinators;
-use serde_json::Value;
 
-use crate::release::{RELEASES, Release, convoy_in, convoy_json};
+use crate::release::{RELEASES, Release, assert_same_values, convoy_in, convoy_json};
 
 /// Fields of an unfinished job that come from its workers' latest reports, not from the journal.
 const LIVE_FIELDS: [&str; 6] = [
@@ -17,32 +16,6 @@ const LIVE_FIELDS: [&str; 6] = [
     "images_per_second",
     "loss",
 ];
-
-/// Asserts that `current` has every field of `released` with the same value. Fields whose path ends
-/// with an entry of `exempt` only have to exist.
-fn assert_same_values(path: &str, released: &Value, current: &Value, exempt: &[&str]) {
-    if exempt
-        .iter()
-        .any(|field| path.ends_with(&format!(".{field}")))
-    {
-        return;
-    }
-    match (released, current) {
-        (Value::Object(released), Value::Object(current)) => {
-            for (key, value) in released {
-                let path = format!("{path}.{key}");
-                assert!(current.contains_key(key), "{path} is missing");
-                assert_same_values(&path, value, &current[key], exempt);
-            }
-        }
-        (Value::Array(released), Value::Array(current)) if released.len() == current.len() => {
-            for (released, current) in released.iter().zip(current) {
-                assert_same_values(path, released, current, exempt);
-            }
-        }
-        _ => assert_eq!(released, current, "{path}"),
-    }
-}
 
 fn assert_reports_released_jobs(release: Release, cluster: &Coordinators) {
     harness::eventually("the coordinator leads", || {
@@ -108,11 +81,12 @@ fn released_journals_replay_to_the_same_jobs() {
 }
 
 #[test]
-fn released_backup_restores_the_same_jobs() {
-    let release = Release("37a259b");
-    let mut cluster = Coordinators::prepare_single();
-    cluster.recover(1, &release.unpack().path().join("cluster.backup"));
-    assert_reports_released_jobs(release, &cluster);
+fn released_backups_restore_the_same_jobs() {
+    for release in [Release("37a259b"), Release("f4179da")] {
+        let mut cluster = Coordinators::prepare_single();
+        cluster.recover(1, &release.unpack().path().join("cluster.backup"));
+        assert_reports_released_jobs(release, &cluster);
+    }
 }
 
 #[test]

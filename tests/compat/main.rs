@@ -1,9 +1,11 @@
 //! Compatibility with released commits: their interfaces still exist and their files still open.
 #![expect(clippy::unwrap_used, reason = "a failed test step should panic")]
 
+mod buckets;
 mod help;
 mod journals;
 mod programs;
+mod python;
 mod release;
 mod schemas;
 mod stored_files;

@@ -11,8 +11,12 @@ use tempfile::TempDir;
 /// Fixtures stay in the git history for good, so they must be small.
 const MAX_FIXTURE_BYTES: u64 = 1_000_000;
 
-pub(crate) const RELEASES: [Release; 3] =
-    [Release("45c628c"), Release("35a23b3"), Release("37a259b")];
+pub(crate) const RELEASES: [Release; 4] = [
+    Release("45c628c"),
+    Release("35a23b3"),
+    Release("37a259b"),
+    Release("f4179da"),
+];
 
 /// A released commit, by its short hash.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -64,6 +68,32 @@ pub(crate) fn read_json(file: &Path) -> Value {
     serde_json::from_slice(&fs::read(file).unwrap()).unwrap()
 }
 
+/// Asserts that `current` has every field of `released` with the same value. Fields whose path ends
+/// with an entry of `exempt` only have to exist.
+pub(crate) fn assert_same_values(path: &str, released: &Value, current: &Value, exempt: &[&str]) {
+    if exempt
+        .iter()
+        .any(|field| path.ends_with(&format!(".{field}")))
+    {
+        return;
+    }
+    match (released, current) {
+        (Value::Object(released), Value::Object(current)) => {
+            for (key, value) in released {
+                let path = format!("{path}.{key}");
+                assert!(current.contains_key(key), "{path} is missing");
+                assert_same_values(&path, value, &current[key], exempt);
+            }
+        }
+        (Value::Array(released), Value::Array(current)) if released.len() == current.len() => {
+            for (released, current) in released.iter().zip(current) {
+                assert_same_values(path, released, current, exempt);
+            }
+        }
+        _ => assert_eq!(released, current, "{path}"),
+    }
+}
+
 /// Runs a command that must succeed.
 pub(crate) fn stdout(command: &mut Command) -> String {
     let output = command.output().unwrap();
@@ -71,21 +101,34 @@ pub(crate) fn stdout(command: &mut Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Runs today's `convoy` in `folder`, without the user's configuration.
-pub(crate) fn convoy_in(folder: &Path, arguments: &str) -> String {
+/// A command for today's `convoy` in `folder`, without the user's configuration.
+pub(crate) fn convoy_command(folder: &Path, arguments: &str) -> Command {
     let mut command = harness::convoy();
     command
         .args(arguments.split_whitespace())
-        .current_dir(folder);
-    stdout(
-        command
-            .env("XDG_CONFIG_HOME", folder)
-            .env_remove("CONVOY_COORDINATORS"),
-    )
+        .current_dir(folder)
+        .env("XDG_CONFIG_HOME", folder)
+        .env_remove("CONVOY_COORDINATORS");
+    command
+}
+
+pub(crate) fn convoy_in(folder: &Path, arguments: &str) -> String {
+    stdout(&mut convoy_command(folder, arguments))
 }
 
 pub(crate) fn convoy_json(folder: &Path, arguments: &str) -> Value {
     serde_json::from_str(&convoy_in(folder, &format!("{arguments} -o json"))).unwrap()
+}
+
+/// The rows that `convoy metrics` prints for a local run.
+pub(crate) fn metric_rows(project: &Path, job: &str) -> Vec<Value> {
+    let text = convoy_in(
+        project,
+        &format!("metrics {job} --work-dir .convoy -o json"),
+    );
+    text.lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
 }
 
 #[test]

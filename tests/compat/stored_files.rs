@@ -1,9 +1,14 @@
-//! Specs, checkpoints, file lists, models and local runs of released commits still open.
+//! Specs, checkpoints, file lists, models, loss files and local runs of released commits still
+//! open.
 
 use std::fs;
 use std::path::Path;
 
-use crate::release::{RELEASES, Release, convoy_in, convoy_json, read_json};
+use serde_json::Value;
+
+use crate::release::{
+    RELEASES, Release, assert_same_values, convoy_in, convoy_json, metric_rows, read_json,
+};
 
 /// Checks each stored file whose relative path matches, in all releases.
 fn check_files(matches: impl Fn(&str) -> bool, check: impl Fn(&Path)) {
@@ -47,9 +52,13 @@ fn released_manifests_parse_without_losing_a_field() {
 #[test]
 fn released_file_lists_parse_and_keep_their_ids() {
     check_files(
-        |path| path.contains(".inputs/objects/"),
-        |file| {
-            let list = convoy_inputs::FileList::parse(fs::read(file).unwrap()).unwrap();
+        |path| path.contains(".inputs/complete/"),
+        |mark| {
+            // Each list has an empty mark. The other objects are the files that it names.
+            let id = mark.file_name().unwrap().to_str().unwrap();
+            let store = mark.ancestors().nth(2).unwrap();
+            let file = store.join("objects").join(&id[..2]).join(id);
+            let list = convoy_inputs::FileList::parse(fs::read(&file).unwrap()).unwrap();
             assert!(file.ends_with(list.id().to_string()));
             assert!(list.entries().count() > 0);
         },
@@ -97,17 +106,48 @@ fn released_model_makes_the_same_prediction() {
 }
 
 #[test]
-fn released_local_run_is_listed_and_described() {
-    let stored = Release("37a259b").unpack();
-    let project = stored.path().join("laptop");
-    let summary = &read_json(&project.join(".convoy/local-1/finished.json"))["summary"];
-    let run = &convoy_json(&project, "runs")["jobs"][0];
-    for field in ["job", "steps", "epochs", "test_accuracy"] {
-        assert_eq!(run[field], summary[field], "{field}");
+fn released_model_of_a_network_file_has_the_same_metrics() {
+    let release = Release("f4179da");
+    let evaluate = "evaluate scenes.safetensors --data work/scenes/test";
+    let current = convoy_json(release.unpack().path(), evaluate);
+    let released = release.json("evaluate.json");
+    assert_same_values("evaluate", &released, &current, &["warnings", "metrics"]);
+    for metric in released["metrics"].as_array().unwrap() {
+        let mut metrics = current["metrics"].as_array().unwrap().iter();
+        let same = metrics
+            .find(|other| other["name"] == metric["name"])
+            .unwrap();
+        // On another CPU, a pixel at the edge of an object may get another class.
+        let difference = same["value"].as_f64().unwrap() - metric["value"].as_f64().unwrap();
+        assert!(difference.abs() < 0.01, "{same}, released {metric}");
     }
-    let description = convoy_json(&project, "describe local-1 --work-dir .convoy");
-    assert_eq!(
-        description["checkpoints"][0]["weights_sha256"],
-        summary["weights_sha256"]
-    );
+}
+
+#[test]
+fn released_local_runs_are_listed_and_described() {
+    for release in [Release("37a259b"), Release("f4179da")] {
+        let stored = release.unpack();
+        let project = stored.path().join("laptop");
+        let summary = &read_json(&project.join(".convoy/local-1/finished.json"))["summary"];
+        let run = &convoy_json(&project, "runs")["jobs"][0];
+        for field in ["job", "steps", "epochs", "test_accuracy"] {
+            assert_eq!(run[field], summary[field], "{release:?}: {field}");
+        }
+        let description = convoy_json(&project, "describe local-1 --work-dir .convoy");
+        assert_eq!(
+            description["checkpoints"][0]["weights_sha256"],
+            summary["weights_sha256"]
+        );
+    }
+}
+
+#[test]
+fn released_loss_file_gives_the_same_curves_and_samples() {
+    let release = Release("f4179da");
+    let stored = release.unpack();
+    let project = stored.path().join("laptop");
+    let rows = Value::from(metric_rows(&project, "local-1"));
+    assert_same_values("metrics", &release.json("metrics.json"), &rows, &[]);
+    let samples = convoy_json(&project, "samples local-1 --work-dir .convoy");
+    assert_same_values("samples", &release.json("samples.json"), &samples, &[]);
 }

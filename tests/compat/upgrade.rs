@@ -7,7 +7,7 @@ use std::path::Path;
 use harness::{Team, eventually};
 use serde_json::Value;
 
-use crate::programs::{CURRENT, RELEASED, version};
+use crate::programs::{CURRENT, RELEASED, libtorch_variable, version};
 use crate::release::read_json;
 
 const COORDINATORS: [u8; 3] = [1, 2, 3];
@@ -15,7 +15,8 @@ const NODES: [u8; 2] = [4, 5];
 const ADMIN: u8 = 1;
 const LAPTOP: u8 = 6;
 
-/// A new node meets old coordinators, and an old node meets the new cluster version.
+/// A new node meets old coordinators, and an old node meets new ones. These raise the cluster
+/// version only if today's is higher than the release's.
 const UPGRADE_ORDER: [u8; 5] = [4, 1, 2, 3, 5];
 
 /// The job must outlast the upgrade on any machine, so it never finishes. Its learning rate is
@@ -39,7 +40,8 @@ fn wait_for_members(team: &Team, nodes: usize) {
 
 /// Waits until the workers of all nodes have trained another epoch together; returns their step.
 fn wait_for_progress(team: &Team) -> u64 {
-    let (mut first, mut step) = (None, 0);
+    let mut first = None;
+    let mut step = 0;
     eventually("the job trains on all nodes", || {
         let job = &team.json(LAPTOP, "convoy ps --all")["jobs"][0];
         assert_ne!(job["state"], "failed", "{job:#}");
@@ -60,6 +62,7 @@ fn wait_for_cluster_version(team: &Team, programs: &Path) {
 
 /// Starts the cluster on the released programs; returns the command that runs on each host.
 fn start_released_cluster(team: &mut Team) -> BTreeMap<u8, String> {
+    team.variables.push(libtorch_variable());
     for host in 1..=LAPTOP {
         team.install(host, &RELEASED);
     }
@@ -67,12 +70,11 @@ fn start_released_cluster(team: &mut Team) -> BTreeMap<u8, String> {
     team.start(ADMIN, &commands[&ADMIN]);
     team.wait_for_line(ADMIN, "coordinator listens");
     for host in ADMIN + 1..LAPTOP {
-        let join = match NODES.contains(&host) {
-            true => format!(
-                "{} --name node-{host} --slots 1",
-                team.wait_for_line(ADMIN, ".node.")
-            ),
-            false => team.wait_for_line(ADMIN, ".coordinator."),
+        let join = if NODES.contains(&host) {
+            let join = team.wait_for_line(ADMIN, ".node.");
+            format!("{join} --name node-{host} --slots 1")
+        } else {
+            team.wait_for_line(ADMIN, ".coordinator.")
         };
         team.start(host, &join);
         commands.insert(host, join);
@@ -151,10 +153,10 @@ fn long_rolling_upgrade_keeps_the_weights_the_audit_and_the_tokens() {
             &RELEASED
         };
         wait_for_cluster_version(&team, oldest);
+        eventually("the ring is encrypted", || {
+            team.json(ADMIN, "convoy describe tiny-1")["ring"]["encrypted"] == true
+        });
     }
-    eventually("the ring is encrypted", || {
-        team.json(ADMIN, "convoy describe tiny-1")["ring"]["encrypted"] == true
-    });
     assert_same_weights_as_undisturbed(&team);
 
     // The laptop comes last, and first uses the login that the released client stored.

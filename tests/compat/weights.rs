@@ -6,10 +6,13 @@ use std::{env, fs};
 
 use convoy_common::spec::TaskName;
 use convoy_data::synthetic::{write_cifar10_dataset, write_idx_dataset};
+use convoy_stores::mock::MockBucket;
+use harness::python::ScriptJob;
 use harness::{Run, TestBench};
 
-use crate::programs::{CURRENT, RELEASED};
-use crate::release::{read_json, repository, stdout};
+use crate::buckets::{STREAMED_SPEC, upload};
+use crate::programs::{CURRENT, RELEASED, libtorch_variable};
+use crate::release::{Release, read_json, repository, stdout};
 
 /// Runs `script`, which ends with a `convoy run`, in a copy of `project`; returns the weights hash.
 fn train(programs: &Path, project: &Path, script: &str) -> String {
@@ -30,6 +33,7 @@ fn train(programs: &Path, project: &Path, script: &str) -> String {
             format!("{}:{}", programs.display(), env::var("PATH").unwrap()),
         )
         .env("HF_HUB_OFFLINE", "1")
+        .envs([libtorch_variable()])
         .current_dir(&copy);
     let outcome = Run::start(shell, copy.path()).wait_long();
     assert_eq!(outcome.code, Some(0), "{script}: {}", outcome.text);
@@ -133,6 +137,34 @@ fn long_augmented_image_folder_ends_with_the_released_weights() {
         project.path(),
         "convoy run job.toml --workers 2",
     );
+}
+
+#[test]
+#[ignore = "builds the last release"]
+fn long_streamed_shards_end_with_the_released_weights() {
+    let bucket = MockBucket::start();
+    upload(
+        &Release("f4179da").unpack().path().join("work/packed"),
+        &bucket,
+    );
+    let mut spec = format!("{STREAMED_SPEC}[env]\n");
+    for (name, value) in bucket.variables() {
+        spec += &format!("{name} = {value:?}\n");
+    }
+    let project = tempfile::tempdir().unwrap();
+    fs::write(project.path().join("job.toml"), spec).unwrap();
+    let script = "convoy run job.toml --workers 2 --set training.epochs=3";
+    assert_same_weights("streamed shards", project.path(), script);
+}
+
+#[test]
+#[ignore = "builds the last release"]
+fn long_python_script_ends_with_the_released_weights() {
+    let Some(job) = ScriptJob::tiny("") else {
+        return;
+    };
+    let script = "convoy run train.toml --workers 2";
+    assert_same_weights("Python script", job.bench.folder.path(), script);
 }
 
 /// The commands of an example's README up to its training, with every run shortened to one epoch.

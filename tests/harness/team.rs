@@ -19,6 +19,8 @@ pub struct Team {
     network: Network,
     folder: TempDir,
     binary_folders: BTreeMap<u8, PathBuf>,
+    /// Added to the environment of every command.
+    pub variables: Vec<(&'static str, &'static str)>,
 }
 
 impl Team {
@@ -44,6 +46,7 @@ impl Team {
             network,
             folder,
             binary_folders: BTreeMap::new(),
+            variables: Vec::new(),
         })
     }
 
@@ -68,7 +71,7 @@ impl Team {
         let host = self.network.host(on_host);
         let mut words = line.split_whitespace();
         let mut command = host.command(&self.program(on_host, words.next().unwrap_or_default()));
-        command.args(words);
+        command.args(words).envs(self.variables.iter().copied());
         for (variable, folder) in [
             ("XDG_CONFIG_HOME", "config"),
             ("XDG_STATE_HOME", "state"),
