@@ -130,6 +130,8 @@ pub(crate) struct Leader<L> {
     round: VecDeque<RoundTask>,
     /// No round starts before this time, except at a tick.
     next_round_at: MonotonicTime,
+    /// The number of tasks in all rounds so far. The simulation checks how it grows.
+    pub(crate) round_task_count: u64,
 }
 
 /// The arguments of [`Leader::new`].
@@ -234,6 +236,7 @@ impl<L: Log> Leader<L> {
             needs_round: false,
             round: VecDeque::new(),
             next_round_at: MonotonicTime::default(),
+            round_task_count: 0,
         }
     }
 

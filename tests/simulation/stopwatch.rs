@@ -1,4 +1,5 @@
-//! Measures the real time that one coordinator's production code takes. It never affects a run.
+//! Measures the real time that one coordinator's production code takes, and counts its messages.
+//! It never affects a run.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -10,6 +11,9 @@ pub(crate) struct Stopwatch {
     /// The coordinator that is measured, if any.
     pub(crate) coordinator: Option<u64>,
     pub(crate) total: Duration,
+    /// The number of messages that were encoded or decoded.
+    pub(crate) messages: u64,
+    pub(crate) message_bytes: u64,
 }
 
 impl Stopwatch {
@@ -31,14 +35,21 @@ impl Stopwatch {
     /// Adds the time to encode a message, which the simulated network carries as it is.
     pub(crate) fn add_encoding(&mut self, coordinator: u64, message: &impl Message) {
         if self.coordinator == Some(coordinator) {
+            self.count(message);
             self.time(coordinator, || drop(black_box(message.encode_to_vec())));
         }
     }
 
     pub(crate) fn add_decoding<M: Message + Default>(&mut self, coordinator: u64, message: &M) {
         if self.coordinator == Some(coordinator) {
+            self.count(message);
             let bytes = message.encode_to_vec();
             self.time(coordinator, || drop(black_box(M::decode(bytes.as_slice()))));
         }
+    }
+
+    fn count(&mut self, message: &impl Message) {
+        self.messages += 1;
+        self.message_bytes += message.encoded_len() as u64;
     }
 }

@@ -178,6 +178,12 @@ impl<D: Disk> Coordinator<D> {
         }
     }
 
+    /// The number of tasks in all of the leader's rounds so far.
+    #[must_use]
+    pub fn round_task_count(&self) -> u64 {
+        self.leader.round_task_count
+    }
+
     /// Advances the Raft replica by one tick.
     pub fn tick_replica(&mut self) {
         self.replica.adapter.tick();

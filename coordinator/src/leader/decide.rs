@@ -52,6 +52,7 @@ impl<L: Log> Leader<L> {
         let agents = self.sessions.agents_to_sync(in_use.into_iter());
         self.round
             .extend(agents.into_iter().map(RoundTask::SendToAgent));
+        self.round_task_count += self.round.len() as u64;
         let interval_ms = (self.round.len() / TASKS_PER_MS) as u64;
         self.next_round_at = self.clock.now().plus_ms(interval_ms);
     }

@@ -180,6 +180,15 @@ impl Coordinators {
         leaders.max().map(|(_, id)| id)
     }
 
+    /// The number of tasks in the rounds of all running coordinators.
+    pub(crate) fn round_task_count(&self) -> u64 {
+        let machines = self.machines.values();
+        let processes = machines.filter_map(|machine| machine.process.as_ref());
+        processes
+            .map(|process| process.coordinator.round_task_count())
+            .sum()
+    }
+
     /// The coordinator's incarnation, if it is running.
     pub(crate) fn incarnation(&self, id: u64) -> Option<u64> {
         let machine = self.machines.get(&id)?;

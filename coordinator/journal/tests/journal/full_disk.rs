@@ -89,15 +89,24 @@ fn compaction_works_on_a_full_disk_and_frees_space() {
     append_range(&mut log, 1, 8, 1);
     log.append(Some(hard_state(1, 0, 8)), &[], true).unwrap();
     write_snapshot(&disk, 8, 1);
-    disk.set_capacity(Some(0));
-    assert_eq!(disk.free_bytes().unwrap(), 0);
+    let files = all_files(&disk);
+    let used_bytes = files.iter().map(|(_, bytes)| bytes.len() as u64).sum();
+    disk.set_capacity(Some(used_bytes));
+    assert_eq!(log.disk_space().unwrap().free_bytes, 0);
+
     log.compact(9).unwrap();
-    disk.set_capacity(Some(10_000));
+    // The simulated disk frees a file only when its removal is durable.
     disk.sync_folder().unwrap();
-    assert!(log.disk_space().unwrap().is_enough());
-    append_range(&mut log, 9, 20, 1);
+    let space = log.disk_space().unwrap();
+    assert_eq!(space.free_bytes, 2 * LIMITS.segment_bytes);
+    assert!(space.is_enough(), "{space}");
+
+    // These entries need more than the reserve and the rest of the newest segment.
+    append_range(&mut log, 9, 14, 1);
+    let space = log.disk_space().unwrap();
+    assert_eq!(space.reserve_bytes, LIMITS.reserve_bytes);
     let (_, recovered) = open_with(&disk.crash(), LIMITS).unwrap();
-    assert_eq!((recovered.start.index, recovered.last().index), (8, 20));
+    assert_eq!((recovered.start.index, recovered.last().index), (8, 14));
 }
 
 #[test]

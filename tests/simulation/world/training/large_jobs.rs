@@ -1,4 +1,4 @@
-//! One large job under a fixed sequence of faults, and the leader's real time for a recovery. All
+//! One large job under a fixed sequence of faults, and the leader's work for a recovery. All
 //! checks of the simulation apply: the weights after each step are those of an undisturbed run, and
 //! the finished job passes the audit.
 
@@ -21,6 +21,28 @@ const TIMEOUT_US: u64 = 30_000_000;
 const WINDOW_US: u64 = 2_000_000;
 const MEASURED_RECOVERIES: usize = 7;
 
+/// How much more work for each worker a larger job may cause. If the work were quadratic, the
+/// factor would be 16 at 1,024 workers and 64 at 4,096.
+const MAX_GROWTH: f64 = 2.0;
+
+/// What the leader does in one window.
+#[derive(Clone, Copy)]
+struct LeaderWork {
+    time: Duration,
+    messages: u64,
+    message_bytes: u64,
+    round_tasks: u64,
+}
+
+struct Recovery {
+    /// The window that begins with the kill.
+    work: LeaderWork,
+    /// The leader's time beyond that for the quiet window before the kill.
+    extra_time: Duration,
+    /// The simulated time until the survivors train again.
+    pause: Duration,
+}
+
 #[test]
 fn job_of_128_workers_survives_faults() {
     survive_faults(128);
@@ -32,25 +54,43 @@ fn long_job_of_1024_workers_survives_faults() {
     survive_faults(1_024);
 }
 
-/// Prints medians, and asserts no time. They are wall times of one thread, so the machine must be
-/// idle. They include protobuf, Raft and `apply`, but not gRPC, TLS and logging.
+/// Asserts counts, and only prints times. Those are wall times of one thread, so the machine must
+/// be idle. They include protobuf, Raft and `apply`, but not gRPC, TLS and logging.
 #[test]
-#[ignore = "a measurement"]
-fn long_leader_time_for_a_recovery() {
-    println!(
-        "workers | leader's ms: recovery | with the background of 2 s | simulated pause in ms"
-    );
-    let mut smallest = None;
+#[ignore = "simulates four thousand processes"]
+fn long_leader_work_for_a_recovery_is_linear_in_the_workers() {
+    let mut smallest_job = None;
     for workers in [64, 1_024, 4_096] {
-        let [recovery, total, pause] =
-            measure_recoveries(workers).map(|time| 1e3 * time.as_secs_f64());
-        let (first_recovery, first_total) = *smallest.get_or_insert((recovery, total));
+        let recoveries = measure_recoveries(workers);
         println!(
-            "{workers} | {recovery:.1} ({:.1} x) | {total:.1} ({:.1} x) | {pause:.0}",
-            recovery / first_recovery,
-            total / first_total
+            "{workers} workers: the leader needs {:.1?} for a recovery, and {:.1?} with the \
+             background of 2 s; the simulated pause is {:.0?}",
+            median(&recoveries, |recovery| recovery.extra_time),
+            median(&recoveries, |recovery| recovery.work.time),
+            median(&recoveries, |recovery| recovery.pause),
         );
+        let per_worker =
+            |count: fn(&Recovery) -> u64| median(&recoveries, count) as f64 / f64::from(workers);
+        let counts = [
+            ("messages", per_worker(|recovery| recovery.work.messages)),
+            ("bytes", per_worker(|recovery| recovery.work.message_bytes)),
+            ("tasks", per_worker(|recovery| recovery.work.round_tasks)),
+        ];
+        let baselines = *smallest_job.get_or_insert(counts);
+        for ((name, count), (_, baseline)) in counts.into_iter().zip(baselines) {
+            println!("  {count:.1} {name} for each worker");
+            assert!(
+                count > 0.0 && count <= MAX_GROWTH * baseline,
+                "{count:.1} {name} for each of {workers} workers, and {baseline:.1} in a small job"
+            );
+        }
     }
+}
+
+fn median<T: Copy + Ord>(recoveries: &[Recovery], value: fn(&Recovery) -> T) -> T {
+    let mut values = Vec::from_iter(recoveries.iter().map(value));
+    values.sort_unstable();
+    values[values.len() / 2]
 }
 
 fn survive_faults(workers: u32) {
@@ -97,39 +137,51 @@ fn survive_faults(workers: u32) {
     world.finish();
 }
 
-/// The leader's time for a window with a kill beyond that for a quiet one, the former alone, and
-/// the simulated time until the survivors train again.
-fn measure_recoveries(workers: u32) -> [Duration; 3] {
+fn measure_recoveries(workers: u32) -> [Recovery; MEASURED_RECOVERIES] {
     let mut plan = Plan::large(workers, 1);
     // No evaluation or checkpoint falls into a window.
-    (plan.samples, plan.epochs) = (plan.samples * u64::from(plan.epochs), 1);
+    plan.samples *= u64::from(plan.epochs);
+    plan.epochs = 1;
     let mut world = World::training(plan);
     world.run_for(WINDOW_US);
-    world.stopwatch.coordinator = world.coordinators.leader();
-    let mut samples = [(); MEASURED_RECOVERIES].map(|()| {
-        world.run_for(WINDOW_US);
-        let quiet = std::mem::take(&mut world.stopwatch.total);
-        let (generation, killed_at_us) = (world.job().current_generation(), world.now_us);
-        world.kill_owners(1);
-        world.run_until(|world| world.trains_after(generation));
-        let pause_us = world.now_us - killed_at_us;
-        world.run_for(WINDOW_US - pause_us);
-        assert!(world.is_whole_after(generation), "the window is too short");
-        let total = std::mem::take(&mut world.stopwatch.total);
-        [
-            total.saturating_sub(quiet),
-            total,
-            Duration::from_micros(pause_us),
-        ]
-    });
+    let recoveries = std::array::from_fn(|_| world.measure_recovery());
     world.finish();
-    [0, 1, 2].map(|column| {
-        samples.sort_by_key(|sample| sample[column]);
-        samples[MEASURED_RECOVERIES / 2][column]
-    })
+    recoveries
 }
 
 impl World {
+    fn measure_recovery(&mut self) -> Recovery {
+        let quiet = self.measure_leader(|world| world.run_for(WINDOW_US));
+        let generation = self.job().current_generation();
+        let killed_at_us = self.now_us;
+        let mut pause_us = 0;
+        let work = self.measure_leader(|world| {
+            world.kill_owners(1);
+            world.run_until(|world| world.trains_after(generation));
+            pause_us = world.now_us - killed_at_us;
+            world.run_for(WINDOW_US - pause_us);
+        });
+        assert!(self.is_whole_after(generation), "the window is too short");
+        Recovery {
+            work,
+            extra_time: work.time.saturating_sub(quiet.time),
+            pause: Duration::from_micros(pause_us),
+        }
+    }
+
+    fn measure_leader(&mut self, window: impl FnOnce(&mut Self)) -> LeaderWork {
+        let earlier_tasks = self.coordinators.round_task_count();
+        self.stopwatch.coordinator = self.coordinators.leader();
+        window(self);
+        let stopwatch = std::mem::take(&mut self.stopwatch);
+        LeaderWork {
+            time: stopwatch.total,
+            messages: stopwatch.messages,
+            message_bytes: stopwatch.message_bytes,
+            round_tasks: self.coordinators.round_task_count() - earlier_tasks,
+        }
+    }
+
     fn training(plan: Plan) -> Self {
         let mut world = Self::new(plan, false);
         world.initialize().expect("promises are kept");

@@ -152,10 +152,15 @@ proptest! {
 
     #[test]
     fn dropping_the_pipeline_early_stops_its_threads(threads in 1usize..5, depth in 1usize..5, taken in 0usize..30) {
-        let pipeline = start_training(threads, depth);
+        let dataset = Arc::new(IndexDataset::new());
+        let requests = two_epoch_requests();
+        let pipeline = Pipeline::start(dataset.clone(), plain_transform(), SampleOrdering::Sequential, requests, threads, depth).unwrap();
         for _ in 0..taken {
             pipeline.next().unwrap().unwrap();
         }
+        drop(pipeline);
+        // Each thread holds the dataset until it ends.
+        prop_assert_eq!(Arc::strong_count(&dataset), 1);
     }
 }
 
