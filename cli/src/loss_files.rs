@@ -40,7 +40,7 @@ pub(crate) async fn for_each_record(
 pub(crate) struct LossReader {
     /// By file name.
     decoders: BTreeMap<String, Decoder>,
-    /// The nodes whose latest request failed.
+    /// The nodes for which any request of the latest read failed.
     absent_nodes: BTreeSet<NodeId>,
 }
 
@@ -129,6 +129,9 @@ impl LossReader {
         for name in BTreeSet::from_iter(past.chain(present)) {
             let node = NodeId::try_from(name)?;
             let listed = job.jobs.list_loss_files(&job.id, &node).await;
+            if listed.is_ok() {
+                self.absent_nodes.remove(&node);
+            }
             for file in self.warn_if_away(&node, listed)?.into_iter().flatten() {
                 let (bytes, nodes) = files.entry(file.name).or_default();
                 *bytes = file.bytes.max(*bytes);
@@ -165,7 +168,6 @@ impl LossReader {
         answer: Result<T, ClientError>,
     ) -> Result<Option<T>, ClientError> {
         let Err(ClientError::Rejected { message, .. }) = &answer else {
-            self.absent_nodes.remove(node);
             return answer.map(Some);
         };
         if self.absent_nodes.insert(node.clone()) {
@@ -248,6 +250,24 @@ mod tests {
     use prost::Message;
 
     use super::*;
+
+    /// Otherwise the steps of the first file would count as lost once the job has ended.
+    #[test]
+    fn node_that_failed_for_one_file_stays_absent_after_it_served_another() {
+        const FAILED_PRECONDITION: i32 = 9;
+        let node = NodeId::try_from("a".to_owned()).unwrap();
+        let error = ClientError::Rejected {
+            address: "http://127.0.0.1:1".parse().unwrap(),
+            operation: "read the recorded losses",
+            code: FAILED_PRECONDITION.into(),
+            message: "node a is not connected".to_owned(),
+            may_have_run: false,
+        };
+        let mut reader = LossReader::default();
+        reader.warn_if_away::<()>(&node, Err(error)).unwrap();
+        reader.warn_if_away(&node, Ok(())).unwrap();
+        assert!(reader.has_absent_nodes());
+    }
 
     #[test]
     fn records_are_the_same_wherever_the_parts_end() {
