@@ -50,6 +50,12 @@ impl Daemon {
         lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
     }
 
+    /// Whether the process has exited.
+    #[must_use]
+    pub fn has_ended(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(Some(_)))
+    }
+
     /// Waits for the process to exit. Returns its exit code, or `None` if a signal killed it.
     #[must_use]
     pub fn wait(&mut self) -> Option<i32> {

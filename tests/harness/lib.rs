@@ -371,7 +371,12 @@ pub fn eventually(description: &str, condition: impl FnMut() -> bool) {
     eventually_within(WAIT_TIMEOUT, description, condition);
 }
 
-fn eventually_within(timeout: Duration, description: &str, mut condition: impl FnMut() -> bool) {
+/// Like [`eventually`], for work that can outlast [`WAIT_TIMEOUT`] on a busy machine.
+pub fn eventually_within(
+    timeout: Duration,
+    description: &str,
+    mut condition: impl FnMut() -> bool,
+) {
     let start = Instant::now();
     while !condition() {
         assert!(

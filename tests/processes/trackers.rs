@@ -7,11 +7,12 @@ use std::fs;
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 
 use convoy_common::ids::JobId;
 use convoy_proto::v1;
 use harness::python::ScriptJob;
-use harness::{Daemon, Run, TestBench, eventually, signal};
+use harness::{Daemon, Run, TestBench, eventually, eventually_within, signal};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
@@ -21,6 +22,8 @@ use crate::leaders::{completed_steps, start_agent};
 /// Prints the runs of a tracker as JSON.
 const READ_RUNS: &str = include_str!("trackers/read_runs.py");
 const SECRET: &str = "s3cret-value";
+/// On a busy machine, MLflow takes minutes to start, and again to store a whole job.
+const TRACKER_TIMEOUT: Duration = Duration::from_secs(900);
 
 fn parse_rows(text: &str) -> Vec<Value> {
     let lines = text.lines().filter(|line| line.starts_with('{'));
@@ -194,7 +197,7 @@ impl Tracked {
             command,
             &self.bench.folder.path().join("server.log"),
         ));
-        eventually("MLflow listens", || {
+        eventually_within(TRACKER_TIMEOUT, "MLflow listens", || {
             TcpStream::connect(("127.0.0.1", self.port)).is_ok()
         });
         Some(server)
@@ -260,6 +263,16 @@ fn wait_for(cluster: &Cluster, holds: impl Fn(&v1::JobView) -> bool) -> v1::JobV
     })
 }
 
+/// Each epoch has a timeout of its own, since on a busy machine all of them can outlast one.
+fn wait_until_finished(cluster: &Cluster, epochs: u32) {
+    for epoch in 1..u64::from(epochs) {
+        wait_for(cluster, |view| {
+            completed_steps(view) >= epoch * STEPS_PER_EPOCH
+        });
+    }
+    wait_for(cluster, |view| view.state() == v1::JobState::Finished);
+}
+
 /// Kills one of two training workers after `step`. Returns the step of the next generation.
 fn kill_after(cluster: &Cluster, step: u64) -> u64 {
     let training = |view: &v1::JobView| {
@@ -284,7 +297,8 @@ fn disturbed_job_has_the_points_of_an_undisturbed_one(tracker: &'static str) {
         return;
     };
     let (undisturbed, _) = bench(2, EPOCHS);
-    undisturbed.expect("run tiny.toml --workers 1", 0, "");
+    let outcome = undisturbed.start("run tiny.toml --workers 1").wait_long();
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     let expected = rows(&undisturbed, "tiny-1");
 
     let (server, cluster) = (tracked.start_server(), Cluster::start());
@@ -300,7 +314,7 @@ fn disturbed_job_has_the_points_of_an_undisturbed_one(tracker: &'static str) {
     let reached = kill_after(&cluster, 150);
     stdout(command("pause tiny-1"));
     wait_for(&cluster, |view| view.state() == v1::JobState::Paused);
-    eventually("the tracker has points", || {
+    eventually_within(TRACKER_TIMEOUT, "the tracker has points", || {
         let output = tracked
             .python()
             .args(["-c", READ_RUNS, tracker])
@@ -321,8 +335,11 @@ fn disturbed_job_has_the_points_of_an_undisturbed_one(tracker: &'static str) {
     cluster.transfer_leadership(cluster.leader() % 3 + 1);
     stdout(command("resume tiny-1"));
     kill_after(&cluster, reached + 250);
-    wait_for(&cluster, |view| view.state() == v1::JobState::Finished);
+    wait_until_finished(&cluster, EPOCHS);
     let _server = tracked.start_server();
+    eventually_within(TRACKER_TIMEOUT, "an exporter has sent the job", || {
+        exporters.iter_mut().any(Daemon::has_ended)
+    });
     for exporter in &mut exporters {
         assert_eq!(exporter.wait(), Some(0), "{}", exporter.log());
     }
