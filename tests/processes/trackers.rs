@@ -291,6 +291,15 @@ fn kill_after(cluster: &Cluster, step: u64) -> u64 {
     }))
 }
 
+fn assert_exporters_succeed(exporters: &mut [Daemon]) {
+    eventually_within(TRACKER_TIMEOUT, "an exporter has sent the job", || {
+        exporters.iter_mut().any(Daemon::has_ended)
+    });
+    for exporter in exporters {
+        assert_eq!(exporter.wait(), Some(0), "{}", exporter.log());
+    }
+}
+
 fn disturbed_job_has_the_points_of_an_undisturbed_one(tracker: &'static str) {
     const EPOCHS: u32 = 20;
     let Some(tracked) = Tracked::new(tracker, EPOCHS) else {
@@ -337,12 +346,7 @@ fn disturbed_job_has_the_points_of_an_undisturbed_one(tracker: &'static str) {
     kill_after(&cluster, reached + 250);
     wait_until_finished(&cluster, EPOCHS);
     let _server = tracked.start_server();
-    eventually_within(TRACKER_TIMEOUT, "an exporter has sent the job", || {
-        exporters.iter_mut().any(Daemon::has_ended)
-    });
-    for exporter in &mut exporters {
-        assert_eq!(exporter.wait(), Some(0), "{}", exporter.log());
-    }
+    assert_exporters_succeed(&mut exporters);
     let run = tracked.assert_one_run(&expected);
     let count = |kind: &str| {
         run["tags"]
