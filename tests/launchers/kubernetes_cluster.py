@@ -1,6 +1,5 @@
-"""A real Kubernetes of one node with pods, services, DNS and local volumes, for machines with cgroup v1."""
+"""A real Kubernetes of one node with pods, services, DNS and local volumes."""
 
-import contextlib
 import json
 import os
 import resource
@@ -8,6 +7,7 @@ import secrets
 import socket
 from pathlib import Path
 
+import cgroups
 from sandbox import attempt, eventually, folder, run, set_up_network, start
 
 NODE = "10.78.0.1"
@@ -24,34 +24,6 @@ SYSCTLS = {
     "kernel/keys/root_maxkeys": 1_000_000,
     "kernel/keys/root_maxbytes": 25_000_000,
 }
-
-
-def own_cgroups():
-    """Of cgroup v1: the path of this process in each hierarchy."""
-    entries = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
-    return {controllers: path for _, controllers, path in entries if controllers}
-
-
-@contextlib.contextmanager
-def cgroups():
-    """New cgroups below those of this process, so that its limits hold. Yields a function that moves its caller there."""
-    made = [Path("/sys/fs/cgroup", name.removeprefix("name="), path.lstrip("/"), f"convoy-{os.getpid()}") for name, path in own_cgroups().items()]
-    assert made, "this test needs cgroup v1"
-
-    def enter():
-        for group in made:
-            (group / "cgroup.procs").write_text(str(os.getpid()))
-
-    try:
-        for group in made:
-            group.mkdir()
-            for name in ("cpuset.cpus", "cpuset.mems"):
-                if (group / name).exists():
-                    (group / name).write_text((group.parent / name).read_text())
-        yield enter
-    finally:
-        for group in filter(Path.exists, made):
-            eventually(f"{group} is empty", lambda group=group: attempt(f"find {group} -depth -type d -delete").returncode == 0)
 
 
 def set_up():
@@ -71,10 +43,7 @@ def set_up():
 
 
 def isolate_host():
-    run("mount -t sysfs none /sys && mount -t tmpfs none /sys/fs/cgroup")
-    for controllers in own_cgroups():
-        place = "/sys/fs/cgroup/" + controllers.removeprefix("name=")
-        run(f"mkdir {place} && mount -t cgroup -o {controllers.replace('name=', 'none,name=')} none {place}")
+    cgroups.mount_sysfs()
     for name in ("lib", "log"):
         run(f"mount --bind {folder('kubernetes/var/' + name)} /var/{name}")
     for name, value in SYSCTLS.items():

@@ -43,7 +43,7 @@ folder = "checkpoints"
 """
 
 
-def enter(more_namespaces=(), before_exec=None):
+def enter(more_namespaces=(), prefix=()):
     """Runs this script again as the first process of new namespaces, so that all it starts ends with it. Outside it returns the exit code, and inside None."""
     if INSIDE in os.environ:
         return None
@@ -55,7 +55,7 @@ def enter(more_namespaces=(), before_exec=None):
         unshare = ["unshare", "--net", "--mount", "--uts", "--pid", "--fork", "--mount-proc", "--kill-child", *more_namespaces]
         # A shell as the first process collects the orphans of killed daemons.
         again = ["sh", "-c", '"$@"; exit $?', "sh", sys.executable, "-B", *sys.argv]
-        return subprocess.run([*unshare, *again], env=environment, preexec_fn=before_exec, check=False).returncode
+        return subprocess.run([*prefix, *unshare, *again], env=environment, check=False).returncode
 
 
 def folder(name):

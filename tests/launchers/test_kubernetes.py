@@ -7,6 +7,7 @@ import sys
 import unittest
 from pathlib import Path
 
+import cgroups
 import kubernetes_cluster
 import sandbox
 from kubernetes_cluster import add_volume, apply, get
@@ -275,8 +276,8 @@ class Kubernetes(unittest.TestCase):
 def main():
     if sandbox.INSIDE in os.environ:
         unittest.main(warnings="ignore")
-    with kubernetes_cluster.cgroups() as enter_cgroups:
-        return sandbox.enter(["--ipc", "--cgroup"], enter_cgroups)
+    with cgroups.namespace() as prefix:
+        return sandbox.enter(["--ipc"], prefix)
 
 
 if __name__ == "__main__":
