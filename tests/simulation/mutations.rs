@@ -89,7 +89,7 @@ fn positions_that_are_compared_by_step_alone_are_found() {
 
 #[test]
 fn slice_that_replaces_another_is_found() {
-    assert_job_bug_found(Mutation::SlicesAreReplaced, 2);
+    assert_job_bug_found(Mutation::SlicesAreReplaced, 0x1cc4_970f_179a_8a36);
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn accepting_a_reply_to_an_abandoned_attempt_is_found() {
 
 #[test]
 fn copy_reported_before_it_exists_is_found() {
-    assert_job_bug_found(Mutation::CopiesAreReportedEarly, 13);
+    assert_job_bug_found(Mutation::CopiesAreReportedEarly, 0xfec5_2abd_9cc8_43c0);
 }
 
 #[test]

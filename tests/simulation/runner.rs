@@ -6,12 +6,10 @@ use std::fmt::Debug;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use harness::random::{Random, env_number};
 
-/// Required coverage is enforced only when at least this many schedules run.
-const MIN_SCHEDULES_FOR_COVERAGE: u64 = 2_000;
 /// Limit on the simpler plans tried when shrinking a failure.
 const MAX_SHRINK_TRIES: usize = 500;
 
@@ -40,10 +38,14 @@ pub(crate) type RunResult = Result<Summary, Failure>;
 pub(crate) struct Suite<P> {
     /// Printed after "schedules of".
     pub(crate) name: &'static str,
-    /// The `cargo test` filter that selects this suite's test.
+    /// The part of a name that selects this suite's test.
     pub(crate) test_filter: &'static str,
     /// Generates the schedules' seeds, so that every run of a commit uses the same ones.
     pub(crate) base_seed: u64,
+    /// The schedules of a normal run: enough for every situation in `required_coverage`.
+    pub(crate) default_runs: u64,
+    /// The schedules of a long run, if its time suffices.
+    pub(crate) long_runs: u64,
     /// Situations that must occur, so that the suite can't silently stop exercising them.
     pub(crate) required_coverage: &'static [&'static str],
     /// Generates the plan for a seed.
@@ -54,33 +56,62 @@ pub(crate) struct Suite<P> {
     pub(crate) shrink_candidates: fn(&P) -> Vec<P>,
 }
 
-/// Runs `default_count` schedules, unless environment variables override that.
-///
-/// # Panics
-/// If a schedule fails, or if a large run misses required coverage.
-pub(crate) fn run_suite<P: Clone + Debug>(suite: &Suite<P>, default_count: u64) {
-    run_suite_with_coverage(suite, default_count, MIN_SCHEDULES_FOR_COVERAGE);
+/// The time that the suites of a long run share: `CONVOY_SIMULATION_SECONDS`, or else unlimited.
+pub(crate) struct TimeBudget {
+    remaining_time: Duration,
+    remaining_suites: u32,
 }
 
-/// Like [`run_suite`], but enforces coverage once `min_for_coverage` schedules run.
-pub(crate) fn run_suite_with_coverage<P: Clone + Debug>(
-    suite: &Suite<P>,
-    default_count: u64,
-    min_for_coverage: u64,
-) {
+impl TimeBudget {
+    pub(crate) fn from_environment(suites: u32) -> Self {
+        let seconds = env_number("CONVOY_SIMULATION_SECONDS");
+        Self {
+            remaining_time: seconds.map_or(Duration::MAX, Duration::from_secs),
+            remaining_suites: suites,
+        }
+    }
+
+    /// Runs the long form of `suite` for an equal share of the remaining time. What it doesn't need
+    /// is left to the later suites.
+    pub(crate) fn run<P: Clone + Debug>(&mut self, suite: &Suite<P>) {
+        let started = Instant::now();
+        let share = self.remaining_time / self.remaining_suites;
+        run_schedules(suite, suite.long_runs, share);
+        self.remaining_time = self.remaining_time.saturating_sub(started.elapsed());
+        self.remaining_suites -= 1;
+    }
+}
+
+/// Runs the schedules of a normal test run.
+pub(crate) fn run_suite<P: Clone + Debug>(suite: &Suite<P>) {
+    run_schedules(suite, suite.default_runs, Duration::MAX);
+}
+
+/// Runs `count` schedules, unless environment variables override that. After `time_limit`, none
+/// starts but those of a normal run.
+///
+/// # Panics
+/// If a schedule fails, or if as many as in a normal run miss required coverage.
+fn run_schedules<P: Clone + Debug>(suite: &Suite<P>, count: u64, time_limit: Duration) {
     if let Some(seed) = env_number("CONVOY_SIMULATION_SEED") {
         replay(suite, seed);
         return;
     }
-    let count = env_number("CONVOY_SIMULATION_SCHEDULES").unwrap_or(default_count);
+    let count = env_number("CONVOY_SIMULATION_SCHEDULES").unwrap_or(count);
     let base_seed = env_number("CONVOY_SIMULATION_BASE").unwrap_or(suite.base_seed);
     let started = Instant::now();
     let run = |seed| (suite.run)((suite.generate)(seed), false);
-    let (total, failed) = run_many(seeds(base_seed, count), run);
+    let may_start = |index| index < suite.default_runs || started.elapsed() < time_limit;
+    let (total, failed) = run_many(&seeds(base_seed, count), may_start, run);
+    let planned_count = count;
+    let count = total.schedules;
     let name = suite.name;
     if let Some(seed) = failed {
         replay(suite, seed);
         panic!("schedule {seed} of {name} failed, and did not when it was run again");
+    }
+    if count < planned_count {
+        println!("the time budget was enough for {count} of {planned_count} schedules");
     }
     let seconds = started.elapsed().as_secs_f64();
     println!(
@@ -103,31 +134,37 @@ pub(crate) fn run_suite_with_coverage<P: Clone + Debug>(
         })
         .collect();
     assert!(
-        count < min_for_coverage || missed.is_empty(),
-        "the schedules never came to {missed:?}"
+        count < suite.default_runs || missed.is_empty(),
+        "the schedules of {name} never came to {missed:?}; raise its `default_runs`, or find a base \
+         seed that does with CONVOY_SIMULATION_BASE"
     );
 }
 
-pub(crate) fn seeds(base_seed: u64, count: u64) -> Vec<u64> {
+fn seeds(base_seed: u64, count: u64) -> Vec<u64> {
     let mut random = Random::new(base_seed);
     (0..count).map(|_| random.draw()).collect()
 }
 
-/// Runs the schedules on all cores. Returns their totals and the first failing seed.
-pub(crate) fn run_many(
-    seeds: Vec<u64>,
+/// Runs the schedules on all cores, while `may_start` allows the one of that index. Returns their
+/// totals and the first failing seed.
+fn run_many(
+    seeds: &[u64],
+    may_start: impl Fn(u64) -> bool + Sync,
     run: impl Fn(u64) -> RunResult + Sync,
-) -> (Summary, Option<u64>) {
+) -> (Total, Option<u64>) {
     let next = AtomicU64::new(0);
     let stop = AtomicBool::new(false);
     let failed = Mutex::new(Vec::new());
-    let total = Mutex::new(Summary::default());
+    let total = Mutex::new(Total::default());
     let work = || {
         while !stop.load(Ordering::Relaxed) {
             let index = next.fetch_add(1, Ordering::Relaxed);
             let Some(seed) = seeds.get(index as usize).copied() else {
                 break;
             };
+            if !may_start(index) {
+                break;
+            }
             match run(seed) {
                 Ok(summary) => total.lock().expect("nobody panics").add(&summary),
                 Err(_) => {
@@ -161,7 +198,7 @@ pub(crate) fn assert_mutation_detected(
     run: impl Fn(u64) -> RunResult + Sync,
 ) {
     let seeds = [vec![base_seed], seeds(base_seed, schedules)].concat();
-    let (_, failed) = run_many(seeds.clone(), &run);
+    let (_, failed) = run_many(&seeds, |_| true, &run);
     let index = failed.and_then(|failed| seeds.iter().position(|seed| *seed == failed));
     let message = failed.map(|seed| run(seed).expect_err("it fails again").message);
     let seed = failed.unwrap_or_default();
@@ -188,7 +225,7 @@ fn replay<P: Clone + Debug>(suite: &Suite<P>, seed: u64) {
     }
     panic!(
         "schedule {seed} of {name} failed {}\nwhat is shown is the simplest that still fails, {}\nrun it again: \
-         CONVOY_SIMULATION_SEED={seed} cargo test --profile ci -p cluster-tests --test simulation {test_filter}",
+         CONVOY_SIMULATION_SEED={seed} cargo xtask test simulation::{test_filter}",
         failure.message, shrunk_failure.message
     );
 }
@@ -208,8 +245,18 @@ pub(crate) fn shrink<P: Clone>(suite: &Suite<P>, mut plan: P) -> P {
     plan
 }
 
-impl Summary {
-    fn add(&mut self, other: &Self) {
+/// The sums over the schedules that passed.
+#[derive(Default)]
+struct Total {
+    schedules: u64,
+    events: u64,
+    simulated_us: u64,
+    coverage: Coverage,
+}
+
+impl Total {
+    fn add(&mut self, other: &Summary) {
+        self.schedules += 1;
         self.events += other.events;
         self.simulated_us += other.simulated_us;
         for (name, occurrences) in &other.coverage {

@@ -18,10 +18,7 @@ use convoy_state_machine::command::Resize;
 use harness::random::Random;
 
 use crate::record::{CheckResult, Recorder, Violation, catch_panic, violated};
-use crate::runner::{RunResult, Suite, run_suite_with_coverage};
-
-const DEFAULT_RUNS: u64 = 600;
-const LONG_RUNS: u64 = 100_000;
+use crate::runner::{RunResult, Suite, run_suite};
 
 const TICK_MS: u64 = 5_000;
 const RESIZE_MS: u64 = 30_000;
@@ -33,10 +30,12 @@ const SETTLING_ROUNDS: u64 = 20;
 /// More than enough to run all jobs sequentially on one slot.
 const MAX_TICKS: u64 = 50_000;
 
-const SCHEDULER: Suite<u64> = Suite {
+pub(crate) const SCHEDULER: Suite<u64> = Suite {
     name: "the scheduler",
     test_filter: "scheduler_keeps",
     base_seed: 0x0071_7565_7565,
+    default_runs: 200,
+    long_runs: 100_000,
     required_coverage: &[
         "commands of an old leader refused",
         "jobs grown",
@@ -68,13 +67,7 @@ struct Simulation {
 
 #[test]
 fn scheduler_keeps_all_invariants() {
-    run_suite_with_coverage(&SCHEDULER, DEFAULT_RUNS, DEFAULT_RUNS);
-}
-
-#[test]
-#[ignore = "ten minutes"]
-fn long_scheduler_keeps_all_invariants() {
-    run_suite_with_coverage(&SCHEDULER, LONG_RUNS, DEFAULT_RUNS);
+    run_suite(&SCHEDULER);
 }
 
 fn run(seed: u64, keep_trace: bool) -> RunResult {

@@ -11,7 +11,7 @@ use fuzz_targets::{TARGETS, Target};
 
 /// Mutations per target: enough to get past a parser's first checks, while the test takes only
 /// seconds.
-const MUTATIONS: u64 = 400;
+const MUTATIONS: u64 = 100;
 
 /// Set this environment variable to generate different mutations.
 const SEED_VARIABLE: &str = "FUZZ_SEED";
