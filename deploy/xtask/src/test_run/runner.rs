@@ -37,16 +37,14 @@ pub(super) fn run(
     steps.run_concurrently(Queue::ALL.map(sequence).into())
 }
 
+/// The queue of all its scopes, or the main one if they differ.
 fn queue_of(selection: &Selection) -> Queue {
-    let has_queue = |queue| {
-        let mut scopes = selection.scopes.iter();
-        scopes.any(|scope| scope.suite().queue() == queue)
-    };
-    // Too many clusters at once would miss their deadlines.
-    if has_queue(Queue::Clusters) {
-        return Queue::Clusters;
+    let mut queues = selection.scopes.iter().map(|scope| scope.suite().queue());
+    let first = queues.next().unwrap_or(Queue::Main);
+    if queues.all(|queue| queue == first) {
+        return first;
     }
-    selection.scopes[0].suite().queue()
+    Queue::Main
 }
 
 fn run_selection(
@@ -85,7 +83,7 @@ fn cores() -> usize {
 fn test_threads(selection: &Selection, suite: Suite) -> usize {
     // Tests of clusters spend much of their time waiting for timeouts; the slow ones mostly
     // compute.
-    let is_waiting = suite.queue() == Queue::Clusters && !selection.is_slow();
+    let is_waiting = suite.starts_programs() && !selection.is_slow();
     let tests_per_core = if is_waiting { 2 } else { 1 };
     (tests_per_core * cores()).min(MAX_TEST_THREADS)
 }

@@ -25,22 +25,21 @@ pub(super) enum Suite {
 /// Suites in different queues run at the same time, so that some compute while others wait.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Queue {
-    /// Tests that start clusters, and often wait for their timeouts.
-    Clusters,
-    /// Tests of single programs.
-    Programs,
+    /// The largest suites. They never run beside each other, or tests would miss their deadlines.
+    Main,
+    /// The small suites, which end at about the same time as the unit tests.
+    Side,
     /// Tests without deadlines. They run at the lowest priority, on idle cores.
     Background,
 }
 
 impl Queue {
-    pub(super) const ALL: [Self; 3] = [Self::Programs, Self::Clusters, Self::Background];
+    pub(super) const ALL: [Self; 3] = [Self::Main, Self::Side, Self::Background];
 }
 
 /// What the tests of single crates need besides libtorch.
-const CRATE_NEEDS: [(&str, &[Need]); 3] = [
+const CRATE_NEEDS: [(&str, &[Need]); 2] = [
     ("convoy-torch", &[Need::Python(&python::TORCHVISION)]),
-    ("convoy-training", &[Need::Python(&python::TORCHVISION)]),
     (
         "xtask",
         &[
@@ -50,6 +49,9 @@ const CRATE_NEEDS: [(&str, &[Need]); 3] = [
         ],
     ),
 ];
+
+/// Its slow tests export networks with PyTorch. Those of other crates need only libtorch.
+const EXPORTING_CRATE: &str = "convoy-training";
 
 /// What all tests on real processes need.
 const CLUSTER_NEEDS: [Need; 4] = [
@@ -99,8 +101,8 @@ impl Suite {
 
     pub(super) fn queue(self) -> Queue {
         match self {
-            Self::Processes | Self::Gpu => Queue::Clusters,
-            Self::Tidy | Self::UnitTests | Self::Compat | Self::Dashboard => Queue::Programs,
+            Self::UnitTests | Self::Processes | Self::Gpu => Queue::Main,
+            Self::Tidy | Self::Compat | Self::Dashboard => Queue::Side,
             Self::Simulation => Queue::Background,
         }
     }
@@ -114,10 +116,12 @@ impl Suite {
     pub(super) fn needs(self, is_slow: bool) -> Vec<Need> {
         let mut needs = match self {
             Self::Tidy | Self::Simulation => vec![Need::Compilers],
-            Self::UnitTests if is_slow => crate_needs("convoy-training"),
-            Self::UnitTests => {
-                Vec::from_iter(CRATE_NEEDS.iter().flat_map(|row| crate_needs(row.0)))
-            }
+            Self::UnitTests if is_slow => crate_needs(EXPORTING_CRATE, is_slow),
+            Self::UnitTests => Vec::from_iter(
+                CRATE_NEEDS
+                    .iter()
+                    .flat_map(|row| crate_needs(row.0, is_slow)),
+            ),
             Self::Compat | Self::Gpu => CLUSTER_NEEDS.to_vec(),
             Self::Processes => [&CLUSTER_NEEDS[..], &PROCESS_NEEDS].concat(),
             Self::Dashboard => vec![Need::Browser],
@@ -133,10 +137,13 @@ impl Suite {
 }
 
 /// What the tests of the crate `package` need.
-pub(super) fn crate_needs(package: &str) -> Vec<Need> {
+pub(super) fn crate_needs(package: &str, is_slow: bool) -> Vec<Need> {
     let mut needs = vec![Need::Compilers, Need::Libtorch];
     if let Some((_, more)) = CRATE_NEEDS.iter().find(|(name, _)| *name == package) {
         needs.extend(*more);
+    }
+    if is_slow && package == EXPORTING_CRATE {
+        needs.push(Need::Python(&python::TORCHVISION));
     }
     needs
 }

@@ -59,7 +59,8 @@ fn floats(state: &Snapshot, name: &str) -> Vec<f32> {
 }
 
 #[test]
-fn modules_that_would_train_differently_are_rejected_with_their_line() {
+#[ignore = "exports with PyTorch"]
+fn long_modules_that_would_train_differently_are_rejected_with_their_line() {
     if !has_torch() {
         return;
     }
@@ -85,7 +86,8 @@ fn modules_that_would_train_differently_are_rejected_with_their_line() {
 }
 
 #[test]
-fn mean_loss_and_auxiliary_outputs_train_like_a_summed_loss() {
+#[ignore = "exports with PyTorch"]
+fn long_mean_loss_and_auxiliary_outputs_train_like_a_summed_loss() {
     if !has_torch() {
         return;
     }
@@ -117,7 +119,8 @@ fn mean_loss_and_auxiliary_outputs_train_like_a_summed_loss() {
 }
 
 #[test]
-fn counter_and_teacher_advance_once_per_step_for_any_group_size() {
+#[ignore = "exports with PyTorch"]
+fn long_counter_and_teacher_advance_once_per_step_for_any_group_size() {
     if !has_torch() {
         return;
     }
@@ -137,7 +140,8 @@ fn counter_and_teacher_advance_once_per_step_for_any_group_size() {
 }
 
 #[test]
-fn parameters_without_a_gradient_are_not_exported_as_trainable() {
+#[ignore = "exports with PyTorch"]
+fn long_parameters_without_a_gradient_are_not_exported_as_trainable() {
     if has_torch() {
         let file = export_class(&tempfile::tempdir().unwrap(), "FrozenByNoGrad", 4).unwrap();
         let trained = file
@@ -151,7 +155,8 @@ fn parameters_without_a_gradient_are_not_exported_as_trainable() {
 }
 
 #[test]
-fn state_and_hooks_that_change_no_result_are_accepted() {
+#[ignore = "exports with PyTorch"]
+fn long_state_and_hooks_that_change_no_result_are_accepted() {
     if has_torch() {
         let (_folder, model) = export_model("Harmless", 4);
         train_and_compare(&model);
@@ -159,7 +164,8 @@ fn state_and_hooks_that_change_no_result_are_accepted() {
 }
 
 #[test]
-fn single_logit_is_a_binary_classifier_even_for_one_image() {
+#[ignore = "exports with PyTorch"]
+fn long_single_logit_is_a_binary_classifier_even_for_one_image() {
     if !has_torch() {
         return;
     }
@@ -180,7 +186,8 @@ fn single_logit_is_a_binary_classifier_even_for_one_image() {
 }
 
 #[test]
-fn module_with_scores_for_each_pixel_is_a_segmenter() {
+#[ignore = "exports with PyTorch"]
+fn long_module_with_scores_for_each_pixel_is_a_segmenter() {
     if has_torch() {
         let file = export_class(&tempfile::tempdir().unwrap(), "Segmenter", 3).unwrap();
         let task = file.network.task.unwrap();
@@ -190,7 +197,8 @@ fn module_with_scores_for_each_pixel_is_a_segmenter() {
 }
 
 #[test]
-fn network_of_16_channels_has_a_mean_and_deviation_for_each() {
+#[ignore = "exports with PyTorch"]
+fn long_network_of_16_channels_has_a_mean_and_deviation_for_each() {
     if has_torch() {
         let text = "from torch import nn\nmodel = nn.Sequential(nn.Conv2d(16, 3, 4), nn.Flatten())";
         let folder = tempfile::tempdir().unwrap();

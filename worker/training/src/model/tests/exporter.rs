@@ -44,7 +44,8 @@ def model(classes):
 const DEFAULT_ARGS: [&str; 3] = ["--classes=5", "--size=28", "--channels=1"];
 
 #[test]
-fn python_module_is_exported_and_errors_name_the_line() {
+#[ignore = "exports with PyTorch"]
+fn long_python_module_is_exported_and_errors_name_the_line() {
     if !has_torch() {
         return;
     }
@@ -104,7 +105,8 @@ x = self.body[0](images).contiguous() * 1
         x = (x + y + flat.view(x.shape)) * strided";
 
 #[test]
-fn exported_network_computes_the_same_in_both_memory_formats() {
+#[ignore = "exports with PyTorch"]
+fn long_exported_network_computes_the_same_in_both_memory_formats() {
     if !has_torch() {
         return;
     }
@@ -141,7 +143,8 @@ with torch.autocast('cuda', enabled=False):
             x = x * scale";
 
 #[test]
-fn disabling_autocast_is_exported_and_enabling_it_is_rejected() {
+#[ignore = "exports with PyTorch"]
+fn long_disabling_autocast_is_exported_and_enabling_it_is_rejected() {
     if !has_torch() {
         return;
     }
@@ -188,7 +191,8 @@ fn assert_rejected(folder: &Path, changes: &[(&str, &str, &str)]) {
 }
 
 #[test]
-fn metrics_of_a_python_file_are_exported_and_have_to_be_sums_or_means() {
+#[ignore = "exports with PyTorch"]
+fn long_metrics_of_a_python_file_are_exported_and_have_to_be_sums_or_means() {
     if !has_torch() {
         return;
     }
@@ -217,7 +221,8 @@ fn metrics_of_a_python_file_are_exported_and_have_to_be_sums_or_means() {
 }
 
 #[test]
-fn invalid_target_declarations_are_rejected_with_a_hint() {
+#[ignore = "exports with PyTorch"]
+fn long_invalid_target_declarations_are_rejected_with_a_hint() {
     if !has_torch() {
         return;
     }
@@ -242,7 +247,8 @@ fn invalid_target_declarations_are_rejected_with_a_hint() {
 }
 
 #[test]
-fn generated_python_has_the_tensors_of_the_built_in_network() {
+#[ignore = "exports with PyTorch"]
+fn long_generated_python_has_the_tensors_of_the_built_in_network() {
     if !has_torch() {
         return;
     }

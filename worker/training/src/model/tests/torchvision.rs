@@ -121,7 +121,8 @@ fn check_scores(model: &Model, reference: &mut WeightsFile, origin: &str) {
 }
 
 #[test]
-fn weights_are_interchangeable_with_torchvision() {
+#[ignore = "runs every network in PyTorch"]
+fn long_weights_are_interchangeable_with_torchvision() {
     let folder = tempfile::tempdir().unwrap();
     for name in NETWORKS {
         export_initial(&ModelSpec::new(name, CLASSES), folder.path());
