@@ -52,8 +52,13 @@ fn installed_libtorch() -> Option<PathBuf> {
     println!("cargo::rerun-if-env-changed=LIBTORCH");
     let folder = PathBuf::from(env::var_os("LIBTORCH")?);
     let library = folder.join("lib/libtorch_cpu.so");
+    if !library.exists() {
+        // A path that never exists, so that this runs again even if an old libtorch is linked in.
+        println!("cargo::rerun-if-changed=libtorch/not-installed");
+        return None;
+    }
     println!("cargo::rerun-if-changed={}", library.display());
-    folder.canonicalize().ok().filter(|_| library.exists())
+    folder.canonicalize().ok()
 }
 
 /// Mirrors the installed libtorch with symlinks and returns the new `lib` folder. Workers load the
