@@ -28,7 +28,7 @@ Logs and snapshots with the old form exist: they must stay readable, and builds 
 - A command or a case was added: raise ClusterVersion::NEWEST, and say in Command::since which version brings it.
 - The form or meaning of something old changed: undo that, or raise COMMAND_FORMAT or SNAPSHOT_FORMAT and read both.
 Then write the files anew; the old form is kept in them as \"... (old N)\" and must stay readable:
-    CONVOY_GOLDEN=write cargo test -p convoy-state-machine golden";
+    CONVOY_GOLDEN=write cargo xtask test convoy-state-machine::golden";
 
 /// One sample: its name, its encoded bytes, and the same value as JSON.
 struct Golden {
