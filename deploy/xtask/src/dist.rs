@@ -110,11 +110,13 @@ pub(crate) fn run(
         if !arguments.wheel_only {
             deb::pack(workspace, &staging.subfolder("deb")?, &packed)?;
         }
+        // A wheel that pip builds for itself is never downloaded, so its size does not matter.
+        let is_for_pip = arguments.for_python.is_some();
         for file in fs::read_dir(&packed)? {
             let file = file?;
             let (bytes, destination) = (file.metadata()?.len(), out.join(file.file_name()));
             ensure!(
-                bytes <= MAX_PACKAGE_BYTES,
+                bytes <= MAX_PACKAGE_BYTES || is_for_pip,
                 "{} has {bytes} bytes, more than the {MAX_PACKAGE_BYTES} that it may have",
                 destination.display()
             );
