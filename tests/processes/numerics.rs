@@ -2,6 +2,7 @@
 //! memory. They must be detected and excluded without affecting the final weights.
 
 use std::fs::{self, Permissions};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 
@@ -255,33 +256,55 @@ fn flip_bit_in_memory(pid: u32, bytes: &[u8]) {
         .write(true)
         .open(format!("/proc/{pid}/mem"))
         .unwrap();
-    let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
-    let (first, mut flipped) = (&bytes[..4], 0);
-    for map in maps.lines().filter(|map| map.contains(" rw-p ")) {
-        let (from, to) = map.split(' ').next().unwrap().split_once('-').unwrap();
-        let [from, to] = [from, to].map(|end| u64::from_str_radix(end, 16).unwrap());
-        let mut content = vec![0; usize::try_from(to - from).unwrap()];
-        // Unreadable mappings hold no weights.
-        if memory.read_exact_at(&mut content, from).is_err() {
+    let mut flipped = 0;
+    for range in resident_ranges(pid) {
+        let mut content = vec![0; usize::try_from(range.end - range.start).unwrap()];
+        // Memory that was unmapped meanwhile holds no weights.
+        if memory.read_exact_at(&mut content, range.start).is_err() {
             continue;
         }
-        // Allocators reserve gigabytes, of which most is zero.
-        let values = content.chunks_exact(4).enumerate();
-        for (index, _) in values.filter(|(_, value)| *value == first) {
-            let offset = 4 * index;
-            if content[offset..].starts_with(bytes) {
-                let write_result = memory.write_all_at(&[bytes[0] ^ 1], from + offset as u64);
-                if flipped > 0 && write_result.is_err() {
-                    // An earlier flip was already detected, and the worker has exited.
-                    return;
-                }
-                write_result.unwrap();
-                flipped += 1;
+        for offset in memchr::memmem::find_iter(&content, bytes) {
+            let write_result = memory.write_all_at(&[bytes[0] ^ 1], range.start + offset as u64);
+            if flipped > 0 && write_result.is_err() {
+                // An earlier flip was already detected, and the worker has exited.
+                return;
             }
+            write_result.unwrap();
+            flipped += 1;
         }
     }
     assert!(
         flipped > 0,
         "the weights are in the memory of process {pid}"
     );
+}
+
+/// The writable addresses of a process that are in RAM. Allocators reserve gigabytes more, and
+/// reading those could outlast the job.
+fn resident_ranges(pid: u32) -> Vec<Range<u64>> {
+    const PAGE_BYTES: u64 = 4096;
+    // The page map has a little-endian word for each page, whose top bit says that it is present.
+    const ENTRY_BYTES: u64 = 8;
+    let page_map = fs::File::open(format!("/proc/{pid}/pagemap")).unwrap();
+    let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
+    let mut ranges: Vec<Range<u64>> = Vec::new();
+    for map in maps.lines().filter(|map| map.contains(" rw-p ")) {
+        let (from, to) = map.split(' ').next().unwrap().split_once('-').unwrap();
+        let [from, to] = [from, to].map(|end| u64::from_str_radix(end, 16).unwrap());
+        let mut entries = vec![0; ((to - from) / PAGE_BYTES * ENTRY_BYTES) as usize];
+        let first_entry = from / PAGE_BYTES * ENTRY_BYTES;
+        page_map.read_exact_at(&mut entries, first_entry).unwrap();
+        let pages = (from..to).step_by(PAGE_BYTES as usize);
+        for (page, entry) in pages.zip(entries.chunks_exact(ENTRY_BYTES as usize)) {
+            let is_present = entry[7] & 0x80 != 0;
+            if !is_present {
+                continue;
+            }
+            match ranges.last_mut() {
+                Some(last) if last.end == page && page != from => last.end += PAGE_BYTES,
+                _ => ranges.push(page..page + PAGE_BYTES),
+            }
+        }
+    }
+    ranges
 }
