@@ -40,8 +40,9 @@ fn assert_verified(report: &Value, from_step: u64, to_step: u64) {
 #[test]
 fn job_that_lost_a_worker_and_changed_its_size_is_verified_until_its_files_change() {
     let bench = TestBench::new();
-    let _ = bench.spec(8, |spec| spec + "every_epochs = 3\n");
-    let mut run = bench.start("run tiny.toml --plain --workers 2 --pause-after-epoch 7");
+    // The job trains on until the kill and the pause arrive, so each has many epochs to spare.
+    let _ = bench.spec(30, |spec| spec + "every_epochs = 12\n");
+    let mut run = bench.start("run tiny.toml --plain --workers 2 --pause-after-epoch 15");
     run.wait_for_line_with("evaluation after step");
     signal(run.processes("convoy-worker")[0], "KILL");
     let outcome = run.wait();
@@ -49,16 +50,16 @@ fn job_that_lost_a_worker_and_changed_its_size_is_verified_until_its_files_chang
     bench.expect("run tiny.toml --workers 1 --resume", 0, "finished");
 
     let report = bench.json("verify tiny-1 --all");
-    assert_verified(&report, 0, 80);
+    assert_verified(&report, 0, 300);
     assert_ne!(report["intervals"][0]["nodes"][0], Value::Null);
-    bench.expect("verify tiny-1 --step 81", 2, "cover steps 1 to 80");
+    bench.expect("verify tiny-1 --step 301", 2, "cover steps 1 to 300");
 
     let folder = newest_checkpoint(&bench, "tiny-1")["folder"].take();
     let folder = bench.folder.path().join(folder.as_str().unwrap());
     let mut files = files_below(&folder).into_iter();
     let slice = files.find(|file| file.extension().is_some_and(|end| end == "safetensors"));
     damage(&folder.join(slice.unwrap()));
-    let changed = "the checkpoint after step 80 is changed";
+    let changed = "the checkpoint after step 300 is changed";
     bench.expect("verify tiny-1", 1, changed);
     damage(&bench.folder.path().join("data/train-images-idx3-ubyte"));
     bench.expect("verify tiny-1", 1, "train-images-idx3-ubyte\" has changed");
