@@ -84,8 +84,8 @@ fn test_threads(selection: &Selection, suite: Suite) -> usize {
     // Tests of clusters spend much of their time waiting for timeouts; the slow ones mostly
     // compute.
     let is_waiting = suite.starts_programs() && !selection.is_slow();
-    let tests_per_core = if is_waiting { 2 } else { 1 };
-    (tests_per_core * cores()).min(MAX_TEST_THREADS)
+    let extra_threads = if is_waiting { cores().div_ceil(2) } else { 0 };
+    (cores() + extra_threads).min(MAX_TEST_THREADS)
 }
 
 fn test_command(run: &TestRun<'_>, selection: &Selection, program: &TestProgram) -> Command {
