@@ -28,10 +28,11 @@ pub(crate) fn test(workspace: &Workspace, name: Option<&str>, cores: usize) -> R
     // By default Node leaves one core free, so on two cores it would run the files serially.
     test.arg(format!("--test-concurrency={cores}"));
     if let Some(name) = name {
-        let file = format!("{name}.test.js");
+        let file = format!("{}.test.js", name.trim_end_matches(".test.js"));
         ensure!(
             folder.join(&file).exists(),
-            "there is no {FOLDER}/{file}; the tests of the dashboard are chosen by their file"
+            "there is no {FOLDER}/{file}; the tests of the dashboard are chosen by their file, \
+             as in dashboard::keyboard"
         );
         test.arg(file);
     }

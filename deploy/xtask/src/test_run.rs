@@ -23,7 +23,7 @@ use crate::workspace::Workspace;
 /// What to test.
 #[derive(clap::Args)]
 pub(crate) struct TestOptions {
-    /// Run only these suites, crates or tests.
+    /// Run only these suites, crates or tests. Not together with --long.
     ///
     /// The suites are tidy, unit-tests, compat, simulation, processes, gpu and dashboard. A crate
     /// is named by its package or its folder. Anything else is a part of test names, and

@@ -83,9 +83,10 @@ pub(super) fn touched_steps(
         }
     }
     if touched.is_empty() {
-        let count = paths.len();
+        let names = Vec::from_iter(candidates.iter().map(|step| step.name()));
         eprint_line(format_args!(
-            "no slow step is touched by the {count} files that changed since {commit}"
+            "nothing to run: the changes since {commit} touch none of {}",
+            names.join(", ")
         ));
     }
     Ok(touched)
