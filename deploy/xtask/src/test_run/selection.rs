@@ -198,7 +198,7 @@ impl Selection {
         }
         let scope_needs = |scope: &Scope| match scope {
             Scope::Suite(suite) => suite.needs(self.is_slow()),
-            Scope::Crate(package) => suites::crate_needs(package, self.is_slow()),
+            Scope::Crate(package) => suites::crate_needs(package),
         };
         self.scopes.iter().flat_map(scope_needs).collect()
     }

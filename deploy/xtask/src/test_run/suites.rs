@@ -38,8 +38,9 @@ impl Queue {
 }
 
 /// What the tests of single crates need besides libtorch.
-const CRATE_NEEDS: [(&str, &[Need]); 2] = [
+const CRATE_NEEDS: [(&str, &[Need]); 3] = [
     ("convoy-torch", &[Need::Python(&python::TORCHVISION)]),
+    ("convoy-training", &[Need::Python(&python::TORCHVISION)]),
     (
         "xtask",
         &[
@@ -49,9 +50,6 @@ const CRATE_NEEDS: [(&str, &[Need]); 2] = [
         ],
     ),
 ];
-
-/// Its slow tests export networks with PyTorch. Those of other crates need only libtorch.
-const EXPORTING_CRATE: &str = "convoy-training";
 
 /// What all tests on real processes need.
 const CLUSTER_NEEDS: [Need; 4] = [
@@ -116,12 +114,11 @@ impl Suite {
     pub(super) fn needs(self, is_slow: bool) -> Vec<Need> {
         let mut needs = match self {
             Self::Tidy | Self::Simulation => vec![Need::Compilers],
-            Self::UnitTests if is_slow => crate_needs(EXPORTING_CRATE, is_slow),
-            Self::UnitTests => Vec::from_iter(
-                CRATE_NEEDS
-                    .iter()
-                    .flat_map(|row| crate_needs(row.0, is_slow)),
-            ),
+            // Of the slow unit tests, only those of this crate need more than libtorch.
+            Self::UnitTests if is_slow => crate_needs("convoy-training"),
+            Self::UnitTests => {
+                Vec::from_iter(CRATE_NEEDS.iter().flat_map(|row| crate_needs(row.0)))
+            }
             Self::Compat | Self::Gpu => CLUSTER_NEEDS.to_vec(),
             Self::Processes => [&CLUSTER_NEEDS[..], &PROCESS_NEEDS].concat(),
             Self::Dashboard => vec![Need::Browser],
@@ -137,13 +134,10 @@ impl Suite {
 }
 
 /// What the tests of the crate `package` need.
-pub(super) fn crate_needs(package: &str, is_slow: bool) -> Vec<Need> {
+pub(super) fn crate_needs(package: &str) -> Vec<Need> {
     let mut needs = vec![Need::Compilers, Need::Libtorch];
     if let Some((_, more)) = CRATE_NEEDS.iter().find(|(name, _)| *name == package) {
         needs.extend(*more);
-    }
-    if is_slow && package == EXPORTING_CRATE {
-        needs.push(Need::Python(&python::TORCHVISION));
     }
     needs
 }

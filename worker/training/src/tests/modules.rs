@@ -59,8 +59,7 @@ fn floats(state: &Snapshot, name: &str) -> Vec<f32> {
 }
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_modules_that_would_train_differently_are_rejected_with_their_line() {
+fn modules_that_would_train_differently_are_rejected_with_their_line() {
     if !has_torch() {
         return;
     }
@@ -86,8 +85,7 @@ fn long_modules_that_would_train_differently_are_rejected_with_their_line() {
 }
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_mean_loss_and_auxiliary_outputs_train_like_a_summed_loss() {
+fn mean_loss_and_auxiliary_outputs_train_like_a_summed_loss() {
     if !has_torch() {
         return;
     }
@@ -119,8 +117,7 @@ fn long_mean_loss_and_auxiliary_outputs_train_like_a_summed_loss() {
 }
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_counter_and_teacher_advance_once_per_step_for_any_group_size() {
+fn counter_and_teacher_advance_once_per_step_for_any_group_size() {
     if !has_torch() {
         return;
     }
@@ -140,8 +137,7 @@ fn long_counter_and_teacher_advance_once_per_step_for_any_group_size() {
 }
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_parameters_without_a_gradient_are_not_exported_as_trainable() {
+fn parameters_without_a_gradient_are_not_exported_as_trainable() {
     if has_torch() {
         let file = export_class(&tempfile::tempdir().unwrap(), "FrozenByNoGrad", 4).unwrap();
         let trained = file
@@ -155,8 +151,7 @@ fn long_parameters_without_a_gradient_are_not_exported_as_trainable() {
 }
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_state_and_hooks_that_change_no_result_are_accepted() {
+fn state_and_hooks_that_change_no_result_are_accepted() {
     if has_torch() {
         let (_folder, model) = export_model("Harmless", 4);
         train_and_compare(&model);
@@ -164,8 +159,7 @@ fn long_state_and_hooks_that_change_no_result_are_accepted() {
 }
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_single_logit_is_a_binary_classifier_even_for_one_image() {
+fn single_logit_is_a_binary_classifier_even_for_one_image() {
     if !has_torch() {
         return;
     }
@@ -186,8 +180,7 @@ fn long_single_logit_is_a_binary_classifier_even_for_one_image() {
 }
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_module_with_scores_for_each_pixel_is_a_segmenter() {
+fn module_with_scores_for_each_pixel_is_a_segmenter() {
     if has_torch() {
         let file = export_class(&tempfile::tempdir().unwrap(), "Segmenter", 3).unwrap();
         let task = file.network.task.unwrap();
@@ -197,8 +190,7 @@ fn long_module_with_scores_for_each_pixel_is_a_segmenter() {
 }
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_network_of_16_channels_has_a_mean_and_deviation_for_each() {
+fn network_of_16_channels_has_a_mean_and_deviation_for_each() {
     if has_torch() {
         let text = "from torch import nn\nmodel = nn.Sequential(nn.Conv2d(16, 3, 4), nn.Flatten())";
         let folder = tempfile::tempdir().unwrap();

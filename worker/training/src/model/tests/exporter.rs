@@ -44,8 +44,7 @@ def model(classes):
 const DEFAULT_ARGS: [&str; 3] = ["--classes=5", "--size=28", "--channels=1"];
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_python_module_is_exported_and_errors_name_the_line() {
+fn python_module_is_exported_and_errors_name_the_line() {
     if !has_torch() {
         return;
     }
@@ -105,8 +104,7 @@ x = self.body[0](images).contiguous() * 1
         x = (x + y + flat.view(x.shape)) * strided";
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_exported_network_computes_the_same_in_both_memory_formats() {
+fn exported_network_computes_the_same_in_both_memory_formats() {
     if !has_torch() {
         return;
     }
@@ -143,8 +141,7 @@ with torch.autocast('cuda', enabled=False):
             x = x * scale";
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_disabling_autocast_is_exported_and_enabling_it_is_rejected() {
+fn disabling_autocast_is_exported_and_enabling_it_is_rejected() {
     if !has_torch() {
         return;
     }
@@ -191,8 +188,7 @@ fn assert_rejected(folder: &Path, changes: &[(&str, &str, &str)]) {
 }
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_metrics_of_a_python_file_are_exported_and_have_to_be_sums_or_means() {
+fn metrics_of_a_python_file_are_exported_and_have_to_be_sums_or_means() {
     if !has_torch() {
         return;
     }
@@ -221,8 +217,7 @@ fn long_metrics_of_a_python_file_are_exported_and_have_to_be_sums_or_means() {
 }
 
 #[test]
-#[ignore = "exports with PyTorch"]
-fn long_invalid_target_declarations_are_rejected_with_a_hint() {
+fn invalid_target_declarations_are_rejected_with_a_hint() {
     if !has_torch() {
         return;
     }
@@ -247,7 +242,7 @@ fn long_invalid_target_declarations_are_rejected_with_a_hint() {
 }
 
 #[test]
-#[ignore = "exports with PyTorch"]
+#[ignore = "exports every built-in network"]
 fn long_generated_python_has_the_tensors_of_the_built_in_network() {
     if !has_torch() {
         return;
