@@ -10,14 +10,30 @@ use serde_json::Value;
 
 use crate::job_fixture::{JobShape, SPEC_FILE, TrainingJob, bench};
 
-/// Waits for two owners of shards and a spare, none of which has the pid `killed`.
+/// Waits for two owners of shards and a spare with the state, none of which has the pid `killed`.
 fn wait_for_spare(training: &TrainingJob, killed: u32) -> [v1::WorkerView; 3] {
-    training.wait_until("a spare", |view| {
+    let members: [v1::WorkerView; 3] = training.wait_until("a spare", |view| {
         let workers = view.workers.iter().filter(|worker| worker.pid != killed);
         let in_state = |state| workers.clone().filter(move |worker| worker.state == state);
         let members = Vec::from_iter(in_state("training").chain(in_state("spare")).cloned());
         members.try_into().ok()
-    })
+    });
+    harness::eventually("the spare has the state", || {
+        !steps_behind_at_handovers(&members[2]).is_empty()
+    });
+    members
+}
+
+/// For each handover that `worker` took part in, how many steps its own state lacked.
+fn steps_behind_at_handovers(worker: &v1::WorkerView) -> Vec<u64> {
+    let log = fs::read_to_string(&worker.log_path).unwrap();
+    // The last line may still be incomplete.
+    let lines = log
+        .split_inclusive('\n')
+        .filter(|line| line.ends_with('\n'));
+    let fields = lines.flat_map(str::split_whitespace);
+    let values = fields.filter_map(|field| field.strip_prefix("steps_behind="));
+    values.map(|value| value.parse().unwrap()).collect()
 }
 
 #[test]
@@ -41,13 +57,10 @@ fn spare_takes_the_shards_of_a_killed_worker_and_a_killed_spare_is_replaced() {
         assert_eq!(new_spare.rank, 0);
         killed = new_spare.pid;
     }
-    // It takes part in one handover for each spare, and in none for its promotion.
-    let handovers = || {
-        let log = fs::read_to_string(&spare.log_path).unwrap();
-        log.matches("the state was handed over").count()
-    };
-    harness::eventually("the last spare has the state", || handovers() >= 3);
-    assert_eq!(handovers(), 3);
+    // The first spare kept up once it had the state. A kill during the all-reduce can still let one
+    // survivor complete a step that the other one then receives.
+    let lags = steps_behind_at_handovers(&spare);
+    assert!(lags[1..].iter().all(|steps| *steps <= 1), "{lags:?}");
     let survivors = training.worker_processes();
     assert_eq!(training.finish(&survivors).rework_seconds, 0.0);
 }

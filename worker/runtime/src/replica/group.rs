@@ -300,8 +300,10 @@ impl Training {
         }
         if !handover.receivers.is_empty() {
             let (source, receivers) = (handover.source.0, &handover.receivers);
+            let step = synced.position.step.0;
             tracing::info!(
-                step = synced.position.step.0,
+                step,
+                steps_behind = step.saturating_sub(local.position.step.0),
                 source,
                 ?receivers,
                 "the state was handed over"
