@@ -356,16 +356,24 @@ fn worker_is_not_replaced_for_a_slow_shard_that_it_has_given_up() {
 
 #[test]
 fn a_seed_replays_exactly() {
+    (0..3).for_each(assert_seed_replays);
+}
+
+#[test]
+#[ignore = "half a minute"]
+fn long_more_seeds_replay_exactly() {
+    (3..20).for_each(assert_seed_replays);
+}
+
+fn assert_seed_replays(seed: u64) {
     for generate in [
         THREE_COORDINATORS.generate,
         JOBS.generate,
         TRANSFERS.generate,
     ] {
-        for seed in 0..20 {
-            let first = run(generate(seed), false).expect("promises are kept");
-            let second = run(generate(seed), true).expect("promises are kept");
-            assert_eq!(first, second, "seed {seed}");
-        }
+        let first = run(generate(seed), false).expect("promises are kept");
+        let second = run(generate(seed), true).expect("promises are kept");
+        assert_eq!(first, second, "seed {seed}");
     }
 }
 

@@ -191,7 +191,8 @@ fn checkpoint_does_not_wait_for_later_evaluations() {
 }
 
 #[test]
-fn results_of_a_generation_with_pruned_membership_do_not_fail_the_job() {
+#[ignore = "half a minute: it forms more generations than the state remembers"]
+fn long_results_of_a_generation_with_pruned_membership_do_not_fail_the_job() {
     let mut fixture = Fixture::training();
     let key = checkpoint((Generation(1), fixture.attempt), 4, false);
     for _ in 0..=MAX_MEMBERSHIPS {

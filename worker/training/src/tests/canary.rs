@@ -26,23 +26,27 @@ fn trainer_in_mode(reproducibility: Reproducibility, model: ModelSpec, seed: u64
 
 #[test]
 fn canary_is_independent_of_the_weights_and_leaves_them_unchanged() {
+    check_canary_ignores_weights(&small_cnn());
+}
+
+#[test]
+#[ignore = "a quarter of a minute"]
+fn long_canary_of_a_resnet_is_independent_of_the_weights_and_leaves_them_unchanged() {
+    check_canary_ignores_weights(&resnet18());
+}
+
+fn check_canary_ignores_weights(model: &ModelSpec) {
     for reproducibility in BOTH_MODES {
-        for model in [small_cnn(), resnet18()] {
-            let canaries = [SEED, SEED + 1].map(|seed| {
-                let mut trainer = trainer_in_mode(reproducibility, model.clone(), seed);
-                let before = trainer.snapshot().unwrap();
-                let canary = trainer.canary(SHARD_SAMPLES).unwrap();
-                assert_eq!(trainer.snapshot().unwrap(), before);
-                assert_eq!(trainer.canary(SHARD_SAMPLES).unwrap(), canary, "every time");
-                assert_ne!(trainer.canary(SHARD_SAMPLES + 1).unwrap(), canary);
-                canary
-            });
-            assert_eq!(
-                canaries[0], canaries[1],
-                "{reproducibility:?} {:?}",
-                model.name
-            );
-        }
+        let canaries = [SEED, SEED + 1].map(|seed| {
+            let mut trainer = trainer_in_mode(reproducibility, model.clone(), seed);
+            let before = trainer.snapshot().unwrap();
+            let canary = trainer.canary(SHARD_SAMPLES).unwrap();
+            assert_eq!(trainer.snapshot().unwrap(), before);
+            assert_eq!(trainer.canary(SHARD_SAMPLES).unwrap(), canary, "every time");
+            assert_ne!(trainer.canary(SHARD_SAMPLES + 1).unwrap(), canary);
+            canary
+        });
+        assert_eq!(canaries[0], canaries[1], "{reproducibility:?}");
     }
 }
 
