@@ -3,6 +3,8 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Mutex;
+use std::thread;
 
 use convoy_checkpoint::WeightsFile;
 use convoy_common::spec::ModelSpec;
@@ -12,6 +14,9 @@ use super::super::GENERATOR;
 use super::super::fuse::Kernels;
 use super::super::load::from_file;
 use super::super::registry::to_tensor;
+
+/// Each takes some gigabytes.
+const MAX_PARALLEL_EXPORTS: usize = 4;
 
 /// One network of each family, with its image size.
 const NETWORKS: [(&str, usize); 40] = [
@@ -155,28 +160,44 @@ fn convoy_kernels_match_libtorch_up_to_rounding() {
     }
 }
 
+/// Returns what is wrong, unless the network's step has the bits of PyTorch's.
+fn compare_with_pytorch(source: &str, side: usize) -> Result<(), String> {
+    let folder = tempfile::tempdir().unwrap();
+    export_with_step(folder.path(), source, side)?;
+    let mismatches = differences(folder.path(), side);
+    if !mismatches.is_empty() {
+        let examples = &mismatches[..mismatches.len().min(3)];
+        return Err(format!("{} differ: {examples:?}", mismatches.len()));
+    }
+    Ok(())
+}
+
 #[test]
 #[ignore = "long: some minutes, and a Python with torch, torchvision, timm and safetensors"]
 fn long_library_networks_match_pytorch_bitwise() {
-    tch::set_num_threads(1);
     let filter = std::env::var("CONVOY_NETWORKS").unwrap_or_default();
-    let mut failed = Vec::new();
-    for (source, side) in NETWORKS {
-        if !source.contains(&filter) {
-            continue;
+    let queue = Mutex::new(
+        NETWORKS
+            .iter()
+            .filter(|(source, _)| source.contains(&filter)),
+    );
+    let next = || queue.lock().unwrap().next();
+    let failed = Mutex::new(Vec::new());
+    let work = || {
+        tch::set_num_threads(1);
+        while let Some((source, side)) = next() {
+            match compare_with_pytorch(source, *side) {
+                Ok(()) => println!("{source}: the same bits"),
+                Err(message) => failed.lock().unwrap().push(format!("{source}: {message}")),
+            }
         }
-        let folder = tempfile::tempdir().unwrap();
-        let outcome = export_with_step(folder.path(), source, side)
-            .map(|()| differences(folder.path(), side));
-        match outcome {
-            Ok(mismatches) if mismatches.is_empty() => println!("{source}: the same bits"),
-            Ok(mismatches) => failed.push(format!(
-                "{source}: {} differ: {:?}",
-                mismatches.len(),
-                &mismatches[..mismatches.len().min(3)]
-            )),
-            Err(message) => failed.push(format!("{source}: {message}")),
+    };
+    let cores = thread::available_parallelism().unwrap().get();
+    thread::scope(|scope| {
+        for _ in 0..cores.min(MAX_PARALLEL_EXPORTS) {
+            scope.spawn(work);
         }
-    }
+    });
+    let failed = failed.into_inner().unwrap();
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
