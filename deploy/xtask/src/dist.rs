@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use clap::Parser;
 use convoy_output::eprint_line;
 use convoy_setup::staging::Staging;
 use convoy_setup::{commands, libtorch};
@@ -38,7 +39,7 @@ const COMPLETIONS: [(&str, &str); 3] = [
 ];
 
 /// Selects the packages and their output folder.
-#[derive(clap::Args)]
+#[derive(Parser)]
 pub(crate) struct DistArguments {
     /// The output folder; target/dist by default.
     #[arg(long, value_name = "FOLDER")]
@@ -67,13 +68,7 @@ pub(crate) struct DistArguments {
 impl DistArguments {
     /// What `cargo xtask dist` builds without options.
     pub(crate) fn all_packages() -> Self {
-        Self {
-            out: None,
-            wheel_only: false,
-            system_compiler: false,
-            images: vec![Variant::Cpu],
-            for_python: None,
-        }
+        Self::parse_from(["dist"])
     }
 
     pub(crate) fn out_folder(&self, workspace: &Workspace) -> PathBuf {

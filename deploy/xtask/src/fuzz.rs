@@ -13,7 +13,7 @@ use convoy_output::eprint_line;
 use convoy_setup::commands;
 
 use crate::steps::{StepOutcome, Steps};
-use crate::workspace::Workspace;
+use crate::workspace::{TEST_PROFILE, Workspace, cores};
 
 const PACKAGE: &str = "fuzz-targets";
 
@@ -74,8 +74,7 @@ pub(crate) fn run_all_within(
     steps: &mut Steps,
 ) -> Result<()> {
     let targets = build(workspace, steps)?;
-    let cores = thread::available_parallelism()?.get();
-    let seconds = seconds_per_target(budget, targets.len(), cores);
+    let seconds = seconds_per_target(budget, targets.len(), cores());
     fuzz_step(workspace, &targets, seconds, steps)
 }
 
@@ -121,9 +120,8 @@ fn fuzz_all(workspace: &Workspace, targets: &[String], seconds: u32) -> Result<(
         }
         Ok(())
     };
-    let cores = thread::available_parallelism()?.get();
     thread::scope(|scope| {
-        let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+        let workers: Vec<_> = (0..cores()).map(|_| scope.spawn(work)).collect();
         let mut results = workers.into_iter().map(|worker| {
             let result = worker.join();
             result.unwrap_or_else(|_| bail!("a fuzzing thread panicked"))
@@ -133,7 +131,7 @@ fn fuzz_all(workspace: &Workspace, targets: &[String], seconds: u32) -> Result<(
 }
 
 fn build_command(workspace: &Workspace) -> Command {
-    let mut build = workspace.cargo(&["build", "--locked", "--profile", "ci"]);
+    let mut build = workspace.cargo(&["build", "--locked", "--profile", TEST_PROFILE]);
     build
         .args(["--package", PACKAGE, "--features", "libfuzzer"])
         .args([
@@ -157,7 +155,8 @@ fn fuzzer_command(workspace: &Workspace) -> Command {
     Command::new(
         fuzz_folder(workspace)
             .join(TARGET_TRIPLE)
-            .join("ci/libfuzzer"),
+            .join(TEST_PROFILE)
+            .join("libfuzzer"),
     )
 }
 

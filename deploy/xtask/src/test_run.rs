@@ -31,7 +31,7 @@ pub(crate) struct TestOptions {
     /// tests.
     #[arg(value_name = "NAME", conflicts_with = "long")]
     names: Vec<String>,
-    /// Add the slow steps. With names, run only those steps.
+    /// Add the slow steps. If steps are given, run only those.
     #[arg(long, value_name = "STEP", num_args = 0.., value_delimiter = ',')]
     long: Option<Vec<LongStep>>,
     /// Run only the slow steps that the changes since this commit touch, uncommitted ones included.

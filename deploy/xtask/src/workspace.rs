@@ -2,8 +2,10 @@
 
 use std::env;
 use std::ffi::OsString;
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
 
 use anyhow::{Context, Result};
 use convoy_setup::commands;
@@ -24,6 +26,11 @@ pub(crate) const EXTENSION_PACKAGE: &str = "convoy-python";
 /// The files that are installed in one folder: the programs, and the worker for Python scripts.
 pub(crate) fn binaries() -> impl Iterator<Item = &'static str> {
     PROGRAMS.into_iter().chain(["libconvoy_python.so"])
+}
+
+/// The number of cores that this process may use.
+pub(crate) fn cores() -> usize {
+    thread::available_parallelism().map_or(1, NonZero::get)
 }
 
 /// Runs the benchmarks for developers, which a first job does not need.

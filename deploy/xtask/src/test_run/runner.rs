@@ -1,8 +1,6 @@
 //! Runs the selected tests, one step for each selection, and several queues of them at once.
 
-use std::num::NonZero;
 use std::process::{Command, Stdio};
-use std::thread;
 
 use anyhow::{Result, anyhow, bail, ensure};
 
@@ -13,6 +11,7 @@ use super::suites::{Queue, Suite};
 use crate::browser;
 use crate::steps::{Sequence, StepOutcome, Steps, combine_errors};
 use crate::timed_tests::{self, Outcome, TimedTest};
+use crate::workspace::cores;
 
 /// Makes a test program report each test's duration. Needs `RUSTC_BOOTSTRAP`.
 const REPORT_TIME_FLAGS: [&str; 2] = ["-Zunstable-options", "--report-time"];
@@ -73,10 +72,6 @@ fn run_selection(
         check_completeness(selection, tests, run.options.allow_skips)?;
         Ok(StepOutcome::Done)
     })
-}
-
-fn cores() -> usize {
-    thread::available_parallelism().map_or(1, NonZero::get)
 }
 
 /// How many tests of one program run at once.
