@@ -16,7 +16,7 @@ fn fast_job_trains_and_replaces_a_worker_although_gradients_vary() {
     };
     let bench = TestBench::new();
     let checks = "[checks]\ndigest_every_steps = 2\nrecompute_every_steps = 2\n";
-    let spec = bench.spec(4, |text| {
+    let spec = bench.spec(10, |text| {
         let fast = "reproducibility = \"fast\"\n[optimizer]\nclip_norm = 1.0";
         text.replace("[optimizer]", fast)
             .replace("min_workers = 1", "min_workers = 2")

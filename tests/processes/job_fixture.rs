@@ -114,6 +114,13 @@ pub(crate) fn state_sha256(checkpoint: &Path) -> String {
     Digest(sha256(stored.tensors(""))).to_string()
 }
 
+/// How many holders have written the manifest. A checkpoint is listed as soon as one has.
+pub(crate) fn complete_copies(checkpoint: &v1::Manifest) -> usize {
+    let folders = checkpoint.holders.iter().map(|holder| &holder.folder);
+    let manifests = folders.map(|folder| Path::new(folder).join("manifest.json"));
+    manifests.filter(|manifest| manifest.exists()).count()
+}
+
 /// Writes a small dataset and a spec for it into a new folder.
 pub(crate) fn bench(shards: u32, epochs: u32) -> (TestBench, JobSpec) {
     bench_with(shards, epochs, Network::SmallCnn)

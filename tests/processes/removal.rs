@@ -9,7 +9,7 @@ use convoy_proto::v1;
 use harness::{Run, TestBench, convoy, files_below, signal};
 
 use crate::cluster::Cluster;
-use crate::job_fixture::assert_clean_exit;
+use crate::job_fixture::{assert_clean_exit, complete_copies};
 use crate::leaders::start_node;
 use crate::unchanged;
 
@@ -75,7 +75,9 @@ impl Nodes {
         cluster.eventually("the end of the job", || {
             let view = cluster.block_on(jobs.describe(&job)).unwrap();
             assert_ne!(view.state(), v1::JobState::Failed, "{}", view.reason);
-            (view.state() == v1::JobState::Finished).then_some(())
+            let last = view.checkpoints.last()?;
+            let is_complete = complete_copies(last) == last.holders.len();
+            (view.state() == v1::JobState::Finished && is_complete).then_some(())
         });
         agents
     }

@@ -17,14 +17,18 @@ fn wait_for_size(training: &TrainingJob, size: usize) {
 
 #[test]
 fn job_that_is_shrunk_paused_and_grown_for_others_ends_with_the_same_weights() {
-    let training = TrainingJob::start_on_separate_nodes(JobShape::new(2, 5));
+    // The job must outlast two worker starts on a busy machine.
+    let training = TrainingJob::start_on_separate_nodes(JobShape {
+        epochs: 16,
+        ..JobShape::new(2, 2)
+    });
     let id = training.view().job_id;
     // Write an endless copy of the spec. `node_folder` just resolves a name in the test's folder.
     let spec = training.node_folder(SPEC_FILE);
     let urgent = training.node_folder("urgent.toml");
     let text = fs::read_to_string(spec)
         .unwrap()
-        .replace("epochs = 8", "epochs = 100000");
+        .replace("epochs = 16", "epochs = 100000");
     fs::write(&urgent, text).unwrap();
     let submit = [
         "submit",

@@ -9,7 +9,7 @@ use harness::{Run, convoy, signal};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::job_fixture::{JobShape, TrainingJob};
+use crate::job_fixture::{JobShape, TrainingJob, complete_copies};
 
 /// Starts `convoy` in `folder`, pointed at the cluster.
 fn start(cluster: &Cluster, folder: &Path, arguments: &[&str]) -> Run {
@@ -75,7 +75,13 @@ fn event_stream_survives_leader_kills_without_gaps_or_duplicates() {
 #[test]
 fn model_is_fetched_from_whichever_node_still_has_it() {
     let training = TrainingJob::start_on_separate_nodes(JobShape::new(2, 4));
-    let checkpoint = training.wait_until("a checkpoint", |view| view.checkpoints.last().cloned());
+    // A job that trains on would prune the checkpoint.
+    training.run_cli(&["pause", "tiny-1"]);
+    let checkpoint = training.wait_until("two complete copies", |view| {
+        let newest = view.checkpoints.last()?;
+        let is_paused = view.state() == v1::JobState::Paused;
+        (is_paused && complete_copies(newest) == 2).then(|| newest.clone())
+    });
     let folders: Vec<&Path> = checkpoint
         .holders
         .iter()
