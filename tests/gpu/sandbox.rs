@@ -5,7 +5,7 @@ use std::{env, fs};
 
 use convoy_gpu_stand_in::StandIn;
 use harness::python::{SPEC, TINY_SCRIPT};
-use harness::{SharedNode, User, eventually, report_forbidden, report_skipped, spec};
+use harness::{SharedNode, User, eventually, report_skipped, spec};
 
 use crate::gpus::skip_on_real_gpus;
 
@@ -33,13 +33,7 @@ fn start_node(
     node.start(START, |agent| {
         agent.envs(variables(&stand_in));
     });
-    let error = &node.json("convoy nodes")["nodes"][0]["sandbox_error"];
-    if !error.is_null() {
-        assert!(!error.to_string().contains("GPUs"), "{error}");
-        report_forbidden(&format!("this machine has no sandbox: {error}"));
-        return None;
-    }
-    Some((node, stand_in))
+    node.has_sandbox().then_some((node, stand_in))
 }
 
 fn assert_same_weights_for_both_users(node: &SharedNode, spec_file: &str) {

@@ -6,7 +6,9 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::{Daemon, IMAGES, Team, binary, eventually, write_dataset};
+use crate::{
+    Daemon, IMAGES, Team, binary, eventually, report_forbidden, report_unsupported, write_dataset,
+};
 
 const COORDINATOR_HOST: u8 = 1;
 const NODE_HOST: u8 = 2;
@@ -135,6 +137,25 @@ impl SharedNode {
     pub fn json(&self, line: &str) -> Value {
         let (_, [stdout, _]) = self.try_run(User::Admin, &format!("{line} -o json"));
         serde_json::from_str(&stdout).unwrap_or_default()
+    }
+
+    /// Reports a skip and returns false if this machine can't build a sandbox. Panics if the node
+    /// has none for another reason.
+    #[must_use]
+    pub fn has_sandbox(&self) -> bool {
+        let nodes = self.json("convoy nodes");
+        let Some(error) = nodes["nodes"][0]["sandbox_error"].as_str() else {
+            return true;
+        };
+        let reason = format!("this machine has no sandbox: {error}");
+        if error.contains("Landlock") {
+            report_unsupported(&reason);
+        } else {
+            let lacks_privileges = error.contains("user namespace") || error.contains("/proc");
+            assert!(lacks_privileges, "{error}");
+            report_forbidden(&reason);
+        }
+        false
     }
 
     /// Waits for a job to end, and returns its description.

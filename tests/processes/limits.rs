@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use harness::{SharedNode, User, eventually, report_forbidden, report_unsupported, spec};
 
-use crate::sandbox::{has_pytorch, has_sandbox, submit_script};
+use crate::sandbox::{has_pytorch, submit_script};
 
 const MEMORY_MIB: u32 = 600;
 const PROCESSES: u32 = 48;
@@ -111,7 +111,7 @@ fn jobs_over_their_memory_and_their_processes_fail_beside_one_that_finishes() {
         &(cgroups.enter_script() + "exec \"$@\" --delegated-cgroup"),
         |_| (),
     );
-    if !has_sandbox(&node) {
+    if !node.has_sandbox() {
         return;
     }
     // While it loads, since a job that trains gets three attempts.
@@ -155,7 +155,7 @@ fn long_jobs_that_fill_the_disk_with_logs_or_files_fail_beside_one_that_finishes
         "mkdir -p work; mount -t tmpfs -o size=200m none work; exec \"$@\"",
         |_| (),
     );
-    if !has_sandbox(&node) {
+    if !node.has_sandbox() {
         return;
     }
     for file in [

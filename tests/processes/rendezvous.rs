@@ -244,10 +244,8 @@ fn allreduce_across_four_hosts_identifies_the_slow_link() {
     // result.
     let mut limit = hosts.network.host(3).command(Path::new("tc"));
     limit.args("qdisc add dev eth0 root tbf rate 20mbit burst 16kb latency 100ms".split(' '));
-    if !limit.status().is_ok_and(|status| status.success()) {
-        return harness::report_forbidden(
-            "a slow link needs `tc` and the kernel's token bucket filter",
-        );
+    if !limit.status().unwrap().success() {
+        return harness::report_unsupported("a slow link needs the kernel's token bucket filter");
     }
     let line = "bench allreduce --nodes 4 --nnodes 4 --sizes 256KiB --rounds 1 --json out.json";
     let runs = [1, 2, 3, 4].map(|number| hosts.start(number, 1, line));

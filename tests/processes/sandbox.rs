@@ -5,7 +5,9 @@ use std::sync::OnceLock;
 use std::{env, fs};
 
 use harness::python::{SPEC, TINY_SCRIPT};
-use harness::{SIDE, SharedNode, User, eventually, report_forbidden, report_skipped, signal, spec};
+use harness::{
+    SIDE, SharedNode, User, eventually, report_skipped, report_unsupported, signal, spec,
+};
 use serde_json::{Value, json};
 
 use crate::ENDLESS_EPOCHS;
@@ -37,18 +39,6 @@ pub(crate) fn has_pytorch() -> bool {
         report_skipped("set CONVOY_PYTHON=python3 where that has torch");
     }
     has_python
-}
-
-/// Reports a skip and returns false if the node could not build a sandbox.
-pub(crate) fn has_sandbox(node: &SharedNode) -> bool {
-    let error = &node.json("convoy nodes")["nodes"][0]["sandbox_error"];
-    let lacks_kernel_support = ["user namespace", "Landlock", "/proc"]
-        .iter()
-        .any(|part| error.to_string().contains(part));
-    if lacks_kernel_support {
-        report_forbidden(&format!("this machine has no sandbox: {error}"));
-    }
-    !lacks_kernel_support
 }
 
 /// Submits [`TINY_SCRIPT`] followed by `code`, from the folder `name`.
@@ -97,7 +87,7 @@ fn run_both_jobs() -> Option<Outcome> {
             ("FOR_MEMBERS", "listed"),
         ]);
     });
-    has_sandbox(&node).then_some(())?;
+    node.has_sandbox().then_some(())?;
     let mut targets = json!({
         "host": node.host_folder(),
         "agent": node.agent_pid(),
@@ -137,7 +127,8 @@ fn outcome() -> Option<&'static Outcome> {
     let outcome = OUTCOME.get_or_init(run).as_ref();
     let outcome = outcome.unwrap_or_else(|_| panic!("the jobs failed in another test"));
     if outcome.is_none() {
-        report_forbidden("needs namespaces and Landlock");
+        // The test that ran the jobs has reported the cause, and whether it is expected.
+        report_unsupported("needs namespaces and Landlock");
     }
     outcome.as_ref()
 }
@@ -241,7 +232,7 @@ fn network_with_any_operator_trains_and_its_sandbox_ends_with_its_worker_or_agen
         return;
     };
     node.start(START, |_| ());
-    if !has_sandbox(&node) {
+    if !node.has_sandbox() {
         return;
     }
     write_job_with_unlisted_operator(&node, ENDLESS_EPOCHS);

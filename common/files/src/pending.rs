@@ -227,7 +227,7 @@ mod tests {
             pending
         };
         if unsyncable_file().temporary_name.is_some() {
-            convoy_skip::report_forbidden("files without names are not possible here");
+            convoy_skip::report_unsupported("files without names are not possible here");
             return;
         }
         unsyncable_file().publish_new(&path).unwrap_err();

@@ -60,7 +60,7 @@ pub fn report_skipped(reason: &str) {
     write_report(UNEXPECTED, reason);
 }
 
-/// The test is for other hardware or another cgroup version than this machine has.
+/// The test is for other hardware, or for a feature that this kernel or file system lacks.
 pub fn report_unsupported(reason: &str) {
     write_report(EXPECTED, reason);
 }
