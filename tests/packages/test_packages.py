@@ -59,10 +59,9 @@ def documented(beginning):
 
 
 def package(pattern):
-    folder = Path(os.environ["CONVOY_DIST_DIR"])
-    found = list(folder.glob(pattern))
-    assert len(found) == 1, f"{folder} has {len(found)} files {pattern}, and must have one"
-    return found[0]
+    """The package that was just built. The folder may hold others, of earlier builds."""
+    found = Path(os.environ["CONVOY_DIST_DIR"]).glob(pattern)
+    return max(found, key=lambda path: path.stat().st_mtime)
 
 
 class Packages(unittest.TestCase):

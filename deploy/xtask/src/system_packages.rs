@@ -36,6 +36,15 @@ pub(crate) fn ensure_pip() -> Result<StepOutcome> {
     install_missing(&[pip()])
 }
 
+/// Like [`ensure`], for Python's virtual environments.
+pub(crate) fn ensure_venv() -> Result<StepOutcome> {
+    install_missing(&[Program {
+        name: "Python's venv",
+        package: "python3-venv",
+        is_installed: commands::succeeds("python3", &["-c", "import ensurepip, venv"]),
+    }])
+}
+
 /// Like [`ensure`], for the programs with which tests simulate hosts.
 pub(crate) fn ensure_namespace_tools() -> Result<StepOutcome> {
     install_missing(&[

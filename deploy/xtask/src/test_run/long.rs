@@ -14,7 +14,7 @@ use super::selection::{SLOW_PREFIX, Scope, Selection};
 use super::suites::{EXAMPLE_NEEDS, Suite};
 use super::{TestRun, argument_name, build};
 use crate::steps::{Steps, combine_errors};
-use crate::{dist, fuzz, launchers, lint, python, setup};
+use crate::{dist, fuzz, launchers, lint, python, setup, system_packages};
 
 /// The slow process tests that are a step of their own.
 const ACCURACY_TESTS: &str = "examples::long_";
@@ -108,16 +108,20 @@ impl LongStep {
                 lint::check_advisories(workspace, steps)
             }
             Self::Quickstart => test_quickstart(run),
-            Self::Dist => {
-                launchers::require_root("dist")?;
-                let arguments = dist::DistArguments::all_packages();
-                dist::run(workspace, run.custom_libtorch, &arguments, steps)?;
-                let needs = [Need::Namespaces, Need::Python(&python::TORCHVISION)];
-                Need::install_for_tests(workspace, &needs, steps)?;
-                launchers::test_packages(workspace, &arguments.out_folder(workspace), steps)
-            }
+            Self::Dist => test_dist(run, steps),
         }
     }
+}
+
+/// Installs what the tests need first, so that nothing is found missing after the long build.
+fn test_dist(run: &TestRun<'_>, steps: &mut Steps) -> Result<()> {
+    launchers::require_root("dist")?;
+    let needs = [Need::Namespaces, Need::Python(&python::TORCHVISION)];
+    Need::install_for_tests(run.workspace, &needs, steps)?;
+    steps.run("venv", "to install the wheel", system_packages::ensure_venv)?;
+    let arguments = dist::DistArguments::all_packages();
+    dist::run(run.workspace, run.custom_libtorch, &arguments, steps)?;
+    launchers::test_packages(run.workspace, &arguments.out_folder(run.workspace), steps)
 }
 
 /// Runs it in a process of its own, since it takes over the handling of Ctrl-C.
