@@ -113,7 +113,8 @@ def local():
         seen += until(events, "job-resumed") + control(endless, events)
     finally:
         endless.cancel()
-    assert seen == list(endless.events())[: len(seen)]
+    # A run is archived when its job ends, so only a follower may see the later exits of its workers.
+    assert until(seen, "job-cancelled") == until(list(endless.events()), "job-cancelled")
     with raises(convoy.ConvoyError, "no run .* is running"):
         endless.resume()
 
