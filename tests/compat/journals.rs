@@ -5,6 +5,7 @@ use std::path::Path;
 
 use harness::coordinators::Coordinators;
 
+use crate::programs::{CURRENT, has_cluster_version_of};
 use crate::release::{RELEASES, Release, assert_same_values, convoy_in, convoy_json};
 
 /// Fields of an unfinished job that come from its workers' latest reports, not from the journal.
@@ -25,6 +26,10 @@ fn assert_reports_released_jobs(release: Release, cluster: &Coordinators) {
     });
     let flag = format!("--coordinator {}", cluster.endpoint(1));
     let query = |command: &str| convoy_json(cluster.folder(), &format!("{command} {flag}"));
+    // Raising the cluster version migrates the state, for example the holders of checkpoints.
+    harness::eventually("today's cluster version", || {
+        has_cluster_version_of(&query("cluster status"), &CURRENT)
+    });
     // The first two are prose, and only a running agent reports which inputs it has.
     let mut exempt = vec!["reason", "warnings", "inputs.nodes"];
     if release == Release("45c628c") {

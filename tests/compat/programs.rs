@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
+use serde_json::Value;
+
 use crate::release::{repository, stdout};
 
 const LAST_RELEASE: &str = "f4179da521dd769b6c6a462f81d1526270afecaf";
@@ -39,6 +41,11 @@ pub(crate) static RELEASED: LazyLock<PathBuf> = LazyLock::new(|| {
 
 pub(crate) fn version(programs: &Path) -> String {
     stdout(Command::new(programs.join("convoy")).arg("--version"))
+}
+
+/// Whether the output of `convoy cluster status` shows the newest version that `programs` know.
+pub(crate) fn has_cluster_version_of(status: &Value, programs: &Path) -> bool {
+    version(programs).contains(&format!("cluster version {}\n", status["cluster_version"]))
 }
 
 /// The variable that leads programs outside this clone to its libtorch. Cargo sets `LIBTORCH`.

@@ -7,7 +7,7 @@ use std::path::Path;
 use harness::{Team, eventually};
 use serde_json::Value;
 
-use crate::programs::{CURRENT, RELEASED, libtorch_variable, version};
+use crate::programs::{CURRENT, RELEASED, has_cluster_version_of, libtorch_variable};
 use crate::release::read_json;
 
 const COORDINATORS: [u8; 3] = [1, 2, 3];
@@ -53,11 +53,10 @@ fn wait_for_progress(team: &Team) -> u64 {
 }
 
 fn wait_for_cluster_version(team: &Team, programs: &Path) {
-    let version = version(programs);
-    eventually(&format!("the cluster version of {version}"), || {
-        let status = team.json(ADMIN, "convoy cluster status");
-        version.contains(&format!("cluster version {}\n", status["cluster_version"]))
-    });
+    eventually(
+        &format!("the cluster version of {}", programs.display()),
+        || has_cluster_version_of(&team.json(ADMIN, "convoy cluster status"), programs),
+    );
 }
 
 /// Starts the cluster on the released programs; returns the command that runs on each host.
