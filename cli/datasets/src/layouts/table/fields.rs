@@ -99,8 +99,9 @@ pub(super) fn candidate_specs(
     candidates
 }
 
-fn predicts_one_class(survey: &Survey<'_>) -> bool {
-    main_target(survey.task).is_some_and(|target| target.kind == FieldKind::Class)
+/// The main target, if it is one class per image.
+fn class_target<'s>(survey: &'s Survey<'_>) -> Option<&'s Field> {
+    main_target(survey.task).filter(|target| target.kind == FieldKind::Class)
 }
 
 /// If the task has one class per image, returns the other kind of label that the cells show:
@@ -113,9 +114,7 @@ fn other_task_by_content(
     table: &TableProfile,
     labels_spec: &LabelsSpec,
 ) -> Option<LabelKind> {
-    if !predicts_one_class(survey) {
-        return None;
-    }
+    let class_column = find_by_name(survey, table, class_target(survey)?, true);
     let image_count = table.distinct(labels_spec.image_column.as_ref()?).len();
     let has_repeated_images = image_count < table.rows.len();
     // Without a header, the class is in the column after the file name, as in Tiny ImageNet.
@@ -123,7 +122,7 @@ fn other_task_by_content(
         .header
         .get(1)
         .filter(|candidate| !table.has_header && !table.is_numeric(candidate));
-    let has_label = table.label_column().or(second_column).is_some();
+    let has_label = class_column.or(second_column).is_some();
     let has_masks = |column: &&String| {
         has_label_word(column)
             && table.all_cells(column, |cell| {

@@ -1,7 +1,9 @@
-//! Tests which built-in task `convoy new` chooses for a table. In patterns, `{s}` is the split and
-//! `{i}` the image id.
+//! Tests which task a table is taken to be for. In patterns, `{s}` is the split and `{i}` the image
+//! id.
 
 use convoy_common::spec::TaskName;
+use convoy_common::task::Task;
+use serde_json::json;
 
 use super::{Example, Files, LayoutChoices, TestDataset, with_dataset};
 
@@ -77,5 +79,32 @@ fn multi_word_names_remain_single_classes() {
             None,
             "{names:?}"
         );
+    }
+}
+
+#[test]
+fn column_named_like_the_class_target_is_used_beside_masks_and_boxes() {
+    let mut task = Task::classifier([3, 8, 8], 3);
+    task.is_classifier = false;
+    task.targets[0].name = "answer".to_owned();
+    for (column, cell) in [
+        ("mask", json!("masks/{i}.png")),
+        (
+            "objects",
+            json!({"bbox": [[1, 1, 4, 4]], "category": ["a"]}),
+        ),
+    ] {
+        with_dataset(|test_dataset| {
+            test_dataset.write_images("images/{i}.png");
+            test_dataset.write_images("masks/{i}.png");
+            let row = json!({"file_name": "images/{i}.png", column: cell, "answer": "{c}"});
+            let examples = test_dataset.examples.iter();
+            let rows = examples.map(|example| test_dataset.expand(&row.to_string(), example));
+            test_dataset.write("metadata.jsonl", Vec::from_iter(rows).join("\n"));
+            let choices = LayoutChoices::default();
+            let found = crate::recognise(&Files::default(), test_dataset.root, &task, &choices);
+            let columns = found.unwrap().images.labels.columns;
+            assert_eq!(columns["answer"], ["answer"], "beside {column}");
+        });
     }
 }

@@ -8,7 +8,7 @@ use convoy_data::images::samples::objects::CLASS_KEYS;
 use convoy_data::images::sheet::{LABEL_COLUMNS, column_name};
 use serde_json::Value;
 
-use super::{ColumnGuess, may_hold, predicts_one_class, used_columns};
+use super::{ColumnGuess, class_target, find_by_name, may_hold, used_columns};
 use crate::layouts::table::profile::TableProfile;
 use crate::part::LabelKind;
 use crate::survey::Survey;
@@ -39,9 +39,7 @@ pub(super) fn other_task_by_type(
     table: &TableProfile,
     labels_spec: &LabelsSpec,
 ) -> Option<LabelKind> {
-    if !predicts_one_class(survey) {
-        return None;
-    }
+    let class_column = find_by_name(survey, table, class_target(survey)?, true);
     let is_other_kind = |kind: &LabelKind| *kind != LabelKind::Class;
     if let Some(chosen) = survey.choices.columns.last() {
         let is_box_coordinate = table
@@ -52,7 +50,7 @@ pub(super) fn other_task_by_type(
             .filter(is_other_kind)
             .or(is_box_coordinate.then_some(LabelKind::Boxes));
     }
-    if let Some(label) = table.label_column()
+    if let Some(label) = class_column
         && matches!(table.label_kind(label), None | Some(LabelKind::Class))
     {
         return None;
