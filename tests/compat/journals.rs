@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use harness::coordinators::Coordinators;
+use serde_json::{Value, json};
 
 use crate::programs::{CURRENT, has_cluster_version_of};
 use crate::release::{RELEASES, Release, assert_same_values, convoy_in, convoy_json};
@@ -17,6 +18,16 @@ const LIVE_FIELDS: [&str; 6] = [
     "images_per_second",
     "loss",
 ];
+
+/// The first releases recorded no copy of a checkpoint on a single node. The migration adds it.
+fn add_missing_copies(description: &mut Value) {
+    let node = description["workers"][0]["node"].clone();
+    for checkpoint in description["checkpoints"].as_array_mut().unwrap() {
+        if checkpoint["copies"] == json!([]) {
+            checkpoint["copies"] = json!([{"node": node, "folder": checkpoint["folder"]}]);
+        }
+    }
+}
 
 fn assert_reports_released_jobs(release: Release, cluster: &Coordinators) {
     harness::eventually("the coordinator leads", || {
@@ -37,7 +48,8 @@ fn assert_reports_released_jobs(release: Release, cluster: &Coordinators) {
         exempt.extend(["jobs.epoch", "progress.epoch"]);
     }
 
-    let description = release.json("describe.json");
+    let mut description = release.json("describe.json");
+    add_missing_copies(&mut description);
     let job = description["job"].as_str().unwrap();
     let path = format!("{} describe", release.0);
     assert_same_values(
