@@ -19,7 +19,7 @@ const LIVE_FIELDS: [&str; 6] = [
     "loss",
 ];
 
-/// The first releases recorded no copy of a checkpoint on a single node. The migration adds it.
+/// The first release recorded no copy of a checkpoint on a single node. The migration adds it.
 fn add_missing_copies(description: &mut Value) {
     let node = description["workers"][0]["node"].clone();
     for checkpoint in description["checkpoints"].as_array_mut().unwrap() {
