@@ -190,7 +190,9 @@ fn read_snapshot_from(
     check_format(subject, u16::from_le_bytes(format), SNAPSHOT_FORMAT)?;
     input.read_exact(&mut version).map_err(io_error)?;
     ClusterVersion(u32::from_le_bytes(version)).check_known()?;
-    let cluster = read_body(subject, input)?;
+    let cluster: Cluster = read_body(subject, input)?;
+    // A malformed state may have another version than its header.
+    cluster.version().check_known()?;
     // Reading to the end also lets a checksumming reader verify all its checksums.
     match input.read(&mut [0]).map_err(io_error)? {
         0 => Ok(cluster),
