@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
 use convoy_checkpoint::{
-    Digest, StoredCheckpoint, find_manifest, read_manifest, weights_sha256 as sha256,
+    Digest, MANIFEST_FILE, StoredCheckpoint, find_manifest, read_manifest, weights_sha256 as sha256,
 };
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
@@ -117,7 +117,7 @@ pub(crate) fn state_sha256(checkpoint: &Path) -> String {
 /// How many holders have written the manifest. A checkpoint is listed as soon as one has.
 pub(crate) fn complete_copies(checkpoint: &v1::Manifest) -> usize {
     let folders = checkpoint.holders.iter().map(|holder| &holder.folder);
-    let manifests = folders.map(|folder| Path::new(folder).join("manifest.json"));
+    let manifests = folders.map(|folder| Path::new(folder).join(MANIFEST_FILE));
     manifests.filter(|manifest| manifest.exists()).count()
 }
 
