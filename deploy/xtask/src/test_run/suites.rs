@@ -114,7 +114,7 @@ impl Suite {
     pub(super) fn needs(self, is_slow: bool) -> Vec<Need> {
         let mut needs = match self {
             Self::Tidy | Self::Simulation => vec![Need::Compilers],
-            // Of the slow unit tests, only those of this crate need more than libtorch.
+            // Of the slow unit tests, only those of `convoy-training` need more than libtorch.
             Self::UnitTests if is_slow => crate_needs("convoy-training"),
             Self::UnitTests => {
                 Vec::from_iter(CRATE_NEEDS.iter().flat_map(|row| crate_needs(row.0)))
