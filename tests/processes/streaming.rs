@@ -4,7 +4,7 @@
 use std::fs;
 
 use convoy_data::images::layouts::webdataset::append;
-use convoy_stores::mock::MockBucket;
+use convoy_stores::mock::{MockBucket, Outage};
 use harness::{SIDE, Site, eventually};
 use serde_json::Value;
 
@@ -65,7 +65,7 @@ checkpoints = {{ folder = "checkpoints" }}
             bytes += reads.map(|(_, range)| range.end - range.start).sum::<u64>();
             bytes > (SHARDS + 6) * CACHE_BYTES
         });
-        self.bucket.set_unavailable(true);
+        self.bucket.set_outage(Some(Outage::Unavailable));
         self.wait_for("the reason", shows_outage)
     }
 
@@ -85,7 +85,7 @@ checkpoints = {{ folder = "checkpoints" }}
     }
 
     fn finish(&self) -> Value {
-        self.bucket.set_unavailable(false);
+        self.bucket.set_outage(None);
         let job = self.wait_for("the end", |job| job["state"] == "finished");
         for line in [
             &format!("audit {JOB}"),
@@ -161,7 +161,7 @@ fn long_vanished_shard_fails_the_job_by_name_and_no_node_is_blamed() {
     let streamed = StreamedJob::submit();
     streamed.start_outage();
     streamed.bucket.delete("train-7.tar");
-    streamed.bucket.set_unavailable(false);
+    streamed.bucket.set_outage(None);
     let job = streamed.wait_for("the failure", |job| job["state"] == "failed");
     assert_contains_all(job["reason"].as_str().unwrap(), &["s3://data/train-7.tar"]);
     assert_eq!(job["generation"], 1);

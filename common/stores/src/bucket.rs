@@ -41,6 +41,12 @@ const MAX_PAGES: usize = 20_000;
 const MAX_ERROR_BYTES: u64 = 64 << 10;
 /// Credential errors that S3 reports with status 400.
 const CREDENTIAL_ERRORS: [&str; 3] = ["ExpiredToken", "InvalidToken", "TokenRefreshRequired"];
+/// What S3 reports for keys that were replaced, and for a clock that is wrong.
+const STALE_SIGNATURE_ERRORS: [&str; 3] = [
+    "InvalidAccessKeyId",
+    "SignatureDoesNotMatch",
+    "RequestTimeTooSkewed",
+];
 
 /// A folder in a bucket.
 pub(crate) struct Bucket {
@@ -167,6 +173,14 @@ impl Bucket {
         )))
     }
 
+    /// The size with which the bucket lists the file `name`, if it does.
+    fn listed_size(&self, name: &str) -> Result<Option<u64>, AttemptError> {
+        let key = format!("{}{name}", self.prefix);
+        let mut objects = self.page(name, None)?.objects.into_iter();
+        let object = objects.find(|(listed_key, ..)| *listed_key == key);
+        Ok(object.map(|(_, bytes, _)| bytes))
+    }
+
     fn page(&self, name_prefix: &str, token: Option<&str>) -> Result<Page, AttemptError> {
         let token = token.map(|token| format!("continuation-token={}&", url_encode(token)));
         let prefix = url_encode(&format!("{}{name_prefix}", self.prefix));
@@ -244,7 +258,8 @@ impl Bucket {
         unsigned: &dyn Fn(String) -> Result<Request<()>, AttemptError>,
         body: Option<&[u8]>,
     ) -> Result<Response<Body>, AttemptError> {
-        let (mut changed_region, mut reloaded_credentials) = (false, false);
+        let mut changed_region = false;
+        let mut reloaded_credentials = false;
         loop {
             let (request, region) = match &self.service {
                 Service::Aws(aws) => {
@@ -258,15 +273,14 @@ impl Bucket {
             };
             let is_read = request.method() == Method::GET;
             let mut response = match body {
-                Some(body) => self.client.send(request.map(|()| body))?,
+                Some(body) => self.client.upload(request, body)?,
                 None => self.client.send(request)?,
             };
             let status = response.status();
             if is_file_response(status) || (!is_read && status == StatusCode::PRECONDITION_FAILED) {
                 return Ok(response);
             }
-            let body = read_body(response.body_mut(), MAX_ERROR_BYTES).unwrap_or_default();
-            let error = ErrorBody::parse(&body);
+            let error = ErrorBody::read(&mut response);
             let reported_region = header_text(response.headers(), "x-amz-bucket-region");
             if let (Service::Aws(aws), Some(reported_region)) =
                 (&self.service, reported_region.or(error.region.as_deref()))
@@ -281,19 +295,15 @@ impl Bucket {
             if let Some(code @ ("ConditionalRequestConflict" | "RequestTimeout")) = code {
                 return Err(AttemptError::transient(format!("the answer is {code}")));
             }
+            if code == Some(google::NO_BILLING_PROJECT) {
+                return Err(google::billing_project_error());
+            }
             let is_credential_error = code.is_some_and(|code| CREDENTIAL_ERRORS.contains(&code));
             if !is_access_denied(status) && !is_credential_error {
                 return Err(status_failure(&response, code));
             }
             if reloaded_credentials {
-                let code = code.unwrap_or(status.as_str());
-                let hint = match &self.service {
-                    Service::Aws(aws) => aws.access_denied_hint(is_read),
-                    Service::Google(google) => google.access_denied_hint(is_read),
-                };
-                return Err(AttemptError::Forbidden(format!(
-                    "the answer is {code}; {hint}"
-                )));
+                return Err(self.denial(status, code, is_read));
             }
             match &self.service {
                 Service::Aws(aws) => aws.credentials.invalidate(),
@@ -301,5 +311,26 @@ impl Bucket {
             }
             reloaded_credentials = true;
         }
+    }
+
+    /// Distinguishes credentials that are no longer valid from valid ones that lack a permission.
+    fn denial(&self, status: StatusCode, code: Option<&str>, is_read: bool) -> AttemptError {
+        let hint = match &self.service {
+            Service::Aws(aws) => aws.access_denied_hint(is_read),
+            Service::Google(google) => google.access_denied_hint(is_read),
+        };
+        let answer = code.unwrap_or(status.as_str());
+        if CREDENTIAL_ERRORS.contains(&answer) {
+            return AttemptError::TemporaryDenial(format!(
+                "the answer is {answer}; renew the keys: new ones in a credentials file are used at once, and those in variables after a restart"
+            ));
+        }
+        let reason = format!("the answer is {answer}; {hint}");
+        // A denial without a code is not the bucket's own, but that of a CDN or a proxy.
+        let is_temporary = code.is_none_or(|code| STALE_SIGNATURE_ERRORS.contains(&code));
+        if is_temporary || status == StatusCode::UNAUTHORIZED {
+            return AttemptError::TemporaryDenial(reason);
+        }
+        AttemptError::Forbidden(reason)
     }
 }

@@ -8,19 +8,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use ureq::http::{HeaderMap, Method, Request, Response, StatusCode, header};
+use ureq::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, AsSendBody, Body, Proxy};
 
 use crate::error::{AttemptError, one_line};
 use crate::proxy::Proxies;
+use crate::throughput::MinThroughput;
 use crate::transfer::Range;
 use crate::{Environment, retry};
 
 /// Each attempt takes this long behind a firewall that drops packets.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Applies to each read and write.
+/// Applies to each read and write, and to all headers of a response together.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// An upload that is slower than this is sent again on another connection.
+const MIN_UPLOAD_BYTES_PER_SECOND: u64 = 32_000;
+/// A larger body waits for the server's consent. A server that rejects a request may close the
+/// connection without reading the body, and its response would be lost in the failed write.
+const MAX_UNANNOUNCED_BYTES: usize = 64 << 10;
 /// Short, because a metadata service is either local or absent. AWS's own tools use the same value.
 const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
@@ -77,7 +83,29 @@ impl Client {
     /// Returns the response, even if it has an error status.
     pub(crate) fn send(
         &self,
-        mut request: Request<impl AsSendBody>,
+        request: Request<impl AsSendBody>,
+    ) -> Result<Response<Body>, AttemptError> {
+        self.send_within(request, None)
+    }
+
+    /// Like [`Self::send`], with a body that may be large.
+    pub(crate) fn upload(
+        &self,
+        mut request: Request<()>,
+        body: &[u8],
+    ) -> Result<Response<Body>, AttemptError> {
+        if body.len() > MAX_UNANNOUNCED_BYTES {
+            let expectation = HeaderValue::from_static("100-continue");
+            request.headers_mut().insert(header::EXPECT, expectation);
+        }
+        let transfer_time = Duration::from_secs(body.len() as u64 / MIN_UPLOAD_BYTES_PER_SECOND);
+        self.send_within(request.map(|()| body), Some(IDLE_TIMEOUT + transfer_time))
+    }
+
+    fn send_within(
+        &self,
+        request: Request<impl AsSendBody>,
+        body_timeout: Option<Duration>,
     ) -> Result<Response<Body>, AttemptError> {
         let host = request.uri().host().unwrap_or_default();
         #[cfg(test)]
@@ -87,10 +115,11 @@ impl Client {
             Some("https") => &self.https,
             _ => &self.http,
         };
-        if self.request_timeout.is_some() {
-            let config = agent.configure_request(request);
-            request = config.timeout_global(self.request_timeout).build();
-        }
+        let request = agent
+            .configure_request(request)
+            .timeout_global(self.request_timeout)
+            .timeout_send_body(body_timeout)
+            .build();
         let response = agent
             .run(request)
             .map_err(|error| self.connection_failure(agent, &error))?;
@@ -135,6 +164,7 @@ fn agent(roots: RootCerts, proxy: Option<Proxy>, connect: Duration, idle: Durati
         .max_idle_connections(MAX_IDLE_CONNECTIONS)
         .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS)
         .timeout_connect(Some(connect))
+        .timeout_recv_response(Some(idle))
         .timeout_per_read(Some(idle))
         .timeout_per_write(Some(idle))
         .user_agent(concat!("convoy/", env!("CARGO_PKG_VERSION")))
@@ -246,9 +276,12 @@ pub(crate) fn is_access_denied(status: StatusCode) -> bool {
 /// Classifies a status other than success or access denied. `code` is the bucket's error code.
 pub(crate) fn status_failure(response: &Response<Body>, code: Option<&str>) -> AttemptError {
     let status = response.status();
+    let is_not_implemented =
+        status == StatusCode::NOT_IMPLEMENTED || code == Some("NotImplemented");
     let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
     let reason = format!("the answer is {status}{code}");
     match status.as_u16() {
+        _ if is_not_implemented => AttemptError::NotImplemented(reason),
         404 | 410 => AttemptError::Missing,
         // Timeouts, rate limits and temporary server errors; 520 to 524 are Cloudflare's.
         408 | 429 | 500 | 502..=504 | 520..=524 => AttemptError::Transient {
@@ -262,7 +295,9 @@ pub(crate) fn status_failure(response: &Response<Body>, code: Option<&str>) -> A
 /// Reads a whole response body into memory. Not for file downloads.
 pub(crate) fn read_body(body: &mut Body, max_bytes: u64) -> Result<Vec<u8>, AttemptError> {
     let mut bytes = Vec::new();
-    let read = body.as_reader().take(max_bytes + 1).read_to_end(&mut bytes);
+    let minimum = MinThroughput::for_document();
+    let reader = minimum.measure(body.as_reader());
+    let read = reader.take(max_bytes + 1).read_to_end(&mut bytes);
     read.map_err(|error| AttemptError::transient(error.to_string()))?;
     if bytes.len() as u64 > max_bytes {
         let reason = format!("the answer has more than {max_bytes} bytes");

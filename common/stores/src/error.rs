@@ -37,6 +37,9 @@ pub enum StoreError {
     /// The file is no longer the requested version. Bytes already read must be discarded.
     #[error("{address} has changed: {difference}; restore it, or submit the job again")]
     Changed { address: String, difference: String },
+    /// The store refused a write, or does not have the object afterwards.
+    #[error("{address} can't be written: {reason}; check the bucket's policies and the endpoint")]
+    NotStored { address: String, reason: String },
     /// Writing to the caller's sink failed.
     #[error("cannot store {address}: {source}")]
     Sink { address: String, source: io::Error },
@@ -59,6 +62,11 @@ pub(crate) enum AttemptError {
     Settings(String),
     Missing,
     Forbidden(String),
+    /// A denial that often ends: the keys have expired, or a CDN rejects the request.
+    TemporaryDenial(String),
+    /// The store lacks a feature that the request uses.
+    NotImplemented(String),
+    NotStored(String),
     InvalidResponse(String),
     Changed(String),
     Sink(io::Error),
@@ -84,8 +92,13 @@ impl AttemptError {
             }
             Self::Settings(reason) => StoreError::Settings { address, reason },
             Self::Missing => StoreError::Missing { address },
-            Self::Forbidden(reason) => StoreError::Forbidden { address, reason },
-            Self::InvalidResponse(reason) => StoreError::InvalidResponse { address, reason },
+            Self::Forbidden(reason) | Self::TemporaryDenial(reason) => {
+                StoreError::Forbidden { address, reason }
+            }
+            Self::InvalidResponse(reason) | Self::NotImplemented(reason) => {
+                StoreError::InvalidResponse { address, reason }
+            }
+            Self::NotStored(reason) => StoreError::NotStored { address, reason },
             Self::Changed(difference) => StoreError::Changed {
                 address,
                 difference,

@@ -21,6 +21,7 @@ mod remote;
 mod retry;
 #[cfg(test)]
 mod tests;
+mod throughput;
 mod transfer;
 mod web;
 
@@ -33,7 +34,7 @@ pub mod parsers {
 }
 
 pub use address::{file_name, relative_name};
-pub use bucket::writer::BucketWriter;
+pub use bucket::writer::{BucketWriter, Deletion};
 pub use client::crypto_provider;
 pub use convoy_common::redaction::redacted;
 pub use environment::Environment;

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 
 use crate::address::url_decode;
@@ -15,6 +15,33 @@ use crate::address::url_decode;
 pub struct MockBucket {
     address: SocketAddr,
     state: Arc<Mutex<State>>,
+    outage_changed: Arc<Condvar>,
+}
+
+/// What happens to every request.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Outage {
+    /// Status 503.
+    Unavailable,
+    /// Status 400 with the code `ExpiredToken`.
+    ExpiredToken,
+    /// No answer until the outage ends.
+    Silent,
+}
+
+/// What happens to a request that makes an object visible.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum WriteFault {
+    /// Status 200 with white space, and no object.
+    StoresNothing,
+    /// Status 200, and an object without its last byte.
+    DropsLastByte,
+    /// Status 412, and no object.
+    FailsPrecondition,
+    /// Status 501 if the request has a condition.
+    RejectsConditions,
+    /// Status 503, although the object was stored.
+    LosesAnswer,
 }
 
 #[derive(Default)]
@@ -24,7 +51,14 @@ struct State {
     /// The multipart upload of each key. Parts must arrive in order.
     uploads: BTreeMap<String, Vec<u8>>,
     reads: Vec<(String, Range<u64>)>,
-    is_unavailable: bool,
+    outage: Option<Outage>,
+    /// Applies to the keys that contain the text.
+    write_fault: Option<(String, WriteFault)>,
+    /// Requests that are signed for another region are redirected before their body is read.
+    region: Option<String>,
+    /// Whether deletions leave a marker, and each write gets an ETag of its own, as with SSE-KMS.
+    is_versioned: bool,
+    writes: u64,
     is_stopped: bool,
 }
 
@@ -39,15 +73,22 @@ impl MockBucket {
         let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
         let address = listener.local_addr().expect("the listener is bound");
         let state = Arc::<Mutex<State>>::default();
+        let outage_changed = Arc::<Condvar>::default();
         let shared = Arc::clone(&state);
+        let changed = Arc::clone(&outage_changed);
         thread::spawn(move || {
             let streams = listener.incoming().flatten();
             for stream in streams.take_while(|_| !lock(&shared).is_stopped) {
                 let shared = Arc::clone(&shared);
-                thread::spawn(move || serve(&stream, &shared));
+                let changed = Arc::clone(&changed);
+                thread::spawn(move || serve(&stream, &shared, &changed));
             }
         });
-        Self { address, state }
+        Self {
+            address,
+            state,
+            outage_changed,
+        }
     }
 
     #[must_use]
@@ -90,9 +131,22 @@ impl MockBucket {
         lock(&self.state).objects.keys().cloned().collect()
     }
 
-    /// While this is set, every request gets status 503.
-    pub fn set_unavailable(&self, is_unavailable: bool) {
-        lock(&self.state).is_unavailable = is_unavailable;
+    pub fn set_outage(&self, outage: Option<Outage>) {
+        lock(&self.state).outage = outage;
+        self.outage_changed.notify_all();
+    }
+
+    /// Applies `fault` to the keys that contain `key_part`, in place of any earlier one.
+    pub fn set_write_fault(&self, key_part: &str, fault: Option<WriteFault>) {
+        lock(&self.state).write_fault = fault.map(|fault| (key_part.to_owned(), fault));
+    }
+
+    pub fn set_region(&self, region: &str) {
+        lock(&self.state).region = Some(region.to_owned());
+    }
+
+    pub fn enable_versions(&self) {
+        lock(&self.state).is_versioned = true;
     }
 
     /// The ranges of objects that were served since the last call.
@@ -104,6 +158,7 @@ impl MockBucket {
 impl Drop for MockBucket {
     fn drop(&mut self) {
         lock(&self.state).is_stopped = true;
+        self.set_outage(None);
         // Wakes the listener.
         let _ = TcpStream::connect(self.address);
     }
@@ -113,7 +168,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().expect("no request has panicked")
 }
 
-fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
+fn serve(mut stream: &TcpStream, state: &Mutex<State>, outage_changed: &Condvar) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut reader = BufReader::new(stream);
     loop {
@@ -129,13 +184,25 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
             let (name, value) = line.split_once(": ")?;
             Some((name.to_lowercase(), value.to_owned()))
         }));
+        if let Some(region) = lock(state).other_region(&fields) {
+            let headers = format!("x-amz-bucket-region: {region}\r\nConnection: close\r\n");
+            let head = format!("HTTP/1.1 301 Mock\r\n{headers}Content-Length: 0\r\n\r\n");
+            return stream.write_all(head.as_bytes());
+        }
+        if fields.contains_key("expect") {
+            stream.write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
+        }
         let length = fields
             .get("content-length")
             .and_then(|text| text.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
         reader.read_exact(&mut body)?;
         let key = url_decode(path.splitn(3, '/').nth(2).unwrap_or_default());
-        let (status, headers, body) = lock(state).respond(method, &key, &fields, body);
+        let is_silent = |state: &mut State| state.outage == Some(Outage::Silent);
+        let (status, headers, body) = outage_changed
+            .wait_while(lock(state), is_silent)
+            .expect("no request has panicked")
+            .respond(method, &key, &fields, body);
         let length = body.len();
         let head = format!("HTTP/1.1 {status} Mock\r\n{headers}Content-Length: {length}\r\n\r\n");
         stream.write_all(head.as_bytes())?;
@@ -152,36 +219,73 @@ fn reply(status: u16, body: &str) -> Reply {
 impl State {
     fn respond(&mut self, method: &str, key: &str, fields: &Fields, body: Vec<u8>) -> Reply {
         let has = |name: &str| fields.contains_key(name);
-        let must_be_new = has("if-none-match") || has("x-goog-if-generation-match");
         match method {
-            _ if self.is_unavailable => reply(503, ""),
+            _ if self.outage == Some(Outage::Unavailable) => reply(503, ""),
+            _ if self.outage == Some(Outage::ExpiredToken) => {
+                reply(400, "<Error><Code>ExpiredToken</Code></Error>")
+            }
             "GET" if has("list-type") => self.list(fields.get("prefix").map_or("", String::as_str)),
             "GET" | "HEAD" => self.read(key, fields),
-            _ if must_be_new && self.objects.contains_key(key) => reply(412, ""),
             "POST" if has("uploads") => reply(200, "<Result><UploadId>1</UploadId></Result>"),
             "PUT" if has("uploadId") => {
                 self.uploads.entry(key.to_owned()).or_default().extend(body);
                 (200, "ETag: \"part\"\r\n".to_owned(), Vec::new())
             }
-            "PUT" | "POST" => {
-                let bytes = self.uploads.remove(key).unwrap_or(body);
-                self.put(key, bytes);
-                reply(200, "")
+            "PUT" => self.publish(key, fields, body),
+            "POST" => match self.uploads.get(key) {
+                Some(bytes) => self.publish(key, fields, bytes.clone()),
+                None => reply(404, "<Error><Code>NoSuchUpload</Code></Error>"),
+            },
+            "DELETE" if has("uploadId") => {
+                self.uploads.remove(key);
+                reply(204, "")
             }
             "DELETE" => {
-                match has("uploadId") {
-                    true => drop(self.uploads.remove(key)),
-                    false => drop(self.objects.remove(key)),
-                }
-                reply(204, "")
+                self.objects.remove(key);
+                let marker = format!("x-amz-delete-marker: {}\r\n", self.is_versioned);
+                (204, marker, Vec::new())
             }
             _ => reply(405, ""),
         }
     }
 
+    /// The bucket's region, if the request is signed for another.
+    fn other_region(&self, fields: &Fields) -> Option<String> {
+        let region = self.region.clone()?;
+        let scope = format!("/{region}/s3/");
+        (!fields.get("authorization")?.contains(&scope)).then_some(region)
+    }
+
+    fn publish(&mut self, key: &str, fields: &Fields, mut bytes: Vec<u8>) -> Reply {
+        let conditions = ["if-none-match", "x-goog-if-generation-match"];
+        let must_be_new = conditions.iter().any(|name| fields.contains_key(*name));
+        let fault = self.write_fault.as_ref();
+        let fault = fault.and_then(|(part, fault)| key.contains(part).then_some(*fault));
+        match fault {
+            Some(WriteFault::StoresNothing) => return reply(200, " \n"),
+            Some(WriteFault::FailsPrecondition) => return reply(412, ""),
+            Some(WriteFault::RejectsConditions) if must_be_new => {
+                return reply(501, "<Error><Code>NotImplemented</Code></Error>");
+            }
+            Some(WriteFault::DropsLastByte) => drop(bytes.pop()),
+            Some(WriteFault::RejectsConditions | WriteFault::LosesAnswer) | None => {}
+        }
+        if must_be_new && self.objects.contains_key(key) {
+            return reply(412, "");
+        }
+        self.uploads.remove(key);
+        self.put(key, bytes);
+        if fault == Some(WriteFault::LosesAnswer) {
+            return reply(503, "");
+        }
+        reply(200, "")
+    }
+
     fn put(&mut self, key: &str, bytes: Vec<u8>) {
         let mut hasher = DefaultHasher::new();
         bytes.hash(&mut hasher);
+        self.writes += 1;
+        self.is_versioned.then_some(self.writes).hash(&mut hasher);
         self.objects
             .insert(key.to_owned(), (bytes, hasher.finish()));
     }

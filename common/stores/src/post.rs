@@ -57,6 +57,9 @@ fn no_response(error: AttemptError) -> PostError {
         | AttemptError::NeverConnected(reason)
         | AttemptError::Settings(reason)
         | AttemptError::Forbidden(reason)
+        | AttemptError::TemporaryDenial(reason)
+        | AttemptError::NotImplemented(reason)
+        | AttemptError::NotStored(reason)
         | AttemptError::InvalidResponse(reason)
         | AttemptError::Changed(reason) => reason,
         AttemptError::Missing | AttemptError::Sink(_) => "the request failed".to_owned(),

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::{fmt, thread};
 
 use ureq::Body;
@@ -14,9 +15,10 @@ use crate::bucket::Bucket;
 use crate::error::AttemptError;
 use crate::hub::dataset::HubFolder;
 use crate::retry::Retrier;
+use crate::throughput::MinThroughput;
 use crate::transfer::{self, Range};
 use crate::web::WebFolder;
-use crate::{Environment, StoreError, redacted};
+use crate::{BucketWriter, Environment, StoreError, redacted};
 
 /// The parallelism of `stat_all`.
 const CONCURRENT_REQUESTS: usize = 8;
@@ -32,10 +34,12 @@ pub struct Remote {
     /// Redacted, without a trailing slash.
     address: String,
     folder: Folder,
+    /// Whether a request for a file has succeeded, which shows that the settings are right.
+    was_readable: AtomicBool,
 }
 
 enum Folder {
-    Bucket(Box<Bucket>),
+    Bucket(Arc<Bucket>),
     Web(Box<WebFolder>),
     Hub(Box<HubFolder>),
 }
@@ -100,7 +104,7 @@ impl Remote {
             Location::Bucket { cloud, bucket, key } => {
                 let key = if is_file { split_last(&key).0 } else { &key };
                 let bucket = Bucket::new(cloud, &bucket, key, environment).map_err(to_error)?;
-                (bucket.address(), Folder::Bucket(Box::new(bucket)))
+                (bucket.address(), Folder::Bucket(Arc::new(bucket)))
             }
             Location::Hub { dataset, path } => {
                 let path = if is_file { split_last(&path).0 } else { &path };
@@ -113,7 +117,23 @@ impl Remote {
             }
         };
         let address = address.trim_end_matches('/').to_owned();
-        Ok(Self { address, folder })
+        Ok(Self {
+            address,
+            folder,
+            was_readable: AtomicBool::new(false),
+        })
+    }
+
+    /// Writes to this folder, with the same connections, credentials and detected region.
+    ///
+    /// # Errors
+    /// If the folder is not in a bucket.
+    pub fn writer(&self) -> Result<BucketWriter, StoreError> {
+        let Folder::Bucket(bucket) = &self.folder else {
+            let reason = "only s3:// and gs:// can be written".to_owned();
+            return Err(AttemptError::Settings(reason).into_error(&self.address, 0));
+        };
+        Ok(BucketWriter::new(Arc::clone(bucket)))
     }
 
     /// The address of the folder, [`redacted`].
@@ -249,7 +269,8 @@ impl Remote {
     }
 
     /// Reads a part of the file. While the store is unavailable, calls `on_retry` with the reason
-    /// several times a second, and retries until that returns false.
+    /// several times a second, and retries until that returns false. Once the folder has been
+    /// readable, expired keys and the denials of a CDN count as unavailability too.
     ///
     /// # Errors
     /// If the file is missing or forbidden, no longer matches `file`, or can't be read in parts.
@@ -259,10 +280,19 @@ impl Remote {
         range: std::ops::Range<u64>,
         on_retry: &dyn Fn(&str) -> bool,
     ) -> Result<Vec<u8>, StoreError> {
-        let (name, mut bytes) = (relative_name(&file.name)?, Vec::new());
-        let get = |range| self.get_listed(file, &name, range);
+        let name = relative_name(&file.name)?;
+        let get = |range| match self.get_listed(file, &name, range) {
+            Err(AttemptError::TemporaryDenial(reason))
+                if self.was_readable.load(Ordering::Relaxed) =>
+            {
+                Err(AttemptError::transient(reason))
+            }
+            response => response,
+        };
+        let minimum = MinThroughput::for_download();
+        let mut bytes = Vec::new();
         Retrier::unlimited(&self.file_address(&name), on_retry)
-            .run(|| transfer::append_range(file, &range, &get, &mut bytes))?;
+            .run(|| transfer::append_range(file, &range, &get, &minimum, &mut bytes))?;
         Ok(bytes)
     }
 
@@ -286,11 +316,13 @@ impl Remote {
     }
 
     fn get(&self, name: &str, range: Range) -> Result<Response<Body>, AttemptError> {
-        match &self.folder {
+        let response = match &self.folder {
             Folder::Bucket(bucket) => bucket.get(name, range),
             Folder::Web(web) => web.get(name, range),
             Folder::Hub(hub) => hub.get(name, range),
-        }
+        }?;
+        self.was_readable.store(true, Ordering::Relaxed);
+        Ok(response)
     }
 
     fn file_address(&self, name: &str) -> String {

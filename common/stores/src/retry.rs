@@ -120,6 +120,9 @@ impl<'a> Retrier<'a> {
             AttemptError::Settings(_)
             | AttemptError::Missing
             | AttemptError::Forbidden(_)
+            | AttemptError::TemporaryDenial(_)
+            | AttemptError::NotImplemented(_)
+            | AttemptError::NotStored(_)
             | AttemptError::InvalidResponse(_)
             | AttemptError::Changed(_)
             | AttemptError::Sink(_) => ("", None, 0),

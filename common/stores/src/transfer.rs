@@ -15,6 +15,7 @@ use ureq::http::{HeaderMap, Response, StatusCode};
 use crate::client::header_text;
 use crate::error::{AttemptError, one_line};
 use crate::retry::{MAX_ATTEMPTS, Retrier};
+use crate::throughput::MinThroughput;
 use crate::{RemoteFile, StoreError};
 
 const BUFFER_BYTES: usize = 128 << 10;
@@ -145,9 +146,10 @@ pub(crate) fn read(
     }
     let mut transfer = Transfer::new(file, offset);
     let mut retrier = Retrier::new(address, MAX_ATTEMPTS);
+    let minimum = MinThroughput::for_download();
     loop {
         let before = transfer.next_offset;
-        match transfer.attempt(get, sink) {
+        match transfer.attempt(get, &minimum, sink) {
             Ok(()) => return Ok(()),
             Err(AttemptError::Transient { .. }) if transfer.next_offset > before => {
                 retrier = Retrier::new(address, MAX_ATTEMPTS);
@@ -162,6 +164,7 @@ pub(crate) fn append_range(
     file: &RemoteFile,
     range: &ops::Range<u64>,
     get: GetFn<'_>,
+    minimum: &MinThroughput,
     bytes: &mut Vec<u8>,
 ) -> Result<(), AttemptError> {
     // Without a version, two responses may be of different files.
@@ -198,7 +201,7 @@ pub(crate) fn append_range(
             "its server ignores ranges: the answer starts at byte {start} instead of {from}"
         )));
     }
-    let mut body = response.body_mut().as_reader();
+    let mut body = minimum.measure(response.body_mut().as_reader());
     skip(&mut body, from - start, |_| {})?;
     let mut part = body.take(range.end - from);
     let _ = bytes.try_reserve_exact(part.limit() as usize);
@@ -237,7 +240,12 @@ impl Transfer {
 
     /// Sends one request and delivers the rest of the file. Without a version, the request starts
     /// over, so that the delivered bytes can be compared.
-    fn attempt(&mut self, get: GetFn<'_>, sink: &mut dyn Write) -> Result<(), AttemptError> {
+    fn attempt(
+        &mut self,
+        get: GetFn<'_>,
+        minimum: &MinThroughput,
+        sink: &mut dyn Write,
+    ) -> Result<(), AttemptError> {
         let from = match self.delivered_hash {
             Some(_) => self.start_offset,
             None => self.next_offset,
@@ -258,7 +266,7 @@ impl Transfer {
             let reason = format!("the answer starts at byte {start} instead of {from}");
             return Err(AttemptError::InvalidResponse(reason));
         };
-        let mut body = response.body_mut().as_reader();
+        let mut body = minimum.measure(response.body_mut().as_reader());
         skip(&mut body, skip_bytes, |_| {})?;
         if let Some(delivered) = &self.delivered_hash {
             let mut rehash = Digest::new(&SHA256);

@@ -11,6 +11,7 @@ use url::{Position, Url};
 
 use crate::Environment;
 use crate::address::{relative_name, split_last, url_decode, url_encode_path};
+use crate::bucket::listing::ErrorBody;
 use crate::bucket::{Bucket, BucketUrl};
 use crate::client::{
     self, Client, header_text, is_access_denied, is_file_response, status_failure,
@@ -62,16 +63,18 @@ impl WebClient {
             let target = format!("{}://{target}", url.scheme());
             let request =
                 client::request(method.clone(), &target, range, authorization.as_deref())?;
-            let response = self.client.send(request)?;
+            let mut response = self.client.send(request)?;
             let status = response.status();
             if is_file_response(status) || (status.is_redirection() && is_final(&response)) {
                 return Ok((url, response));
             }
             if is_access_denied(status) {
                 let hint = self.denial_hint(&url, original_url, &response);
-                return Err(AttemptError::Forbidden(format!(
-                    "the answer is {status}; {hint}"
-                )));
+                let reason = format!("the answer is {status}; {hint}");
+                if self.is_final_denial(&url, original_url, &mut response) {
+                    return Err(AttemptError::Forbidden(reason));
+                }
+                return Err(AttemptError::TemporaryDenial(reason));
             }
             match header_text(response.headers(), "location").filter(|_| status.is_redirection()) {
                 Some(location) => url = redirect_target(&url, location)?,
@@ -80,6 +83,22 @@ impl WebClient {
         }
         let reason = format!("it is redirected more than {MAX_REDIRECTS} times");
         Err(AttemptError::InvalidResponse(reason))
+    }
+
+    /// Whether the denial is about what no retry changes: the user's token, password or signature,
+    /// or the permissions of a bucket behind the server.
+    fn is_final_denial(
+        &self,
+        url: &Url,
+        original_url: &Url,
+        response: &mut Response<Body>,
+    ) -> bool {
+        let has_credentials =
+            original_url.query().is_some() || basic_authorization(original_url).is_some();
+        if self.hub.is_hub(url) || (has_credentials && url.origin() == original_url.origin()) {
+            return true;
+        }
+        ErrorBody::read(response).code.as_deref() == Some("AccessDenied")
     }
 
     fn denial_hint(&self, url: &Url, original_url: &Url, response: &Response<Body>) -> String {
@@ -169,9 +188,10 @@ impl WebFolder {
             .follow(&Method::GET, &self.url(name), range, |_| false)
             .map(|(_, response)| response);
         // If access is denied and the URL belongs to a bucket, retry with a signed request.
-        let (Err(AttemptError::Forbidden(_)), Some((url, environment))) =
-            (&public, &self.bucket_fallback)
-        else {
+        let Err(AttemptError::Forbidden(_) | AttemptError::TemporaryDenial(_)) = public else {
+            return public;
+        };
+        let Some((url, environment)) = &self.bucket_fallback else {
             return public;
         };
         let Ok(bucket) = Bucket::from_url(url, environment) else {
@@ -183,7 +203,11 @@ impl WebFolder {
                 Ok(response)
             }
             // The user did not ask for the fallback, so its errors must not hide the denial.
-            Err(AttemptError::Settings(_) | AttemptError::InvalidResponse(_)) => public,
+            Err(
+                AttemptError::Settings(_)
+                | AttemptError::InvalidResponse(_)
+                | AttemptError::NotImplemented(_),
+            ) => public,
             Err(attempt_error) => Err(attempt_error),
         }
     }

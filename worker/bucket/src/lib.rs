@@ -3,11 +3,13 @@
 //! ```text
 //! JOB.TOKEN/step-00001170-e2-g3-DIGEST/   slices, then manifest.json; `-final` marks the model
 //! JOB.TOKEN/record-TERM-COUNTER           the job's history; the last name is the newest
+//! JOB.TOKEN/provisional-record            stands in for the first record until that is written
 //! JOB.TOKEN/continued-STEP                another job needs the checkpoints up to this step
 //! ```
 //!
 //! **Invariant:** a job writes and deletes only in the folder with its owner token, and replaces no
-//! object. A checkpoint is deleted only after a later one and a record of that are complete.
+//! object. A manifest is written only after the bucket has listed each slice with its size. A
+//! checkpoint is deleted only after a later one and a record of that are complete.
 
 mod listing;
 #[cfg(test)]
@@ -18,7 +20,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::Path;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use convoy_checkpoint::probe::open_nofollow;
 use convoy_checkpoint::{MANIFEST_FILE, Manifest, verify_slice};
 use convoy_cleanup::KeepCheckpoints;
@@ -26,9 +28,9 @@ use convoy_common::bucket::MAX_RECORD_BYTES;
 use convoy_common::ids::{Attempt, StepIndex};
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
-use convoy_stores::{BucketWriter, Environment, Remote, RemoteFile, StoreError};
+use convoy_stores::{BucketWriter, Deletion, Environment, Remote, RemoteFile, StoreError};
 
-use listing::{CONTINUED_PREFIX, CheckpointName, RECORD_PREFIX};
+use listing::{CONTINUED_PREFIX, CheckpointName, PROVISIONAL_RECORD, RECORD_PREFIX};
 pub use listing::{JobFolder, folder_name, slices_digest};
 
 /// The generations of checkpoints, by step.
@@ -44,10 +46,9 @@ impl CheckpointBucket {
     /// Uses this process's credentials, unless `env` has others.
     pub fn open(address: &str, env: &BTreeMap<String, String>) -> anyhow::Result<Self> {
         let environment = Environment::from_process().overridden_by(env.clone());
-        Ok(Self {
-            reader: Remote::open_with(address, &environment)?,
-            writer: BucketWriter::open(address, &environment)?,
-        })
+        let reader = Remote::open_with(address, &environment)?;
+        let writer = reader.writer()?;
+        Ok(Self { reader, writer })
     }
 
     /// Fails if the spec has no bucket.
@@ -64,13 +65,39 @@ impl CheckpointBucket {
         format!("{}/{name}", self.reader.address())
     }
 
-    /// Checks that objects can be listed, created and deleted.
-    pub fn probe(&self) -> anyhow::Result<()> {
+    /// Checks that objects can be listed, created, read and deleted. Returns a warning for the user
+    /// if deleted checkpoints will still be billed.
+    pub fn probe(&self) -> anyhow::Result<Option<String>> {
         // Stores reject concurrent writes to one name.
         let name = format!(".convoy-probe-{:x}", RandomState::new().hash_one(0));
         self.list(&name)?;
-        self.put(&name, &[])?;
-        Ok(self.writer.delete(&name)?)
+        let written = self.write_and_read_back(&name);
+        let deleted = self.writer.delete(&name);
+        written?;
+        Ok((deleted? == Deletion::KeptAsVersion).then(|| {
+            format!(
+                "the bucket of {} has versioning, so deleted checkpoints are still stored and billed; add a lifecycle rule that expires noncurrent versions",
+                self.reader.address()
+            )
+        }))
+    }
+
+    fn write_and_read_back(&self, name: &str) -> anyhow::Result<()> {
+        let content = name.as_bytes();
+        self.put(name, content)?;
+        let file = RemoteFile {
+            name: name.to_owned(),
+            bytes: Some(content.len() as u64),
+            version: None,
+        };
+        let mut stored = Vec::new();
+        self.reader.read(&file, 0, &mut stored)?;
+        ensure!(
+            stored == content,
+            "{} was read back with other content than was written; check the endpoint and any proxy",
+            self.address_of(name)
+        );
+        Ok(())
     }
 
     /// The folders of jobs whose names start with `prefix`.
@@ -85,7 +112,8 @@ impl CheckpointBucket {
         }
     }
 
-    fn folder(&self, name: &str) -> anyhow::Result<JobFolder> {
+    /// The objects in the folder of one job.
+    pub fn folder(&self, name: &str) -> anyhow::Result<JobFolder> {
         Ok(self.list(&format!("{name}/"))?.pop().unwrap_or_default())
     }
 
@@ -97,21 +125,39 @@ impl CheckpointBucket {
     fn delete(&self, files: &[RemoteFile]) -> Result<(), StoreError> {
         files
             .iter()
-            .try_for_each(|file| self.writer.delete(&file.name))
+            .try_for_each(|file| self.writer.delete(&file.name).map(drop))
     }
 
     /// Uploads the checkpoint in `local` to a job's folder, skipping slices that are already there.
-    pub fn upload(&self, folder: &str, manifest: &Manifest, local: &Path) -> anyhow::Result<()> {
+    /// `record` is the job's record, which lists this checkpoint.
+    pub fn upload(
+        &self,
+        folder: &str,
+        manifest: &Manifest,
+        local: &Path,
+        record: &[u8],
+    ) -> anyhow::Result<()> {
         manifest.check().map_err(anyhow::Error::msg)?;
         let checkpoint = CheckpointName::from(manifest);
-        let present = self.folder(folder)?.checkpoints.remove(&checkpoint);
+        let listed = self.folder(folder)?;
+        let files = listed.checkpoints.get(&checkpoint);
         for slice in &manifest.slices {
             let name = format!("{folder}/{checkpoint}/{}", slice.file);
-            if !present.iter().flatten().any(|file| file.name == name) {
-                verify_slice(local, slice)?;
-                let mut file = open_nofollow(&local.join(&slice.file))?;
-                self.writer.create(&name, &mut file, slice.bytes)?;
+            let present = files.into_iter().flatten().find(|file| file.name == name);
+            if present.is_some_and(|file| file.bytes == Some(slice.bytes)) {
+                continue;
             }
+            verify_slice(local, slice)?;
+            if present.is_some() {
+                self.writer.delete(&name)?;
+            }
+            let mut file = open_nofollow(&local.join(&slice.file))?;
+            self.writer.create(&name, &mut file, slice.bytes)?;
+        }
+        // Without a record, a checkpoint can't be continued.
+        if listed.newest_record().is_none() {
+            self.delete(listed.provisional_record.as_slice())?;
+            self.put(&format!("{folder}/{PROVISIONAL_RECORD}"), record)?;
         }
         let json = serde_json::to_vec_pretty(manifest)?;
         self.put(&format!("{folder}/{checkpoint}/{MANIFEST_FILE}"), &json)
@@ -145,7 +191,7 @@ impl CheckpointBucket {
             return Ok(uploaded);
         };
         self.put(&name, record)?;
-        self.delete(&listed.records)?;
+        self.delete(&listed.all_records())?;
         // Coordinators track a limited number of checkpoints, so `kept` may lack old milestones.
         let mut epochs = BTreeSet::from([0]);
         let milestones = BTreeSet::from_iter(listed.complete().filter(|name| {
@@ -169,10 +215,13 @@ impl CheckpointBucket {
 
     /// The newest record in the folder, if it has one.
     pub fn read_record(&self, folder: &JobFolder) -> anyhow::Result<Option<Vec<u8>>> {
-        let Some(file) = folder.records.last() else {
+        let Some(file) = folder.newest_record() else {
             return Ok(None);
         };
-        if file.bytes > Some(MAX_RECORD_BYTES as u64) {
+        if file
+            .bytes
+            .is_some_and(|bytes| bytes > MAX_RECORD_BYTES as u64)
+        {
             bail!("it has more than {MAX_RECORD_BYTES} bytes");
         }
         let mut bytes = Vec::new();
@@ -222,7 +271,7 @@ impl CheckpointBucket {
     ) -> anyhow::Result<JobFiles> {
         let (mut files, address) = (JobFiles::default(), self.address_of(folder));
         match self.folder(folder)?.continued {
-            Some(_) => files.notes.push(format!("another job continues this one, so the bucket keeps it: once that is uploaded, use `convoy rm {address} --unfinished`")),
+            Some(_) => files.notes.push(format!("another job continues this one, so the bucket keeps it: once that has uploaded all checkpoints that it inherited, use `convoy rm {address} --unfinished`")),
             None => files.groups = self.remove(folder, keep, dry_run)?,
         }
         Ok(files)
@@ -241,7 +290,7 @@ impl CheckpointBucket {
             KeepCheckpoints::FinalAnd(steps) => {
                 name.is_final || steps.contains(&StepIndex(name.step))
             }
-            KeepCheckpoints::AllIfFinished => listed.complete().any(|name| name.is_final),
+            KeepCheckpoints::AllIfFinished => listed.has_final_model(),
         };
         let (mut kept, mut deleted) = (Vec::new(), Vec::new());
         for (name, files) in &listed.checkpoints {
@@ -251,7 +300,7 @@ impl CheckpointBucket {
             }
         }
         if kept.is_empty() {
-            deleted = [listed.records, deleted, listed.marks].concat();
+            deleted = [listed.all_records(), deleted, listed.marks].concat();
         }
         if !dry_run {
             self.delete(&deleted)?;

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use convoy_checkpoint::{MANIFEST_FILE, Manifest};
+use convoy_checkpoint::{MANIFEST_FILE, Manifest, SliceIdentity};
 use convoy_common::ids::JobId;
 use convoy_common::owner::OwnerToken;
 use convoy_stores::RemoteFile;
 
 pub(crate) const RECORD_PREFIX: &str = "record-";
+pub(crate) const PROVISIONAL_RECORD: &str = "provisional-record";
 pub(crate) const CONTINUED_PREFIX: &str = "continued-";
 
 /// The objects of one job. All lists are sorted by name, which puts a manifest before its slices.
@@ -18,6 +19,8 @@ pub struct JobFolder {
     pub name: String,
     pub(crate) checkpoints: BTreeMap<CheckpointName, Vec<RemoteFile>>,
     pub(crate) records: Vec<RemoteFile>,
+    /// Written before the first manifest, in case the job ends before its first record.
+    pub(crate) provisional_record: Option<RemoteFile>,
     pub(crate) marks: Vec<RemoteFile>,
     /// The highest step from which another job continues this one.
     pub continued: Option<u64>,
@@ -64,12 +67,39 @@ impl JobFolder {
         self.complete().map(|name| name.step).max()
     }
 
-    pub(crate) fn complete(&self) -> impl DoubleEndedIterator<Item = &CheckpointName> {
-        self.checkpoints.iter().filter_map(|(name, files)| {
-            let has_manifest = files.iter().any(|file| file.name.ends_with(MANIFEST_FILE));
-            has_manifest.then_some(name)
-        })
+    /// Whether the checkpoint at the job's end is complete.
+    #[must_use]
+    pub fn has_final_model(&self) -> bool {
+        self.complete().any(|name| name.is_final)
     }
+
+    pub(crate) fn complete(&self) -> impl DoubleEndedIterator<Item = &CheckpointName> {
+        let checkpoints = self.checkpoints.iter();
+        checkpoints.filter_map(|(name, files)| is_complete(files).then_some(name))
+    }
+
+    pub(crate) fn newest_record(&self) -> Option<&RemoteFile> {
+        let provisional = self.provisional_record.as_ref();
+        let provisional = provisional.filter(|_| self.last_step().is_some());
+        self.records.last().or(provisional)
+    }
+
+    pub(crate) fn all_records(&self) -> Vec<RemoteFile> {
+        let records = self.provisional_record.iter().chain(&self.records);
+        records.cloned().collect()
+    }
+}
+
+/// Whether the files of a checkpoint are its manifest and as many slices as their names say.
+fn is_complete(files: &[RemoteFile]) -> bool {
+    let [manifest, slices @ ..] = files else {
+        return false;
+    };
+    let world = slices
+        .first()
+        .and_then(|slice| SliceIdentity::world_from_file_name(&slice.name));
+    manifest.name.ends_with(MANIFEST_FILE)
+        && world.is_some_and(|world| slices.len() >= world as usize)
 }
 
 pub(crate) fn job_folders(files: Vec<RemoteFile>) -> Vec<JobFolder> {
@@ -91,6 +121,8 @@ pub(crate) fn job_folders(files: Vec<RemoteFile>) -> Vec<JobFolder> {
             folder.marks.push(file);
         } else if rest.starts_with(RECORD_PREFIX) {
             folder.records.push(file);
+        } else if rest == PROVISIONAL_RECORD {
+            folder.provisional_record = Some(file);
         }
     }
     folders.into_values().collect()

@@ -2,7 +2,7 @@
 
 use convoy_checkpoint::{Digest, FORMAT_VERSION, SliceIdentity, write_slice};
 use convoy_common::ids::{EpochIndex, Generation, JobId, Rank};
-use convoy_stores::mock::MockBucket;
+use convoy_stores::mock::{MockBucket, WriteFault};
 use tempfile::TempDir;
 
 use super::*;
@@ -52,8 +52,23 @@ impl Fixture {
     }
 
     fn upload(&self, folder: &str, step: u64) {
+        self.try_upload(folder, step).unwrap();
+    }
+
+    /// The record is the step.
+    fn try_upload(&self, folder: &str, step: u64) -> anyhow::Result<()> {
         let (manifest, local) = checkpoint(step);
-        self.bucket.upload(folder, &manifest, local.path()).unwrap();
+        self.bucket
+            .upload(folder, &manifest, local.path(), &[step as u8])
+    }
+
+    fn record(&self) -> Option<Vec<u8>> {
+        let folder = self.bucket.folder(OWN).unwrap();
+        self.bucket.read_record(&folder).unwrap()
+    }
+
+    fn key_with(&self, part: &str) -> Option<String> {
+        self.mock.keys().into_iter().rfind(|key| key.contains(part))
     }
 
     /// Returns the steps in the bucket, and the revision of its record.
@@ -66,8 +81,7 @@ impl Fixture {
         let _ = self
             .bucket
             .commit(OWN, attempt, &[revision], &kept, Some(5));
-        let record = self.bucket.read_record(&self.bucket.folder(OWN).unwrap());
-        (self.steps(OWN), record.unwrap().unwrap()[0])
+        (self.steps(OWN), self.record().unwrap()[0])
     }
 
     fn steps(&self, folder: &str) -> Vec<u64> {
@@ -82,7 +96,12 @@ fn newest_upload_and_its_record_stay_until_a_newer_one_is_complete() {
     assert_eq!(fixture.commit(1, &[1, 2]), (vec![1, 2], 1));
     let (manifest, local) = checkpoint(3);
     std::fs::write(local.path().join(&manifest.slices[0].file), "damaged").unwrap();
-    assert!(fixture.bucket.upload(OWN, &manifest, local.path()).is_err());
+    assert!(
+        fixture
+            .bucket
+            .upload(OWN, &manifest, local.path(), &[])
+            .is_err()
+    );
     assert_eq!(fixture.commit(2, &[1, 3]), (vec![1, 2], 1));
     fixture.upload(OWN, 3);
     assert_eq!(fixture.commit(3, &[1, 3]), (vec![1, 3], 3));
@@ -116,7 +135,9 @@ fn inherited_checkpoint_is_found_and_verified() {
     manifest.job = JobId::try_from("toy-2".to_owned()).unwrap();
     fixture.bucket.download(&manifest, local.path()).unwrap();
     let zeros = vec![0; manifest.slices[0].bytes as usize];
-    fixture.mock.put(&fixture.mock.keys()[1], zeros);
+    fixture
+        .mock
+        .put(&fixture.key_with("slice-").unwrap(), zeros);
     let error = fixture
         .bucket
         .download(&manifest, local.path())
@@ -144,4 +165,77 @@ fn rollback_replaces_the_record_that_offers_abandoned_steps() {
     let fixture = Fixture::with(&[1, 2]);
     fixture.commit(1, &[1, 2]);
     assert_eq!(fixture.commit(2, &[1]).1, 2);
+}
+
+#[test]
+fn slice_that_the_bucket_did_not_store_gets_no_manifest_and_is_uploaded_again() {
+    for fault in [WriteFault::FailsPrecondition, WriteFault::DropsLastByte] {
+        let fixture = Fixture::with(&[1]);
+        fixture.commit(1, &[1]);
+        fixture.mock.set_write_fault("slice-", Some(fault));
+        fixture.try_upload(OWN, 100).unwrap_err();
+        assert_eq!(fixture.key_with("-final/manifest"), None);
+        assert_eq!(fixture.commit(2, &[100]), (vec![1], 1));
+
+        fixture.mock.set_write_fault("", None);
+        fixture.upload(OWN, 100);
+        assert_eq!(fixture.commit(3, &[100]), (vec![100], 3));
+        let (manifest, local) = checkpoint(100);
+        fixture.bucket.download(&manifest, local.path()).unwrap();
+    }
+}
+
+#[test]
+fn manifest_without_its_slices_is_no_checkpoint_and_replaces_none() {
+    let fixture = Fixture::with(&[1]);
+    fixture.commit(1, &[1]);
+    fixture.upload(OWN, 100);
+    let slice = fixture.key_with("-final/slice-").unwrap();
+    fixture.mock.delete(&slice);
+    assert_eq!(fixture.commit(2, &[100]), (vec![1], 1));
+    let one_of_two = slice.replace("of-0001", "of-0002");
+    fixture.mock.put(&one_of_two, Vec::new());
+    assert_eq!(fixture.commit(3, &[100]), (vec![1], 1));
+}
+
+#[test]
+fn first_checkpoint_has_a_record_as_soon_as_it_is_complete() {
+    let fixture = Fixture::with(&[]);
+    let fault = Some(WriteFault::FailsPrecondition);
+    fixture.mock.set_write_fault(MANIFEST_FILE, fault);
+    fixture.try_upload(OWN, 1).unwrap_err();
+    assert_eq!(fixture.record(), None);
+
+    fixture.mock.set_write_fault("", None);
+    fixture.upload(OWN, 2);
+    assert_eq!(fixture.record(), Some(vec![2]));
+    assert_eq!(fixture.commit(7, &[2]), (vec![2], 7));
+    assert_eq!(fixture.key_with(PROVISIONAL_RECORD), None);
+}
+
+#[test]
+fn probe_names_a_refused_write_and_warns_of_versioning() {
+    let Fixture { mock, bucket } = Fixture::with(&[]);
+    assert_eq!(bucket.probe().unwrap(), None);
+    mock.enable_versions();
+    assert!(bucket.probe().unwrap().unwrap().contains("still stored"));
+    for (fault, expected) in [
+        (WriteFault::FailsPrecondition, "412"),
+        (WriteFault::DropsLastByte, "instead of"),
+    ] {
+        mock.set_write_fault("", Some(fault));
+        let error = bucket.probe().unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+        assert_eq!(mock.keys(), [""; 0]);
+    }
+}
+
+#[test]
+fn large_first_request_finds_the_region_of_the_bucket() {
+    let fixture = Fixture::with(&[]);
+    fixture.mock.set_region("eu-north-9");
+    // More than the sockets buffer, so that sending it fails once the server has closed.
+    let content = vec![7; 16 << 20];
+    fixture.bucket.put("large", &content).unwrap();
+    assert!(fixture.mock.get("runs/large") == Some(content));
 }

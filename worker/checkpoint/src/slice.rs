@@ -60,6 +60,13 @@ impl SliceIdentity {
         format!("{prefix}{:04}-of-{:04}.safetensors", self.rank, self.world)
     }
 
+    /// The number of slices in the checkpoint, according to the [name](Self::file_name) of one.
+    #[must_use]
+    pub fn world_from_file_name(name: &str) -> Option<u32> {
+        let (_, world) = name.strip_suffix(".safetensors")?.rsplit_once("-of-")?;
+        world.parse().ok()
+    }
+
     /// Formats the identity stored in a slice's metadata, the same way as [`fmt::Display`].
     pub(crate) fn describe_metadata(metadata: &BTreeMap<String, String>) -> String {
         let get = |key| metadata.get(key).map_or("none", String::as_str);

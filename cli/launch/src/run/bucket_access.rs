@@ -2,6 +2,7 @@
 
 use convoy_bucket::CheckpointBucket;
 use convoy_common::spec::JobSpec;
+use convoy_output::eprint_line;
 
 use super::job_number::newest_unfinished;
 use super::options::RunOptions;
@@ -18,7 +19,9 @@ pub(super) fn check(options: &RunOptions, spec: &JobSpec) -> anyhow::Result<u64>
         return Ok(0);
     }
     let bucket = CheckpointBucket::for_spec(spec)?;
-    bucket.probe()?;
+    if let Some(warning) = bucket.probe()? {
+        eprint_line(format_args!("warning: {warning}"));
+    }
     let folders = bucket.list(&format!("{}-", spec.name))?;
     let numbers = folders
         .iter()

@@ -49,9 +49,13 @@ pub(super) async fn prepare(
             return code.await.map(Break);
         }
         earlier = StoredJob::newest(spec, &folder, None)?;
-    } else if let Err(error) = CheckpointBucket::for_spec(spec).and_then(|bucket| bucket.probe()) {
-        // The nodes may have other credentials.
-        eprint_line(format_args!("warning: on this machine, {error:#}"));
+    } else {
+        match CheckpointBucket::for_spec(spec).and_then(|bucket| bucket.probe()) {
+            Ok(None) => {}
+            Ok(Some(warning)) => eprint_line(format_args!("warning: {warning}")),
+            // The nodes may have other credentials.
+            Err(error) => eprint_line(format_args!("warning: on this machine, {error:#}")),
+        }
     }
     if let Some(job) = earlier.as_ref().filter(|job| job.record.is_finished) {
         eprint_line(format_args!(

@@ -6,7 +6,7 @@ use reqsign_google::{
     Credential, FileCredentialProvider, RequestSigner, StaticCredentialProvider,
     TokenCredentialProvider, VmMetadataCredentialProvider,
 };
-use ureq::http::Request;
+use ureq::http::{HeaderValue, Request};
 
 use super::aws::parse_endpoint;
 use super::credentials::{self, CredentialCache, LookupResult, query_provider};
@@ -17,6 +17,10 @@ use crate::error::AttemptError;
 
 const ENDPOINT: &str = "https://storage.googleapis.com";
 const SKIP_SIGNATURE: &str = "GOOGLE_SKIP_SIGNATURE";
+/// Names the project that pays for requests, as in Google's own libraries.
+const BILLING_PROJECT: &str = "GOOGLE_CLOUD_QUOTA_PROJECT";
+/// The error code of a Requester Pays bucket for a request without a project.
+pub(super) const NO_BILLING_PROJECT: &str = "UserProjectMissing";
 /// Each names a file with credentials of any type.
 const FILE_VARIABLES: [&str; 3] = [
     "GOOGLE_SERVICE_ACCOUNT",
@@ -31,6 +35,12 @@ pub(super) struct Google {
     /// Reused, because it caches the token obtained for a service account key.
     signer: RequestSigner,
     pub(super) credentials: CredentialCache<Credential>,
+}
+
+pub(super) fn billing_project_error() -> AttemptError {
+    AttemptError::Settings(format!(
+        "requests need a project to bill: log in, and set {BILLING_PROJECT} to the project's id"
+    ))
 }
 
 impl Google {
@@ -54,7 +64,7 @@ impl Google {
     }
 
     /// Leaves the request anonymous if there are no credentials, which a public bucket accepts.
-    pub(super) fn sign(&self, request: Request<()>) -> Result<Request<()>, AttemptError> {
+    pub(super) fn sign(&self, mut request: Request<()>) -> Result<Request<()>, AttemptError> {
         if self.environment.is_enabled(SKIP_SIGNATURE) {
             return Ok(request);
         }
@@ -64,6 +74,11 @@ impl Google {
             .get(|| self.find_credentials().map_err(hint))?
         {
             Some(credential) => {
+                if let Some(project) = self.environment.get(BILLING_PROJECT) {
+                    let project = HeaderValue::try_from(project.trim());
+                    let project = project.map_err(|_| billing_project_error())?;
+                    request.headers_mut().insert("x-goog-user-project", project);
+                }
                 credentials::sign(&self.signer, &self.context, request, &credential)
             }
             None => Ok(request),
@@ -112,6 +127,14 @@ impl Google {
     }
 
     pub(super) fn access_denied_hint(&self, is_read: bool) -> String {
+        let hint = self.permission_hint(is_read);
+        if self.environment.get(BILLING_PROJECT).is_none() {
+            return hint;
+        }
+        format!("{hint}; with {BILLING_PROJECT}, serviceusage.services.use is needed too")
+    }
+
+    fn permission_hint(&self, is_read: bool) -> String {
         match self.credentials.source() {
             Some(source) if !is_read => format!("the credentials of {source} must be valid and allow storage.objects.create and storage.objects.delete"),
             Some(source) => format!(

@@ -1,8 +1,12 @@
 //! Parses the XML responses of buckets: `ListObjectsV2` pages and errors.
 
 use serde::Deserialize;
+use ureq::Body;
+use ureq::http::Response;
 
+use super::MAX_ERROR_BYTES;
 use crate::address::is_safe_name;
+use crate::client::read_body;
 use crate::error::one_line;
 use crate::transfer::normalize_etag;
 
@@ -82,6 +86,11 @@ pub struct ErrorBody {
 }
 
 impl ErrorBody {
+    /// Both fields are `None` if the body can't be read.
+    pub(crate) fn read(response: &mut Response<Body>) -> Self {
+        Self::parse(&read_body(response.body_mut(), MAX_ERROR_BYTES).unwrap_or_default())
+    }
+
     /// Both fields are `None` if the XML can't be parsed.
     #[must_use]
     pub fn parse(xml: &[u8]) -> Self {

@@ -1,6 +1,15 @@
 //! Creates and deletes objects in a bucket. Large objects are uploaded in parts.
+//!
+//! **Invariant:** an object counts as created only once the bucket lists it with the right size. A
+//! status proves nothing: S3 sends 200 before it joins the parts, and Google sends 412 both for an
+//! existing object and for a write that a policy forbids.
+
+#[cfg(test)]
+mod tests;
 
 use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quick_xml::escape::escape;
 use serde::Deserialize;
@@ -8,20 +17,50 @@ use ureq::http::{HeaderValue, Method, Response, StatusCode};
 
 use super::listing::ErrorBody;
 use super::{Bucket, MAX_ERROR_BYTES, Service};
-use crate::address::{Location, relative_name, url_encode, url_encode_path};
+use crate::StoreError;
+use crate::address::{relative_name, url_encode, url_encode_path};
 use crate::client::{self, header_text, read_body};
 use crate::error::AttemptError;
 use crate::retry::{MAX_ATTEMPTS, Retrier};
 use crate::transfer::Range;
-use crate::{Environment, StoreError};
 
 /// One part is held in memory, and sent again after a failure.
 const PART_BYTES: u64 = if cfg!(test) { 4 } else { 32 << 20 };
 /// The limit of S3 and of Google Cloud Storage.
 const MAX_PARTS: u64 = 10_000;
+const DELETE_MARKER: &str = "x-amz-delete-marker";
 
 /// Writes to a folder in a bucket. Requests block, and transient failures are retried.
-pub struct BucketWriter(Bucket);
+pub struct BucketWriter {
+    bucket: Arc<Bucket>,
+    /// Cleared once the store has rejected a conditional write, as Backblaze B2 does.
+    supports_conditions: AtomicBool,
+}
+
+/// What a bucket did with the content of a deleted object.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Deletion {
+    /// Nothing shows that it is kept.
+    Freed,
+    /// It remains as a noncurrent version.
+    KeptAsVersion,
+}
+
+/// Whether a request made the object that the bucket lists.
+#[derive(Clone, Copy, PartialEq)]
+enum Publication {
+    Accepted,
+    /// The object may have existed before, so that uploaded parts are left over.
+    Found,
+}
+
+#[derive(Clone, Copy)]
+struct WriteRequest<'a> {
+    method: &'a Method,
+    name: &'a str,
+    query: &'a str,
+    body: &'a [u8],
+}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -29,52 +68,61 @@ struct StartedUpload {
     upload_id: String,
 }
 
+impl<'a> WriteRequest<'a> {
+    fn new(method: &'a Method, name: &'a str, query: &'a str, body: &'a [u8]) -> Self {
+        Self {
+            method,
+            name,
+            query,
+            body,
+        }
+    }
+}
+
 impl BucketWriter {
-    /// Sends no request.
-    ///
-    /// # Errors
-    /// If the address is not that of a bucket, or the settings of this machine are wrong.
-    pub fn open(address: &str, environment: &Environment) -> Result<Self, StoreError> {
-        let Location::Bucket { cloud, bucket, key } = Location::parse(address)? else {
-            let reason = "only s3:// and gs:// can be written".to_owned();
-            return Err(AttemptError::Settings(reason).into_error(address, 0));
-        };
-        let bucket = Bucket::new(cloud, &bucket, &key, environment);
-        bucket
-            .map(Self)
-            .map_err(|error| error.into_error(address, 0))
+    pub(crate) fn new(bucket: Arc<Bucket>) -> Self {
+        Self {
+            bucket,
+            supports_conditions: AtomicBool::new(true),
+        }
     }
 
     /// Creates an object from the first `bytes` bytes of `source`. It appears whole or not at all.
-    /// An existing object is left as it is, except by a multipart upload to Google Cloud Storage,
-    /// which has no conditions.
+    /// An existing object of that size is left as it is, unless the store has no conditional
+    /// writes. Google Cloud Storage has none for multipart uploads.
     ///
     /// # Errors
-    /// If `source` can't be read, or the upload fails.
+    /// If `source` can't be read, or the bucket does not list the object with this size afterwards.
     pub fn create(&self, name: &str, source: &mut dyn Read, bytes: u64) -> Result<(), StoreError> {
         if bytes <= PART_BYTES {
             let body = self.read_part(name, source, bytes)?;
-            return self.send(Method::PUT, name, "", &body).map(drop);
+            let request = WriteRequest::new(&Method::PUT, name, "", &body);
+            return self.publish(request, bytes).map(drop);
         }
-        let started = self.send(Method::POST, name, "?uploads=", &[])?;
+        let started = self.send(WriteRequest::new(&Method::POST, name, "?uploads=", &[]))?;
         let started: StartedUpload = quick_xml::de::from_reader(started.body().as_slice())
             .map_err(|_| {
-                self.error(name, AttemptError::transient("the answer has no upload id"))
+                let reason = format!("the answer ({}) has no upload id", started.status());
+                self.error(name, AttemptError::NotStored(reason))
             })?;
         let upload = format!("?uploadId={}", url_encode(&started.upload_id));
-        let status = self.send_parts(name, &upload, source, bytes);
-        if !status.as_ref().is_ok_and(StatusCode::is_success) {
+        let created = self.send_parts(name, &upload, source, bytes);
+        if !matches!(created, Ok(Publication::Accepted)) {
             // If this fails too, only a lifecycle rule of the bucket frees the parts.
-            let _ = self.attempt(&Method::DELETE, name, &upload, &[]);
+            let _ = self.attempt(WriteRequest::new(&Method::DELETE, name, &upload, &[]));
         }
-        status.map(drop)
+        created.map(drop)
     }
 
     /// # Errors
     /// If the object exists and can't be deleted.
-    pub fn delete(&self, name: &str) -> Result<(), StoreError> {
-        match self.send(Method::DELETE, name, "", &[]) {
-            Ok(_) | Err(StoreError::Missing { .. }) => Ok(()),
+    pub fn delete(&self, name: &str) -> Result<Deletion, StoreError> {
+        match self.send(WriteRequest::new(&Method::DELETE, name, "", &[])) {
+            // A version id would not show that: R2 sends one, and keeps no versions.
+            Ok(response) if header_text(response.headers(), DELETE_MARKER) == Some("true") => {
+                Ok(Deletion::KeptAsVersion)
+            }
+            Ok(_) | Err(StoreError::Missing { .. }) => Ok(Deletion::Freed),
             Err(error) => Err(error),
         }
     }
@@ -85,25 +133,20 @@ impl BucketWriter {
         upload: &str,
         source: &mut dyn Read,
         bytes: u64,
-    ) -> Result<StatusCode, StoreError> {
+    ) -> Result<Publication, StoreError> {
         let part_bytes = PART_BYTES.max(bytes.div_ceil(MAX_PARTS));
         let mut parts = String::new();
         for number in 1..=bytes.div_ceil(part_bytes) {
             let left = bytes - (number - 1) * part_bytes;
             let part = self.read_part(name, source, left.min(part_bytes))?;
-            let sent = self.send(
-                Method::PUT,
-                name,
-                &format!("{upload}&partNumber={number}"),
-                &part,
-            )?;
+            let query = format!("{upload}&partNumber={number}");
+            let sent = self.send(WriteRequest::new(&Method::PUT, name, &query, &part))?;
             let etag = escape(header_text(sent.headers(), "etag").unwrap_or_default());
             parts += &format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
         }
         let xml = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
-        Ok(self
-            .send(Method::POST, name, upload, xml.as_bytes())?
-            .status())
+        let completion = WriteRequest::new(&Method::POST, name, upload, xml.as_bytes());
+        self.publish(completion, bytes)
     }
 
     fn read_part(
@@ -119,106 +162,124 @@ impl BucketWriter {
     }
 
     fn error(&self, name: &str, error: AttemptError) -> StoreError {
-        error.into_error(&(self.0.address() + name), 1)
+        error.into_error(&(self.bucket.address() + name), 1)
     }
 
-    fn send(
-        &self,
-        method: Method,
-        name: &str,
-        query: &str,
-        body: &[u8],
-    ) -> Result<Response<Vec<u8>>, StoreError> {
-        let address = self.0.address() + &relative_name(name)?;
-        Retrier::new(&address, MAX_ATTEMPTS).run(|| {
-            match self.attempt(&method, name, query, body) {
-                // The message of this error speaks of a download.
-                Err(AttemptError::InvalidResponse(reason)) => {
-                    Err(AttemptError::Sink(std::io::Error::other(reason)))
+    /// Repeats the request that makes an object visible until the bucket lists it with `bytes`.
+    fn publish(&self, request: WriteRequest<'_>, bytes: u64) -> Result<Publication, StoreError> {
+        let mut was_accepted = false;
+        self.retry(request.name, || {
+            let answer = match self.attempt(request) {
+                Ok(response) => {
+                    was_accepted |= response.status().is_success();
+                    response.status()
                 }
-                result => result,
+                // An earlier completion, whose answer was lost, may have ended the upload.
+                Err(AttemptError::Missing) if request.method == Method::POST => {
+                    StatusCode::NOT_FOUND
+                }
+                Err(error) => return Err(error),
+            };
+            let absent = format!("the answer is {answer}, but the bucket has no such object");
+            match self.bucket.listed_size(request.name)? {
+                Some(listed) if listed == bytes && was_accepted => Ok(Publication::Accepted),
+                Some(listed) if listed == bytes => Ok(Publication::Found),
+                Some(listed) => Err(AttemptError::NotStored(format!(
+                    "the bucket has {listed} bytes under this name instead of {bytes}"
+                ))),
+                // The store may still be joining the parts, or its listings may lag.
+                None if was_accepted => Err(AttemptError::transient(absent)),
+                None => Err(AttemptError::NotStored(absent)),
             }
         })
     }
 
-    fn attempt(
+    /// Sends a request that makes no object visible, so that status 412 can only be a refusal.
+    fn send(&self, request: WriteRequest<'_>) -> Result<Response<Vec<u8>>, StoreError> {
+        self.retry(request.name, || {
+            let response = self.attempt(request)?;
+            let status = response.status();
+            if !status.is_success() {
+                return Err(AttemptError::NotStored(format!("the answer is {status}")));
+            }
+            Ok(response)
+        })
+    }
+
+    fn retry<T>(
         &self,
-        method: &Method,
         name: &str,
-        query: &str,
-        body: &[u8],
-    ) -> Result<Response<Vec<u8>>, AttemptError> {
-        let is_whole = *method == Method::PUT && query.is_empty();
-        let is_completion = *method == Method::POST && !body.is_empty();
-        let condition = match self.0.service {
+        mut attempt: impl FnMut() -> Result<T, AttemptError>,
+    ) -> Result<T, StoreError> {
+        let address = self.bucket.address() + &relative_name(name)?;
+        Retrier::new(&address, MAX_ATTEMPTS).run(|| match attempt() {
+            // The message of these errors speaks of a download.
+            Err(AttemptError::InvalidResponse(reason) | AttemptError::NotImplemented(reason)) => {
+                Err(AttemptError::NotStored(reason))
+            }
+            result => result,
+        })
+    }
+
+    /// An `Ok` response has a success status or 412.
+    fn attempt(&self, request: WriteRequest<'_>) -> Result<Response<Vec<u8>>, AttemptError> {
+        let condition = self.condition(request);
+        match self.attempt_with(request, condition) {
+            Err(AttemptError::NotImplemented(_)) if condition.is_some() => {
+                self.supports_conditions.store(false, Ordering::Relaxed);
+                self.attempt_with(request, None)
+            }
+            result => result,
+        }
+    }
+
+    /// The header that keeps the request from replacing an object, if it could do that.
+    fn condition(&self, request: WriteRequest<'_>) -> Option<(&'static str, &'static str)> {
+        if !self.supports_conditions.load(Ordering::Relaxed) {
+            return None;
+        }
+        let is_whole = request.method == Method::PUT && request.query.is_empty();
+        let is_completion = request.method == Method::POST && !request.body.is_empty();
+        match self.bucket.service {
             Service::Aws(_) => (is_whole || is_completion).then_some(("if-none-match", "*")),
             Service::Google(_) => is_whole.then_some(("x-goog-if-generation-match", "0")),
-        };
-        let key = url_encode_path(&format!("{}{name}", self.0.prefix));
-        let sha256 = ring::digest::digest(&ring::digest::SHA256, body);
+        }
+    }
+
+    fn attempt_with(
+        &self,
+        write: WriteRequest<'_>,
+        condition: Option<(&'static str, &'static str)>,
+    ) -> Result<Response<Vec<u8>>, AttemptError> {
+        let key = url_encode_path(&format!("{}{}", self.bucket.prefix, write.name));
+        let sha256 = ring::digest::digest(&ring::digest::SHA256, write.body);
         let sha256 =
             Vec::from_iter(sha256.as_ref().iter().map(|byte| format!("{byte:02x}"))).concat();
         let unsigned = |bucket: String| {
-            let url = format!("{bucket}/{key}{query}");
-            let mut request = client::request(method.clone(), &url, Range::ALL, None)?;
+            let url = format!("{bucket}/{key}{}", write.query);
+            let mut request = client::request(write.method.clone(), &url, Range::ALL, None)?;
             if let Some((header, value)) = condition {
                 request
                     .headers_mut()
                     .insert(header, HeaderValue::from_static(value));
             }
             // S3 rejects a body that was damaged on the way.
-            if let Service::Aws(_) = self.0.service
+            if let Service::Aws(_) = self.bucket.service
                 && let Ok(digest) = HeaderValue::try_from(&sha256)
             {
                 request.headers_mut().insert("x-amz-content-sha256", digest);
             }
             Ok(request)
         };
-        let mut response = self
-            .0
-            .send_signed(&unsigned, (*method != Method::DELETE).then_some(body))?;
+        let body = (write.method != Method::DELETE).then_some(write.body);
+        let mut response = self.bucket.send_signed(&unsigned, body)?;
         let answer = read_body(response.body_mut(), MAX_ERROR_BYTES)?;
         // S3 may send status 200 before it has joined the parts, and then an error.
-        match ErrorBody::parse(&answer)
-            .code
-            .filter(|_| response.status().is_success())
+        if response.status().is_success()
+            && let Some(code) = ErrorBody::parse(&answer).code
         {
-            Some(code) => Err(AttemptError::transient(format!("the answer is {code}"))),
-            None => Ok(response.map(|_| answer)),
+            return Err(AttemptError::transient(format!("the answer is {code}")));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::mock::MockBucket;
-
-    fn open(address: &str) -> (MockBucket, BucketWriter) {
-        let mock = MockBucket::start();
-        let environment = Environment::from_variables(mock.variables());
-        (mock, BucketWriter::open(address, &environment).unwrap())
-    }
-
-    #[test]
-    fn object_is_created_once_and_can_be_deleted() {
-        for (address, bytes) in [("s3://b/f", 3), ("gs://b/f", 3), ("s3://b/f", 10)] {
-            let (mock, writer) = open(address);
-            for content in [b"0123456789", b"abcdefghij"] {
-                writer
-                    .create("a b", &mut &content[..], bytes as u64)
-                    .unwrap();
-                assert_eq!(mock.get("f/a b").unwrap(), b"0123456789"[..bytes]);
-            }
-            writer.delete("a b").unwrap();
-            assert!(mock.keys().is_empty());
-        }
-    }
-
-    #[test]
-    fn source_that_ends_early_leaves_no_object() {
-        let (mock, writer) = open("s3://b");
-        writer.create("a", &mut &b"012345"[..], 10).unwrap_err();
-        assert!(mock.keys().is_empty());
+        Ok(response.map(|_| answer))
     }
 }

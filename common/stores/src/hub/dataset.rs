@@ -176,9 +176,19 @@ impl HubFolder {
     }
 
     fn get_content(&self, link: Link, range: Range) -> Result<Response<Body>, AttemptError> {
-        let (_, mut response) = self
+        let (_, mut response) = match self
             .client
-            .follow(&Method::GET, &link.url, range, |_| false)?;
+            .follow(&Method::GET, &link.url, range, |_| false)
+        {
+            // The Hub signed this link, and signs a new one for the next attempt.
+            Err(AttemptError::Forbidden(_) | AttemptError::TemporaryDenial(_))
+                if link.hash.is_some() =>
+            {
+                let reason = "the Hub's CDN rejects the link that the Hub gave".to_owned();
+                return Err(AttemptError::TemporaryDenial(reason));
+            }
+            result => result?,
+        };
         if let Some(hash) = response.headers_mut().remove(LINKED_ETAG).or(link.hash) {
             response.headers_mut().insert("etag", hash);
         }

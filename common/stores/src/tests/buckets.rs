@@ -312,3 +312,19 @@ fn virtual_hosted_bucket_is_listed_at_the_root_path() {
         assert_eq!(server.targets(), ["/?list-type=2&prefix=p%2F"]);
     }
 }
+
+#[test]
+fn requester_pays_bucket_of_google_is_read_with_a_billing_project() {
+    let server = Server::new(|request| match request.header("x-goog-user-project") {
+        "lab" => bucket_reply(request, &["a"]),
+        _ => Reply::new(400, "<Error><Code>UserProjectMissing</Code></Error>"),
+    });
+    let variables = [
+        ("GOOGLE_BEARER_TOKEN", "token"),
+        ("GOOGLE_CLOUD_QUOTA_PROJECT", "lab"),
+    ];
+    let stat = |variables| open_at(&server, "gs://bucket", variables).stat("a");
+    let error = stat(&variables[..1]).unwrap_err();
+    assert_contains(&error, "set GOOGLE_CLOUD_QUOTA_PROJECT");
+    assert_eq!(stat(&variables).unwrap().bytes, Some(1));
+}

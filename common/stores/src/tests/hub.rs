@@ -97,6 +97,18 @@ fn file_is_resolved_again_only_when_its_link_has_expired() {
 }
 
 #[test]
+fn cdn_that_rejects_fresh_links_is_waited_out() {
+    let cdn = Server::new(|request| match request.number {
+        1..30 => Reply::new(403, ""),
+        _ => Reply::file(request, CONTENT),
+    });
+    let remote = open_dataset(&start_hub(&cdn));
+    let file = remote.stat("a/b c.tar").unwrap();
+    let bytes = remote.read_range(&file, 2..4, &|reason| reason.contains("CDN"));
+    assert_eq!(bytes.unwrap(), b"23");
+}
+
+#[test]
 fn endless_listing_fails() {
     let hub =
         Server::new(|_| Reply::new(200, "[]").with_header("link", "</a?cursor=1>; rel=\"next\""));

@@ -4,11 +4,13 @@ use std::cell::Cell;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::server::{Reply, Request, Server};
-use super::{DELAYS, assert_contains, open};
-use crate::{RemoteFile, StoreError};
+use super::{DELAYS, assert_contains, environment, open};
+use crate::{Remote, RemoteFile, StoreError};
 
 const CONTENT: &str = "0123456789";
 
@@ -144,4 +146,77 @@ fn ranges_share_one_connection() {
             b"01"
         );
     }
+}
+
+#[test]
+fn denial_is_waited_out_only_if_it_may_end_and_the_folder_was_readable() {
+    let cases = [
+        ("s3://bucket", 400, "ExpiredToken", true),
+        ("s3://bucket", 403, "InvalidAccessKeyId", true),
+        ("gs://bucket", 401, "AuthenticationRequired", true),
+        ("s3://bucket", 403, "AccessDenied", false),
+        ("WEB/data", 403, "", true),
+        ("WEB/data", 403, "AccessDenied", false),
+        ("WEB/data/?sr=c&sig=1", 403, "", false),
+        ("WEB/a.tar?X-Amz-Signature=1", 403, "", false),
+    ];
+    for (address, status, code, is_temporary) in cases {
+        let is_denying = Arc::new(AtomicBool::new(true));
+        let switch = Arc::clone(&is_denying);
+        let server = Server::new(move |request| {
+            if switch.load(Ordering::Relaxed) {
+                return Reply::new(status, &format!("<Error><Code>{code}</Code></Error>"));
+            }
+            Reply::file(request, CONTENT)
+        });
+        let variables = [
+            ("AWS_ENDPOINT_URL", &*server.address),
+            ("STORAGE_EMULATOR_HOST", &*server.address),
+        ];
+        let address = address.replace("WEB", &server.address);
+        let remote = Remote::open_with(&address, &environment(&variables)).unwrap();
+        let end_denial = |_: &str| {
+            is_denying.store(false, Ordering::Relaxed);
+            true
+        };
+        let read = || remote.read_range(&pinned(10), 0..2, &end_denial);
+        assert_contains(&read().unwrap_err(), "access is denied");
+        is_denying.store(false, Ordering::Relaxed);
+        read().unwrap();
+        is_denying.store(true, Ordering::Relaxed);
+        assert_eq!(read().is_ok(), is_temporary, "{address} {code}");
+    }
+}
+
+#[test]
+fn crawling_connection_is_replaced_and_its_bytes_are_kept() {
+    const BYTES: usize = 100_000;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let remote = open(&format!("http://{}", listener.local_addr().unwrap()), &[]);
+    let server = std::thread::spawn(move || {
+        let respond = || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+            let head: String = lines.take_while(|line| !line.is_empty()).collect();
+            let (_, range) = head.split_once("bytes=").unwrap();
+            let first: usize = range.split('-').next().unwrap().parse().unwrap();
+            let range = format!("content-range: bytes {first}-{}/{BYTES}", BYTES - 1);
+            let length = format!("content-length: {}", BYTES - first);
+            let reply = format!("HTTP/1.1 206 X\r\netag: v1\r\n{range}\r\n{length}\r\n\r\n");
+            stream.write_all(reply.as_bytes()).unwrap();
+            (stream, first)
+        };
+        let (mut slow, _) = respond();
+        // Sends a byte after each timeout, until the client closes the connection.
+        let byte_interval = Duration::from_millis(100);
+        slow.set_read_timeout(Some(byte_interval)).unwrap();
+        while slow.write_all(b"s").is_ok() && slow.peek(&mut [0]).is_err() {}
+        let (mut fast, first) = respond();
+        fast.write_all(&vec![b'f'; BYTES - first]).unwrap();
+        first
+    });
+    let bytes = remote.read_range(&pinned(BYTES as u64), 0..BYTES as u64, &|_| true);
+    let kept = server.join().unwrap();
+    assert!(kept > 0);
+    assert!(bytes.unwrap() == [vec![b's'; kept], vec![b'f'; BYTES - kept]].concat());
 }

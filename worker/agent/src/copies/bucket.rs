@@ -42,7 +42,7 @@ fn try_sync(context: &WorkerContext, order: v1::SyncBucket) -> anyhow::Result<v1
         let manifest = parse_manifest(*manifest)?;
         let root = checkpoints_claim(&spec.checkpoints.folder, &job, owner).find()?;
         let local = root.map(|root| checkpoint_folder(&root, &job, manifest.step));
-        match local.map(|local| bucket.upload(&folder, &manifest, &local)) {
+        match local.map(|local| bucket.upload(&folder, &manifest, &local, &order.record)) {
             // The leader sees that the step is still missing, and goes on with other copies.
             Some(Err(error)) if error.is::<CheckpointError>() => tracing::warn!("{error:#}"),
             Some(result) => result?,

@@ -10,7 +10,7 @@ use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::JobSpec;
 use convoy_inputs::{PinnedFiles, Stamps, Store};
-use convoy_stores::mock::MockBucket;
+use convoy_stores::mock::{MockBucket, Outage};
 use image::{ImageFormat, Rgb, RgbImage};
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -267,7 +267,7 @@ fn changed_or_vanished_shard_is_named() {
 fn read_waits_for_an_unavailable_store_and_says_why() {
     let node = Node::new(sorted);
     let (dataset, files) = node.open(100);
-    node.bucket.set_unavailable(true);
+    node.bucket.set_outage(Some(Outage::Unavailable));
     let reader = std::thread::spawn(move || dataset.get(SAMPLES - 1, None).unwrap().label);
     while !files
         .wait_reason()
@@ -276,7 +276,7 @@ fn read_waits_for_an_unavailable_store_and_says_why() {
         assert!(!reader.is_finished());
         std::thread::yield_now();
     }
-    node.bucket.set_unavailable(false);
+    node.bucket.set_outage(None);
     assert_eq!(reader.join().unwrap(), Some(3));
     assert!(!files.is_store_failing());
 }
@@ -285,7 +285,7 @@ fn read_waits_for_an_unavailable_store_and_says_why() {
 fn wait_for_the_store_can_be_interrupted() {
     let node = Node::new(sorted);
     let (dataset, files) = node.open(1);
-    node.bucket.set_unavailable(true);
+    node.bucket.set_outage(Some(Outage::Unavailable));
     let check: Arc<super::WaitCheck> = Arc::new(|store_wait| match store_wait {
         Some(_) => Err("stop".to_owned()),
         None => Ok(()),

@@ -1,6 +1,6 @@
 //! Tests of staging and indexing streamed data.
 
-use convoy_stores::mock::MockBucket;
+use convoy_stores::mock::{MockBucket, Outage};
 
 use super::*;
 
@@ -47,12 +47,12 @@ async fn workers_share_a_cache_that_ends_with_the_last() {
 async fn pinning_waits_for_an_unavailable_store_and_says_so() {
     let (node, bucket) = (Node::new(), bucket());
     let spec = streamed(&node, &address(&bucket));
-    bucket.set_unavailable(true);
+    bucket.set_outage(Some(Outage::Unavailable));
     let end_outage = async {
         while !format!("{:?}", node.service.inputs.staging()).contains("waiting for the store") {
             tokio::task::yield_now().await;
         }
-        bucket.set_unavailable(false);
+        bucket.set_outage(None);
     };
     tokio::join!(node.stage(&spec, false), end_outage)
         .0

@@ -1,0 +1,83 @@
+//! Tests of writing to a mock bucket, also one whose answers are wrong.
+
+use super::*;
+use crate::mock::{MockBucket, WriteFault};
+use crate::{Environment, Remote};
+
+const CONTENT: &[u8] = b"0123456789";
+/// The sizes of an object that takes one request, and of one that is uploaded in parts.
+const SIZES: [usize; 2] = [3, 10];
+
+fn open(address: &str) -> (MockBucket, BucketWriter) {
+    let mock = MockBucket::start();
+    let environment = Environment::from_variables(mock.variables());
+    let remote = Remote::open_with(address, &environment).unwrap();
+    (mock, remote.writer().unwrap())
+}
+
+fn create(writer: &BucketWriter, bytes: usize) -> Result<(), String> {
+    let created = writer.create("a", &mut &CONTENT[..], bytes as u64);
+    created.map_err(|error| error.to_string())
+}
+
+#[test]
+fn object_is_created_once_and_can_be_deleted() {
+    for (address, bytes) in [("s3://b/f", 3), ("gs://b/f", 3), ("s3://b/f", 10)] {
+        let (mock, writer) = open(address);
+        for content in [b"0123456789", b"abcdefghij"] {
+            writer
+                .create("a b", &mut &content[..], bytes as u64)
+                .unwrap();
+            assert_eq!(mock.get("f/a b").unwrap(), b"0123456789"[..bytes]);
+        }
+        writer.delete("a b").unwrap();
+        assert!(mock.keys().is_empty());
+    }
+}
+
+#[test]
+fn source_that_ends_early_leaves_no_object() {
+    let (mock, writer) = open("s3://b");
+    writer.create("a", &mut &b"012345"[..], 10).unwrap_err();
+    assert!(mock.keys().is_empty());
+}
+
+#[test]
+fn write_that_is_answered_but_not_stored_whole_fails() {
+    for (fault, expected) in [
+        (WriteFault::StoresNothing, "but the bucket has no such"),
+        (WriteFault::DropsLastByte, "bytes under this name instead"),
+        (WriteFault::FailsPrecondition, "412 Precondition Failed"),
+    ] {
+        for bytes in SIZES {
+            let (mock, writer) = open("s3://b");
+            // Its name starts like that of the new object, and it has the same size.
+            mock.put("ab", CONTENT[..bytes].into());
+            mock.set_write_fault("a", Some(fault));
+            let error = create(&writer, bytes).unwrap_err();
+            assert!(error.contains(expected), "{fault:?}: {error}");
+        }
+    }
+}
+
+#[test]
+fn existing_object_of_another_size_is_an_error_and_stays() {
+    let (mock, writer) = open("s3://b");
+    mock.put("a", b"other".into());
+    for bytes in SIZES {
+        assert!(create(&writer, bytes).unwrap_err().contains("has 5 bytes"));
+    }
+    assert_eq!(mock.get("a").unwrap(), b"other");
+}
+
+#[test]
+fn write_succeeds_without_conditions_and_after_a_lost_answer() {
+    for fault in [WriteFault::RejectsConditions, WriteFault::LosesAnswer] {
+        for bytes in SIZES {
+            let (mock, writer) = open("s3://b");
+            mock.set_write_fault("a", Some(fault));
+            create(&writer, bytes).unwrap();
+            assert_eq!(mock.get("a").unwrap(), CONTENT[..bytes]);
+        }
+    }
+}
