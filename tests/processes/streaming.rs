@@ -24,7 +24,8 @@ struct StreamedJob {
 impl StreamedJob {
     /// Each shard is as large as a cache.
     fn submit() -> Self {
-        let (site, bucket) = (Site::start(&NODES), MockBucket::start());
+        let site = Site::start(&NODES);
+        let bucket = MockBucket::start();
         let image = site.laptop().join("image.png");
         for shard in 0..SHARDS {
             let mut archive = tar::Builder::new(Vec::new());
@@ -59,14 +60,18 @@ checkpoints = {{ folder = "checkpoints" }}
 
     /// Makes the store unavailable early in the first epoch, and waits until the job says so.
     fn start_outage(&self) -> Value {
+        self.wait_for_first_steps();
+        self.bucket.set_outage(Some(Outage::Unavailable));
+        self.wait_for("the reason", shows_outage)
+    }
+
+    fn wait_for_first_steps(&self) {
         let mut bytes = 0;
         eventually("the scan, and more than the caches hold", || {
             let reads = self.bucket.take_reads().into_iter();
             bytes += reads.map(|(_, range)| range.end - range.start).sum::<u64>();
             bytes > (SHARDS + 6) * CACHE_BYTES
         });
-        self.bucket.set_outage(Some(Outage::Unavailable));
-        self.wait_for("the reason", shows_outage)
     }
 
     fn cached_bytes(&self) -> [u64; 3] {
@@ -166,4 +171,38 @@ fn long_vanished_shard_fails_the_job_by_name_and_no_node_is_blamed() {
     assert_contains_all(job["reason"].as_str().unwrap(), &["s3://data/train-7.tar"]);
     assert_eq!(job["generation"], 1);
     assert_eq!(job["barred_nodes"], Value::Array(Vec::new()));
+}
+
+#[test]
+#[ignore = "waits until a step is put off, and starts the workers twice"]
+fn long_job_is_saved_and_paused_while_its_store_is_silent() {
+    let streamed = StreamedJob::submit();
+    streamed.wait_for_first_steps();
+    streamed.bucket.set_outage(Some(Outage::Silent));
+    let waits_for_data = |job: &Value| job["reason"].to_string().contains("waits for the data");
+    streamed.wait_for("the reason", waits_for_data);
+    streamed.site.convoy(&format!("pause {JOB}")).unwrap();
+    let paused = streamed.wait_for("the pause", |job| job["state"] == "paused");
+    assert!(paused["checkpoints"][0]["step"].as_u64().unwrap() > 0);
+    streamed.bucket.set_outage(None);
+    streamed.site.convoy(&format!("resume {JOB}")).unwrap();
+    streamed.finish();
+}
+
+#[test]
+#[ignore = "starts the workers three times"]
+fn long_job_whose_shard_got_a_new_version_is_continued_by_a_fork() {
+    let streamed = StreamedJob::submit();
+    streamed.wait_for_first_steps();
+    streamed.site.convoy(&format!("pause {JOB}")).unwrap();
+    streamed.wait_for("the pause", |job| job["state"] == "paused");
+    streamed.bucket.enable_versions();
+    let same_bytes = streamed.bucket.get("train-7.tar").unwrap();
+    streamed.bucket.put("train-7.tar", same_bytes);
+    streamed.site.convoy(&format!("resume {JOB}")).unwrap();
+    let job = streamed.wait_for("the failure", |job| job["state"] == "failed");
+    let phrases = ["s3://data/train-7.tar has changed", "convoy fork"];
+    assert_contains_all(job["reason"].as_str().unwrap(), &phrases);
+    streamed.site.convoy(&format!("fork {JOB} --wait")).unwrap();
+    streamed.site.convoy("audit shards-2").unwrap();
 }

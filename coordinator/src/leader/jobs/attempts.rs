@@ -259,10 +259,11 @@ fn formation_input(job: &Job, candidates: BTreeMap<WorkerId, Candidate>) -> Form
 
 /// The error's message, with its likely cause in a job that continues another from a bucket.
 pub(super) fn explain(job: &Job, error: &FormationError) -> String {
-    match job.spec.has_bucket() && matches!(error, FormationError::OtherDataset { .. }) {
-        true => format!(
-            "{error}. A job that continues from a bucket lists its data again, so files that were added since count too: move them elsewhere, and repeat the command"
-        ),
-        false => error.to_string(),
+    if !job.spec.has_bucket() || !matches!(error, FormationError::OtherDataset { .. }) {
+        return error.to_string();
     }
+    format!(
+        "{error}. A job that continues from a bucket lists its data again, so files that were added since count too: move them elsewhere, and repeat the command. A streamed object that was uploaded again also counts, even with the same bytes: `convoy fork {}` continues with the data as they are now",
+        job.id
+    )
 }

@@ -111,11 +111,11 @@ impl Files {
         stream.is_some_and(|stream| stream.client.has_failed_object.load(Ordering::Relaxed))
     }
 
-    /// Whether a read waits because requests to the store fail, and not just for a download.
+    /// Whether a read waits because requests to the store fail, or a download takes many seconds.
     #[must_use]
-    pub fn is_store_failing(&self) -> bool {
+    pub fn is_store_stalled(&self) -> bool {
         let stream = self.streamed.as_ref();
-        stream.is_some_and(|stream| stream.client.reads_in_outage.load(Ordering::Relaxed) > 0)
+        stream.is_some_and(|stream| stream.client.stalled_reads.load(Ordering::Relaxed) > 0)
     }
 
     /// Why a read of streamed data is waiting, or was within the last seconds.

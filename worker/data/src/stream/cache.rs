@@ -5,11 +5,11 @@
 //!
 //! **Invariant:** the files never take more than the capacity.
 
+mod content;
 mod table;
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -17,10 +17,12 @@ use std::time::Duration;
 
 use convoy_common::units::size;
 use convoy_files::{FileError, ensure_folder, free_bytes};
+use convoy_stores::StoreError;
 use tempfile::TempDir;
 
+use self::content::Content;
 use self::table::{Status, Table};
-use super::block::{Address, Block, DecodedBlock, Part, checksum, length};
+use super::block::{Address, Block, DecodedBlock, Part, length};
 use super::objects::{Objects, is_node_fault};
 use crate::files::locked;
 use crate::images::ImagesError;
@@ -48,7 +50,7 @@ pub(super) struct Cache {
 }
 
 pub(super) enum Reply {
-    Bytes(Vec<u8>),
+    Bytes(Content),
     Waiting {
         reason: String,
         is_outage: bool,
@@ -135,12 +137,15 @@ impl Cache {
                 }
             }
         };
+        // The block's file stays until it is sent.
+        let result = reply.and_then(send);
         locked(&self.table).end_read(block);
         self.has_changed.notify_all();
-        send(reply?)
+        result
     }
 
-    fn try_read(&self, Address { block, part }: &Address) -> Reply {
+    fn try_read(&self, address: &Address) -> Reply {
+        let Address { block, part } = address;
         let is_pending =
             |table: &mut Table| matches!(table.status(block), Status::Absent | Status::Fetching);
         let waited =
@@ -168,25 +173,29 @@ impl Cache {
         let Some(range) = range else {
             return Reply::Failed("it is not where its index says".to_owned());
         };
-        let mut bytes = vec![0; length(&range) as usize];
-        if let Err(source) =
-            File::open(&file).and_then(|file| file.read_exact_at(&mut bytes, range.start))
-        {
-            return Reply::NodeFailed(FileError::new("read", &file, source).to_string());
-        }
+        let reply = Content::open(&file, range).and_then(|content| self.check(content, address));
+        reply.unwrap_or_else(|source| {
+            Reply::NodeFailed(FileError::new("read", &file, source).to_string())
+        })
+    }
+
+    /// Compares a span with the checksum in its index, and cuts it to its image.
+    fn check(&self, mut content: Content, address: &Address) -> io::Result<Reply> {
         if let Part::Span {
             image_bytes, crc, ..
-        } = part
+        } = address.part
         {
-            if crc.is_some_and(|crc| crc != checksum(&bytes)) {
-                let shard = self.objects.address(block);
-                return Reply::Failed(format!(
+            if let Some(crc) = crc
+                && crc != content.checksum()?
+            {
+                let shard = self.objects.address(&address.block);
+                return Ok(Reply::Failed(format!(
                     "{shard} has changed since it was packed; delete {shard}.index, and start a new job"
-                ));
+                )));
             }
-            bytes.truncate(*image_bytes as usize);
+            content.truncate(image_bytes);
         }
-        Reply::Bytes(bytes)
+        Ok(Reply::Bytes(content))
     }
 
     fn run_thread(&self) {
@@ -213,6 +222,12 @@ impl Cache {
                 Err(ImagesError::Store(error)) if is_node_fault(&error) => {
                     Status::NodeFailed(error.to_string())
                 }
+                Err(ImagesError::Store(StoreError::Changed {
+                    address,
+                    difference,
+                })) => Status::Failed(format!(
+                    "{address} has changed: {difference}. Restore it, and resume the job. If even the same bytes get a new version, `convoy fork JOB` continues from the last checkpoint with the data as they are now"
+                )),
                 Err(error) => Status::Failed(error.to_string()),
             };
             table = locked(&self.table);
@@ -245,7 +260,7 @@ impl Cache {
             {
                 break file;
             }
-            // All other blocks are being read or written, which ends soon.
+            // All other blocks are being sent or written, which ends soon.
             table = self
                 .has_changed
                 .wait(table)

@@ -40,6 +40,12 @@ const MAX_RESERVATION_BYTES: usize = 2 << 30;
 /// A longer request is read only while no other long one is.
 const SHORT_REQUEST_BYTES: u64 = 64 << 10;
 
+/// A client that reads nothing of a reply for this long is disconnected, which frees its block.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A longer wait is a stall even if no request has failed: the store may be silent or slow.
+const MAX_NORMAL_WAIT: Duration = Duration::from_secs(5);
+
 /// A reader that waits gets the reason several times within this.
 const REASON_LIFETIME: Duration = Duration::from_secs(2);
 
@@ -167,13 +173,16 @@ fn serve(
     usage: &Usage,
     reservations: &mut HashSet<Block>,
 ) -> io::Result<()> {
+    connection.set_write_timeout(Some(WRITE_TIMEOUT))?;
     let mut requests = BufReader::new(connection);
     loop {
         let (_, length) = read_header(&mut requests, MAX_REQUEST_BYTES)?;
         let _turn = (u64::from(length) > SHORT_REQUEST_BYTES).then(|| locked(&usage.long_request));
         match serde_json::from_slice(&read_body(&mut requests, length)?)? {
             Request::Read(address) => cache.read(&address, &mut |reply| match reply {
-                Reply::Bytes(bytes) => write_frame(connection, BYTES, &bytes),
+                Reply::Bytes(content) => {
+                    content.write_to(&frame_header(BYTES, content.bytes())?, connection)
+                }
                 Reply::Waiting { reason, is_outage } => {
                     let kind = if is_outage { OUTAGE } else { WAITING };
                     write_frame(connection, kind, reason.as_bytes())
@@ -210,8 +219,24 @@ pub(crate) struct BlockClient {
     idle: Mutex<Vec<UnixStream>>,
     last_wait: Mutex<Option<(Instant, String)>>,
     pub(crate) has_failed_object: AtomicBool,
-    /// The reads whose latest reply was `OUTAGE`.
-    pub(crate) reads_in_outage: AtomicUsize,
+    /// The reads that have met an outage, or have waited for more than [`MAX_NORMAL_WAIT`].
+    pub(crate) stalled_reads: AtomicUsize,
+}
+
+/// Counts a read as stalled until it is dropped.
+struct StalledRead<'a>(&'a AtomicUsize);
+
+impl<'a> StalledRead<'a> {
+    fn new(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for StalledRead<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// The blocks that one pipeline will read. They only affect speed, so errors are left to the reads.
@@ -226,7 +251,7 @@ impl BlockClient {
             idle: Mutex::default(),
             last_wait: Mutex::default(),
             has_failed_object: AtomicBool::new(false),
-            reads_in_outage: AtomicUsize::new(0),
+            stalled_reads: AtomicUsize::new(0),
         }
     }
 
@@ -243,28 +268,24 @@ impl BlockClient {
             .map_or_else(|| UnixStream::connect(&self.socket), Ok)
             .map_err(lost)?;
         send(&connection, &Request::Read(address)).map_err(lost)?;
-        let mut is_outage = false;
+        let started = Instant::now();
+        let mut stall = None;
         loop {
-            let frame = read_frame(&connection, MAX_BLOCK_BYTES);
-            if is_outage {
-                self.reads_in_outage.fetch_sub(1, Ordering::Relaxed);
-            }
-            let (kind, bytes) = frame.map_err(lost)?;
+            let (kind, bytes) = read_frame(&connection, MAX_BLOCK_BYTES).map_err(lost)?;
             if kind == BYTES {
                 locked(&self.idle).push(connection);
                 return Ok(bytes);
             }
             let reason = String::from_utf8_lossy(&bytes).into_owned();
-            is_outage = kind == OUTAGE;
-            if kind != WAITING && !is_outage {
+            if kind != WAITING && kind != OUTAGE {
                 self.has_failed_object
                     .fetch_or(kind == FAILED, Ordering::Relaxed);
                 return Err(io::Error::other(reason));
             }
             *locked(&self.last_wait) = Some((Instant::now(), reason));
             self.progress.advance(0).map_err(io::Error::other)?;
-            if is_outage {
-                self.reads_in_outage.fetch_add(1, Ordering::Relaxed);
+            if kind == OUTAGE || started.elapsed() > MAX_NORMAL_WAIT {
+                stall.get_or_insert_with(|| StalledRead::new(&self.stalled_reads));
             }
         }
     }
@@ -294,9 +315,14 @@ fn send(connection: &UnixStream, request: &Request) -> io::Result<()> {
 }
 
 fn write_frame(mut connection: &UnixStream, kind: u8, bytes: &[u8]) -> io::Result<()> {
-    let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
+    let header = frame_header(kind, bytes.len() as u64)?;
     // One write wakes the peer once.
-    connection.write_all(&[&[kind], &length.to_le_bytes()[..], bytes].concat())
+    connection.write_all(&[&header, bytes].concat())
+}
+
+fn frame_header(kind: u8, length: u64) -> io::Result<Vec<u8>> {
+    let length = u32::try_from(length).map_err(io::Error::other)?;
+    Ok([&[kind], &length.to_le_bytes()[..]].concat())
 }
 
 fn read_frame(mut connection: impl Read, max_bytes: u64) -> io::Result<(u8, Vec<u8>)> {

@@ -1,24 +1,26 @@
 //! Tests streaming from a mock bucket, through the same calls as an agent and its workers.
 
 use std::collections::BTreeSet;
-use std::io::Cursor;
+use std::io::{Cursor, Read, Write};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::JobSpec;
-use convoy_inputs::{PinnedFiles, Stamps, Store};
+use convoy_inputs::{PinnedFiles, Progress, Stamps, Store};
 use convoy_stores::mock::{MockBucket, Outage};
 use image::{ImageFormat, Rgb, RgbImage};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::block::{Address, Block, Encoding};
+use super::block::{Address, Block, Encoding, Part};
 use super::order::WindowOrder;
-use super::{Blocks, IndexPeer, index_shard, write_index_file};
+use super::{BlockServer, Blocks, IndexPeer, index_shard, write_index_file};
 use crate::images::layouts::webdataset::append;
 use crate::{
     BatchMaker, DataError, DataSource, Dataset, Delivery, Files, Pipeline, SampleOrdering,
@@ -105,13 +107,10 @@ impl Node {
         JobSpec::from_json(&spec.to_string()).unwrap()
     }
 
-    /// Pins the data, and opens the training split with an empty cache.
-    fn open(&self, cache_mb: u32) -> (Arc<dyn Dataset>, Files) {
-        let (spec, store) = (
-            self.spec(cache_mb),
-            Store::new(self.folder.path().into(), None),
-        );
-        let mut source = DataSource::new(&spec, Path::new("/")).unwrap();
+    /// Pins the data, and starts an empty cache.
+    fn serve(&self, spec: &JobSpec) -> (PinnedFiles, BlockServer) {
+        let store = Store::new(self.folder.path().into(), None);
+        let mut source = DataSource::new(spec, Path::new("/")).unwrap();
         source.share_indexing(self.peers.clone());
         let listed = source.list(
             None,
@@ -122,21 +121,27 @@ impl Node {
         );
         let pinned = PinnedFiles::new(listed.unwrap().list, store.clone(), "/".into());
         let server = source.serve(&pinned, &store).unwrap().unwrap();
+        // As an agent does before it starts a worker.
+        server.wait_for_store(&Progress::default()).unwrap();
+        (pinned, server)
+    }
+
+    /// Opens the training split with an empty cache.
+    fn open(&self, cache_mb: u32) -> (Arc<dyn Dataset>, Files) {
+        let spec = self.spec(cache_mb);
+        let (pinned, server) = self.serve(&spec);
         let files = Files::new(Some(pinned), Arc::default()).with_block_server(server);
-        (
-            files
-                .open(spec.data.as_ref().unwrap(), None, None)
-                .unwrap()
-                .train,
-            files,
-        )
+        let splits = files.open(spec.data.as_ref().unwrap(), None, None);
+        (splits.unwrap().train, files)
     }
 
     /// The share of the training data that was fetched since the last call.
     fn take_fetched_share(&self) -> f64 {
         let reads = self.bucket.take_reads().into_iter();
         let reads = reads.filter(|(key, _)| key.starts_with("train") && key.ends_with(".tar"));
-        let bytes: u64 = reads.map(|(_, range)| range.end - range.start).sum();
+        // The cache's probe reads one byte.
+        let lengths = reads.map(|(_, range)| range.end - range.start);
+        let bytes: u64 = lengths.filter(|length| *length > 1).sum();
         bytes as f64 / (SHARDS * self.bucket.get("train-0.tar").unwrap().len()) as f64
     }
 
@@ -198,6 +203,14 @@ impl Node {
     }
 }
 
+fn eventually(description: &str, condition: impl Fn() -> bool) {
+    let started = Instant::now();
+    while !condition() {
+        assert!(started.elapsed() < Duration::from_mins(2), "{description}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
 fn assert_whole_epoch(mut samples: Vec<(u64, i64)>, class_of: fn(usize) -> usize) {
     samples.sort_unstable();
     let expected = (0..SAMPLES).map(|sample| (sample as u64, class_of(sample) as i64));
@@ -215,11 +228,7 @@ fn nodes_fetch_only_their_own_samples_within_a_small_cache() {
     }
     assert_whole_epoch(samples, sorted);
     // A block that was being written goes with the cache's last thread.
-    let started = std::time::Instant::now();
-    while node.cached_bytes() > 0 {
-        assert!(started.elapsed().as_secs() < 60, "the cache's files stay");
-        std::thread::yield_now();
-    }
+    eventually("the cache's files are gone", || node.cached_bytes() == 0);
 }
 
 #[test]
@@ -263,22 +272,83 @@ fn changed_or_vanished_shard_is_named() {
     assert_eq!(dataset.get(SHARD_SAMPLES, None).unwrap().label, Some(0));
 }
 
-#[test]
-fn read_waits_for_an_unavailable_store_and_says_why() {
+fn assert_read_waits_out(outage: Outage, expected_reason: &str) {
     let node = Node::new(sorted);
     let (dataset, files) = node.open(100);
-    node.bucket.set_outage(Some(Outage::Unavailable));
+    node.bucket.set_outage(Some(outage));
     let reader = std::thread::spawn(move || dataset.get(SAMPLES - 1, None).unwrap().label);
-    while !files
-        .wait_reason()
-        .is_some_and(|reason| reason.contains("503"))
-    {
+    let has_reason = |reason: String| reason.contains(expected_reason);
+    eventually("the read is stalled, with its reason", || {
         assert!(!reader.is_finished());
-        std::thread::yield_now();
-    }
+        files.is_store_stalled() && files.wait_reason().is_some_and(has_reason)
+    });
     node.bucket.set_outage(None);
     assert_eq!(reader.join().unwrap(), Some(3));
-    assert!(!files.is_store_failing());
+    assert!(!files.is_store_stalled());
+}
+
+#[test]
+fn read_waits_for_an_unavailable_store_and_says_why() {
+    assert_read_waits_out(Outage::Unavailable, "503");
+}
+
+#[test]
+fn read_waits_for_new_keys_and_says_why() {
+    assert_read_waits_out(Outage::ExpiredToken, "ExpiredToken");
+}
+
+#[test]
+fn silent_store_stalls_a_read_before_any_request_has_failed() {
+    assert_read_waits_out(Outage::Silent, "downloading");
+}
+
+fn resident_bytes() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let mut lines = status.lines();
+    let line = lines.find(|line| line.starts_with("RssAnon")).unwrap();
+    let kibibytes = line.split_whitespace().nth(1).unwrap();
+    kibibytes.parse::<u64>().unwrap() << 10
+}
+
+#[test]
+fn replies_that_nobody_reads_take_little_memory_and_block_no_other_reader() {
+    const BYTES: usize = 32 << 20;
+    const CONNECTIONS: usize = 64;
+    let node = Node::new(sorted);
+    let mut large = shard(0, sorted);
+    large.resize(BYTES, 0);
+    node.bucket.put("train-0.tar", large.clone());
+    let (_, server) = node.serve(&node.spec(100));
+    let bytes = 0..BYTES as u64;
+    let address = Address {
+        block: Block {
+            object: "s3://data/train-0.tar".into(),
+            bytes: bytes.clone(),
+            encoding: Encoding::Plain,
+        },
+        part: Part::Span {
+            image_bytes: bytes.end,
+            span: bytes,
+            crc: None,
+        },
+    };
+    let client = super::BlockClient::new(server.socket(), Arc::default());
+    assert!(client.read(address.clone()).unwrap() == large);
+
+    let before = resident_bytes();
+    let request = json!({"Read": address}).to_string();
+    let length = (request.len() as u32).to_le_bytes();
+    let frame = [&[0], &length[..], request.as_bytes()].concat();
+    let _connections = [(); CONNECTIONS].map(|()| {
+        let mut connection = UnixStream::connect(server.socket()).unwrap();
+        connection.write_all(&frame).unwrap();
+        connection.read_exact(&mut [0; 5]).unwrap();
+        connection
+    });
+    // Other tests allocate in this process too.
+    let growth = resident_bytes().saturating_sub(before);
+    assert!(growth < (CONNECTIONS * BYTES / 2) as u64, "{growth}");
+    assert!(client.read(address).unwrap() == large);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Keeps a worker responsive while it waits for streamed data, which may take any time.
 //!
-//! A pause or another switch of groups happens after a step. If an outage holds that step up, the
+//! A pause or another switch of groups happens after a step. If the store holds that step up, the
 //! waiting member breaks the group. The next group waits for the store *before* its first step,
 //! where it can switch.
 
@@ -52,7 +52,7 @@ impl Training {
                 return Ok(());
             };
             if store_wait > Some(MAX_SWITCH_DELAY)
-                && files.is_store_failing()
+                && files.is_store_stalled()
                 && builder.armed_generation().0 > 0
                 && is_in_step.load(Ordering::Relaxed)
             {
@@ -64,11 +64,11 @@ impl Training {
         self.loaded.files.set_wait_check(check);
     }
 
-    /// Returns once the store fails for no member, or all are ready to switch.
+    /// Returns once the store stalls no member, or all are ready to switch.
     pub(super) fn wait_for_store(&mut self, group: &JoinedGroup) -> Result<(), EngineError> {
         while self.loaded.files.is_streamed() && self.agenda.position().phase == Phase::Train {
             let armed = self.builder.armed_generation();
-            let is_waiting = self.loaded.files.is_store_failing();
+            let is_waiting = self.loaded.files.is_store_stalled();
             let own = vec![i64::from(is_waiting), armed.0 as i64];
             let sums = self.with_group(group, |_, group| (group.sum)(own))?;
             let (waiting_members, armed_sum) = (sums[0], sums[1] as u64);
