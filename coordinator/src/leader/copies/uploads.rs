@@ -29,6 +29,9 @@ const WITHOUT_STEPS: &str = ", still without steps";
 /// A disk may recover, or the copy be repaired. Each retry reads the copy, so they are rare.
 const UNREADABLE_RETRY_MS: u64 = 60_000;
 
+/// A new leader, as that of a resumed run, has no sessions until the agents have connected.
+const RECONNECT_GRACE_MS: u64 = 10_000;
+
 /// The generations of checkpoints, by step.
 type Steps = BTreeMap<u64, u64>;
 
@@ -67,6 +70,8 @@ struct BucketState {
     /// As of the last order that succeeded.
     synced: Option<Summary>,
     problem: Option<String>,
+    /// When to warn that no node with a missing checkpoint is connected.
+    reconnect_deadline: Option<MonotonicTime>,
 }
 
 #[derive(Clone, Debug)]
@@ -141,6 +146,22 @@ impl BucketState {
             (task, nodes)
         });
         tasks.find(|(_, nodes)| !nodes.is_empty())
+    }
+
+    /// Records why a checkpoint stays missing, when there is no task for any node.
+    fn update_problem(&mut self, job: &Job, now: MonotonicTime) {
+        let Some(missing) = self.missing(job).pop() else {
+            self.problem = None;
+            return;
+        };
+        let is_unreadable = self.unreadable.keys().any(|(id, _)| *id == missing.id());
+        let deadline = self
+            .reconnect_deadline
+            .get_or_insert(now.plus_ms(RECONNECT_GRACE_MS));
+        if is_unreadable || now >= *deadline {
+            let step = missing.key.step;
+            self.problem = Some(format!("no connected node can read step {step}"));
+        }
     }
 
     /// The job's annotation, if its newest checkpoint is uploaded.
@@ -272,10 +293,10 @@ impl<L: Log> Leader<L> {
                 .propose(Command::AnnotateJob { job, key, value }, Waiter::Nobody);
         }
         let Some((checkpoint, nodes)) = task else {
-            let stuck = state.missing(job).pop().map(|entry| entry.key.step);
-            state.problem = stuck.map(|step| format!("no connected node can read step {step}"));
+            state.update_problem(job, self.clock.now());
             return None;
         };
+        state.reconnect_deadline = None;
         let (checkpoint, nodes) = (
             checkpoint.cloned(),
             Vec::from_iter(nodes.into_iter().cloned()),

@@ -74,3 +74,16 @@ fn other_data_in_a_job_with_a_bucket_are_explained_by_added_files() {
     fixture.advance_ms(100, &[0, 1]);
     fixture.assert_failed_with(&["files that were added since count too: move them"]);
 }
+
+#[test]
+fn node_gets_time_to_connect_before_its_absence_is_a_warning() {
+    let mut fixture = finished();
+    fixture.disconnect_agent();
+    let mut warning_after = |ms| {
+        fixture.advance_ms(ms, &[]);
+        let job = fixture.leader.cluster.job(&job_id("talk-1")).unwrap();
+        fixture.leader.bucket_warning(job)
+    };
+    assert_eq!(warning_after(2_000), None);
+    assert!(warning_after(20_000).unwrap().ends_with("can read step 2"));
+}
