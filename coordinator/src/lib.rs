@@ -30,6 +30,7 @@ pub use convoy_consensus::{ReplicaId, ReplicaLimits};
 pub use convoy_journal::{JOURNAL_VERSION, LOCK_FILE, SNAPSHOT_VERSION};
 pub use convoy_state_machine::codec::{decode_record, encode_record};
 pub use convoy_state_machine::job::JobRecord;
+pub use convoy_state_machine::records::Checkpoint;
 pub use convoy_state_machine::version::ClusterVersion;
 pub use coordinator::{Coordinator, StartError};
 pub use replication::ReplicationError;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use convoy_stores::mock::MockBucket;
+use convoy_stores::mock::{MockBucket, WriteFault};
 use harness::{Run, TestBench};
 
 const RUN: &str = "run tiny.toml --workers 1 --resume-or-start";
@@ -74,6 +74,7 @@ fn new_machine_continues_in_mid_epoch_from_the_bucket_alone() {
     let third = machine();
     expect(&third, RUN, 0, "tiny-2 finished before");
     expect(&third, "rm s3://b/runs/tiny-1", 1, "--unfinished");
+    expect_removal_to_keep_what_job_2_may_need(&bucket, &third);
     let both = "rm s3://b/runs/tiny-1 s3://b/runs/tiny-2 --unfinished";
     expect(&third, both, 1, "--force");
     let remove = "rm s3://b/runs/tiny-1 --unfinished --models";
@@ -94,6 +95,68 @@ fn new_machine_continues_in_mid_epoch_from_the_bucket_alone() {
     );
     expect(&third, "rm s3://b/runs/tiny-2 --models", 0, "freed");
     assert_eq!(bucket.keys(), [""; 0]);
+}
+
+fn take_objects(bucket: &MockBucket, is_taken: impl Fn(&str) -> bool) -> Vec<(String, Vec<u8>)> {
+    let keys = bucket.keys().into_iter().filter(|key| is_taken(key));
+    let objects = Vec::from_iter(keys.map(|key| (key.clone(), bucket.get(&key).unwrap())));
+    assert!(!objects.is_empty());
+    objects.iter().for_each(|(key, _)| bucket.delete(key));
+    objects
+}
+
+/// Job 2 has continued job 1 after step 17, and has finished.
+fn expect_removal_to_keep_what_job_2_may_need(bucket: &MockBucket, bench: &TestBench) {
+    let is_inherited = |key: &str| key.contains("tiny-2.") && key.contains("/step-00000017");
+    let inherited = take_objects(bucket, is_inherited);
+    let remove = "rm s3://b/runs/tiny-1 --unfinished";
+    expect_exit(bucket, bench, remove, 1, "tiny-1 after step 17");
+
+    let records = take_objects(bucket, |key| {
+        key.contains("tiny-2.") && key.contains("/record-")
+    });
+    bucket.put(&records[0].0, b"unreadable".into());
+    let remove = "rm s3://b/runs/tiny-2 --unfinished";
+    expect_exit(bucket, bench, remove, 1, "names its best checkpoint");
+    expect_exit(bucket, bench, &format!("{remove} --force --dry-run"), 0, "");
+    for (key, bytes) in inherited.into_iter().chain(records) {
+        bucket.put(&key, bytes);
+    }
+}
+
+#[test]
+fn bucket_that_refuses_writes_is_named_before_the_job_starts() {
+    let bucket = MockBucket::start();
+    bucket.set_write_fault("", Some(WriteFault::FailsPrecondition));
+    let bench = machine();
+    expect_exit(&bucket, &bench, RUN, 1, "412 Precondition Failed");
+    assert!(!bench.folder.path().join("checkpoints/tiny-1").exists());
+}
+
+#[test]
+#[ignore = "waits until the run gives up its upload"]
+fn long_run_whose_model_was_not_stored_fails_and_keeps_the_earlier_checkpoint() {
+    let bucket = MockBucket::start();
+    let bench = machine();
+    let run = format!("{RUN} --set checkpoints.keep_last=1");
+    expect_exit(
+        &bucket,
+        &bench,
+        &format!("{run} --pause-after-epoch 1"),
+        0,
+        "",
+    );
+    bucket.set_write_fault("-final/slice", Some(WriteFault::StoresNothing));
+    let mut command = bench.command(&run);
+    command.envs(bucket.variables());
+    let outcome = Run::start(command, bench.folder.path()).wait_long();
+    assert_eq!(outcome.code, Some(1), "{}", outcome.text);
+    let reason = "but the bucket has no such object";
+    assert!(outcome.text.contains(reason), "{}", outcome.text);
+    assert!(!outcome.text.contains("can read step"), "{}", outcome.text);
+
+    bucket.set_write_fault("", None);
+    expect_exit(&bucket, &machine(), &run, 0, "continues job tiny-1");
 }
 
 #[test]

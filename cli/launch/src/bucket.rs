@@ -12,7 +12,7 @@ use convoy_common::redaction::masked_spec;
 use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_coordinator::backup::Backup;
-use convoy_coordinator::{JobRecord, decode_record, encode_record};
+use convoy_coordinator::{Checkpoint, JobRecord, decode_record, encode_record};
 use convoy_inputs::FileList;
 use convoy_output::eprint_line;
 
@@ -58,33 +58,68 @@ pub fn resolve(
     Ok((bucket, folder.clone(), job))
 }
 
-/// The step from which another job continues that of `folder`, unless the training also has that
-/// step or a later one in a folder whose address is not among `removed`.
-pub fn step_needed_by_successor(
+/// A checkpoint that another job needs.
+pub struct NeededCheckpoint {
+    pub step: u64,
+    /// The address of that job, if it has uploaded anything.
+    pub successor: Option<String>,
+}
+
+/// A checkpoint that a successor of the job in `folder` needs, and that no folder would have once
+/// those with the addresses `removed` are gone.
+pub fn checkpoint_needed_by_successor(
     bucket: &CheckpointBucket,
     folder: &str,
     removed: &[String],
-) -> anyhow::Result<Option<u64>> {
+) -> anyhow::Result<Option<NeededCheckpoint>> {
     let (job, _) = folder.rsplit_once('.').unwrap_or_default();
     let (name, _) = job.rsplit_once('-').unwrap_or_default();
     let all = bucket.list(&format!("{name}-"))?;
-    let own = all.iter().find(|other| other.name == folder);
-    let Some((own, step)) = own.and_then(|own| Some((own, own.continued?))) else {
+    let Some(own) = all.iter().find(|other| other.name == folder) else {
         return Ok(None);
     };
-    // Jobs that continue one another have the same start. Without a record, none can be continued.
-    let start = |folder| {
-        let job = StoredJob::read(bucket, folder, &all).ok()??;
-        Some(job.record.began_unix_ms)
+    let Some(continued_step) = own.continued else {
+        return Ok(None);
     };
-    let own_start = start(own);
-    let is_elsewhere = all.iter().any(|other| {
-        other.number(name).is_some()
-            && other.last_step() >= Some(step)
-            && !removed.contains(&bucket.address_of(&other.name))
-            && start(other).is_some_and(|start| own_start.is_none_or(|own| own == start))
-    });
-    Ok((!is_elsewhere).then_some(step))
+    let remaining = Vec::from_iter(all.iter().filter(|other| {
+        other.number(name).is_some() && !removed.contains(&bucket.address_of(&other.name))
+    }));
+    // Jobs that continue one another have the same start. Without a record, none can be continued.
+    let own_job = StoredJob::read(bucket, own, &all).ok().flatten();
+    let own_start = own_job.map(|job| job.record.began_unix_ms);
+    let mut has_successor_uploaded = false;
+    for other in &remaining {
+        let address = bucket.address_of(&other.name);
+        let context = || {
+            format!(
+                "the record of {address} can't be read, and may list checkpoints of {job}; try again, or add --force"
+            )
+        };
+        let Some(other_job) = StoredJob::read(bucket, other, &all).with_context(context)? else {
+            continue;
+        };
+        // A successor inherits the best checkpoint and milestones, and uploads them last.
+        for checkpoint in &other_job.record.checkpoints {
+            let digest = checkpoint_digest(checkpoint);
+            let has_it = |folder: &JobFolder| folder.find(digest).is_some();
+            if has_it(own) && !remaining.iter().copied().any(has_it) {
+                return Ok(Some(NeededCheckpoint {
+                    step: checkpoint.key.step.0,
+                    successor: Some(address),
+                }));
+            }
+        }
+        has_successor_uploaded |= other.last_step().is_some_and(|last| last >= continued_step)
+            && own_start.is_none_or(|start| start == other_job.record.began_unix_ms);
+    }
+    Ok((!has_successor_uploaded).then_some(NeededCheckpoint {
+        step: continued_step,
+        successor: None,
+    }))
+}
+
+fn checkpoint_digest(checkpoint: &Checkpoint) -> u64 {
+    slices_digest(checkpoint.slices.iter().map(|slice| &slice.blake3.0[..]))
 }
 
 /// The jobs of this name that pass `filter`, oldest first. Jobs that continue one another are
@@ -125,7 +160,7 @@ fn locate_checkpoints(
     all: &[JobFolder],
 ) {
     record.checkpoints.retain_mut(|checkpoint| {
-        let digest = slices_digest(checkpoint.slices.iter().map(|slice| &slice.blake3.0[..]));
+        let digest = checkpoint_digest(checkpoint);
         let paths = all.iter().filter_map(|folder| folder.find(digest));
         let path = paths.max_by_key(|path| path.starts_with(own));
         checkpoint.key.folder = bucket.address_of(path.as_deref().unwrap_or_default());
@@ -244,7 +279,7 @@ format!("{} has lost all its checkpoints: restore them, or start over without --
                 let now = data_digest.get_or_insert_with(|| before.clone());
                 ensure!(
                     *now == *before,
-                    "{} can't be resumed: it began with other data than these; restore them, or choose another name",
+                    "{0} can't be resumed: it began with other data than these; restore them, choose another name, or, if they have as many samples, continue with these by `convoy fork {0}`",
                     job.address
                 );
             }

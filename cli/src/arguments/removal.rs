@@ -13,7 +13,7 @@ pub(crate) struct RmArguments {
     /// Jobs that have finished, failed or were cancelled; or s3://BUCKET/FOLDER/JOB.
     #[arg(value_name = "JOB", required = true)]
     pub(crate) jobs: Vec<JobSource>,
-    /// In a bucket, also delete the only checkpoints from which another job can continue.
+    /// In a bucket, also delete checkpoints that another job needs, or that may be the best.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]

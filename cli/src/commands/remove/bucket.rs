@@ -2,8 +2,10 @@
 
 use anyhow::{bail, ensure};
 use convoy_cleanup::KeepCheckpoints;
+use convoy_common::ids::StepIndex;
 use convoy_common::spec::JobSpec;
-use convoy_launch::bucket::{resolve, step_needed_by_successor};
+use convoy_coordinator::JobRecord;
+use convoy_launch::bucket::{checkpoint_needed_by_successor, resolve};
 use convoy_proto::v1::JobFiles;
 
 use super::RemovalReport;
@@ -14,28 +16,26 @@ pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Res
     let mut plans = Vec::new();
     for address in addresses {
         let (bucket, folder, job) = resolve(address)?;
-        let job = if options.unfinished {
-            job.ok()
-        } else {
-            Some(job?)
+        let record = match job {
+            Ok(job) => Some(job.record),
+            Err(error) if !options.unfinished => return Err(error),
+            Err(_) => None,
         };
-        let finished = job.map(|job| job.record).filter(|job| job.is_finished);
         ensure!(
-            finished.is_some() || options.unfinished,
+            options.unfinished || record.as_ref().is_some_and(|record| record.is_finished),
             "nothing was removed: {address} is unfinished, and may still be running; add --unfinished to give it up"
         );
-        let mut best = None;
-        if let Some(record) = finished {
-            let spec = JobSpec::from_masked_json(&record.spec_json)?;
-            best = spec
-                .checkpoints
-                .keep_best
-                .or(spec.training.patience)
-                .and(record.best_step());
-        }
-        let keep = match options.models {
-            true => KeepCheckpoints::Nothing,
-            false => KeepCheckpoints::FinalAnd(Vec::from_iter(best)),
+        let keep = if options.models {
+            KeepCheckpoints::Nothing
+        } else if !bucket.folder(&folder)?.has_final_model() {
+            KeepCheckpoints::FinalAnd(Vec::new())
+        } else {
+            ensure!(
+                record.is_some() || arguments.force,
+                "nothing was removed: {address} has a final model, but no readable record that names its best checkpoint; try again, or add --force to keep only the final model"
+            );
+            let best = record.as_ref().map(kept_best_step).transpose()?;
+            KeepCheckpoints::FinalAnd(Vec::from_iter(best.flatten()))
         };
         plans.push((bucket, folder, keep));
     }
@@ -46,10 +46,16 @@ pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Res
     );
     for ((bucket, folder, _), address) in plans.iter().zip(addresses) {
         if !arguments.force
-            && let Some(step) = step_needed_by_successor(bucket, folder, &removed)?
+            && let Some(needed) = checkpoint_needed_by_successor(bucket, folder, &removed)?
         {
+            let step = needed.step;
+            let Some(successor) = needed.successor else {
+                bail!(
+                    "nothing was removed: another job continues {address} after step {step}, and no other folder would have that step or a later one; wait until that job has uploaded a checkpoint, or add --force if it was given up"
+                );
+            };
             bail!(
-                "nothing was removed: another job continues {address} after step {step}, and no other folder would have that step or a later one; wait until that job has uploaded a checkpoint, or add --force if it was given up"
+                "nothing was removed: {successor} has inherited the checkpoint of {address} after step {step}, and has not uploaded it; wait for that, or remove both in one command if that job has ended"
             );
         }
     }
@@ -66,4 +72,11 @@ pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Res
         );
     }
     report.finish()
+}
+
+/// The step of the best checkpoint, if the job keeps that.
+fn kept_best_step(record: &JobRecord) -> anyhow::Result<Option<StepIndex>> {
+    let spec = JobSpec::from_masked_json(&record.spec_json)?;
+    let keeps_best = spec.checkpoints.keep_best.is_some() || spec.training.patience.is_some();
+    Ok(record.best_step().filter(|_| keeps_best))
 }
