@@ -21,7 +21,7 @@ const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// The delay between attempts doubles from a second up to this.
 const MAX_RETRY_DELAY: Duration = Duration::from_mins(1);
 
-/// No message is dropped before this many attempts, which take four minutes.
+/// Unless its receiver is [`GONE`], a message gets this many attempts, which take four minutes.
 const MIN_ATTEMPTS: u32 = 10;
 
 /// How long after its event a message is retried if the fault may lie with the receiver.
@@ -29,6 +29,9 @@ const RETRY_WINDOW: Duration = Duration::from_hours(24);
 
 /// The statuses that blame the message itself: malformed, too large or unprocessable.
 const REJECTIONS: [u16; 3] = [400, 413, 422];
+
+/// The status by which a receiver says that it no longer exists.
+const GONE: u16 = 410;
 
 /// The cursor passes unwanted events in strides of this many, far fewer than the log keeps.
 const MAX_CURSOR_LAG: u64 = 500;
@@ -129,6 +132,7 @@ impl Delivery {
 pub(super) fn retry_delay(error: &PostError, attempts: u32, age: Duration) -> Option<Duration> {
     let (is_rejected, retry_after) = match error {
         PostError::NoResponse(_) => (false, None),
+        PostError::Status { status: GONE, .. } => return None,
         PostError::Status {
             status,
             retry_after,

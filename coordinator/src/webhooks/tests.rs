@@ -137,6 +137,7 @@ fn rejected_message_is_dropped_after_ten_attempts_and_any_other_after_a_day() {
     };
     let delays = [1, 2, 3, 9, 10].map(|attempts| delay_s(400, None, attempts, 0));
     assert_eq!(delays, [Some(1), Some(2), Some(4), Some(60), None]);
+    assert_eq!(delay_s(410, None, 1, 0), None);
     assert_eq!(delay_s(429, Some(120), 1, 0), Some(120));
     assert_eq!(delay_s(500, None, 1_000, 23), Some(60));
     assert_eq!(delay_s(500, None, 1_000, 25), None);
