@@ -125,6 +125,19 @@ fn tracker_without_its_library_is_refused_before_the_job_starts() {
     assert!(!bench.folder.path().join("checkpoints").exists());
 }
 
+#[test]
+fn exporter_ends_its_run_or_gives_up_after_permanent_errors() {
+    let tests = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut command = Command::new("python3");
+    command
+        .arg(tests.join("processes/trackers/failing_trackers.py"))
+        .arg(tests.join("../deploy/python/convoy/tracking.py"))
+        .env("MLFLOW_TRACKING_URI", "unused");
+    let output = command.output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+}
+
 /// A project folder, and a tracker that has no address but ones on loopback.
 struct Tracked {
     bench: TestBench,

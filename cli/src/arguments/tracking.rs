@@ -35,6 +35,9 @@ pub(crate) struct TrackArguments {
     /// The tracker, configured by its own variables, such as MLFLOW_TRACKING_URI or WANDB_PROJECT.
     #[arg(long, value_name = "TRACKER")]
     pub(crate) to: Tracker,
+    /// Send the job to another run, as after its first was deleted. The same number continues it.
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) new_run: Option<u64>,
     /// The Python with the tracker's library; by default CONVOY_PYTHON, or else the active one.
     #[arg(long, value_name = "PATH")]
     pub(crate) python: Option<PathBuf>,

@@ -50,7 +50,7 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
             return Ok(false);
         }
         if !has_header {
-            send(header(job).await?)?;
+            send(header(job, arguments.new_run).await?)?;
             has_header = true;
         }
         update_tags(job, &mut tags, &mut last_event).await?;
@@ -86,7 +86,7 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
     let (status, name) = (python.wait()?, arguments.to.name());
     ensure!(
         status.success(),
-        "sending to {name} failed ({status}); the same command continues"
+        "sending to {name} failed ({status}); once the cause is fixed, the command continues"
     );
     followed.map(|()| ExitCode::SUCCESS)
 }
@@ -100,7 +100,7 @@ fn python_command(python: Option<&Path>, tracker: Tracker) -> anyhow::Result<Com
     Ok(command)
 }
 
-async fn header(job: &LocatedJob) -> anyhow::Result<Value> {
+async fn header(job: &LocatedJob, new_run: Option<u64>) -> anyhow::Result<Value> {
     let submitted_ms = job
         .view
         .times
@@ -116,11 +116,12 @@ async fn header(job: &LocatedJob) -> anyhow::Result<Value> {
         .transpose()?
         .flatten();
     let numbers = [submitted_ms, token.map_or(0, |token| token.0)].map(u64::to_le_bytes);
-    let identity = OwnerToken::from_parts(&[job.id.as_str().as_bytes(), &numbers[0], &numbers[1]]);
+    let new_run = new_run.map(u64::to_le_bytes);
+    let mut parts = vec![job.id.as_str().as_bytes(), &numbers[0], &numbers[1]];
+    parts.extend(new_run.as_ref().map(|number| &number[..]));
+    let identity = OwnerToken::from_parts(&parts).to_string();
     let spec: Value = serde_json::from_str(&masked_spec(&job.jobs.spec(&job.id).await?.spec_json))?;
-    Ok(
-        json!({"identity": identity.to_string(), "job": job.id, "submitted_ms": submitted_ms, "spec": spec}),
-    )
+    Ok(json!({"identity": identity, "job": job.id, "submitted_ms": submitted_ms, "spec": spec}))
 }
 
 async fn update_tags(

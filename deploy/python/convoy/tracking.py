@@ -18,6 +18,10 @@ from pathlib import Path
 from typing import Any, TypedDict
 
 MAX_RETRY_SECONDS = 30
+# About 13 minutes. The libraries report wrong addresses, certificates and deleted runs as they report outages.
+MAX_ATTEMPTS_BEFORE_SUCCESS = 30
+# About 5 minutes. Each follows a request that succeeded, so only the artifact store can be away.
+MAX_MODEL_ATTEMPTS = 15
 
 
 class Job(TypedDict):
@@ -29,6 +33,10 @@ class Job(TypedDict):
 
 class RetryError(Exception):
     pass
+
+
+class ExportError(Exception):
+    """Ends the exporter with its message."""
 
 
 def parameters(table: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
@@ -47,6 +55,10 @@ def points(row: dict[str, Any]) -> dict[str, float]:
 
 
 class Mlflow:
+    # On a run that has ended without its model.
+    MODEL_ERROR_TAG = "convoy.model_error"
+    OPEN_HINT = "check MLFLOW_TRACKING_URI, the login and the server's certificate"
+
     def __init__(self) -> None:
         # `main` does the retries, since it first asks what has arrived.
         os.environ.setdefault("MLFLOW_HTTP_REQUEST_MAX_RETRIES", "0")
@@ -55,6 +67,7 @@ class Mlflow:
         if not os.environ.get("MLFLOW_TRACKING_URI"):
             raise ValueError("set MLFLOW_TRACKING_URI to your server's address, such as http://localhost:5000")
         self.entities, self.client = mlflow.entities, mlflow.MlflowClient()
+        self.model_attempts = 0
 
     def open(self, job: Job) -> int | None:
         """Finds or creates the run. Returns its last step, or None if it has all of a finished job."""
@@ -70,7 +83,8 @@ class Mlflow:
         if not runs and len(client.search_runs([experiment], query)) > 1:
             client.delete_run(self.run)
             raise RetryError("an exporter on another host has just created the run")
-        if run.info.status == "FINISHED":
+        self.lacks_model = self.MODEL_ERROR_TAG in run.data.tags
+        if run.info.status == "FINISHED" and not self.lacks_model:
             return None
         client.update_run(self.run, "RUNNING")
         values = {self.key(key): value if isinstance(value, str) else json.dumps(value) for key, value in parameters(job["spec"])}
@@ -83,9 +97,28 @@ class Mlflow:
         self.client.log_batch(self.run, metrics, tags=[self.entities.RunTag(*tag) for tag in tags.items()], synchronous=True)
 
     def close(self, state: str, model: str | None) -> None:
-        if model:
-            self.client.log_artifact(self.run, model)
+        problem = self.upload_model(model) if model else None
+        if problem:
+            # All users of the server see tags, and the error may quote the artifact store's keys.
+            self.client.set_tag(self.run, self.MODEL_ERROR_TAG, "the upload failed; the exporter's log says why", synchronous=True)
+        elif model and self.lacks_model:
+            self.client.delete_tag(self.run, self.MODEL_ERROR_TAG)
         self.client.set_terminated(self.run, {"finished": "FINISHED", "failed": "FAILED", "cancelled": "KILLED"}.get(state, "SCHEDULED"))
+        if problem:
+            raise ExportError(f"the run has ended without its model: {problem}")
+
+    def upload_model(self, model: str) -> str | None:
+        """Returns why the upload failed, unless another attempt may succeed."""
+        self.model_attempts += 1
+        try:
+            self.client.log_artifact(self.run, model)
+        except ImportError as error:
+            return f"{error}; the artifact store needs it, so install its package for {sys.executable}"
+        except Exception as error:
+            if self.is_transient(error) and self.model_attempts < MAX_MODEL_ATTEMPTS:
+                raise
+            return describe(error)
+        return None
 
     @staticmethod
     def key(name: str) -> str:
@@ -105,6 +138,7 @@ class Mlflow:
 class Wandb:
     # In the folder of an offline run that has all of a finished job.
     COMPLETE = "convoy-finished"
+    OPEN_HINT = "check the login and the project; W&B never accepts the id of a deleted run again, so add --new-run 2"
 
     def __init__(self) -> None:
         import wandb
@@ -170,7 +204,11 @@ def lock(name: str) -> socket.socket:
 
 
 def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]) -> None:
-    parent, holder, last_step = os.getppid(), None, None
+    parent = os.getppid()
+    holder = None
+    last_step = None
+    has_opened = False
+    failures = 0
     sent_tags: dict[str, str] = {}
     for message in messages:
         delay = 1
@@ -181,6 +219,7 @@ def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]
                     # Let `convoy track` finish writing.
                     sys.stdin.read()
                     return
+                has_opened = True
                 if "state" in message:
                     tracker.close(message["state"], message["model"])
                     return print(f"job {job['job']} is sent: {message['state']}", file=sys.stderr)
@@ -190,16 +229,22 @@ def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]
                 sent_tags |= tags
                 break
             except Exception as error:
-                if not isinstance(error, RetryError) and not tracker.is_transient(error):
-                    raise
+                if not isinstance(error, RetryError):
+                    if not tracker.is_transient(error):
+                        raise
+                    failures += 1
+                if not has_opened and failures >= MAX_ATTEMPTS_BEFORE_SUCCESS:
+                    raise ExportError(f"the run can't be opened ({failures} attempts): {describe(error)}; {tracker.OPEN_HINT}") from error
                 print(f"warning: trying again in {delay} s: {describe(error)}", file=sys.stderr)
                 time.sleep(delay)
-                last_step, delay = None, min(2 * delay, MAX_RETRY_SECONDS)
+                last_step = None
+                delay = min(2 * delay, MAX_RETRY_SECONDS)
 
 
 def describe(error: Exception) -> str:
-    """The message, without the passwords and signatures of addresses."""
-    return re.sub(r"(?<=://)[^/\s]*@|\?\S+", "", str(error))
+    """The message, without the passwords and signatures of addresses, and without a store's response, which may quote them."""
+    message, _, _ = str(error).partition("Response text:")
+    return re.sub(r"(?<=://)[^/\s]*@|\?\S+", "", message)
 
 
 def main(name: str) -> None:
@@ -212,6 +257,8 @@ def main(name: str) -> None:
         tracker = Mlflow() if name == "mlflow" else Wandb()
         if job := next(messages, None):
             export(tracker, job, messages)
+    except ExportError as error:
+        sys.exit(str(error))
     except ImportError as error:
         sys.exit(f"{error}: run `{sys.executable} -m pip install {name}`, or name another Python in CONVOY_PYTHON")
     except Exception as error:  # noqa: BLE001 - a traceback could show a password.

@@ -1,0 +1,90 @@
+"""Runs the exporter against libraries whose calls fail. The argument is the exporter's file."""
+
+import runpy
+import sys
+import time
+import uuid
+from types import SimpleNamespace
+from unittest import mock
+
+exporter = SimpleNamespace(**runpy.run_path(sys.argv[1]))
+JOB = {"job": "tiny-1", "submitted_ms": 0, "spec": {"name": "tiny"}}
+END = {"state": "finished", "model": "model.safetensors"}
+
+
+class ServerError(Exception):
+    """Both libraries have one error for outages and for answers that they don't understand."""
+
+    error_code = "INTERNAL_ERROR"
+
+    def get_http_status_code(self):
+        return 500
+
+
+def failure(tracker, messages):
+    """The message with which the exporter gives up, or None."""
+    # The identity names a lock of the whole host.
+    job = JOB | {"identity": uuid.uuid4().hex}
+    try:
+        exporter.export(tracker, job, iter(messages))
+    except exporter.ExportError as error:
+        return str(error)
+    return None
+
+
+def mlflow_client():
+    """A server with one run, whose tags and status follow the calls."""
+    run = SimpleNamespace(
+        info=SimpleNamespace(run_id="1", status="RUNNING"), data=SimpleNamespace(tags={}, params={})
+    )
+    client = mock.Mock()
+    client.search_runs.return_value = [run]
+    client.get_metric_history.return_value = []
+    client.set_tag.side_effect = lambda _, name, text, **__: run.data.tags.update({name: text})
+    client.delete_tag.side_effect = lambda _, name: run.data.tags.pop(name)
+    client.set_terminated.side_effect = lambda _, status: setattr(run.info, "status", status)
+    client.update_run.side_effect = client.set_terminated.side_effect
+    sys.modules["mlflow"] = mock.Mock(MlflowException=ServerError, MlflowClient=lambda: client)
+    sys.modules["requests"] = SimpleNamespace(RequestException=ConnectionError)
+    return client, run
+
+
+def run_ends_without_its_model_and_gets_it_later(error, expected):
+    client, run = mlflow_client()
+    client.log_artifact.side_effect = error
+    message = failure(exporter.Mlflow(), [END])
+    assert expected in message and "secret" not in message
+    assert run.info.status == "FINISHED"
+    assert "convoy.model_error" in run.data.tags
+    client.log_artifact = mock.Mock()
+    assert failure(exporter.Mlflow(), [END]) is None
+    client.log_artifact.assert_called_once()
+    assert (run.info.status, run.data.tags) == ("FINISHED", {})
+
+
+def server_that_never_works_is_given_up():
+    client, _ = mlflow_client()
+    client.search_runs.side_effect = ServerError("<html>Log in</html>")
+    assert "MLFLOW_TRACKING_URI" in failure(exporter.Mlflow(), [END])
+    wandb = sys.modules["wandb"] = mock.Mock()
+    wandb.errors = SimpleNamespace(CommError=ServerError, AuthenticationError=PermissionError)
+    wandb.setup().settings.mode = "online"
+    wandb.init.side_effect = ServerError("the run was deleted")
+    assert "--new-run" in failure(exporter.Wandb(), [END])
+
+
+def server_that_has_worked_is_waited_for():
+    client, run = mlflow_client()
+    outage = [ServerError()] * (3 * exporter.MAX_ATTEMPTS_BEFORE_SUCCESS)
+    client.search_runs.side_effect = [[run], *outage, [run]]
+    client.log_artifact.side_effect = [ServerError(), None]
+    assert failure(exporter.Mlflow(), [END]) is None
+    assert (run.info.status, run.data.tags) == ("FINISHED", {})
+
+
+time.sleep = mock.Mock(side_effect=[None] * 1000)
+missing_module = ModuleNotFoundError("No module named 'boto3'")
+run_ends_without_its_model_and_gets_it_later(missing_module, "boto3")
+run_ends_without_its_model_and_gets_it_later(ServerError("413. Response text: secret"), "413")
+server_that_never_works_is_given_up()
+server_that_has_worked_is_waited_for()
