@@ -9,7 +9,7 @@ use convoy_cli::formatting::{MAX_LISTED, count, id_ranges, one_line};
 use convoy_cli::timestamps::utc;
 use convoy_client::{EventBatch, EventReader, EventsFrom, JobsClient};
 use convoy_common::ids::JobId;
-use convoy_output::eprint_line;
+use convoy_output::{TerminalWriter, eprint_line};
 use convoy_status::{Event, JobState};
 use tokio::time::sleep;
 
@@ -115,7 +115,7 @@ fn print(page: EventBatch, output: OutputFormat) -> anyhow::Result<()> {
     }
     let names = events.iter().filter_map(|event| event.job.as_deref());
     let width = names.map(str::len).max().unwrap_or_default();
-    let mut out = stdout().lock();
+    let mut out = TerminalWriter::new(stdout().lock());
     for event in &events {
         match output {
             OutputFormat::Table => writeln!(out, "{}", format_event(event, width))?,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{ExitCode, Stdio};
+use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use convoy_checkpoint::WeightsFile;
@@ -60,13 +60,11 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
             }
         ));
         let mut command = exporter_command(arguments.python.as_deref(), folder.path())?;
-        let output = command
-            .arg("--deploy")
-            .arg(plan)
-            .stderr(Stdio::inherit())
-            .output();
+        let output = command.arg("--deploy").arg(plan).output();
         let output = output.with_context(|| missing_python_message(&command))?;
-        // The exporter has already printed its error.
+        // Its errors may quote the network, which can be another user's.
+        let errors = String::from_utf8_lossy(&output.stderr);
+        errors.lines().for_each(eprint_line);
         if !output.status.success() {
             ensure!(
                 output.status.code().is_some(),

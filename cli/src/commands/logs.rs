@@ -5,7 +5,6 @@ mod files;
 mod printer;
 mod selector;
 
-use std::io::{Stdout, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -93,7 +92,7 @@ impl<'a> JobLogReader<'a> {
             return self.follow(view).await;
         }
         self.add_new_workers(&view).map_err(anyhow::Error::msg)?;
-        let mut printer = Printer::new(stdout(), self.logs.len() > 1);
+        let mut printer = Printer::for_stdout(self.logs.len() > 1);
         for log in &mut self.logs {
             log.read_to_end(self.jobs, &mut printer).await?;
             printer.finish(log.worker.worker.0, &mut log.line)?;
@@ -136,7 +135,7 @@ impl<'a> JobLogReader<'a> {
 
     async fn follow(mut self, mut view: v1::JobView) -> anyhow::Result<ExitCode> {
         let (mut last_refresh, mut last_reason) = (Instant::now(), String::new());
-        let mut printer: Option<Printer<Stdout>> = None;
+        let mut printer: Option<Printer> = None;
         loop {
             let is_over = JobState::from(view.state()).has_ended();
             let has_stopped = self.located.has_stopped();
@@ -156,8 +155,7 @@ impl<'a> JobLogReader<'a> {
                 // No worker has been seen yet.
                 (None, true) => false,
                 (printer, _) => {
-                    let printer =
-                        printer.get_or_insert_with(|| Printer::new(stdout(), prefix_lines));
+                    let printer = printer.get_or_insert_with(|| Printer::for_stdout(prefix_lines));
                     self.poll_logs(printer).await?
                 }
             };
@@ -176,7 +174,7 @@ impl<'a> JobLogReader<'a> {
     }
 
     /// Prints one chunk of each log. Returns whether any log has grown.
-    async fn poll_logs(&mut self, printer: &mut Printer<Stdout>) -> anyhow::Result<bool> {
+    async fn poll_logs(&mut self, printer: &mut Printer) -> anyhow::Result<bool> {
         let mut has_grown = false;
         for log in &mut self.logs {
             has_grown |= log.print_chunk(self.jobs, printer).await?;
@@ -193,7 +191,7 @@ impl WorkerLog {
     async fn read_to_end(
         &mut self,
         jobs: &JobsClient,
-        printer: &mut Printer<Stdout>,
+        printer: &mut Printer,
     ) -> anyhow::Result<()> {
         let mut end = None;
         loop {
@@ -212,7 +210,7 @@ impl WorkerLog {
     async fn print_chunk(
         &mut self,
         jobs: &JobsClient,
-        printer: &mut Printer<Stdout>,
+        printer: &mut Printer,
     ) -> anyhow::Result<bool> {
         if let ReadState::Complete = self.state {
             return Ok(false);

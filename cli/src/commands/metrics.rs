@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use convoy_cli::failure::ignore_broken_pipe;
 use convoy_cli::formatting::one_line;
+use convoy_output::TerminalWriter;
 
 use super::block_on;
 use crate::arguments::{MetricsArguments, ResultFormat};
@@ -33,7 +34,7 @@ pub(crate) fn metrics(arguments: &MetricsArguments) -> anyhow::Result<ExitCode> 
 
 /// `columns` are those of the latest header.
 fn print(rows: &[Row], columns: &mut BTreeSet<String>, format: ResultFormat) -> anyhow::Result<()> {
-    let mut out = stdout().lock();
+    let mut out = TerminalWriter::new(stdout().lock());
     if format == ResultFormat::Json {
         return rows
             .iter()

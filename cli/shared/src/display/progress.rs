@@ -25,7 +25,7 @@ pub(crate) fn step_count(progress: &v1::Progress) -> StepCount {
 /// The job's training progress, or what it is waiting for. `None` once it has ended, since the
 /// summary table follows.
 pub(crate) fn status(view: &v1::JobView) -> Option<String> {
-    let reason = || view.reason.lines().next().unwrap_or_default();
+    let reason = || formatting::one_line(&view.reason);
     let wait = view.data_wait.clone().unwrap_or_default();
     let line = |progress: &v1::Progress| match (&wait.reason, &wait.advice) {
         // The speed is out of date, and the reason needs its room.
@@ -43,15 +43,13 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
         // The reason reads like "generation 3 lost worker 0; waits for ...".
         v1::JobState::Waiting if view.generation > 0 => Some(format!("waiting: {}", reason())),
         // While inputs are being staged, the reason is a complete sentence.
-        v1::JobState::Waiting | v1::JobState::Forming if view.staging.is_some() => {
-            Some(reason().to_owned())
-        }
+        v1::JobState::Waiting | v1::JobState::Forming if view.staging.is_some() => Some(reason()),
         // The reason starts with a verb: "waits for ...", "forms generation ...".
         v1::JobState::Waiting | v1::JobState::Forming => Some(format!("the job {}", reason())),
         // The reason reads like "paused after step 600: ...".
         v1::JobState::Paused => Some(format!("the job is {}", reason())),
         v1::JobState::Training => Some(match (&view.progress, view.capacity) {
-            (None, _) => reason().to_owned(),
+            (None, _) => reason(),
             (Some(progress), Some(capacity)) if capacity.speed < 1.0 => {
                 let speed = formatting::whole_percent(capacity.speed);
                 format!("{}  at {speed} speed", line(progress))

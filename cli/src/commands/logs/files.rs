@@ -1,7 +1,7 @@
 //! Prints the logs of a local run that has ended from its work folder, since it has no agent left.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Seek, Stdout, stdout};
+use std::io::{self, BufRead, BufReader, Seek};
 use std::path::Path;
 
 use anyhow::Context;
@@ -15,7 +15,7 @@ pub(super) fn print(
     workers: &[&v1::WorkerView],
     tail: Option<u32>,
 ) -> anyhow::Result<()> {
-    let mut printer = Printer::new(stdout(), workers.len() > 1);
+    let mut printer = Printer::for_stdout(workers.len() > 1);
     for worker in workers {
         // A worker that never started has no log.
         if let Some(name) = Path::new(&worker.log_path).file_name() {
@@ -31,7 +31,7 @@ fn print_file(
     path: &Path,
     worker: u32,
     tail: Option<u32>,
-    printer: &mut Printer<Stdout>,
+    printer: &mut Printer,
 ) -> io::Result<()> {
     let mut file = BufReader::new(File::open(path)?);
     if let Some(tail) = tail {

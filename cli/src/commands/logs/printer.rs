@@ -1,13 +1,15 @@
-//! Prints worker logs. A single log is passed through unchanged; several are interleaved line by
-//! line, each line prefixed with its worker id.
+//! Prints worker logs. Several are interleaved line by line, each line prefixed with its worker id.
+//! A pipe gets a single log unchanged.
 
-use std::io::{self, Write};
+use std::io::{self, Stdout, Write, stdout};
+
+use convoy_output::TerminalWriter;
 
 /// Lines are buffered so that logs don't mix within a line. Longer lines are split.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
-pub(super) struct Printer<W> {
+pub(super) struct Printer<W = TerminalWriter<Stdout>> {
     out: W,
     prefix_lines: bool,
 }
@@ -16,9 +18,15 @@ pub(super) struct Printer<W> {
 #[derive(Debug, Default)]
 pub(super) struct LineBuffer(Vec<u8>);
 
-impl<W: Write> Printer<W> {
+impl Printer {
     /// With `prefix_lines`, each line starts with its worker id.
-    pub(super) fn new(out: W, prefix_lines: bool) -> Self {
+    pub(super) fn for_stdout(prefix_lines: bool) -> Self {
+        Self::new(TerminalWriter::new(stdout()), prefix_lines)
+    }
+}
+
+impl<W: Write> Printer<W> {
+    fn new(out: W, prefix_lines: bool) -> Self {
         Self { out, prefix_lines }
     }
 
