@@ -26,7 +26,9 @@ pub(crate) fn check(
         .context("the spec has no [python]")?
         .script;
     let name = script.file_name().unwrap_or_default().display();
-    let (files, bytes) = code_files(spec)?.totals();
+    let code = code_files(spec)?;
+    code.notes().iter().for_each(eprint_line);
+    let (files, bytes) = code.totals();
     let python = find_python(python)?;
     eprint_line(format_args!(
         "checking {name} ({} of code, {}) with {}: a data shard is computed twice, and again in a fresh process",

@@ -91,7 +91,7 @@ impl InputUploader<'_> {
         // A fork already has its parent's code.
         let has_new_code = spec.python.is_some() && !spec.inputs.contains_key(&InputKind::Network);
         let code = has_new_code
-            .then(|| copy_code(spec, self.folder))
+            .then(|| copy_code(spec, self.folder, self.print_line))
             .transpose()?;
         let (code, _code_store) = code.unzip();
         // The same key chooses the same nodes, which have most of the files from earlier uploads.

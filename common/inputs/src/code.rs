@@ -1,14 +1,15 @@
-//! The code of a job with a Python script: the script's folder, without what is ignored.
+//! The code of a job with a Python script: the script's folder, without what is ignored or secret.
 //!
 //! In its [`FileList`], names are relative to that folder, and the base is the folder itself.
 
 mod rules;
+mod secrets;
 mod staging;
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -22,7 +23,8 @@ use crate::{
     Claim, ContentId, Digest, EntryKind, FileList, InputError, ListOrigin, ObjectWriter, Progress,
     Store, digest_of, entry_name,
 };
-use rules::IgnoreRules;
+use rules::{IgnoreRules, RuleSet, Verdict};
+use secrets::SecretSearch;
 
 /// The code is held in memory while it is pinned, and each node makes a copy of each version.
 const MAX_CODE_BYTES: u64 = 200_000_000;
@@ -31,6 +33,8 @@ const MAX_CODE_BYTES: u64 = 200_000_000;
 const MAX_CODE_ENTRIES: usize = 10_000;
 /// Entries named in the error about a limit.
 const MAX_LARGEST: usize = 3;
+/// Entries named in a note about secrets.
+const MAX_NAMED: usize = 8;
 
 /// The files that make up a job's code.
 #[derive(Debug)]
@@ -38,15 +42,45 @@ pub struct CodeFiles {
     folder: PathBuf,
     /// Relative names, with the length of a file or `None` for a folder.
     entries: BTreeMap<PathBuf, Option<u64>>,
+    /// Entries that a `.convoyignore` includes, whatever they hold.
+    requested: BTreeSet<PathBuf>,
+    /// Entries that are left out because they may hold secrets.
+    secrets: BTreeSet<PathBuf>,
+    /// Python files with a secret of the job. They stay, as the job can't run without them.
+    exposed: BTreeSet<PathBuf>,
 }
 
 impl CodeFiles {
     /// Lists the folder of the script of `spec`, whose paths must be absolute. Leaves out
-    /// `excluded`, and the spec's data, weights and output folders.
+    /// `excluded`, files with secrets, and the spec's data, weights and output folders.
     ///
     /// # Errors
     /// If the script is missing, or its folder can't be read or exceeds a limit.
     pub fn find(spec: &JobSpec, excluded: &[&Path]) -> Result<Self, InputError> {
+        Self::list(spec, excluded, RuleSet::Current)
+    }
+
+    /// Copies the code `id` into `store` again, if an earlier release pinned it and the folder is
+    /// unchanged. That release left out less, so [`Self::find`] would give another list. Stores
+    /// nothing unless the list is exactly `id`.
+    ///
+    /// # Errors
+    /// As [`Self::find`] and [`Self::import`].
+    pub fn restore_former(
+        spec: &JobSpec,
+        excluded: &[&Path],
+        id: Digest,
+        store: &Store,
+        progress: &Progress,
+    ) -> Result<Option<Claim>, InputError> {
+        let code = Self::list(spec, excluded, RuleSet::Former)?.read(progress)?;
+        if code.list.id() != id {
+            return Ok(None);
+        }
+        Ok(Some(code.write(store, progress)?.1))
+    }
+
+    fn list(spec: &JobSpec, excluded: &[&Path], rule_set: RuleSet) -> Result<Self, InputError> {
         let no_script = InputError::Malformed("the spec names no script");
         let script = &spec.python.as_ref().ok_or(no_script)?.script;
         let metadata = regular_file_metadata(script);
@@ -55,6 +89,9 @@ impl CodeFiles {
         let mut code = Self {
             folder: real_path(&script.with_file_name("."))?,
             entries: BTreeMap::from([(name.clone(), Some(metadata.len()))]),
+            requested: BTreeSet::new(),
+            secrets: BTreeSet::new(),
+            exposed: BTreeSet::new(),
         };
         let mut others = spec.data_locations();
         others.extend(excluded.iter().map(PathBuf::from));
@@ -63,12 +100,35 @@ impl CodeFiles {
         if let Some(WeightsSource::File(weights)) = &spec.model.init {
             others.push(weights.clone());
         }
-        let rules = IgnoreRules::for_script(&code.folder.join(name), &others);
+        let rules = IgnoreRules::for_script(&code.folder.join(&name), &others, rule_set);
         code.add_folder(Path::new(""), &rules)?;
         if code.totals().1 > MAX_CODE_BYTES {
             return Err(code.limit_error(|bytes| bytes, size, MAX_CODE_BYTES));
         }
+        if rule_set == RuleSet::Current {
+            code.leave_out_secrets(&SecretSearch::new(spec), &name);
+        }
         Ok(code)
+    }
+
+    /// Lines for the user about the files with secrets.
+    #[must_use]
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        if !self.secrets.is_empty() {
+            notes.push(format!(
+                "note: left out of the code for possible secrets: {}. The script finds these only on nodes that have its folder; \
+                 give it values by [env] or python.parameters, or include a file by a line !NAME in .convoyignore",
+                name_list(&self.secrets)
+            ));
+        }
+        if !self.exposed.is_empty() {
+            notes.push(format!(
+                "warning: a secret of [env] is also in {}, and a cluster's members can read a job's code: take it from os.environ there",
+                name_list(&self.exposed)
+            ));
+        }
+        notes
     }
 
     /// The number of files, and their total size.
@@ -109,8 +169,13 @@ impl CodeFiles {
         store: &Store,
         progress: &Progress,
     ) -> Result<(FileList, Claim), InputError> {
+        self.read(progress)?.write(store, progress)
+    }
+
+    fn read(&self, progress: &Progress) -> Result<LoadedCode, InputError> {
         progress.start_stage("reading the code", self.totals().1);
-        let (mut entries, mut objects) = (BTreeMap::new(), BTreeMap::new());
+        let mut entries = BTreeMap::new();
+        let mut objects = BTreeMap::new();
         for name in self.file_names() {
             let Some(bytes) = read_if_present(&self.folder.join(name))? else {
                 continue;
@@ -123,21 +188,12 @@ impl CodeFiles {
             entries.insert(entry_name(name), EntryKind::Stored(content));
             objects.insert(content, bytes);
         }
-        let (base, roots) = (self.folder.clone(), Vec::new());
-        let list = FileList::new(&ListOrigin { base, roots }, &entries)?;
-        let claim = store.claim(list.id())?;
-        claim.reserve(&list, &list.stored_indexes(), progress)?;
-        let writer = ObjectWriter::new(&claim)?;
-        objects.retain(|content, _| !store.has(&content.digest));
-        for (content, bytes) in objects {
-            let mut object = writer.create(&content.digest)?;
-            object.append(&bytes)?;
-            writer.accept(object, content)?;
-            progress.advance(0)?;
-        }
-        writer.finish()?;
-        claim.mark_complete()?;
-        Ok((list, claim))
+        let origin = ListOrigin {
+            base: self.folder.clone(),
+            roots: Vec::new(),
+        };
+        let list = FileList::new(&origin, &entries)?;
+        Ok(LoadedCode { list, objects })
     }
 
     fn file_names(&self) -> impl Iterator<Item = &PathBuf> {
@@ -145,30 +201,60 @@ impl CodeFiles {
         entries.filter_map(|(name, length)| length.map(|_| name))
     }
 
-    /// Follows links, and skips broken ones, sockets and pipes.
     fn add_folder(&mut self, relative: &Path, outer: &IgnoreRules) -> Result<(), InputError> {
         let folder = self.folder.join(relative);
         let rules = outer.enter(&folder);
         let read_error = |source| FileError::new("read folder", &folder, source);
         for entry in fs::read_dir(&folder).map_err(read_error)? {
             let entry = entry.map_err(read_error)?;
-            let (path, name) = (entry.path(), relative.join(entry.file_name()));
-            match path.metadata() {
-                Ok(found) if found.is_dir() && !rules.ignores(&path, true) => {
-                    self.entries.insert(name.clone(), None);
-                    self.add_folder(&name, &rules)?;
-                }
-                Ok(found) if found.is_file() && !rules.ignores(&path, false) => {
-                    self.entries.insert(name, Some(found.len()));
-                }
-                Ok(_) | Err(_) => {}
-            }
+            self.add_entry(relative.join(entry.file_name()), &rules)?;
             if self.entries.len() > MAX_CODE_ENTRIES {
                 let files = |count| format!("{count} file{}", if count == 1 { "" } else { "s" });
                 return Err(self.limit_error(|_| 1, files, MAX_CODE_ENTRIES as u64));
             }
         }
         Ok(())
+    }
+
+    /// Follows links, and skips broken ones, sockets and pipes.
+    fn add_entry(&mut self, name: PathBuf, rules: &IgnoreRules) -> Result<(), InputError> {
+        let path = self.folder.join(&name);
+        let metadata = path.metadata().ok();
+        let Some(metadata) = metadata.filter(|found| found.is_dir() || found.is_file()) else {
+            return Ok(());
+        };
+        match rules.verdict(&path, metadata.is_dir()) {
+            Verdict::Ignored => return Ok(()),
+            Verdict::Credentials => {
+                self.secrets.insert(name);
+                return Ok(());
+            }
+            Verdict::Requested => {
+                self.requested.insert(name.clone());
+            }
+            Verdict::Code => {}
+        }
+        if metadata.is_dir() {
+            self.entries.insert(name.clone(), None);
+            return self.add_folder(&name, rules);
+        }
+        self.entries.insert(name, Some(metadata.len()));
+        Ok(())
+    }
+
+    /// Reads the files, so call it only once they are known to be within the limits.
+    fn leave_out_secrets(&mut self, search: &SecretSearch<'_>, script: &Path) {
+        for name in Vec::from_iter(self.file_names().cloned()) {
+            let path = self.folder.join(&name);
+            if is_module(&name) || name == script {
+                if search.finds_value(&path) {
+                    self.exposed.insert(name);
+                }
+            } else if !self.requested.contains(&name) && search.finds_secret(&path) {
+                self.entries.remove(&name);
+                self.secrets.insert(name);
+            }
+        }
     }
 
     /// Names the top-level entries that count most towards `limit`. `measure` gives what an entry
@@ -194,6 +280,40 @@ impl CodeFiles {
             limit: show(limit),
             largest: Vec::from_iter(largest).join(", "),
         }
+    }
+}
+
+/// The files of a job's code, in memory.
+struct LoadedCode {
+    list: FileList,
+    objects: BTreeMap<ContentId, Vec<u8>>,
+}
+
+impl LoadedCode {
+    fn write(self, store: &Store, progress: &Progress) -> Result<(FileList, Claim), InputError> {
+        let Self { list, mut objects } = self;
+        let claim = store.claim(list.id())?;
+        claim.reserve(&list, &list.stored_indexes(), progress)?;
+        let writer = ObjectWriter::new(&claim)?;
+        objects.retain(|content, _| !store.has(&content.digest));
+        for (content, bytes) in objects {
+            let mut object = writer.create(&content.digest)?;
+            object.append(&bytes)?;
+            writer.accept(object, content)?;
+            progress.advance(0)?;
+        }
+        writer.finish()?;
+        claim.mark_complete()?;
+        Ok((list, claim))
+    }
+}
+
+fn name_list(names: &BTreeSet<PathBuf>) -> String {
+    let named = names.iter().take(MAX_NAMED).map(|name| format!("{name:?}"));
+    let named = Vec::from_iter(named).join(", ");
+    match names.len().saturating_sub(MAX_NAMED) {
+        0 => named,
+        others => format!("{named} and {others} more"),
     }
 }
 

@@ -3,6 +3,7 @@
 use convoy_cli::formatting::{count, relative_to, size};
 use convoy_cli::spec_file::Workload;
 use convoy_common::spec::JobSpec;
+use convoy_inputs::CodeFiles;
 
 use super::preflight::PreparedRun;
 use crate::allocation::AllocationNode;
@@ -37,6 +38,9 @@ pub(super) fn job(
         count(epochs, "epoch"),
     )];
     lines.extend(code(prepared));
+    if !prepared.is_resume {
+        lines.extend(prepared.setup.code.iter().flat_map(CodeFiles::notes));
+    }
     lines.extend(convoy_cli::streaming::announcement(spec));
     if let Some(workload) = workload {
         lines.push(format!("data: {} images", workload.describe_splits()));

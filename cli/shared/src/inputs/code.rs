@@ -16,10 +16,17 @@ pub fn code_files(spec: &JobSpec) -> anyhow::Result<CodeFiles> {
 }
 
 /// Copies the code into a temporary store, so that files may change during the upload.
-pub(super) fn copy_code(spec: &JobSpec, folder: &Path) -> anyhow::Result<(PinnedFiles, TempDir)> {
+pub(super) fn copy_code(
+    spec: &JobSpec,
+    folder: &Path,
+    print_line: &dyn Fn(&str),
+) -> anyhow::Result<(PinnedFiles, TempDir)> {
     let mut spec = spec.clone();
     spec.resolve_paths(folder);
     let code = code_files(&spec)?;
+    for note in code.notes() {
+        print_line(&note);
+    }
     let temporary = tempfile::tempdir().context("cannot make a temporary folder")?;
     let store = Store::new(temporary.path().into(), None);
     let (list, _) = code.import(&store, &Progress::default())?;

@@ -3,10 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use ignore::gitignore::{Gitignore, GitignoreBuilder, gitconfig_excludes_path};
 
-/// Files with patterns; the later one overrides the earlier.
-const IGNORE_FILES: [&str; 2] = [".gitignore", ".convoyignore"];
+use super::secrets::CREDENTIAL_PATTERNS;
+
+/// The file with patterns that only Convoy reads.
+const OWN_FILE: &str = ".convoyignore";
+const LINE_ENDS: [char; 2] = ['\r', '\n'];
 
 /// Names that no pattern brings back.
 const ALWAYS_IGNORED: [&str; 4] = [".git", "__pycache__", ".convoy", ".inputs"];
@@ -15,83 +18,209 @@ const ALWAYS_IGNORED: [&str; 4] = [".git", "__pycache__", ".convoy", ".inputs"];
 /// folder of any job's checkpoints, logs or TensorBoard files.
 const FOLDER_MARKERS: [&str; 4] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", "convoy-owner"];
 
-/// Fetched models, logs and credentials. A pattern with `!` brings them back.
-const DEFAULT_PATTERNS: [&str; 8] = [
-    "*.safetensors",
-    "*.log",
-    "*.out",
-    "*.key",
-    "*.token",
-    "*.pem",
-    ".credentials",
-    ".env",
-];
+/// Fetched models and logs. A pattern with `!` brings them back.
+const OUTPUT_PATTERNS: [&str; 3] = ["*.safetensors", "*.log", "*.out"];
+
+/// All the credentials that [`RuleSet::Former`] knows.
+const FORMER_CREDENTIAL_PATTERNS: [&str; 5] = ["*.key", "*.token", "*.pem", ".credentials", ".env"];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RuleSet {
+    Current,
+    /// The rules of the first release with scripts, which are needed to restore what it pinned.
+    Former,
+}
+
+/// What the name of a file or folder says about it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Ignored,
+    Credentials,
+    /// Code, unless its contents are secret.
+    Code,
+    /// Code, whatever its contents are.
+    Requested,
+}
 
 /// The rules that hold in one folder.
 #[derive(Clone)]
 pub(super) struct IgnoreRules {
     /// Later ones override earlier ones.
     patterns: Vec<Rc<Gitignore>>,
+    /// Only a `.convoyignore` overrides these.
+    credentials: Option<Rc<Gitignore>>,
     /// Real paths. They include the folders that were entered, so that links can't form a loop.
     excluded: Vec<PathBuf>,
 }
 
+/// A file with patterns, which are relative to `folder`.
+struct PatternFile {
+    folder: PathBuf,
+    path: PathBuf,
+}
+
 impl IgnoreRules {
     /// The rules that reach the folder of `script` from outside. Within a git repository, they
-    /// include those of the parent folders.
-    pub(super) fn for_script(script: &Path, excluded: &[PathBuf]) -> Self {
-        let defaults = Self {
-            patterns: Vec::from_iter(parse(Path::new("/"), DEFAULT_PATTERNS)),
+    /// include git's own files and those of the parent folders.
+    pub(super) fn for_script(script: &Path, excluded: &[PathBuf], rule_set: RuleSet) -> Self {
+        let root = Path::new("/");
+        let mut rules = Self {
+            patterns: Vec::from_iter(parse(root, None, OUTPUT_PATTERNS)),
+            credentials: None,
             excluded: Vec::from_iter(excluded.iter().flat_map(|path| path.canonicalize())),
         };
         let folders = Vec::from_iter(script.ancestors().skip(1));
-        let root = folders.iter().position(|path| path.join(".git").exists());
-        let parents = folders.iter().skip(1).take(root.unwrap_or(0)).rev();
-        let inherited = parents.fold(defaults.clone(), |rules, parent| rules.enter(parent));
-        // A repository that ignores the script itself, as with `scratch/*`, says nothing about it.
-        match inherited.ignores(script, false) {
-            true => defaults,
-            false => inherited,
+        let depth = folders.iter().position(|path| path.join(".git").exists());
+        let mut files = Vec::new();
+        match rule_set {
+            RuleSet::Current => {
+                rules.credentials = parse(root, None, CREDENTIAL_PATTERNS.split_whitespace());
+                files.extend(
+                    depth
+                        .into_iter()
+                        .flat_map(|depth| git_files(folders[depth])),
+                );
+            }
+            RuleSet::Former => rules
+                .patterns
+                .extend(parse(root, None, FORMER_CREDENTIAL_PATTERNS)),
         }
+        let parents = Vec::from_iter(folders.iter().skip(1).take(depth.unwrap_or(0)).rev());
+        files.extend(parents.iter().flat_map(|parent| files_in(parent)));
+        let mut inherited = rules.clone();
+        inherited
+            .patterns
+            .extend(files.iter().filter_map(PatternFile::read));
+        inherited
+            .excluded
+            .extend(parents.into_iter().map(PathBuf::from));
+        if inherited.verdict(script, false) != Verdict::Ignored {
+            return inherited;
+        }
+        // A pattern that ignores the script itself, such as `scratch/*`, says nothing about its
+        // code. The others still name data and secrets.
+        if rule_set == RuleSet::Current {
+            let remaining = files.iter().filter_map(|file| file.read_sparing(script));
+            rules.patterns.extend(remaining);
+            rules.excluded = inherited.excluded;
+        }
+        rules
     }
 
     /// The rules within `folder`.
     pub(super) fn enter(&self, folder: &Path) -> Self {
         let mut rules = self.clone();
-        for file in IGNORE_FILES.map(|name| folder.join(name)) {
-            if file.is_file() {
-                rules
-                    .patterns
-                    .extend(parse(folder, read_text(&file).split(['\r', '\n'])));
-            }
-        }
+        let files = files_in(folder);
+        rules
+            .patterns
+            .extend(files.iter().filter_map(PatternFile::read));
         rules.excluded.extend(folder.canonicalize());
         rules
     }
 
-    pub(super) fn ignores(&self, path: &Path, is_folder: bool) -> bool {
+    pub(super) fn verdict(&self, path: &Path, is_folder: bool) -> Verdict {
+        let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let is_marked = is_folder && FOLDER_MARKERS.iter().any(|name| path.join(name).exists());
+        if is_always_ignored(path) || is_marked || self.excluded.contains(&real) {
+            return Verdict::Ignored;
+        }
         let innermost_first = self.patterns.iter().rev();
-        let verdict = innermost_first
-            .map(|patterns| patterns.matched(path, is_folder))
-            .find(|verdict| !verdict.is_none());
-        verdict.is_some_and(|verdict| verdict.is_ignore())
-            || is_always_ignored(path)
-            || (is_folder && FOLDER_MARKERS.iter().any(|name| path.join(name).exists()))
-            || (path.canonicalize()).is_ok_and(|real| self.excluded.contains(&real))
+        let mut matches = innermost_first.map(|patterns| patterns.matched(path, is_folder));
+        let pattern = matches.find_map(|found| found.inner().copied());
+        let request = pattern.filter(|pattern| {
+            pattern.is_whitelist() && pattern.from().is_some_and(|file| file.ends_with(OWN_FILE))
+        });
+        if self.names_credentials(path, &real, is_folder) {
+            return request.map_or(Verdict::Credentials, |_| Verdict::Requested);
+        }
+        // Whoever writes `!*.toml` does not think of the secrets in a spec.
+        if request.is_some_and(|pattern| !pattern.original().contains(['*', '?', '['])) {
+            return Verdict::Requested;
+        }
+        if pattern.is_some_and(|pattern| !pattern.is_whitelist()) {
+            return Verdict::Ignored;
+        }
+        Verdict::Code
+    }
+
+    /// A link also counts by its target and that one's folder, as in `.aws/credentials`.
+    fn names_credentials(&self, path: &Path, real: &Path, is_folder: bool) -> bool {
+        let Some(credentials) = &self.credentials else {
+            return false;
+        };
+        let matches = |path: &Path, is_folder| credentials.matched(path, is_folder).is_ignore();
+        let leads_to_credentials = || {
+            matches(real, is_folder) || real.parent().is_some_and(|folder| matches(folder, true))
+        };
+        matches(path, is_folder) || (path.is_symlink() && leads_to_credentials())
     }
 }
 
-/// As in git, invalid patterns are skipped.
-fn parse<'a>(folder: &Path, lines: impl IntoIterator<Item = &'a str>) -> Option<Rc<Gitignore>> {
+impl PatternFile {
+    fn read(&self) -> Option<Rc<Gitignore>> {
+        parse(
+            &self.folder,
+            Some(&self.path),
+            self.text()?.split(LINE_ENDS),
+        )
+    }
+
+    /// Reads all patterns but those that ignore `script`.
+    fn read_sparing(&self, script: &Path) -> Option<Rc<Gitignore>> {
+        let spares_script = |line: &&str| {
+            let pattern = parse(&self.folder, None, [*line]);
+            pattern.is_none_or(|pattern| !pattern.matched(script, false).is_ignore())
+        };
+        let text = self.text()?;
+        let lines = text.split(LINE_ENDS).filter(spares_script);
+        parse(&self.folder, Some(&self.path), lines)
+    }
+
+    fn text(&self) -> Option<String> {
+        self.path.is_file().then(|| read_text(&self.path))
+    }
+}
+
+/// The later file overrides the earlier.
+fn files_in(folder: &Path) -> [PatternFile; 2] {
+    [".gitignore", OWN_FILE].map(|name| PatternFile {
+        folder: folder.to_owned(),
+        path: folder.join(name),
+    })
+}
+
+/// The user's global ignore file, and the `info/exclude` of the repository at `root`.
+fn git_files(root: &Path) -> Vec<PatternFile> {
+    let mut git_folder = root.join(".git");
+    // In a submodule or a linked work tree, `.git` is a file (gitrepository-layout(5)).
+    if git_folder.is_file() {
+        git_folder = root.join(read_text(&git_folder).trim_start_matches("gitdir:").trim());
+        git_folder = git_folder.join(read_text(&git_folder.join("commondir")).trim());
+    }
+    let paths = gitconfig_excludes_path().into_iter();
+    let paths = paths.chain([git_folder.join("info/exclude")]);
+    let file = |path| PatternFile {
+        folder: root.to_owned(),
+        path,
+    };
+    paths.map(file).collect()
+}
+
+/// As in git, invalid patterns are skipped. `source` is the file that has the lines.
+fn parse<'a>(
+    folder: &Path,
+    source: Option<&Path>,
+    lines: impl IntoIterator<Item = &'a str>,
+) -> Option<Rc<Gitignore>> {
     let mut builder = GitignoreBuilder::new(folder);
     for line in lines {
-        let _ = builder.add_line(None, line);
+        let _ = builder.add_line(source.map(Path::to_owned), line);
     }
     builder.build().ok().map(Rc::new)
 }
 
-/// Also reads UTF-16, which PowerShell writes. As in git, an unreadable file has no patterns.
-fn read_text(file: &Path) -> String {
+/// Also reads UTF-16, which PowerShell writes. As in git, an unreadable file counts as empty.
+pub(super) fn read_text(file: &Path) -> String {
     let bytes = std::fs::read(file).unwrap_or_default();
     let text = convoy_common::document::decode_text(&bytes, "");
     text.unwrap_or_else(|_| String::from_utf8_lossy(&bytes))

@@ -11,6 +11,7 @@ const SPEC: &str = "name = 'train'
 python.script = 'train.py'
 training = { epochs = 1, global_batch = 8 }
 checkpoints.folder = 'saved'";
+const TOKEN: &str = "hf_0123456789abcdefghij";
 
 /// A folder `project` with a script, beside a store.
 struct Project(TempDir);
@@ -33,10 +34,15 @@ impl Project {
         fs::write(self.path(name), text).unwrap();
     }
 
-    fn find(&self) -> Result<CodeFiles, InputError> {
-        let mut spec = JobSpec::parse(SPEC, "train.toml").unwrap();
+    fn spec(&self) -> JobSpec {
+        let env = format!("env = {{ HF_TOKEN = '{TOKEN}', JOB_ROOT = '/datasets/photographs' }}");
+        let mut spec = JobSpec::parse(&format!("{SPEC}\n{env}"), "train.toml").unwrap();
         spec.resolve_paths(&self.path(""));
-        CodeFiles::find(&spec, &[])
+        spec
+    }
+
+    fn find(&self) -> Result<CodeFiles, InputError> {
+        CodeFiles::find(&self.spec(), &[])
     }
 
     fn names(&self) -> String {
@@ -111,6 +117,137 @@ fn parents_count_within_a_repository_that_does_not_ignore_the_script() {
     assert_eq!(project.names(), "train.py");
     project.write("../.gitignore", "*");
     assert_eq!(project.names(), "a.csv train.py");
+}
+
+#[test]
+fn parents_that_ignore_the_script_still_name_secrets() {
+    let project = Project::with(&["net.py", "secrets.yaml", "wandb.txt", "../.git/HEAD"]);
+    project.write("../.gitignore", "project/*\nsecrets.yaml");
+    project.write("../.convoyignore", "wandb.txt");
+    assert_eq!(project.names(), "net.py train.py");
+}
+
+#[test]
+fn exclude_file_of_a_repository_counts_also_in_a_linked_work_tree() {
+    let project = Project::with(&["net.py", "private.yaml"]);
+    project.write("../.git/info/exclude", "*\nprivate.yaml");
+    assert_eq!(project.names(), "net.py train.py");
+    project.write(".git", "gitdir: ../.git/worktrees/project\n");
+    project.write("../.git/worktrees/project/commondir", "../..\n");
+    assert_eq!(project.names(), "net.py train.py");
+}
+
+#[test]
+fn credentials_are_named_and_only_convoyignore_includes_them() {
+    let project = Project::with(&[
+        ".env.local",
+        ".envrc",
+        ".netrc",
+        ".ssh/config",
+        ".aws/credentials",
+        ".config/convoy/config.toml",
+        ".cache/huggingface/token",
+        ".bash_history",
+        ".train.toml.swp",
+        "cluster.backup",
+        "env/__init__.py",
+    ]);
+    symlink(".aws/credentials", project.path("keys")).unwrap();
+    project.write("account.json", r#"{"key": "-----BEGIN PRIVATE KEY-----"}"#);
+    project.write("site.pem", "-----BEGIN PRIVATE KEY-----");
+    project.write(".gitignore", "!.*");
+    assert_eq!(project.names(), "env/__init__.py train.py");
+    let notes = project.find().unwrap().notes().concat();
+    assert!(
+        notes.contains("secrets: \".aws\", \".bash_history\""),
+        "{notes}"
+    );
+    assert!(notes.contains("and 5 more"), "{notes}");
+    project.write(".convoyignore", "!.env.local\n!*.pem");
+    assert_eq!(
+        project.names(),
+        ".env.local env/__init__.py site.pem train.py"
+    );
+}
+
+#[test]
+fn spec_with_secrets_is_left_out_whatever_its_name_and_syntax() {
+    let project = Project::with(&[]);
+    let with_env = format!("{SPEC}\n[env]\nJOB_A = 'x'");
+    for (name, text) in [
+        ("train.toml", with_env.clone()),
+        ("old/job", with_env.replace('\n', "\r\n")),
+        ("train.toml~", format!("{SPEC}\nenv.JOB_A = 'x'")),
+        ("inline.cfg", format!("{SPEC}\n\"env\" = {{ a = 'x' }}")),
+        ("broken.toml", format!("{SPEC}\n[env\nJOB_A = x")),
+        ("comment.toml", format!("{SPEC}\n# [env]\n# JOB_A = 'x'")),
+        ("part.toml", "[env]\nHF_TOKEN = \"x\"".to_owned()),
+        (
+            "signed.toml",
+            format!("{SPEC}\ndata.train = 'https://a.example/b?sig=x'"),
+        ),
+        (
+            "spec.json",
+            project.spec().to_json().unwrap().replace(TOKEN, "x"),
+        ),
+        (
+            "launch.sh",
+            format!("convoy run train.toml --set env.HF_TOKEN={TOKEN}"),
+        ),
+    ] {
+        project.write(name, &text);
+    }
+    let utf16 = format!("\u{feff}{with_env}");
+    let utf16 = Vec::from_iter(utf16.encode_utf16().flat_map(u16::to_le_bytes));
+    fs::write(project.path("windows.toml"), utf16).unwrap();
+    project.write(".convoyignore", "!*.toml");
+    assert_eq!(project.names(), "train.py");
+    project.write(".convoyignore", "!train.toml");
+    assert_eq!(project.names(), "train.py train.toml");
+}
+
+#[test]
+fn configurations_without_secrets_and_python_files_stay() {
+    let project = Project::with(&[]);
+    project.write("a.toml", &format!("{SPEC}\n# https://a.example/help"));
+    project.write("b.toml", "[env]\nname = 'CartPole'\n[environment]\nN = 4");
+    project.write("c.yaml", "global_batch: 8\ncheckpoints: a\nenv: b");
+    project.write("d.json", r#"{"root": "/datasets/photographs", "env": "a"}"#);
+    project.write("e.py", &format!("# {SPEC}\n[env]\nJOB_A = 'x'"));
+    assert_eq!(project.find().unwrap().notes(), [""; 0]);
+    project.write("train.py", &format!("login('{TOKEN}')"));
+    assert_eq!(project.names(), "a.toml b.toml c.yaml d.json e.py train.py");
+    let warning = project.find().unwrap().notes().concat();
+    assert!(warning.contains("is also in \"train.py\""), "{warning}");
+    assert!(!warning.contains(TOKEN), "{warning}");
+}
+
+#[test]
+fn staged_code_reaches_secrets_where_the_original_folder_is() {
+    let project = Project::with(&[".env"]);
+    project.write("train.toml", &format!("{SPEC}\nenv.JOB_A = 'x'"));
+    let files = project.pin(&project.find().unwrap());
+    assert_eq!(files.list().totals().0, 1);
+    let staged = project.stage(&files).unwrap();
+    assert!(staged.join(".env").is_file() && staged.join("train.toml").is_file());
+}
+
+#[test]
+fn code_of_an_earlier_release_is_restored_only_if_it_is_the_pinned_one() {
+    let project = Project::with(&[".env", ".envrc", "a.csv", "../.git/HEAD"]);
+    project.write("../.gitignore", "project/*\n*.csv");
+    project.write("train.toml", &format!("{SPEC}\nenv.JOB_A = 'x'"));
+    let mut former = project.find().unwrap();
+    let others = [".envrc", "a.csv", "train.toml"].map(|name| (name.into(), Some(0)));
+    former.entries.extend(others);
+    let id = former.read(&Progress::default()).unwrap().list.id();
+    let store = project.store();
+    let restore =
+        |id| CodeFiles::restore_former(&project.spec(), &[], id, &store, &Progress::default());
+    assert!(restore(digest_of(b"another list")).unwrap().is_none());
+    assert!(!store.has(&digest_of(b".envrc")));
+    assert_eq!(restore(id).unwrap().unwrap().id(), id);
+    assert!(store.has(&digest_of(b".envrc")));
 }
 
 #[test]

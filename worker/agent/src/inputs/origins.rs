@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail, ensure};
 use convoy_client::inputs::run_on_thread;
 use convoy_client::{Endpoints, fetch_network, random_u64};
-use convoy_common::inputs::InputKind;
+use convoy_common::inputs::{Digest, InputKind};
 use convoy_common::spec::{JobSpec, ModelSpec, WeightsSource};
 use convoy_data::stream::IndexPeer;
 use convoy_data::{DataSource, Delivery, path_identity};
@@ -168,15 +168,38 @@ impl Inputs {
     }
 
     fn pin_code(&self, spec: &JobSpec, trust: Trust, progress: &Progress) -> anyhow::Result<Claim> {
+        let code = CodeFiles::find(&self.resolved_spec(spec), &self.non_code_folders(trust)?)?;
+        let (_, claim) = code.import(self.store(), progress)?;
+        Ok(claim)
+    }
+
+    /// See [`CodeFiles::restore_former`]. Blocks.
+    pub(super) fn restore_former_code(
+        &self,
+        spec: &JobSpec,
+        trust: Trust,
+        id: Digest,
+        progress: &Progress,
+    ) -> anyhow::Result<Option<Claim>> {
+        let spec = self.resolved_spec(spec);
+        let excluded = self.non_code_folders(trust)?;
+        Ok(CodeFiles::restore_former(
+            &spec,
+            &excluded,
+            id,
+            self.store(),
+            progress,
+        )?)
+    }
+
+    /// The folders to leave out of a listing of code. Fails if `trust` allows no listing.
+    fn non_code_folders(&self, trust: Trust) -> anyhow::Result<[&Path; 2]> {
         // A whole folder may hold credentials, which no other host may have this node read.
         ensure!(
             trust == Trust::Full,
             "a node lists code only for its own workers"
         );
-        let own_folders = [&self.context.work_dir, self.store().folder()];
-        let code = CodeFiles::find(&self.resolved_spec(spec), &own_folders)?;
-        let (_, claim) = code.import(self.store(), progress)?;
-        Ok(claim)
+        Ok([self.context.work_dir.as_path(), self.store().folder()])
     }
 
     fn pin_weights(&self, spec: &JobSpec, progress: &Progress) -> anyhow::Result<Claim> {

@@ -1,6 +1,8 @@
 //! Stages a job's inputs (network or code, weights and data) on this node before its workers start.
 //! An input is first *pinned*, which fixes its file list and hashes, and then fetched.
 
+mod origin;
+
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -248,21 +250,6 @@ impl Stager<'_> {
             .with_context(|| format!("on node {}, which has the data", source.node))
     }
 
-    async fn pin_locally(&mut self, kind: InputKind) -> anyhow::Result<Digest> {
-        let (network, progress) = (self.staged.network.as_deref(), &self.task.progress);
-        let order = self.inputs.wait_for_order(self.job, |_| true).await;
-        let json = self.trust.mark(self.spec)?;
-        let peer = |source| self.inputs.index_peer(source, &json, progress);
-        let peers = order.index_peers.iter().map(peer).collect();
-        let claim = self
-            .inputs
-            .pin_locally(self.spec, kind, self.trust, network, peers, progress)
-            .await?;
-        let id = claim.id();
-        self.staged.claims.push(Arc::new(claim));
-        Ok(id)
-    }
-
     /// Fetches the input from other nodes, or else from its origin. Keeps retrying while a node
     /// that may have it is unreachable; the leader ends the wait when it sees no progress.
     async fn fetch(&mut self, kind: InputKind, id: Digest) -> anyhow::Result<FetchedInput> {
@@ -287,7 +274,7 @@ impl Stager<'_> {
             let has_origin = is_one_file || !self.spec.inputs.contains_key(&kind);
             if has_origin && !missing.is_in_place && !has_tried_origin {
                 has_tried_origin = true;
-                if let Err(error) = self.pin_locally(kind).await {
+                if let Err(error) = self.read_origin_again(kind, id).await {
                     tracing::warn!(job = %self.job, %kind, "cannot read the input from its origin: {error:#}");
                 }
                 continue;

@@ -1,0 +1,107 @@
+//! Recognises files with secrets, which are not code: everyone who sees a job can read its code.
+//!
+//! Specs are recognised by their text and not by parsing, so that a copy under another name, an
+//! editor's backup and a draft with a syntax error count too.
+
+use std::path::Path;
+
+use convoy_common::limits::MAX_SPEC_BYTES;
+use convoy_common::redaction::{redacted, redacted_spec};
+use convoy_common::spec::JobSpec;
+
+use super::rules::read_text;
+
+/// The usual names of credentials, as patterns of a `.gitignore`.
+pub(super) const CREDENTIAL_PATTERNS: &str = "
+    *.key *.token *.pem *.p12 *.pfx *.backup .credentials
+    .env .env.* .env~ *.env .envrc .netrc .git-credentials .pypirc .npmrc .pgpass
+    .ssh id_rsa id_dsa id_ecdsa id_ed25519 .gnupg
+    .aws .azure .kube .s3cfg .boto **/.docker/config.json
+    .kaggle kaggle.json .huggingface **/huggingface/token **/huggingface/stored_tokens
+    .comet.config .databrickscfg
+    **/.config/convoy **/.config/gcloud **/.config/gh **/.config/rclone
+    .bashrc .bash_profile .profile .zshrc .*_history .*.sw[a-p]";
+
+/// Ends the first line of a private key in PEM, also within the JSON of a service account.
+const PRIVATE_KEY_MARKER: &str = "PRIVATE KEY-----";
+/// A shorter value may be an ordinary word, which many files contain.
+const MIN_SECRET_BYTES: usize = 16;
+const QUOTES: [char; 2] = ['"', '\''];
+const PADDING: [char; 4] = ['"', '\'', ' ', '\t'];
+
+/// Searches the contents of files for the secrets of one job, and of other specs.
+pub(super) struct SecretSearch<'a> {
+    /// The values of the job's variables with names such as `HF_TOKEN`.
+    values: Vec<&'a str>,
+}
+
+impl<'a> SecretSearch<'a> {
+    pub(super) fn new(spec: &'a JobSpec) -> Self {
+        let shown = spec.to_json().ok().and_then(|json| redacted_spec(&json));
+        let is_hidden = |value: &str| shown.as_ref().is_some_and(|shown| !shown.contains(value));
+        let values = spec.env.values().map(String::as_str);
+        let values = values.filter(|value| value.len() >= MIN_SECRET_BYTES && is_hidden(value));
+        Self {
+            values: values.collect(),
+        }
+    }
+
+    /// Whether a file that is not Python has secrets.
+    pub(super) fn finds_secret(&self, file: &Path) -> bool {
+        let text = read_small_file(file);
+        self.has_value(&text) || text.contains(PRIVATE_KEY_MARKER) || is_spec_with_secrets(&text)
+    }
+
+    /// Whether the file has the value of one of the job's secret variables.
+    pub(super) fn finds_value(&self, file: &Path) -> bool {
+        !self.values.is_empty() && self.has_value(&read_small_file(file))
+    }
+
+    fn has_value(&self, text: &str) -> bool {
+        self.values.iter().any(|value| text.contains(value))
+    }
+}
+
+/// Empty for a file that is larger than any spec, which is taken to be data.
+fn read_small_file(file: &Path) -> String {
+    match file.metadata() {
+        Ok(metadata) if metadata.len() <= MAX_SPEC_BYTES as u64 => read_text(file),
+        Ok(_) | Err(_) => String::new(),
+    }
+}
+
+/// Whether `text` is a spec with `[env]` or a signed address, or just the `[env]` of one.
+fn is_spec_with_secrets(text: &str) -> bool {
+    let spec_keys = ["global_batch", "checkpoints", "script"];
+    let is_spec = spec_keys.iter().filter(|key| has_key(text, key)).count() >= 2;
+    if has_key(text, "env") && (is_spec || assigns_variable(text)) {
+        return true;
+    }
+    let mut words = text.split(|symbol: char| symbol.is_whitespace() || QUOTES.contains(&symbol));
+    is_spec && words.any(|word| word.contains("://") && redacted(word) != word)
+}
+
+/// Whether `key` is a key or table of TOML or JSON, even within a comment.
+fn has_key(text: &str, key: &str) -> bool {
+    text.match_indices(key).any(|(start, _)| {
+        let before = text[..start].trim_end_matches(PADDING);
+        let after = &text[start + key.len()..];
+        let begins_key =
+            before.is_empty() || before.ends_with(['\n', '\r', '\0', '[', '{', ',', '.', '#']);
+        let ends_key = after.starts_with("\":")
+            || after
+                .trim_start_matches(PADDING)
+                .starts_with(['=', ']', '.']);
+        let is_unclosed_table = before.ends_with('[') && after.starts_with(char::is_whitespace);
+        (begins_key && ends_key) || is_unclosed_table
+    })
+}
+
+/// Whether `text` has an assignment such as `HF_TOKEN = "`.
+fn assigns_variable(text: &str) -> bool {
+    text.match_indices('=').any(|(position, _)| {
+        let name = text[..position].trim_end_matches(PADDING);
+        let value = text[position + 1..].trim_start_matches([' ', '\t']);
+        name.ends_with(|last: char| last.is_ascii_uppercase()) && value.starts_with(QUOTES)
+    })
+}

@@ -1,0 +1,44 @@
+//! Reads an input of a job from its origin on this node: to pin it, or because its copies are lost.
+
+use std::sync::Arc;
+
+use convoy_client::inputs::run_on_thread;
+use convoy_common::inputs::{Digest, InputKind};
+
+use super::Stager;
+
+impl Stager<'_> {
+    pub(super) async fn pin_locally(&mut self, kind: InputKind) -> anyhow::Result<Digest> {
+        let (network, progress) = (self.staged.network.as_deref(), &self.task.progress);
+        let order = self.inputs.wait_for_order(self.job, |_| true).await;
+        let json = self.trust.mark(self.spec)?;
+        let peer = |source| self.inputs.index_peer(source, &json, progress);
+        let peers = order.index_peers.iter().map(peer).collect();
+        let claim = self
+            .inputs
+            .pin_locally(self.spec, kind, self.trust, network, peers, progress)
+            .await?;
+        let id = claim.id();
+        self.staged.claims.push(Arc::new(claim));
+        Ok(id)
+    }
+
+    /// Puts the input `id` into the store again, unless its origin has changed.
+    pub(super) async fn read_origin_again(
+        &mut self,
+        kind: InputKind,
+        id: Digest,
+    ) -> anyhow::Result<()> {
+        let is_code = kind == InputKind::Network && self.spec.python.is_some();
+        if self.pin_locally(kind).await? == id || !is_code {
+            return Ok(());
+        }
+        let inputs = Arc::clone(self.inputs);
+        let spec = self.spec.clone();
+        let trust = self.trust;
+        let progress = Arc::clone(&self.task.progress);
+        let claim = run_on_thread(move || inputs.restore_former_code(&spec, trust, id, &progress));
+        self.staged.claims.extend(claim.await?.map(Arc::new));
+        Ok(())
+    }
+}
