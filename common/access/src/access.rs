@@ -28,6 +28,8 @@ pub enum Access {
     /// The default: no authentication, and listeners on loopback only.
     #[default]
     Loopback,
+    /// Like `Loopback`, and only this process's Unix user is admitted. The default of `convoy run`.
+    Owner,
 }
 
 impl Access {
@@ -43,10 +45,24 @@ impl Access {
         })
     }
 
+    /// Turns `Loopback` into `Owner`. All other modes were asked for, and stay.
+    #[must_use]
+    pub fn restricted_to_owner(self) -> Self {
+        if matches!(self, Self::Loopback) {
+            return Self::Owner;
+        }
+        self
+    }
+
+    #[must_use]
+    pub fn is_owner_only(&self) -> bool {
+        matches!(self, Self::Owner)
+    }
+
     /// Checks that listening on `address` is allowed. Every listener calls this first.
     ///
     /// # Errors
-    /// If the address is not loopback and the mode is `Loopback`.
+    /// If the address is not loopback and the mode is `Loopback` or `Owner`.
     pub fn check_listen(&self, address: IpAddr) -> Result<(), ExposedListenerError> {
         self.listen_policy().check(address)
     }
@@ -59,7 +75,7 @@ impl Access {
             Self::Certified(..) | Self::Allocation(..) => ListenPolicy::Credentials,
             Self::Keyed(_) => ListenPolicy::Credentials,
             Self::Insecure => ListenPolicy::Insecure,
-            Self::Loopback => ListenPolicy::Loopback,
+            Self::Loopback | Self::Owner => ListenPolicy::Loopback,
         }
     }
 
@@ -72,7 +88,7 @@ impl Access {
             #[cfg(feature = "grpc")]
             Self::Allocation(_, key) => Some(key),
             Self::Keyed(key) => Some(key),
-            Self::Insecure | Self::Loopback => None,
+            Self::Insecure | Self::Loopback | Self::Owner => None,
         }
     }
 }
@@ -93,7 +109,7 @@ impl Access {
     pub fn identity(&self) -> Option<&Identity> {
         match self {
             Self::Certified(identity, _) | Self::Allocation(identity, _) => Some(identity),
-            Self::Keyed(_) | Self::Insecure | Self::Loopback => None,
+            Self::Keyed(_) | Self::Insecure | Self::Loopback | Self::Owner => None,
         }
     }
 

@@ -22,7 +22,7 @@ pub use rules::{MethodPolicy, Route, Rule, method_policy};
 use crate::bearer::{Fingerprint, Token, TokenKind};
 use crate::tls::{Identity, Peer};
 use crate::tokens::{KeyTokens, Scope, bearer};
-use crate::{Access, unix_seconds};
+use crate::{Access, NotOwner, unix_seconds};
 
 /// How long to wait for an unknown token: a follower learns of a new one a heartbeat after the
 /// leader acknowledges it.
@@ -64,7 +64,7 @@ impl Gate {
     /// Authenticates an HTTP request by its `Authorization` header.
     ///
     /// A server with a certificate accepts a [`Token`], and one with the cluster key accepts tokens
-    /// derived from that key. It may have both. With neither, every request is allowed.
+    /// derived from that key. It may have both. With neither, it needs no token.
     ///
     /// # Errors
     /// If the credentials are missing or invalid.
@@ -76,7 +76,7 @@ impl Gate {
         let presented = authorization.and_then(bearer);
         let is_key_token = presented.is_some_and(KeyTokens::is_key_token);
         match (self.access.identity_for(peer), self.access.key()) {
-            (None, None) => Ok(Principal::Unrestricted),
+            (None, None) => self.authenticate_without_credentials(peer),
             (Some(identity), _) if !is_key_token => {
                 self.authenticate_token(identity, authorization, peer).await
             }
@@ -88,6 +88,18 @@ impl Gate {
                 },
             ),
         }
+    }
+
+    /// Admits everyone, or under [`Access::Owner`] only this process's Unix user.
+    pub(crate) fn authenticate_without_credentials(
+        &self,
+        peer: &Peer,
+    ) -> Result<Principal, AccessDenied> {
+        if self.access.is_owner_only() {
+            let unchecked = || Err(NotOwner::Unknown("it was not looked up".to_owned()));
+            peer.owner_check.clone().unwrap_or_else(unchecked)?;
+        }
+        Ok(Principal::Unrestricted)
     }
 
     /// Authenticates a gRPC call that carries no proof of the cluster key.

@@ -20,6 +20,8 @@ pub mod gate;
 #[cfg(feature = "grpc")]
 pub mod grpc;
 mod key;
+#[cfg(feature = "grpc")]
+mod owner;
 mod proof;
 #[cfg(feature = "grpc")]
 mod shared_token;
@@ -34,6 +36,8 @@ pub use access::Access;
 pub use bearer::{Fingerprint, InvalidToken, TOKEN_VARIABLE, Token, TokenKind};
 pub use file::KeyFileError;
 pub use key::{ClusterKey, WeakKey};
+#[cfg(feature = "grpc")]
+pub use owner::{NotOwner, check_owner};
 pub use proof::{NONCE_BYTES, Nonce, PROOF_BYTES, Proof, Role};
 
 /// Unix time in seconds, for tokens and proofs. A clock before 1970 yields 0, which peers report as

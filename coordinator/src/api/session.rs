@@ -22,7 +22,7 @@ use super::{Api, ResponseStream, convert};
 use crate::leader::{
     AgentAttach, DetachReason, DirectiveReceiver, Event, SessionItem, WorkerAttach, channel,
 };
-use secrets::{AgentSecrets, WorkerSecrets};
+use secrets::{AgentSecrets, WorkerSecrets, convert_with_run_key};
 
 #[tonic::async_trait]
 impl Agents for Api {
@@ -165,6 +165,7 @@ async fn open_worker_session(
     let directives = directive_stream(directive_receiver, std::convert::identity);
     Ok(match secrets {
         Some(secrets) => secrets.add_to(directives),
+        None if api.gate.access().is_owner_only() => convert_with_run_key(directives),
         None => Box::pin(directives.map_ok(convert::worker_directive)),
     })
 }

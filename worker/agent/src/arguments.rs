@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::bail;
-use clap::Parser;
+use clap::{Args, Parser};
 use convoy_client::Endpoints;
 use convoy_common::config::AgentConfig;
 use convoy_common::ids::{InvalidId, NodeId};
@@ -94,12 +94,22 @@ pub(crate) struct Arguments {
     /// work folder.
     #[arg(long, value_name = "FOLDER", hide = true)]
     pub(crate) specs_from: Option<PathBuf>,
-    /// Accept --cluster-key from users' commands, but use only --credentials for calls.
-    #[arg(long, hide = true, requires_all = ["credentials", "cluster_key"])]
-    pub(crate) in_allocation: bool,
+    #[command(flatten)]
+    pub(crate) run_access: RunAccess,
     /// Parent process; the agent exits when it does.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,
+}
+
+// The flags with which `convoy run` says whom its agent admits.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct RunAccess {
+    /// Accept --cluster-key from users' commands, but use only --credentials for calls.
+    #[arg(long, hide = true, requires_all = ["credentials", "cluster_key"])]
+    pub(crate) in_allocation: bool,
+    /// Admit only the agent's own Unix user.
+    #[arg(long, hide = true, conflicts_with_all = ["credentials", "cluster_key", "insecure"])]
+    pub(crate) owner_only: bool,
 }
 
 /// The flags that a configuration file replaces.

@@ -87,8 +87,10 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         die_with_parent(parent, Signal::TERM)?;
     }
     convoy_process::check_timeouts()?;
-    let (runs_trials, specs_from) = (!arguments.untried, arguments.specs_from.clone());
-    let (check_only, is_in_allocation) = (arguments.check, arguments.in_allocation);
+    let runs_trials = !arguments.untried;
+    let specs_from = arguments.specs_from.clone();
+    let check_only = arguments.check;
+    let run_access = arguments.run_access;
     let has_delegated_cgroup = arguments.delegated_cgroup;
     let config = arguments.into_config()?;
     let label = convoy_telemetry::init(&LogTarget::Stderr, "info")?;
@@ -97,7 +99,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     let signals = shutdown_signals(parent)?;
     let mut settings = Settings {
         runs_trials,
-        ..Settings::from_config(config, Spawner::start()?, is_in_allocation)?
+        ..Settings::from_config(config, Spawner::start()?, run_access)?
     };
     if check_only {
         convoy_output::print_line("the configuration is valid");

@@ -17,6 +17,7 @@ use convoy_process::{Spawner, nccl};
 use convoy_proto::{PROTOCOL_VERSION, v1};
 
 use crate::agent::Listeners;
+use crate::arguments::RunAccess;
 use crate::confinement::{Confinement, CredentialFiles};
 use crate::folders::Folders;
 use crate::gpus::Gpus;
@@ -50,16 +51,19 @@ impl Settings {
     pub(crate) fn from_config(
         config: AgentConfig,
         spawner: Spawner,
-        is_in_allocation: bool,
+        run_access: RunAccess,
     ) -> anyhow::Result<Self> {
         let identity = config
             .credentials
             .as_deref()
             .map(Identity::read_node)
             .transpose()?;
-        let access = Access::open(config.cluster_key.as_deref(), config.insecure)?;
+        let mut access = Access::open(config.cluster_key.as_deref(), config.insecure)?;
+        if run_access.owner_only {
+            access = access.restricted_to_owner();
+        }
         let access = match (identity, access.key()) {
-            (Some(identity), Some(key)) if is_in_allocation => {
+            (Some(identity), Some(key)) if run_access.in_allocation => {
                 Access::Allocation(identity, key.clone())
             }
             (identity, _) => access.with_identity(identity),
@@ -85,7 +89,7 @@ impl Settings {
         let mut context =
             worker_context(&config, slots, gpus, listen, advertised, endpoints, spawner)?;
         // Only a node with a lasting certificate gets the jobs of members.
-        if config.credentials.is_some() && !is_in_allocation {
+        if config.credentials.is_some() && !run_access.in_allocation {
             context.sandboxes = Sandboxes::new(&config, &context.work_dir, &context.gpus);
         }
         Ok(Self {

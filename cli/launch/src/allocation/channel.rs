@@ -1,11 +1,11 @@
 //! A rendezvous connection between the nodes of an allocation: one JSON message each way, over TLS
-//! in which both ends prove the cluster key.
+//! in which both ends prove the cluster key. Without a key, both must be of one Unix user.
 
 use std::io;
 use std::net::IpAddr;
 
 use convoy_access::tls::{KeyedStream, KeyedTls};
-use convoy_access::{ClusterKey, Role};
+use convoy_access::{Access, ClusterKey, NotOwner, Role, check_owner};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -27,6 +27,10 @@ pub(super) enum ChannelError {
     ProtocolMismatch,
     #[error("it has another secret: give all nodes the same file as --cluster-key")]
     WrongKey,
+    #[error(
+        "the run of another user (uid {0}) listens there: choose another port in --rdzv-endpoint"
+    )]
+    OtherUser(u32),
     #[error("its message is malformed, so install the same version on all nodes: {0}")]
     Malformed(#[from] serde_json::Error),
 }
@@ -36,7 +40,7 @@ pub(super) struct Channel(KeyedStream);
 impl Channel {
     pub(super) async fn open(
         mut stream: TcpStream,
-        key: ClusterKey,
+        access: &Access,
         role: Role,
     ) -> Result<Self, ChannelError> {
         stream.set_nodelay(true)?;
@@ -47,10 +51,25 @@ impl Channel {
         if magic != *MAGIC {
             return Err(ChannelError::ProtocolMismatch);
         }
-        match KeyedTls::new(&key, MAGIC)?.handshake(stream, role).await {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(ChannelError::WrongKey),
-            result => Ok(Self(result?)),
+        // The dialer checks first, while the listener still waits, so that it can name the cause.
+        // For a host on another machine, `Access::check_listen` gives the better error.
+        let is_loopback = stream.peer_addr()?.ip().to_canonical().is_loopback();
+        if role == Role::Dialer && is_loopback {
+            check_user(&stream, access).await?;
         }
+        // A run without a cluster key uses a fixed one, which anyone can know.
+        let key = access.key().cloned();
+        let key = key.unwrap_or_else(|| ClusterKey::derive(&[]));
+        let channel = match KeyedTls::new(&key, MAGIC)?.handshake(stream, role).await {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                return Err(ChannelError::WrongKey);
+            }
+            result => Self(result?),
+        };
+        if role == Role::Listener {
+            check_user(channel.socket(), access).await?;
+        }
+        Ok(channel)
     }
 
     fn socket(&self) -> &TcpStream {
@@ -85,5 +104,55 @@ impl Channel {
         let mut body = vec![0; length as usize];
         self.0.read_exact(&mut body).await?;
         Ok(serde_json::from_slice(&body)?)
+    }
+}
+
+async fn check_user(stream: &TcpStream, access: &Access) -> Result<(), ChannelError> {
+    if !access.is_owner_only() {
+        return Ok(());
+    }
+    check_owner(stream).await.map_err(|error| match error {
+        NotOwner::OtherUser { peer, .. } => ChannelError::OtherUser(peer),
+        // The peer may just have ended, so this is worth another attempt.
+        NotOwner::Unknown(_) => io::Error::other(error).into(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::fchown;
+
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    const OTHER_UID: u32 = 54_321;
+
+    /// Opens both ends without a key, the one of `foreign` as another user's. Returns the results
+    /// of the dialer and of the listener, or `None` without the right to do that.
+    async fn open_both(foreign: Option<Role>) -> Option<[Result<Channel, ChannelError>; 2]> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let dialed = TcpStream::connect(listener.local_addr().unwrap());
+        let dialed = dialed.await.unwrap();
+        let accepted = listener.accept().await.unwrap().0;
+        match foreign {
+            Some(Role::Dialer) => fchown(&dialed, Some(OTHER_UID), None).ok()?,
+            Some(Role::Listener) => fchown(&accepted, Some(OTHER_UID), None).ok()?,
+            None => {}
+        }
+        let dialer = Channel::open(dialed, &Access::Owner, Role::Dialer);
+        let host = Channel::open(accepted, &Access::Owner, Role::Listener);
+        Some(tokio::join!(dialer, host).into())
+    }
+
+    #[tokio::test]
+    async fn nodes_without_a_key_meet_only_those_of_the_same_user() {
+        assert!(open_both(None).await.unwrap().iter().all(Result::is_ok));
+        let Some([_, host]) = open_both(Some(Role::Dialer)).await else {
+            return convoy_skip::report_forbidden("only root can give a socket to another user");
+        };
+        assert!(matches!(host, Err(ChannelError::OtherUser(OTHER_UID))));
+        let [dialer, _] = open_both(Some(Role::Listener)).await.unwrap();
+        assert!(matches!(dialer, Err(ChannelError::OtherUser(OTHER_UID))));
     }
 }

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf, absolute};
 
-use convoy_access::{Access, ClusterKey};
+use convoy_access::Access;
 use convoy_cli::arguments::{NodeRange, RendezvousFlags};
 use convoy_cli::failure::UsageError;
 
@@ -131,18 +131,10 @@ impl LaunchConfig {
         self.key_file.is_some() && !matches!(self.rendezvous_point, RendezvousPoint::SingleNode)
     }
 
+    /// Without a key or `--insecure`, a run admits only the Unix user who started it.
     pub(super) fn access(&self) -> anyhow::Result<Access> {
-        Ok(Access::open(self.key_file.as_deref(), self.is_insecure)?)
-    }
-
-    /// The key that authenticates rendezvous messages. A run without a cluster key (on loopback or
-    /// with `--insecure`) uses a fixed one, which anyone can know.
-    pub(super) fn rendezvous_key(&self) -> anyhow::Result<ClusterKey> {
-        let access = self.access()?;
-        Ok(access
-            .key()
-            .cloned()
-            .unwrap_or_else(|| ClusterKey::derive(&[])))
+        let access = Access::open(self.key_file.as_deref(), self.is_insecure)?;
+        Ok(access.restricted_to_owner())
     }
 
     /// Removes the Slurm rendezvous files. Only task 0 does so: another task might delete the files

@@ -281,11 +281,7 @@ async fn participate(
     {
         // Keep announcing the cluster, in case the host restarts.
         hello.running = Some(roster.clone());
-        tasks.spawn(guest::announce(
-            endpoint.clone(),
-            launch.rendezvous_key()?,
-            hello,
-        ));
+        tasks.spawn(guest::announce(endpoint.clone(), launch.access()?, hello));
     }
     let assigned_gpus = assignment.gpus.iter().filter_map(|index| gpus.get(*index));
     let assigned_gpus = Vec::from_iter(assigned_gpus.map(|gpu| gpu.name.as_str()));

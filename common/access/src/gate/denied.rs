@@ -4,6 +4,7 @@ use convoy_common::ids::{NodeId, UserName};
 use tonic::{Code, Status};
 
 use super::{Principal, Rule};
+use crate::NotOwner;
 use crate::bearer::{InvalidToken, TokenKind};
 use crate::grpc::clock_skew_status;
 use crate::tokens::KeyTokenError;
@@ -25,6 +26,8 @@ pub enum AccessDenied {
     KeyToken(#[from] KeyTokenError),
     #[error(transparent)]
     Malformed(#[from] InvalidToken),
+    #[error(transparent)]
+    NotOwner(#[from] NotOwner),
     #[error("the token was sent without TLS, so others may have read it: use https://")]
     Plaintext,
     #[error(
@@ -74,7 +77,9 @@ impl From<AccessDenied> for Status {
             AccessDenied::NotCaughtUp => Code::Unavailable,
             // An agent that has had a session keeps retrying after `Unauthenticated`, so a final
             // denial needs a different code.
-            AccessDenied::Forbidden { .. } | AccessDenied::RevokedNode(_) => Code::PermissionDenied,
+            AccessDenied::Forbidden { .. }
+            | AccessDenied::NotOwner(_)
+            | AccessDenied::RevokedNode(_) => Code::PermissionDenied,
             AccessDenied::CertificateNotYetValid => return clock_skew_status(denied.to_string()),
 
             AccessDenied::Missing

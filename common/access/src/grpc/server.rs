@@ -159,7 +159,7 @@ async fn admit(
     // A server with a certificate checks the caller's token or certificate, unless the call carries
     // a proof of the cluster key. A server with only the key requires that proof.
     let (principal, response_proof) = match (access.identity_for(&peer), access.key()) {
-        (None, None) => (Principal::Unrestricted, None),
+        (None, None) => (gate.authenticate_without_credentials(&peer)?, None),
         (Some(identity), _) if proof.is_none() => (
             gate.authenticate_grpc(identity, authorization, &peer)
                 .await?,

@@ -25,8 +25,8 @@ use tonic::transport::server::{Connected, TcpIncoming};
 use super::identity::BrowserCertResolver;
 use super::verify::KeyPossessionVerifier;
 use super::{CONVOY_ALPN, Identity, PROVIDER, RAFT_ALPN, Transport};
-use crate::Access;
 use crate::gate::{AccessDenied, Principal};
+use crate::{Access, NotOwner, check_owner};
 
 /// Measured from accepting the connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,6 +56,8 @@ pub struct Peer {
     pub(crate) is_tls: bool,
     /// The result of verifying the client certificate, if one was presented.
     pub(crate) certificate: Option<Result<Principal, AccessDenied>>,
+    /// The result of looking up the peer's Unix user, which only [`Access::Owner`] does.
+    pub(crate) owner_check: Option<Result<(), NotOwner>>,
 }
 
 impl Peer {
@@ -77,7 +79,10 @@ pub struct AcceptedConnection {
 
 /// Performs server handshakes. Plaintext only if the process's [`Access`] has no certificate.
 #[derive(Clone, Debug)]
-pub struct Acceptor(Option<Arc<TlsServer>>);
+pub struct Acceptor {
+    tls: Option<Arc<TlsServer>>,
+    checks_owner: bool,
+}
 
 #[derive(Debug)]
 struct TlsServer {
@@ -99,7 +104,10 @@ impl Acceptor {
         let tls = access
             .identity()
             .map(|identity| TlsServer::new(identity, protocols));
-        Ok(Self(tls.transpose()?.map(Arc::new)))
+        Ok(Self {
+            tls: tls.transpose()?.map(Arc::new),
+            checks_owner: access.is_owner_only(),
+        })
     }
 
     /// Streams a listener's connections, dropping those whose handshake fails.
@@ -127,7 +135,11 @@ impl Acceptor {
     /// None if the handshake fails or takes too long.
     pub async fn accept(&self, socket: TcpStream) -> Option<AcceptedConnection> {
         let address = socket.peer_addr().ok();
-        let accepted = match &self.0 {
+        let mut owner_check = None;
+        if self.checks_owner {
+            owner_check = Some(check_owner(&socket).await);
+        }
+        let accepted = match &self.tls {
             None => Ok(AcceptedConnection::plaintext(socket)),
             Some(tls) => within_timeout(Arc::clone(tls).accept(socket)).await,
         };
@@ -135,6 +147,7 @@ impl Acceptor {
             .inspect_err(|error| tracing::debug!(?address, %error, "a TLS handshake failed"))
             .ok()?;
         accepted.peer.address = address;
+        accepted.peer.owner_check = owner_check;
         Some(accepted)
     }
 }
@@ -219,6 +232,7 @@ impl TlsServer {
             address: None,
             is_tls: true,
             certificate: presented.map(|leaf| self.identity.principal(leaf)),
+            owner_check: None,
         };
         Ok(AcceptedConnection {
             transport: Box::new(stream),

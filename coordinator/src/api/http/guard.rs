@@ -43,7 +43,7 @@ pub(super) struct AccessGuard {
 
 impl AccessGuard {
     pub(super) fn new(gate: Gate) -> Self {
-        let requires_local_host = matches!(gate.access(), Access::Loopback);
+        let requires_local_host = matches!(gate.access(), Access::Loopback | Access::Owner);
         Self {
             gate,
             requires_local_host,
@@ -293,6 +293,15 @@ mod tests {
                 "{name}"
             );
         }
+    }
+
+    #[test]
+    fn run_refuses_a_connection_whose_user_was_not_looked_up() {
+        assert!(!is_admitted(
+            &Access::Owner,
+            "GET",
+            &[("host", "localhost")]
+        ));
     }
 
     #[test]

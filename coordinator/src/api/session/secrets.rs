@@ -1,6 +1,10 @@
-//! Adds revocations, worker tokens and ring keys to the directives of sessions that authenticated
-//! with a certificate or token. This keeps the secrets out of the leader loop.
+//! Adds revocations, worker tokens and ring keys to the directives of authenticated sessions.
+//! This keeps the secrets out of the leader loop.
 
+use std::io;
+use std::sync::LazyLock;
+
+use convoy_access::Nonce;
 use convoy_access::gate::{Audience, Claims, Principal, Rule};
 use convoy_access::tls::Identity;
 use convoy_common::accounts::Accounts;
@@ -148,10 +152,7 @@ impl WorkerSecrets {
             }
         );
         let mut message = convert::worker_directive(directive);
-        if let Some(
-            ToWorker::Prepare(v1::Prepare { ring_key, .. })
-            | ToWorker::PrepareNext(v1::PrepareNext { ring_key, .. }),
-        ) = &mut message.directive
+        if let Some(ring_key) = ring_key_field(&mut message)
             && let Some(authority) = self.identity.authority().filter(|_| needs_key)
         {
             *ring_key = authority.ring_key(&self.job).to_vec();
@@ -162,6 +163,32 @@ impl WorkerSecrets {
         }
         Ok(message)
     }
+}
+
+/// Converts `directives` for a run that admits only its owner. A random key keeps the machine's
+/// other users out of its rings. One leader prepares all members of a ring, so they get the same.
+pub(super) fn convert_with_run_key(
+    directives: ResponseStream<WorkerDirective>,
+) -> ResponseStream<v1::WorkerDirective> {
+    static KEY: LazyLock<io::Result<Nonce>> = LazyLock::new(Nonce::fresh);
+    Box::pin(directives.map(|directive| {
+        let mut message = convert::worker_directive(directive?);
+        if let Some(ring_key) = ring_key_field(&mut message) {
+            let no_key = |error| Status::internal(format!("cannot generate a ring's key: {error}"));
+            *ring_key = KEY.as_ref().map_err(no_key)?.0.to_vec();
+        }
+        Ok(message)
+    }))
+}
+
+/// `None` unless the directive starts a ring.
+fn ring_key_field(message: &mut v1::WorkerDirective) -> Option<&mut Vec<u8>> {
+    let (ToWorker::Prepare(v1::Prepare { ring_key, .. })
+    | ToWorker::PrepareNext(v1::PrepareNext { ring_key, .. })) = message.directive.as_mut()?
+    else {
+        return None;
+    };
+    Some(ring_key)
 }
 
 fn worker_token(identity: &Identity, principal: Principal) -> Result<String, Status> {

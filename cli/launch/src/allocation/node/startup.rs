@@ -193,6 +193,9 @@ fn start_agent(
     if let Some(key) = &launch.key_file {
         command.arg("--cluster-key").arg(key);
     }
+    if launch.access()?.is_owner_only() {
+        command.arg("--owner-only");
+    }
     if admission.is_local() {
         return LocalAgent::start(command, paths.logs.join(AGENT_LOG), None);
     }

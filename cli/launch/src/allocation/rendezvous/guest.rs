@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use convoy_access::{ClusterKey, Role};
+use convoy_access::{Access, Role};
 use convoy_output::eprint_line;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -35,7 +35,7 @@ pub(super) async fn try_join(
     };
     for endpoint in endpoints {
         let exchange = async {
-            let mut channel = connect(&endpoint, launch.rendezvous_key()?).await?;
+            let mut channel = connect(&endpoint, &launch.access()?).await?;
             hello.address = launch.address.unwrap_or(channel.local_ip()?);
             launch.access()?.check_listen(hello.address)?;
             channel.send(hello).await?;
@@ -58,19 +58,19 @@ pub(super) async fn try_join(
     Ok(Err(reason))
 }
 
-async fn connect(endpoint: &str, key: ClusterKey) -> Result<Channel, ChannelError> {
+async fn connect(endpoint: &str, access: &Access) -> Result<Channel, ChannelError> {
     let open =
-        async { Channel::open(TcpStream::connect(endpoint).await?, key, Role::Dialer).await };
+        async { Channel::open(TcpStream::connect(endpoint).await?, access, Role::Dialer).await };
     let result = timeout(HELLO_TIMEOUT, open).await;
     result.map_err(|elapsed| ChannelError::Io(elapsed.into()))?
 }
 
 /// Periodically announces the running cluster in `hello`, in case the host has restarted.
-pub(super) async fn announce(endpoint: String, key: ClusterKey, hello: Hello) {
+pub(super) async fn announce(endpoint: String, access: Access, hello: Hello) {
     loop {
         sleep(ANNOUNCE_PERIOD).await;
         // The host may be gone for good.
-        if let Ok(mut channel) = connect(&endpoint, key.clone()).await {
+        if let Ok(mut channel) = connect(&endpoint, &access).await {
             let _ = channel.send(&hello).await;
         }
     }

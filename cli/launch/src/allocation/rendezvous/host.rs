@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use convoy_access::{ClusterKey, Role};
+use convoy_access::{Access, Role};
 use convoy_cli::host::{default_address, host_name};
 use convoy_client::random_u64;
 use convoy_output::eprint_line;
@@ -191,7 +191,7 @@ fn start_accepting(
         let _ = convoy_process::raise_open_files();
         let ip = Some(listener.local_addr()?.ip()).filter(|ip| !ip.is_unspecified());
         own_hello.address = launch.address.or(ip).unwrap_or(own_hello.address);
-        tasks.spawn(accept(listener, launch.rendezvous_key()?, sender));
+        tasks.spawn(accept(listener, launch.access()?, sender));
     }
     Ok(arrivals)
 }
@@ -347,12 +347,12 @@ async fn admit_late_nodes(mut arrivals: mpsc::Receiver<Guest>, own_hello: Hello,
     }
 }
 
-async fn accept(listener: TcpListener, key: ClusterKey, sender: mpsc::Sender<Guest>) {
+async fn accept(listener: TcpListener, access: Access, sender: mpsc::Sender<Guest>) {
     let mut handshakes = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept(), if handshakes.len() < MAX_UNAUTHENTICATED => match accepted {
-                Ok((stream, _)) => drop(handshakes.spawn(timeout(HELLO_TIMEOUT, handshake(stream, key.clone())))),
+                Ok((stream, _)) => drop(handshakes.spawn(timeout(HELLO_TIMEOUT, handshake(stream, access.clone())))),
                 Err(_) => sleep(MAX_RETRY_PERIOD).await,
             },
             Some(result) = handshakes.join_next() => {
@@ -365,8 +365,8 @@ async fn accept(listener: TcpListener, key: ClusterKey, sender: mpsc::Sender<Gue
     }
 }
 
-async fn handshake(stream: TcpStream, key: ClusterKey) -> Result<Guest, ChannelError> {
-    let mut channel = Channel::open(stream, key, Role::Listener).await?;
+async fn handshake(stream: TcpStream, access: Access) -> Result<Guest, ChannelError> {
+    let mut channel = Channel::open(stream, &access, Role::Listener).await?;
     match channel.receive().await {
         Ok(hello) => Ok(Guest { hello, channel }),
         Err(error) => {

@@ -18,6 +18,7 @@ use tempfile::TempDir;
 use tonic::Code;
 
 use super::*;
+use crate::arguments::RunAccess;
 use crate::inputs::{StagedInputs, error_chain};
 use crate::settings::Settings;
 
@@ -37,7 +38,8 @@ impl Node {
         let mut config = AgentConfig::parse(text, "agent.toml").unwrap();
         convoy_common::document::resolve_paths(&mut config, root.path());
         let node = config.node_id.clone();
-        let settings = Settings::from_config(config, Spawner::start().unwrap(), false).unwrap();
+        let settings =
+            Settings::from_config(config, Spawner::start().unwrap(), RunAccess::default()).unwrap();
         let inputs = Inputs::new(Arc::new(settings.context), node);
         inputs.on_welcome(false);
         let [_, data] = ["closed", "open"].map(|name| write_data(&root.path().join(name)));

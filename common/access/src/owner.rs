@@ -1,0 +1,76 @@
+//! Authenticates a loopback connection by the Unix user who owns its other end.
+//!
+//! **Invariant:** a connection whose user is not known for certain is refused. Root is refused like
+//! any other user: the sandboxes of an agent that runs as root have its id too.
+
+mod sockets;
+#[cfg(test)]
+mod tests;
+
+use std::{fs, io};
+
+use rustix::process::geteuid;
+use tokio::net::TcpStream;
+
+use sockets::SocketAddresses;
+
+/// What the kernel reports for users that a user namespace does not map, unless it is configured.
+const DEFAULT_OVERFLOW_UID: u32 = 65_534;
+
+/// Why a connection is not accepted as one of this process's user.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotOwner {
+    #[error(
+        "this run admits only the Unix user who started it (uid {owner}), and the connection belongs to uid {peer}: connect as that user, or have them start the run with --cluster-key FILE and share the key"
+    )]
+    OtherUser { owner: u32, peer: u32 },
+    #[error(
+        "this run admits only the Unix user who started it, and the user of the connection is unknown ({0}): start the run with --cluster-key FILE, or with --insecure to admit all users"
+    )]
+    Unknown(String),
+}
+
+/// Checks that the other end of `stream` belongs to this process's user. Call it once for each
+/// connection, after that was accepted.
+///
+/// # Errors
+/// If it belongs to another user, is closed or is not on this machine.
+pub async fn check_owner(stream: &TcpStream) -> Result<(), NotOwner> {
+    let peer = peer_uid(stream).await;
+    let peer = peer.map_err(|error| NotOwner::Unknown(error.to_string()))?;
+    let owner = geteuid().as_raw();
+    if peer != owner {
+        return Err(NotOwner::OtherUser { owner, peer });
+    }
+    Ok(())
+}
+
+async fn peer_uid(stream: &TcpStream) -> io::Result<u32> {
+    let addresses = SocketAddresses::new(stream.peer_addr()?, stream.local_addr()?);
+    let uid = tokio::task::spawn_blocking(move || socket_uid(addresses)).await??;
+    // Fails after a reset, when the addresses may already belong to another connection.
+    stream.peer_addr()?;
+    Ok(uid)
+}
+
+fn socket_uid(addresses: SocketAddresses) -> io::Result<u32> {
+    let socket = sockets::query_netlink(addresses).or_else(|_| sockets::search_proc(addresses))?;
+    let uid = socket.owner()?;
+    if uid == overflow_uid() && !maps_all_users(&fs::read_to_string("/proc/self/uid_map")?) {
+        return Err(io::Error::other(format!(
+            "in this user namespace, uid {uid} stands for all users outside it"
+        )));
+    }
+    Ok(uid)
+}
+
+fn overflow_uid() -> u32 {
+    let text = fs::read_to_string("/proc/sys/kernel/overflowuid").unwrap_or_default();
+    text.trim().parse().unwrap_or(DEFAULT_OVERFLOW_UID)
+}
+
+/// Each line of a `uid_map` ends with the length of a range (user_namespaces(7)).
+fn maps_all_users(uid_map: &str) -> bool {
+    let length = |line: &str| line.split_whitespace().last()?.parse::<u64>().ok();
+    uid_map.lines().filter_map(length).sum::<u64>() == u64::from(u32::MAX)
+}
