@@ -21,6 +21,7 @@ use convoy_cli::formatting::{count, grouped};
 use convoy_common::ids::{JobId, StepIndex};
 
 use crate::job_locator::{JobLocator, JobSource, LocatedJob};
+use crate::trust::Author;
 
 pub(crate) use model_file::{ModelArgument, ModelFile, resolve_init};
 
@@ -56,18 +57,32 @@ impl Checkpoint {
         choice: CheckpointChoice,
         locator: &JobLocator,
     ) -> anyhow::Result<Self> {
-        let read = async |located: &LocatedJob| from_job::read(located, choice, |_| Ok(())).await;
+        Ok(Self::find_with_author(source, choice, locator)?.0)
+    }
+
+    /// Like [`Self::find`], for a command that will run the checkpoint's network.
+    pub(crate) fn find_with_author(
+        source: &Path,
+        choice: CheckpointChoice,
+        locator: &JobLocator,
+    ) -> anyhow::Result<(Self, Author)> {
+        let read_job = |job: &JobSource| {
+            block_on(locator.with_source(job, async |located: &LocatedJob| {
+                let checkpoint = from_job::read(located, choice, |_| Ok(())).await?;
+                Ok((checkpoint, Author::of_source(job, located).await?))
+            }))
+        };
         if let Ok(job @ JobSource::Bucket(_)) = source.to_string_lossy().parse::<JobSource>() {
-            return block_on(locator.with_source(&job, read));
+            return read_job(&job);
         }
         let Some(job) = as_job_id(source) else {
             let path = select_manifest(source, choice, locator)?;
             let manifest = read_manifest(&path)?;
             let stored =
                 StoredCheckpoint::open(path.parent().unwrap_or(Path::new(".")), &manifest)?;
-            return Ok(Self { manifest, stored });
+            return Ok((Self { manifest, stored }, Author::of_path(&path)?));
         };
-        block_on(locator.with_job(&job, read)).with_context(|| {
+        read_job(&JobSource::Id(job.clone())).with_context(|| {
             format!("there is no file or folder {job}, and no model of a job of that name came from a cluster or a run")
         })
     }

@@ -18,6 +18,7 @@ mod search_space;
 mod shards;
 mod spec_diff;
 mod spec_source;
+mod trust;
 mod version;
 
 use std::process::ExitCode;

@@ -5,20 +5,17 @@ mod progress;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use convoy_checkpoint::write_weights;
-use convoy_cli::formatting::{grouped, printable, printable_lines};
+use convoy_cli::formatting::{grouped, printable_lines};
 use convoy_cli::worker_program::WorkerProgram;
-use convoy_client::AccountsClient;
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability_note;
 use convoy_common::spec::{JobSpec, Reproducibility};
-use convoy_network::{NetworkFile, check_member_network};
 use convoy_process::python::{find_python, python_worker_command};
 use convoy_process::{PARENT_PID_FLAG, job_environment};
 use convoy_proto::v1;
@@ -30,6 +27,7 @@ use tempfile::TempDir;
 use crate::checkpoints::Checkpoint;
 use crate::job_locator::LocatedJob;
 use crate::script_check::has_gpu;
+use crate::trust::{Author, TrustFlag};
 use inputs::LocalInputs;
 use progress::StepProgress;
 
@@ -47,9 +45,8 @@ pub(crate) struct ReplayFlags {
     /// Compute on the CPU, even if the job trained on GPUs.
     #[arg(long)]
     cpu: bool,
-    /// Run the script, the operators and the [env] of another user's job with your rights.
-    #[arg(long)]
-    trust: bool,
+    #[command(flatten)]
+    trust: TrustFlag,
     /// The folder against which the spec's relative paths are resolved on this machine.
     #[arg(long, value_name = "DIR")]
     spec_folder: Option<PathBuf>,
@@ -83,22 +80,11 @@ impl ReplayWorker {
         if submitted.is_masked && !std::mem::take(&mut spec.env).is_empty() {
             other_causes.push("the job's [env] is hidden from you, and was not set".to_owned());
         }
-        let needs_trust = !flags.trust && belongs_to_another_user(job).await?;
-        let ensure_trusted = |runs_code: bool, what: &str| {
-            let owner = Some(job.view.owner.as_str()).filter(|name| !name.is_empty());
-            let (id, owner) = (&job.id, printable(owner.unwrap_or("another user")));
-            ensure!(
-                !(needs_trust && runs_code),
-                "job {id} belongs to {owner}, and its {what} would take effect on this machine with your rights: add --trust if you trust them"
-            );
-            Ok(())
-        };
-        ensure_trusted(spec.python.is_some(), "script")?;
-        ensure_trusted(!spec.env.is_empty(), "[env]")?;
+        let author = Author::of_job(job).await?.with_flag(flags.trust);
+        author.check_spec(&spec)?;
         let mut inputs = LocalInputs::stage(job, flags, &mut spec).await?;
-        if let (true, Some(path)) = (needs_trust, &spec.model.file) {
-            let is_unsafe = check_member_network(&NetworkFile::open(path)?.network).is_err();
-            ensure_trusted(is_unsafe, "network's operators")?;
+        if let Some(path) = &spec.model.file {
+            author.check_network(path)?;
         }
         other_causes.append(&mut inputs.unpinned);
         if spec.python.is_some() {
@@ -225,18 +211,6 @@ impl ReplayWorker {
 fn write_state(checkpoint: &Checkpoint, file: &Path) -> anyhow::Result<()> {
     let tensors = Vec::from_iter(checkpoint.stored.tensors(""));
     Ok(write_weights(file, &BTreeMap::new(), &tensors)?)
-}
-
-async fn belongs_to_another_user(job: &LocatedJob) -> anyhow::Result<bool> {
-    if let Some(work_dir) = &job.work_dir {
-        let folder = std::fs::metadata(work_dir.join(job.id.as_str()))?;
-        return Ok(folder.uid() != rustix::process::geteuid().as_raw());
-    }
-    if job.view.owner.is_empty() {
-        return Ok(false);
-    }
-    let accounts = AccountsClient::new(job.jobs.caller().clone());
-    Ok(accounts.identify().await?.user != job.view.owner)
 }
 
 /// Writes the spec into `folder`. The worker gets the environment that an agent would give it.

@@ -13,6 +13,7 @@ use super::{DEFAULT_WORK_DIR, OutputFormat, Tracker};
 use crate::checkpoints::CheckpointChoice;
 use crate::job_locator::{JobLocator, JobSource};
 use crate::spec_source::SpecSource;
+use crate::trust::TrustFlag;
 
 #[derive(Debug, Parser)]
 pub(crate) struct RunArguments {
@@ -66,6 +67,8 @@ pub(crate) struct ForkArguments {
     /// In a cluster, fork another user's job even though it will run with your admin rights.
     #[arg(long)]
     pub(crate) as_admin: bool,
+    #[command(flatten)]
+    pub(crate) trust: TrustFlag,
     /// Print plain lines instead of a live display.
     #[arg(long)]
     pub(crate) plain: bool,

@@ -14,6 +14,7 @@ use tempfile::TempDir;
 
 use super::{Checkpoint, CheckpointChoice, as_job_id, single_model_error};
 use crate::job_locator::JobLocator;
+use crate::trust::{Author, TrustFlag};
 
 /// Selects a trained model.
 #[derive(Debug, Args)]
@@ -24,18 +25,21 @@ pub(crate) struct ModelArgument {
     pub(crate) choice: CheckpointChoice,
     #[command(flatten)]
     pub(crate) locator: JobLocator,
+    #[command(flatten)]
+    trust: TrustFlag,
 }
 
 /// A model file. One that was exported from a checkpoint is temporary, and deleted on drop.
 pub(crate) struct ModelFile {
     path: PathBuf,
     name: String,
+    author: Author,
     _temp_folder: Option<TempDir>,
 }
 
 impl ModelFile {
     /// Locates or exports the model, and prints its job and step. Refuses the model of a script,
-    /// which only that script can run.
+    /// which only that script can run, and operators that need `--trust`.
     pub(crate) fn find(argument: &ModelArgument) -> anyhow::Result<Self> {
         let model = Self::locate(argument)?;
         if let Ok(file) = WeightsFile::open(&model.path)
@@ -47,6 +51,7 @@ impl ModelFile {
                 printable(script)
             );
         }
+        model.author.check_network(&model.path)?;
         Ok(model)
     }
 
@@ -55,6 +60,7 @@ impl ModelFile {
             model,
             choice,
             locator,
+            trust,
         }: &ModelArgument,
     ) -> anyhow::Result<Self> {
         if is_model_file(model) {
@@ -71,10 +77,11 @@ impl ModelFile {
             return Ok(Self {
                 path,
                 name: model.display().to_string(),
+                author: Author::of_path(model)?.with_flag(*trust),
                 _temp_folder: None,
             });
         }
-        let checkpoint = Checkpoint::find(model, *choice, locator)?;
+        let (checkpoint, author) = Checkpoint::find_with_author(model, *choice, locator)?;
         eprint_line(format_args!("model: {checkpoint}"));
         let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
         let path = folder.path().join("model.safetensors");
@@ -82,6 +89,7 @@ impl ModelFile {
         Ok(Self {
             path,
             name: checkpoint.to_string(),
+            author: author.with_flag(*trust),
             _temp_folder: Some(folder),
         })
     }

@@ -3,6 +3,7 @@
 //! The state is written to a file that becomes `model.init`, so it is uploaded and pinned like any
 //! starting weights. The parent's checkpoint may be deleted afterwards.
 
+mod author;
 mod changes;
 
 use std::collections::BTreeMap;
@@ -175,8 +176,8 @@ async fn submit(
     submit_job(jobs, fork.to_json()?, workers, request, wait, None, None).await
 }
 
-/// Validates the overrides, audits the parent, records the fork point in `spec` and returns the
-/// checkpoint.
+/// Validates the overrides, checks and audits the parent, records the fork point in `spec` and
+/// returns the checkpoint.
 async fn prepare_fork(
     arguments: &ForkArguments,
     parent: &LocatedJob,
@@ -185,6 +186,7 @@ async fn prepare_fork(
     let fork = apply_overrides(spec, arguments)?;
     changes::check(spec, &fork)?;
     let checkpoint = from_job::read(parent, arguments.choice, |_| Ok(())).await?;
+    author::check(arguments, parent, spec, &checkpoint).await?;
     let (ledger, audit) = audit_ledger(parent.jobs.ledger(&parent.id).await?)?;
     ensure!(
         audit.is_clean(),

@@ -114,9 +114,12 @@ class Job:
         output(self._arguments("fetch", out=file, best=best, step=step, force=force))
         return file
 
-    def predict(self, *images: StrPath, best: bool = False, step: int | None = None) -> list[Prediction]:
-        """Runs the model here on image files or folders. An image that can't be read gets an `error`."""
-        arguments = self._arguments("predict", *(os.path.expanduser(image) for image in images), output="json", best=best, step=step)
+    def predict(self, *images: StrPath, best: bool = False, step: int | None = None, trust: bool = False) -> list[Prediction]:
+        """Runs the model here on image files or folders. An image that can't be read gets an `error`.
+
+        Another user's model needs `trust` if it calls operators that members may use only in a sandbox.
+        """
+        arguments = self._arguments("predict", *(os.path.expanduser(image) for image in images), output="json", best=best, step=step, trust=trust)
         predictions: list[Prediction] = json.loads(partial_output(arguments))["predictions"]
         return predictions
 

@@ -1,0 +1,54 @@
+//! Decides whether a fork needs `--trust` for what it takes over from its parent.
+
+use std::path::Path;
+
+use anyhow::Context;
+use convoy_common::spec::JobSpec;
+
+use crate::arguments::ForkArguments;
+use crate::checkpoints::Checkpoint;
+use crate::job_locator::{JobSource, LocatedJob};
+use crate::trust::Author;
+
+/// `spec` is the parent's. Its paths are absolute, unless it is a job of a cluster.
+pub(super) async fn check(
+    arguments: &ForkArguments,
+    parent: &LocatedJob,
+    spec: &JobSpec,
+    checkpoint: &Checkpoint,
+) -> anyhow::Result<()> {
+    // Within a cluster, roles and `--as-admin` decide.
+    let is_left_to_cluster = match &arguments.job {
+        JobSource::Id(_) => parent.work_dir.is_none(),
+        JobSource::Bucket(_) => arguments.as_admin && arguments.locator.runs_dir().is_none(),
+    };
+    if is_left_to_cluster {
+        return Ok(());
+    }
+    let author = Author::of_source(&arguments.job, parent).await?;
+    let author = author.with_flag(arguments.trust);
+    if author.is_trusted() {
+        return Ok(());
+    }
+    match (&arguments.job, &spec.python) {
+        // A bucket holds no code and no `[env]`, but it names the script of this machine to run.
+        (JobSource::Bucket(_), Some(python)) if is_users_script(&python.script)? => {}
+        _ => author.check_spec(spec)?,
+    }
+    if spec.model.file.is_some() {
+        let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+        let network = folder.path().join("network.safetensors");
+        checkpoint.export(&network, false)?;
+        author.check_network(&network)?;
+    }
+    Ok(())
+}
+
+/// Whether the script is this user's, or lies below the folder in which they ran the command.
+fn is_users_script(script: &Path) -> anyhow::Result<bool> {
+    // A missing script is reported when the code is listed.
+    let Ok(script) = script.canonicalize() else {
+        return Ok(true);
+    };
+    Ok(script.starts_with(std::env::current_dir()?) || Author::of_path(&script)?.is_trusted())
+}

@@ -1,0 +1,113 @@
+//! The check before a command runs a job's script, `[env]` or operators outside any sandbox.
+//!
+//! **Invariant:** those of another user take effect only with `--trust`. A network needs none if a
+//! member could run it on a node without a sandbox.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use anyhow::bail;
+use clap::Args;
+use convoy_checkpoint::{NETWORK_KEY, WeightsFile};
+use convoy_cli::formatting::printable;
+use convoy_client::AccountsClient;
+use convoy_common::spec::JobSpec;
+use convoy_files::FileError;
+use convoy_network::{NetworkFile, OperatorNotAllowed, check_member_network};
+
+use crate::job_locator::{JobSource, LocatedJob};
+
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct TrustFlag {
+    /// Run the script, the operators and the [env] of another user's job with your rights.
+    #[arg(long)]
+    trust: bool,
+}
+
+/// Whether the author of a job or model is trusted.
+#[derive(Debug)]
+pub(crate) enum Author {
+    /// This user, or another one with `--trust`.
+    Trusted,
+    /// Has a clause that says whose it is, such as "job tiny-1 belongs to ada".
+    Other(String),
+}
+
+impl Author {
+    /// A bucket does not record who wrote to it, so its jobs count as another user's.
+    pub(crate) async fn of_source(source: &JobSource, job: &LocatedJob) -> anyhow::Result<Self> {
+        match source {
+            JobSource::Id(_) => Self::of_job(job).await,
+            JobSource::Bucket(address) => Ok(Self::Other(format!(
+                "{address} may come from anyone who can write there"
+            ))),
+        }
+    }
+
+    pub(crate) async fn of_job(job: &LocatedJob) -> anyhow::Result<Self> {
+        if let Some(work_dir) = &job.work_dir {
+            return Ok(Self::of_path(&work_dir.join(job.id.as_str()))?);
+        }
+        let owner = &job.view.owner;
+        let accounts = AccountsClient::new(job.jobs.caller().clone());
+        if owner.is_empty() || accounts.identify().await?.user == *owner {
+            return Ok(Self::Trusted);
+        }
+        Ok(Self::Other(format!("job {} belongs to {owner}", job.id)))
+    }
+
+    pub(crate) fn of_path(path: &Path) -> Result<Self, FileError> {
+        let metadata = path.metadata();
+        let metadata = metadata.map_err(|error| FileError::new("read", path, error))?;
+        let uid = metadata.uid();
+        if uid == rustix::process::geteuid().as_raw() {
+            return Ok(Self::Trusted);
+        }
+        let path = path.display();
+        Ok(Self::Other(format!(
+            "{path} belongs to another user (uid {uid})"
+        )))
+    }
+
+    pub(crate) fn with_flag(self, flag: TrustFlag) -> Self {
+        if flag.trust { Self::Trusted } else { self }
+    }
+
+    pub(crate) fn is_trusted(&self) -> bool {
+        matches!(self, Self::Trusted)
+    }
+
+    /// Checks the script and the `[env]` of `spec`, but not its network.
+    pub(crate) fn check_spec(&self, spec: &JobSpec) -> anyhow::Result<()> {
+        if spec.python.is_some() {
+            self.require_trust("script")?;
+        }
+        if !spec.env.is_empty() {
+            self.require_trust("[env]")?;
+        }
+        Ok(())
+    }
+
+    /// `path` is a network file or a trained model, which has no operators if it is built in.
+    pub(crate) fn check_network(&self, path: &Path) -> anyhow::Result<()> {
+        if self.is_trusted() || WeightsFile::open(path)?.metadata(NETWORK_KEY).is_none() {
+            return Ok(());
+        }
+        match check_member_network(&NetworkFile::open(path)?.network) {
+            Ok(()) => Ok(()),
+            Err(OperatorNotAllowed::Unlisted(name) | OperatorNotAllowed::Uninitialised(name)) => {
+                self.require_trust(&format!("network's operator {name}"))
+            }
+        }
+    }
+
+    /// Fails for another user. `subject` is what would take effect, such as "script".
+    fn require_trust(&self, subject: &str) -> anyhow::Result<()> {
+        match self {
+            Self::Trusted => Ok(()),
+            Self::Other(whose) => bail!(printable(&format!(
+                "{whose}, and its {subject} would take effect with your rights: add --trust if you trust them"
+            ))),
+        }
+    }
+}
