@@ -23,7 +23,7 @@ pub(crate) fn write_image(path: &Path, seed: u32) {
 }
 
 /// 24 images of 4 classes below `photos`.
-fn write_images(folder: &Path) {
+pub(crate) fn write_images(folder: &Path) {
     for seed in 0..24 {
         write_image(
             &folder.join(format!("photos/{}/{seed}.png", seed % 4)),

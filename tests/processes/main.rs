@@ -34,6 +34,7 @@ mod memory;
 mod node_disks;
 mod not_finite;
 mod numerics;
+mod other_users;
 mod python;
 mod recovery;
 mod removal;
