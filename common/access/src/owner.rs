@@ -1,7 +1,6 @@
 //! Authenticates a loopback connection by the Unix user who owns its other end.
 //!
-//! **Invariant:** a connection whose user is not known for certain is refused. Root is refused like
-//! any other user: the sandboxes of an agent that runs as root have its id too.
+//! **Invariant:** a connection whose user is not known for certain is refused.
 
 mod sockets;
 #[cfg(test)]
@@ -13,6 +12,8 @@ use rustix::process::geteuid;
 use tokio::net::TcpStream;
 
 use sockets::SocketAddresses;
+
+const ROOT_UID: u32 = 0;
 
 /// What the kernel reports for users that a user namespace does not map, unless it is configured.
 const DEFAULT_OVERFLOW_UID: u32 = 65_534;
@@ -30,8 +31,9 @@ pub enum NotOwner {
     Unknown(String),
 }
 
-/// Checks that the other end of `stream` belongs to this process's user. Call it once for each
-/// connection, after that was accepted.
+/// Checks that the other end of `stream` belongs to this process's user or to root, as which the
+/// port forwarders of WSL 2 and Kubernetes run. Call it once for each connection, after that was
+/// accepted.
 ///
 /// # Errors
 /// If it belongs to another user, is closed or is not on this machine.
@@ -39,7 +41,7 @@ pub async fn check_owner(stream: &TcpStream) -> Result<(), NotOwner> {
     let peer = peer_uid(stream).await;
     let peer = peer.map_err(|error| NotOwner::Unknown(error.to_string()))?;
     let owner = geteuid().as_raw();
-    if peer != owner {
+    if peer != owner && peer != ROOT_UID {
         return Err(NotOwner::OtherUser { owner, peer });
     }
     Ok(())
