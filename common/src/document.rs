@@ -73,9 +73,9 @@ pub fn parse<D: Document>(
 ) -> Result<D, DocumentErrors> {
     let source = source.as_ref();
     if source.len() > MAX_SPEC_BYTES {
+        // The size is not known, since callers stop reading just after the limit.
         let reason = format!(
-            "{} bytes; a {} has at most {MAX_SPEC_BYTES}",
-            source.len(),
+            "it has more than {MAX_SPEC_BYTES} bytes, the limit for a {}",
             D::KIND
         );
         return Err(DocumentErrors::whole_file(file_name, reason));

@@ -8,14 +8,17 @@ use super::problem::{DocumentErrors, Problem, SourceLocation};
 use crate::limits::MAX_SPEC_PROBLEMS;
 
 /// Converts the parser's errors. A recognised mistake replaces the errors that it causes: all of
-/// them for bare carriage returns or a Markdown fence, and those on its line for a decimal comma or
-/// a Windows path.
+/// them for bare carriage returns, a Markdown fence or a key with too many parts, and those on its
+/// line for a decimal comma or a Windows path.
 pub(super) fn syntax_errors(
     source: &str,
     file_name: &str,
     errors: &[toml::de::Error],
 ) -> DocumentErrors {
-    if let Some(problem) = detect_carriage_return(source).or_else(|| detect_code_fence(source)) {
+    let only_problem = detect_carriage_return(source)
+        .or_else(|| detect_code_fence(source))
+        .or_else(|| detect_deep_key(source, errors));
+    if let Some(problem) = only_problem {
         return DocumentErrors::new(file_name, vec![problem], 0);
     }
     let (mut problems, mut explained_lines) = (Vec::new(), BTreeSet::new());
@@ -91,6 +94,31 @@ fn detect_code_fence(source: &str) -> Option<Problem> {
     None
 }
 
+/// Finds the key that the parser rejects as "recursion limit", which it does without a location.
+fn detect_deep_key(source: &str, errors: &[toml::de::Error]) -> Option<Problem> {
+    let is_deep_key = |error: &toml::de::Error| error.message() == "recursion limit";
+    if !errors.iter().any(is_deep_key) {
+        return None;
+    }
+    let mut deepest = 0..0;
+    let mut max_dots = 0;
+    let mut start = 0;
+    for line in source.split_inclusive('\n') {
+        // A key is before the last `=`, or in a table's header.
+        let code = line.split('#').next().unwrap_or_default();
+        let key = code.rsplit_once('=').map_or(code, |(key, _)| key);
+        let dots = key.matches('.').count();
+        if dots > max_dots {
+            max_dots = dots;
+            deepest = start..start + key.trim_end().len();
+        }
+        start += line.len();
+    }
+    let reason = format!("this key has {max_dots} dots, so it is nested too deeply");
+    let note = "each dot begins a table: remove the key, or put its name in quotes";
+    Some(problem(source, deepest, &reason, note.to_owned()))
+}
+
 /// For each `key = value` on the line: the value's offset in `source`, and the rest of the line
 /// from there.
 fn values(source: &str, line: Range<usize>) -> impl Iterator<Item = (usize, &str)> {
@@ -160,6 +188,18 @@ fn confusable_character_hint(line: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use crate::spec::JobSpec;
+
+    #[test]
+    fn key_with_too_many_dots_is_located() {
+        let key = "a.".repeat(100_000) + "a";
+        for line in [format!("{key} = 1"), format!("[{key}]")] {
+            let text = format!("name = \"a.b\"\n{line}\n");
+            let errors = JobSpec::parse(&text, "job.toml").unwrap_err().to_string();
+            assert!(errors.contains("job.toml:2:1"), "{errors}");
+            assert!(errors.contains("this key has 100000 dots"), "{errors}");
+            assert!(errors.len() < 1_000);
+        }
+    }
 
     #[test]
     fn common_mistakes_get_one_specific_message() {

@@ -395,7 +395,7 @@ fn a_file_too_large_to_be_a_spec_is_not_read() {
     let errors = parse(&" ".repeat(MAX_SPEC_BYTES + 1)).unwrap_err();
     assert_eq!(
         errors.to_string(),
-        "job.toml: 1048577 bytes; a job spec has at most 1048576"
+        "job.toml: it has more than 1048576 bytes, the limit for a job spec"
     );
 }
 
