@@ -19,6 +19,7 @@ use crate::formatting::{MAX_LISTED, count, id_ranges, one_line, printable, relat
 pub(crate) struct EventLines {
     /// Paths inside this folder are shown relative to it.
     folder: PathBuf,
+    has_seen_view: bool,
     generation: u64,
     last_evaluation_step: Option<u64>,
     last_checkpoint_step: Option<u64>,
@@ -48,6 +49,7 @@ impl EventLines {
     /// Returns a line for each new event in `view`, in the order in which they happened.
     pub(crate) fn update(&mut self, view: &v1::JobView) -> Vec<String> {
         let mut lines = Vec::new();
+        lines.extend(self.history(view));
         lines.extend(self.starts(view));
         lines.extend(self.exits(view));
         lines.extend(self.hardware(view));
@@ -59,6 +61,24 @@ impl EventLines {
         lines.extend(self.checkpoints(view));
         lines.extend(self.warnings(view));
         lines
+    }
+
+    /// The evaluations and checkpoints that a job has before it trains are from an earlier run.
+    /// They get one line, so that they don't look new.
+    fn history(&mut self, view: &v1::JobView) -> Option<String> {
+        let is_first_view = !std::mem::replace(&mut self.has_seen_view, true);
+        let is_starting = matches!(
+            view.state(),
+            v1::JobState::Waiting | v1::JobState::Forming | v1::JobState::Paused
+        );
+        if !is_first_view || !is_starting {
+            return None;
+        }
+        self.last_checkpoint_step = view.checkpoints.last().map(|last| last.step);
+        let last = Evaluation::from(view.evaluations.last()?.clone());
+        self.last_evaluation_step = Some(last.step);
+        let has_results = !last.results.is_empty();
+        has_results.then(|| format!("last result before this run (step {}): {last}", last.step))
     }
 
     fn warnings(&mut self, view: &v1::JobView) -> Vec<String> {
@@ -223,137 +243,4 @@ fn evaluation_line(evaluation: &v1::Evaluation) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn view(state: v1::JobState) -> v1::JobView {
-        v1::JobView {
-            state: state.into(),
-            ..Default::default()
-        }
-    }
-
-    fn worker(worker_id: u32, state: &str) -> v1::WorkerView {
-        v1::WorkerView {
-            worker_id,
-            incarnation: 1,
-            pid: 40 + worker_id,
-            log_path: format!("/jobs/ada/logs/worker-{worker_id}.log"),
-            state: state.to_owned(),
-            ..Default::default()
-        }
-    }
-
-    #[test]
-    fn each_event_is_reported_once() {
-        let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
-        let mut training = view(v1::JobState::Training);
-        training.generation = 1;
-        training.workers = vec![worker(0, "training"), worker(1, "training")];
-        assert_eq!(
-            events.update(&training),
-            [
-                "worker 0 started: pid 40, log logs/worker-0.log",
-                "worker 1 started: pid 41, log logs/worker-1.log",
-                "training: generation 1 with 2 workers",
-            ]
-        );
-        assert!(events.update(&training).is_empty());
-
-        training.evaluations = vec![v1::Evaluation {
-            step: 469,
-            samples: 10_000,
-            correct: 8_731,
-            loss: 0.34908,
-            metrics: vec![v1::Metric {
-                name: "top5".to_owned(),
-                value: 0.98765,
-                validation: Some(0.9),
-            }],
-            validation: Some(v1::EvaluationCounts {
-                samples: 100,
-                correct: 86,
-                loss: 0.4,
-            }),
-            ..Default::default()
-        }];
-        training.checkpoints = vec![v1::Manifest {
-            step: 469,
-            folder: "/c/step-469".to_owned(),
-            ..Default::default()
-        }];
-        assert_eq!(
-            events.update(&training),
-            [
-                "evaluation after step 469: accuracy 87.31 %, loss 0.3491, top5 0.9877; validation accuracy 86.00 %, loss 0.4000, top5 0.9000",
-                "checkpoint after step 469: /c/step-469/manifest.json",
-            ]
-        );
-        training.evaluations.push(v1::Evaluation {
-            step: 938,
-            ..Default::default()
-        });
-        assert_eq!(events.update(&training).len(), 1);
-    }
-
-    #[test]
-    fn large_job_gets_one_line_for_its_starts_and_one_for_simultaneous_losses() {
-        let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
-        let mut job = view(v1::JobState::Training);
-        job.workers = (0..256).map(|id| worker(id, "started")).collect();
-        job.workers[255].pid = 0;
-        assert!(events.update(&job).is_empty());
-
-        job.generation = 1;
-        job.workers = (0..256).map(|id| worker(id, "training")).collect();
-        job.workers.push(worker(256, "spare"));
-        job.capacity = Some(v1::Capacity {
-            spares_wanted: 2,
-            spares_ready: 1,
-            speed: 1.0,
-            speed_after_loss: 1.0,
-        });
-        assert_eq!(
-            events.update(&job),
-            [
-                "workers 0-256 started; worker 0: pid 40, log logs/worker-0.log",
-                "training: generation 1 with 256 workers; 100 % speed, 100 % if a worker is lost; 1 of 2 spares ready",
-            ]
-        );
-
-        for worker in &mut job.workers[8..] {
-            worker.state = "exited".to_owned();
-            worker.is_lost = worker.worker_id < 16;
-        }
-        let lost = ["workers 8-15 ended; worker 8: pid 48, log logs/worker-8.log"];
-        assert_eq!(events.update(&job), lost);
-    }
-
-    #[test]
-    fn warning_is_reported_when_it_appears_and_when_it_is_resolved() {
-        let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
-        let mut training = view(v1::JobState::Training);
-        training.warnings = vec!["the disk is full".to_owned()];
-        assert_eq!(events.update(&training), ["warning: the disk is full"]);
-        assert!(events.update(&training).is_empty());
-        training.warnings.clear();
-        let resolved = ["checkpoints can be written again"];
-        assert_eq!(events.update(&training), resolved);
-        assert!(events.update(&training).is_empty());
-    }
-
-    #[test]
-    fn early_exit_is_reported_but_exits_at_the_end_are_not() {
-        let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
-        let mut training = view(v1::JobState::Training);
-        training.workers = vec![worker(0, "training"), worker(1, "exited")];
-        assert!(
-            events
-                .update(&training)
-                .contains(&"worker 1 ended: pid 41, log logs/worker-1.log".to_owned())
-        );
-        let mut finished = view(v1::JobState::Finished);
-        finished.workers = vec![worker(0, "exited"), worker(1, "exited")];
-        assert!(events.update(&finished).is_empty());
-    }
-}
+mod tests;

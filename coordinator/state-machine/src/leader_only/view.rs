@@ -238,7 +238,8 @@ fn progress(job: &Job, live: LiveState<'_>) -> Option<Progress> {
     }
     // The last report is not from the current step if the job rolled back, or saved its state some
     // steps later. Estimate the epoch and samples at the current step.
-    if is_rolled_back || (job.is_queued() && step < reached) {
+    let has_stopped = job.is_queued() || !is_training;
+    if is_rolled_back || (has_stopped && step < reached) {
         let steps_per_epoch = (progress.steps / u64::from(progress.epochs.max(1))).max(1);
         let epoch = reached.0.saturating_sub(1) / steps_per_epoch;
         progress.epoch = EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX));

@@ -6,6 +6,7 @@ use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{Generation, StepIndex};
 
 use super::fixtures::*;
+use crate::cluster::Cluster;
 use crate::command::Resize;
 use crate::command::{Command, Envelope, Fence};
 use crate::job::Job;
@@ -197,4 +198,18 @@ fn step_in_the_log_is_not_shown_as_current_by_a_new_leader_or_after_a_restore() 
         !reported.loss.is_finite() && reported.accuracy < 0.0,
         "{reported:?}"
     );
+}
+
+#[test]
+fn interrupted_run_shows_the_step_of_its_checkpoint_rather_than_its_last_report() {
+    let mut scenario = elastic();
+    record(&mut scenario, progress_at(1, 10, 10, 100));
+    scenario.apply_ok(Command::CommitCheckpoint {
+        worker: worker(&scenario.id, 0, 1),
+        key: checkpoint(11, false),
+        slices: vec![slice(0, 5), slice(1, 5)],
+    });
+    scenario.cluster = Cluster::archive(vec![scenario.cluster.clone()]);
+    let shown = view(&scenario).progress.unwrap();
+    assert_eq!(shown.position.step, StepIndex(11));
 }

@@ -1,0 +1,161 @@
+//! Tests which lines successive views of a job produce.
+
+use super::*;
+
+fn view(state: v1::JobState) -> v1::JobView {
+    v1::JobView {
+        state: state.into(),
+        ..Default::default()
+    }
+}
+
+fn worker(worker_id: u32, state: &str) -> v1::WorkerView {
+    v1::WorkerView {
+        worker_id,
+        incarnation: 1,
+        pid: 40 + worker_id,
+        log_path: format!("/jobs/ada/logs/worker-{worker_id}.log"),
+        state: state.to_owned(),
+        ..Default::default()
+    }
+}
+
+#[test]
+fn each_event_is_reported_once() {
+    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    let mut training = view(v1::JobState::Training);
+    training.generation = 1;
+    training.workers = vec![worker(0, "training"), worker(1, "training")];
+    assert_eq!(
+        events.update(&training),
+        [
+            "worker 0 started: pid 40, log logs/worker-0.log",
+            "worker 1 started: pid 41, log logs/worker-1.log",
+            "training: generation 1 with 2 workers",
+        ]
+    );
+    assert!(events.update(&training).is_empty());
+
+    training.evaluations = vec![v1::Evaluation {
+        step: 469,
+        samples: 10_000,
+        correct: 8_731,
+        loss: 0.34908,
+        metrics: vec![v1::Metric {
+            name: "top5".to_owned(),
+            value: 0.98765,
+            validation: Some(0.9),
+        }],
+        validation: Some(v1::EvaluationCounts {
+            samples: 100,
+            correct: 86,
+            loss: 0.4,
+        }),
+        ..Default::default()
+    }];
+    training.checkpoints = vec![v1::Manifest {
+        step: 469,
+        folder: "/c/step-469".to_owned(),
+        ..Default::default()
+    }];
+    assert_eq!(
+        events.update(&training),
+        [
+            "evaluation after step 469: accuracy 87.31 %, loss 0.3491, top5 0.9877; validation accuracy 86.00 %, loss 0.4000, top5 0.9000",
+            "checkpoint after step 469: /c/step-469/manifest.json",
+        ]
+    );
+    training.evaluations.push(v1::Evaluation {
+        step: 938,
+        ..Default::default()
+    });
+    assert_eq!(events.update(&training).len(), 1);
+}
+
+#[test]
+fn large_job_gets_one_line_for_its_starts_and_one_for_simultaneous_losses() {
+    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    let mut job = view(v1::JobState::Training);
+    job.workers = (0..256).map(|id| worker(id, "started")).collect();
+    job.workers[255].pid = 0;
+    assert!(events.update(&job).is_empty());
+
+    job.generation = 1;
+    job.workers = (0..256).map(|id| worker(id, "training")).collect();
+    job.workers.push(worker(256, "spare"));
+    job.capacity = Some(v1::Capacity {
+        spares_wanted: 2,
+        spares_ready: 1,
+        speed: 1.0,
+        speed_after_loss: 1.0,
+    });
+    assert_eq!(
+        events.update(&job),
+        [
+            "workers 0-256 started; worker 0: pid 40, log logs/worker-0.log",
+            "training: generation 1 with 256 workers; 100 % speed, 100 % if a worker is lost; 1 of 2 spares ready",
+        ]
+    );
+
+    for worker in &mut job.workers[8..] {
+        worker.state = "exited".to_owned();
+        worker.is_lost = worker.worker_id < 16;
+    }
+    let lost = ["workers 8-15 ended; worker 8: pid 48, log logs/worker-8.log"];
+    assert_eq!(events.update(&job), lost);
+}
+
+#[test]
+fn warning_is_reported_when_it_appears_and_when_it_is_resolved() {
+    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    let mut training = view(v1::JobState::Training);
+    training.warnings = vec!["the disk is full".to_owned()];
+    assert_eq!(events.update(&training), ["warning: the disk is full"]);
+    assert!(events.update(&training).is_empty());
+    training.warnings.clear();
+    let resolved = ["checkpoints can be written again"];
+    assert_eq!(events.update(&training), resolved);
+    assert!(events.update(&training).is_empty());
+}
+
+#[test]
+fn early_exit_is_reported_but_exits_at_the_end_are_not() {
+    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    let mut training = view(v1::JobState::Training);
+    training.workers = vec![worker(0, "training"), worker(1, "exited")];
+    assert!(
+        events
+            .update(&training)
+            .contains(&"worker 1 ended: pid 41, log logs/worker-1.log".to_owned())
+    );
+    let mut finished = view(v1::JobState::Finished);
+    finished.workers = vec![worker(0, "exited"), worker(1, "exited")];
+    assert!(events.update(&finished).is_empty());
+}
+
+#[test]
+fn resumed_job_does_not_report_its_earlier_evaluations_as_new() {
+    let evaluation = |step| v1::Evaluation {
+        step,
+        samples: 10,
+        correct: 9,
+        loss: 0.5,
+        ..Default::default()
+    };
+    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    let mut job = view(v1::JobState::Waiting);
+    job.evaluations = vec![evaluation(16), evaluation(32)];
+    job.checkpoints = vec![v1::Manifest {
+        step: 35,
+        ..Default::default()
+    }];
+    assert_eq!(
+        events.update(&job),
+        ["last result before this run (step 32): accuracy 90.00 %, loss 0.5000"]
+    );
+    job.evaluations.push(evaluation(48));
+    assert_eq!(
+        events.update(&job),
+        ["evaluation after step 48: accuracy 90.00 %, loss 0.5000"]
+    );
+}
