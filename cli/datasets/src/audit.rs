@@ -69,6 +69,12 @@ pub fn inspect(
         ..Record::default()
     });
     let files = files.audited(record.clone()).strict(is_new_job);
+    for (name, reason) in files.ignored_indexes() {
+        let reason = format!("ignored ({reason}), so shards are scanned instead");
+        files
+            .audit
+            .count("index file", &reason, || format!("{name:?}"));
+    }
     Ok((files.open(spec, classes, task)?, record.messages()))
 }
 

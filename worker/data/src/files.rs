@@ -70,6 +70,8 @@ struct Shared {
     unpacked: Mutex<BTreeMap<PathBuf, PathBuf>>,
     progress: Arc<Progress>,
     is_sampled: AtomicBool,
+    /// See [`Files::ignored_indexes`].
+    ignored_indexes: Mutex<BTreeMap<PathBuf, String>>,
 }
 
 /// What a reader found at a path. The order matters: a recording keeps the greatest, so a file that

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use convoy_data::images::error::{format_names, unusable};
 use convoy_data::images::lookup::{file_name, stem};
 use convoy_data::images::sheet;
+use convoy_data::stream::INFO_FILE;
 use convoy_data::{Files, ImagesError};
 use serde_json::Value;
 
@@ -135,8 +136,17 @@ fn missing_names(shards: &[ShardName]) -> Vec<String> {
 /// Finds missing shards using the `_info.json` of timm or `convoy data pack`. Unlike file names,
 /// this also reveals a missing last shard.
 fn missing_from_info(files: &Files, shards: &[PathBuf]) -> Option<Vec<String>> {
-    let text = sheet::read_text(files, &shards.first()?.with_file_name("_info.json")).ok()?;
-    let info: Value = serde_json::from_str(&text).ok()?;
+    let path = shards.first()?.with_file_name(INFO_FILE);
+    if !files.is_file(&path) {
+        return None;
+    }
+    let text = sheet::read_text(files, &path).unwrap_or_default();
+    let info: Value = serde_json::from_str(&text).unwrap_or_default();
+    if !info["splits"].is_object() {
+        files.audit.warn(format!(
+            "{path:?} is ignored, since it is not JSON with `splits`, so a missing last shard would go unnoticed; correct or delete it"
+        ));
+    }
     let present = BTreeSet::from_iter(shards.iter().map(|file| file_name(file)));
     info["splits"].as_object()?.values().find_map(|split| {
         let names = split["filenames"]

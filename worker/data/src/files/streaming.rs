@@ -1,5 +1,6 @@
 //! Connects a source of files to the cache of a streamed dataset.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -67,6 +68,7 @@ impl Files {
             pinned: Some(pinned.into()),
             progress: Arc::clone(self.progress()),
             is_sampled: self.is_sampled().into(),
+            ignored_indexes: self.ignored_indexes().into(),
             ..Shared::default()
         });
         Ok(Self {
@@ -95,6 +97,17 @@ impl Files {
 
     pub(crate) fn mark_sampled(&self) {
         self.shared.is_sampled.store(true, Ordering::Relaxed);
+    }
+
+    /// The `.index` and `_info.json` files of streamed shards that could not be used, and why.
+    #[must_use]
+    pub fn ignored_indexes(&self) -> BTreeMap<PathBuf, String> {
+        locked(&self.shared.ignored_indexes).clone()
+    }
+
+    pub(crate) fn ignore_index(&self, name: &Path, reason: &str) {
+        tracing::warn!(file = ?name, reason, "an index is ignored");
+        locked(&self.shared.ignored_indexes).insert(name.to_owned(), reason.to_owned());
     }
 
     /// Applies to all pipelines of streamed data, until `check` is dropped or replaced.

@@ -269,11 +269,18 @@ impl Indexer<'_> {
         if is_parquet(shard) {
             return Ok(None);
         }
-        let json = self.read_optional(&format!("{}.{INDEX_EXTENSION}", shard.name))?;
-        let index = ShardIndex::parse(&self.name(shard), &json).ok();
-        Ok(index.filter(
-            |index| matches!(index, ShardIndex::Tar(tar) if Some(tar.bytes) == shard.bytes),
-        ))
+        let name = format!("{}.{INDEX_EXTENSION}", shard.name);
+        let json = self.read_optional(&name)?;
+        let reason = match ShardIndex::parse(&self.name(shard), &json) {
+            _ if json.is_empty() => return Ok(None),
+            Ok(ShardIndex::Tar(tar)) if Some(tar.bytes) == shard.bytes => {
+                return Ok(Some(ShardIndex::Tar(tar)));
+            }
+            Ok(_) => "written for another version of the shard",
+            Err(_) => "damaged, or not written by `convoy data pack`",
+        };
+        self.disk.ignore_index(Path::new(&name), reason);
+        Ok(None)
     }
 
     /// Returns the stored scan of a shard, with its JSON. A local scan holds `permit`.

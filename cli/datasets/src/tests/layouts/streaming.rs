@@ -144,3 +144,49 @@ fn packed_shards_stream_alike_with_and_without_their_indexes() {
         }
     });
 }
+
+#[test]
+fn unusable_index_and_info_files_are_named() {
+    with_dataset(|loose| {
+        loose.write_masks("{s}/{c}/{i}.png");
+        let root = &loose.root.with_file_name("packed");
+        let options = crate::PackOptions {
+            shard_bytes: 1 << 20,
+            longest_side: None,
+        };
+        let spec = crate::tests::recognised_spec(loose.root);
+        crate::pack(&spec, root, options, &|| {}).unwrap();
+        let bucket = MockBucket::start();
+        for name in all_files(&Files::default(), root).unwrap() {
+            if has_extension(&name, &["index", "json"]) {
+                fs::write(root.join(&name), "{").unwrap();
+            }
+            let bytes = fs::read(root.join(&name)).unwrap();
+            bucket.put(&format!("fruit/{}", name.display()), bytes);
+        }
+        let local = loose.read(root, Target::Class, &LayoutChoices::default());
+        assert!(local.unwrap().notes.contains("_info.json\" is ignored"));
+
+        let folder = TempDir::new_in("/dev/shm")
+            .or_else(|_| TempDir::new())
+            .unwrap();
+        let addresses =
+            ["train", "test"].map(|split| PathBuf::from(format!("s3://lab/fruit/{split}-*.tar")));
+        let files = Files::default().streaming(
+            &addresses,
+            StreamSpec::default(),
+            &IndexOptions::default(),
+            &Environment::from_variables(bucket.variables()),
+            &Store::new(folder.path().into(), None),
+        );
+        let [train, test] = addresses;
+        let images = ImagesSpec {
+            stream: true,
+            ..ImagesSpec::new(train, Some(test))
+        };
+        let (_, notes) = crate::inspect(&files.unwrap(), &images.into(), None, None, true).unwrap();
+        let notes = notes.join("\n");
+        assert!(notes.contains("2 index files ignored (damaged"), "{notes}");
+        assert!(notes.contains("\"_info.json\""), "{notes}");
+    });
+}

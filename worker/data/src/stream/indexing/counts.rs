@@ -47,9 +47,8 @@ impl Indexer<'_> {
         );
         for folder in BTreeSet::from_iter(by_name.keys().map(|name| parent(name))) {
             let read = |name: &str| self.read_optional(&folder.join(name).to_string_lossy());
-            let info = read(INFO_FILE)?;
-            let info = decode_text(&info, INFO_FILE).unwrap_or_default();
-            let info: Info = serde_json::from_str(&info).unwrap_or_default();
+            let info_name = folder.join(INFO_FILE);
+            let info = self.parse_info(&info_name, &read(INFO_FILE)?);
             let names = parse_classes(&folder.join(CLASSES_FILE), &read(CLASSES_FILE)?)?;
             let listed = u32::try_from(names.len()).ok().filter(|count| *count > 0);
             let Some(classes) = listed.or(self.options.classes) else {
@@ -70,8 +69,13 @@ impl Indexer<'_> {
                 };
                 let (_, scan) = self.scan_once(first, None, &Mutex::default(), writer)?;
                 let scan = ShardIndex::parse(&self.name(first), &scan)?;
-                if matches!(scan, ShardIndex::Tar(tar) if tar.images.len() == images && is_shuffled(&tar, classes))
-                {
+                let ShardIndex::Tar(tar) = scan else {
+                    continue;
+                };
+                if tar.images.len() != images {
+                    let reason = "wrong about the number of images in a split's first shard";
+                    self.disk.ignore_index(&info_name, reason);
+                } else if is_shuffled(&tar, classes) {
                     counted.extend(files.into_iter().map(|((number, shard), images)| {
                         let bytes = shard.bytes.unwrap_or(0);
                         (
@@ -88,6 +92,17 @@ impl Indexer<'_> {
         }
         counted.retain(|(_, index)| index.is_consistent());
         Ok(counted)
+    }
+
+    /// Has no splits if the file is missing or invalid.
+    fn parse_info(&self, name: &Path, bytes: &[u8]) -> Info {
+        let text = decode_text(bytes, INFO_FILE).unwrap_or_default();
+        let info = serde_json::from_str(&text);
+        if info.is_err() && !bytes.is_empty() {
+            let reason = "not JSON with `filenames` and `shard_lengths` for each of `splits`";
+            self.disk.ignore_index(name, reason);
+        }
+        info.unwrap_or_default()
     }
 }
 
