@@ -32,6 +32,8 @@ pub(crate) struct DatasetPart {
     pub(crate) evidence: String,
     /// Guesses that the user should check.
     pub(crate) notes: Vec<String>,
+    /// A flag of `convoy new` that reads the same labels for another task, with its explanation.
+    pub(crate) other_task_hint: Option<String>,
 }
 
 /// How well a part's labels fit the task, ordered best first.
@@ -150,6 +152,7 @@ impl DatasetPart {
             classes: BTreeSet::new(),
             evidence: String::new(),
             notes: Vec::new(),
+            other_task_hint: None,
         }
     }
 

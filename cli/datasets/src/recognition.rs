@@ -13,11 +13,13 @@ mod conversion;
 mod interpretations;
 mod task;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{DataLayout, ImagesSpec, LabelsSpec, SplitFolders, is_remote};
 use convoy_common::task::Task;
+use convoy_data::images::error::format_names;
 use convoy_data::images::folders::has_extension;
 use convoy_data::images::layouts::implied_layout;
 use convoy_data::images::layouts::paired::is_image_folder;
@@ -198,6 +200,18 @@ fn build_result(
         false => path_or_dot(&survey.root),
     });
     let mut notes = [train.notes.clone(), survey.notes.take()].concat();
+    notes.extend(
+        train
+            .other_task_hint
+            .iter()
+            .map(|hint| format!("to learn other columns, add {hint}")),
+    );
+    if let Some(markers) = &images.labels.missing_values {
+        notes.push(format!(
+            "taken as missing values, not as classes: {} (data.labels.missing_values)",
+            format_names(markers)
+        ));
+    }
     let classes = class_names::find(survey, &train, &mut notes);
     images.labels.class_names = classes.as_ref().map(|(path, _)| path.clone());
     let join_root = |files: &[PathBuf]| files.iter().map(|file| survey.root.join(file)).collect();
@@ -249,6 +263,10 @@ fn to_images_spec(interpretation: &Interpretation) -> ImagesSpec {
     // If training uses class folders and another split uses a table, keep that table's label
     // options.
     let other = parts.iter().find(|part| part.layout != parts[0].layout);
+    let markers = parts
+        .iter()
+        .filter_map(|part| part.labels_spec.missing_values.clone());
+    let markers = Vec::from_iter(BTreeSet::from_iter(markers.flatten()));
     ImagesSpec {
         layout: Some(parts[0].layout),
         validation: path(2),
@@ -257,6 +275,8 @@ fn to_images_spec(interpretation: &Interpretation) -> ImagesSpec {
             train_subset: subset(0),
             test_subset: subset(1),
             validation_subset: subset(2),
+            missing_values: Some(markers).filter(|markers| !markers.is_empty()),
+            numeric_labels: parts.iter().any(|part| part.labels_spec.numeric_labels),
             ..other.unwrap_or(&parts[0]).labels_spec.clone()
         }),
         ..ImagesSpec::new(path_or_dot(&parts[0].path), path(1))

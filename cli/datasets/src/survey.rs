@@ -16,7 +16,7 @@ use convoy_data::images::names::{
 use convoy_data::{Files, ImagesError};
 
 use crate::choices::LayoutChoices;
-use crate::names::{infer_pattern, is_label_file_name, path_similarity, quote_path};
+use crate::names::{is_label_file_name, path_similarity};
 use crate::part::{DatasetPart, TaskFit};
 use crate::sampling::{MAX_EXAMPLES, sample_evenly};
 
@@ -351,42 +351,6 @@ impl<'a> Survey<'a> {
             examples: sample_evenly(images, MAX_EXAMPLES).cloned().collect(),
             ..DatasetPart::new(layout, folder, fit)
         }
-    }
-
-    /// Groups shard files by folder and split, and returns a part and the files for each group.
-    pub(crate) fn packed_parts(
-        &self,
-        layout: DataLayout,
-        extensions: &[&str],
-        has_layout: fn(&Files, &[PathBuf]) -> bool,
-    ) -> Vec<(DatasetPart, Vec<PathBuf>)> {
-        let is_unpacked = |file: &Path| has_extension(Path::new(&*stem(file)), &["parquet"]);
-        let mut groups: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
-        for file in self
-            .other_files
-            .iter()
-            .filter(|file| has_extension(file, extensions) && !is_unpacked(file))
-        {
-            groups
-                .entry((parent(file), SplitRole::from_path(file)))
-                .or_default()
-                .push(file);
-        }
-        let part = |((_, role), files): ((_, _), Vec<&Path>)| {
-            let path = infer_pattern(&files)
-                .map_or_else(|| files[0].to_path_buf(), |(pattern, _)| pattern);
-            let full_paths = Vec::from_iter(files.iter().map(|file| self.root.join(file)));
-            let part = DatasetPart {
-                role,
-                // Enough to outweigh some loose images beside them.
-                samples: files.len() * MAX_EXAMPLES,
-                evidence: format!("{} holds images with their labels", quote_path(&path)),
-                ..DatasetPart::new(layout, &path, TaskFit::Named)
-            };
-            has_layout(self.files, &full_paths)
-                .then(|| (part, files.into_iter().map(PathBuf::from).collect()))
-        };
-        groups.into_iter().filter_map(part).collect()
     }
 }
 

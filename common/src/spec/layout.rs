@@ -103,6 +103,17 @@ pub struct LabelsSpec {
     /// With one column per class, -1 means absent rather than unknown.
     #[serde(skip_serializing_if = "is_default")]
     pub minus_one_is_absent: bool,
+    /// With one column per class, an empty cell or NaN means absent rather than unknown.
+    #[serde(skip_serializing_if = "is_default")]
+    pub blank_is_absent: bool,
+    /// Labels that stand for a missing target, such as `["NA", "-1"]`. An empty list says that all
+    /// labels are classes, and turns off the warning about such labels.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<String>")]
+    pub missing_values: Option<Vec<String>>,
+    /// Labels such as `1.00` and `1.0e+00` are the integer 1 rather than names.
+    #[serde(skip_serializing_if = "is_default")]
+    pub numeric_labels: bool,
     /// Rows with 0 in this column mark their class as absent, and are skipped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub presence_column: Option<String>,

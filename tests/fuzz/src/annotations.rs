@@ -77,6 +77,24 @@ const SEED_FILES: [(&str, &str); 18] = [
     ),
 ];
 
+/// Other contents for the entries of [`SEED_FILES`] with these indexes, in looser notations.
+const LOOSE_SEED_FILES: [(u8, (&str, &str)); 2] = [
+    (
+        8,
+        (
+            "annotations.json",
+            r#"{"images":[{"id":1,"file_name":"a.png"}],"categories":[{"id":2,"name":7}],"annotations":[{"image_id":1,"category_id":2,"area":NaN,"bbox":["0",0,4,3],"segmentation":[0,0,"4",0,2,3]}]}"#,
+        ),
+    ),
+    (
+        11,
+        (
+            "train.csv",
+            "Title\nfile,class,xmin,ymin,xmax,ymax\na.png,NA,1,1,3,3\na.png,1.0e+00,1,1,3,3\n",
+        ),
+    ),
+];
+
 fn png() -> Vec<u8> {
     let mut bytes = Cursor::new(Vec::new());
     GrayImage::new(5, 4)
@@ -217,5 +235,6 @@ pub(crate) fn annotation_seeds() -> Vec<Vec<u8>> {
         .concat()
     };
     let masks = tiffs().into_iter().map(|tiff| [vec![1], tiff].concat());
-    (0..).zip(SEED_FILES).map(input).chain(masks).collect()
+    let seeds = (0..).zip(SEED_FILES).chain(LOOSE_SEED_FILES);
+    seeds.map(input).chain(masks).collect()
 }

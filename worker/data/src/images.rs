@@ -13,6 +13,7 @@ mod drawing;
 pub mod error;
 pub mod folders;
 mod jpeg;
+mod json;
 pub mod layouts;
 mod limits;
 pub mod listing;

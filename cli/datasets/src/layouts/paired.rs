@@ -107,21 +107,7 @@ fn build_part(survey: &Survey<'_>, pairs: &[Pair<'_>]) -> Option<DatasetPart> {
         },
         ..survey.folder_part(DataLayout::PairedFiles, &images, TaskFit::Guessed)
     };
-    let texts = || {
-        let sampled = sample_evenly(&files, MAX_SAMPLED_TEXTS);
-        let sampled = sampled.map(|file| survey.root.join(file));
-        let is_small = |file: &PathBuf| {
-            survey
-                .files
-                .stream(file)
-                .is_ok_and(|(_, bytes)| bytes <= MAX_LABEL_FILE_BYTES)
-        };
-        Vec::from_iter(
-            sampled
-                .filter(is_small)
-                .filter_map(|file| sheet::read_text(survey.files, &file).ok()),
-        )
-    };
+    let texts = || sample_texts(survey, &files);
     let (layout, content) = match pairs[0].file_type {
         FileType::Image => {
             part.masks = files;
@@ -131,7 +117,11 @@ fn build_part(survey: &Survey<'_>, pairs: &[Pair<'_>]) -> Option<DatasetPart> {
             part.fit = TaskFit::LastResort;
             return Some(part);
         }
-        FileType::Text => (DataLayout::Yolo, yolo::detect_content(&texts())?),
+        FileType::Text => {
+            let texts = texts();
+            part.labels_spec.numeric_labels = yolo::has_float_classes(&texts);
+            (DataLayout::Yolo, yolo::detect_content(&texts)?)
+        }
         FileType::Xml => (DataLayout::Voc, voc_content(&texts())?),
         FileType::Json => (DataLayout::Labelme, labelme_content(&texts())?),
     };
@@ -141,6 +131,19 @@ fn build_part(survey: &Survey<'_>, pairs: &[Pair<'_>]) -> Option<DatasetPart> {
         fit,
         ..part
     })
+}
+
+/// The content of some of the label files.
+fn sample_texts(survey: &Survey<'_>, files: &[PathBuf]) -> Vec<String> {
+    let is_small = |file: &PathBuf| {
+        let stream = survey.files.stream(file);
+        stream.is_ok_and(|(_, bytes)| bytes <= MAX_LABEL_FILE_BYTES)
+    };
+    sample_evenly(files, MAX_SAMPLED_TEXTS)
+        .map(|file| survey.root.join(file))
+        .filter(is_small)
+        .filter_map(|file| sheet::read_text(survey.files, &file).ok())
+        .collect()
 }
 
 /// Whether all texts are single lines and some repeat, which captions would not.

@@ -13,17 +13,19 @@ use convoy_common::task::FieldKind;
 use convoy_data::Files;
 use convoy_data::images::error::{format_names, quote_truncated};
 use convoy_data::images::folders::{has_extension, is_image};
-use convoy_data::images::layouts::parquet::{self, is_manifest};
+use convoy_data::images::layouts::parquet::{self, is_manifest, partitions};
 use convoy_data::images::layouts::table::splits::subset_matches;
 use convoy_data::images::layouts::{main_target, takes_only_classes};
 use convoy_data::images::lookup::{file_name, parent, to_nfc};
 use convoy_data::images::names::SplitRole;
 use convoy_data::images::samples::cells::strip_zero_fraction;
+use convoy_data::images::samples::numeric::as_integer;
 use convoy_data::images::samples::values::cell_text;
 use convoy_data::images::sheet::{column_name, scalar};
 use serde_json::Value;
 
 use self::fields::candidate_specs;
+use self::fields::reasons::{empty_column_reason, multi_label_hint};
 use self::fields::types::unused_label_columns;
 use self::notation::{guess_notes, guess_object_list_format};
 use self::profile::TableProfile;
@@ -36,15 +38,13 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
     let extensions = ["csv", "tsv", "jsonl", "ndjson", "txt", "json", "parquet"];
     let is_table = |path: &&Path| {
         let file = survey.root.join(path);
-        match has_extension(path, &["json"]) {
-            true => {
-                is_list_of_objects(&read_head(survey.files, &file))
-                    && !label_studio::is_export(survey.files, &file)
-            }
-            false => {
-                !has_extension(path, &["parquet"]) || !have_embedded_images(survey.files, &[file])
-            }
+        if has_extension(path, &["json"]) {
+            return is_list_of_objects(&read_head(survey.files, &file))
+                && !label_studio::is_export(survey.files, &file);
         }
+        let is_packed =
+            || partitions::root(path).is_some() || have_embedded_images(survey.files, &[file]);
+        !has_extension(path, &["parquet"]) || !is_packed()
     };
     let tables = survey.documents(&extensions).into_iter().filter(is_table);
     let profiles =
@@ -110,9 +110,7 @@ fn complete_part(
         .as_ref()
         .zip(part.subset.as_ref())
     {
-        Some((column, subset)) => {
-            cell(row, column).is_some_and(|value| subset_matches(subset, &value))
-        }
+        Some((column, subset)) => subset_matches(subset, &cell(row, column).unwrap_or_default()),
         None => true,
     };
     let rows = Vec::from_iter(table.rows.iter().filter(is_selected));
@@ -126,7 +124,9 @@ fn complete_part(
     let columns = columns.unwrap_or_default();
     let is_class = target.is_some_and(|target| target.kind == FieldKind::Class);
     if let [column] = &columns[..] {
+        let is_numeric = part.labels_spec.numeric_labels;
         part.classes = values(column)
+            .map(|label| as_integer(&label).filter(|_| is_numeric).unwrap_or(label))
             .map(|label| to_nfc(strip_zero_fraction(&label)).into())
             .collect();
     }
@@ -138,7 +138,7 @@ fn complete_part(
     let is_per_class_table = is_constant
         && parent(&table.path) != Path::new("")
         && survey.named_path.is_none()
-        && !table.types.has_images();
+        && table.shards.is_empty();
     let is_unlabelled_test = is_held_out && (is_constant || rows.iter().all(is_blank));
     if !columns.is_empty() && (is_per_class_table || is_unlabelled_test) {
         return None;
@@ -158,7 +158,32 @@ fn complete_part(
     part.evidence = describe_evidence(&part);
     part.notes.splice(..0, guess_notes(&part.labels_spec));
     note_unused_labels(table, is_class, &mut part);
+    note_guessed_columns(survey, table, &mut part);
     Some(part)
+}
+
+fn note_guessed_columns(survey: &Survey<'_>, table: &TableProfile, part: &mut DatasetPart) {
+    let takes_blank_rows = part
+        .subset
+        .as_ref()
+        .is_some_and(|subset| subset_matches(subset, ""));
+    if let Some(column) = part
+        .labels_spec
+        .split_column
+        .as_ref()
+        .filter(|_| takes_blank_rows)
+    {
+        part.notes.push(format!(
+            "the rows without a value in the column {} are taken as the training split",
+            quote_truncated(column)
+        ));
+    }
+    if part.fit == TaskFit::Guessed {
+        let target = main_target(survey.task);
+        part.notes
+            .extend(target.and_then(|target| empty_column_reason(survey, table, target)));
+        part.other_task_hint = multi_label_hint(survey, table, &part.labels_spec);
+    }
 }
 
 fn note_unused_labels(table: &TableProfile, is_class: bool, part: &mut DatasetPart) {
@@ -231,7 +256,7 @@ fn locate_files(
         };
         survey.ok_or_record(&table.path, table.shards.iter().try_for_each(unpack))?;
         [part.examples, part.masks] = [images.unwrap_or_default(), masks]
-            .map(|names| names.iter().map(|name| folder.join(name)).collect());
+            .map(|names| names.iter().map(|name| table.base.join(name)).collect());
     }
     Some(part)
 }
@@ -254,7 +279,7 @@ fn describe_evidence(part: &DatasetPart) -> String {
         .labels_spec
         .image_column
         .as_ref()
-        .filter(|_| part.layout == DataLayout::Parquet)
+        .filter(|_| part.layout == DataLayout::Parquet && part.images.is_none())
     {
         evidence += &format!(" holds images in the column {}", quote_truncated(column));
     }
@@ -291,7 +316,7 @@ pub(crate) fn embedded_parts(
     };
     let parts = parts(survey, &table, template);
     // `TaskFit` is ordered best first, so this means that no part is usable.
-    if parts.iter().all(|part| part.fit > TaskFit::LastResort) {
+    if table.types.has_images() && parts.iter().all(|part| part.fit > TaskFit::LastResort) {
         survey.notes.borrow_mut().push(format!(
             "the split {} has no labels, or the same in every row, and is left out; if that label is true, name the split in data.test in place of data.test_share, or in `convoy evaluate --data`",
             quote_path(&template.path)

@@ -7,6 +7,8 @@ use convoy_data::images::layouts::SplitRequest;
 use convoy_data::images::layouts::paired::ImageSet;
 use convoy_data::images::layouts::yolo::{YoloConfig, image_sets};
 use convoy_data::images::names::SplitRole;
+use convoy_data::images::samples::cells::strip_zero_fraction;
+use convoy_data::images::samples::numeric::find_float;
 use convoy_data::images::sheet::non_empty_lines;
 
 use crate::names::quote_path;
@@ -35,6 +37,14 @@ pub(crate) fn detect_content(texts: &[String]) -> Option<AnnotationContent> {
     })
 }
 
+/// Whether the classes in `texts` are written as floats, as by `numpy.savetxt`.
+pub(crate) fn has_float_classes(texts: &[String]) -> bool {
+    let lines = texts.iter().flat_map(|text| non_empty_lines(text));
+    let classes = lines.filter_map(|(_, line)| line.split_whitespace().next());
+    let classes = Vec::from_iter(classes.map(strip_zero_fraction));
+    find_float(classes.into_iter()).is_some()
+}
+
 /// If a YAML file defines splits, they replace the YOLO parts that were inferred from folders.
 pub(crate) fn apply_configs(survey: &Survey<'_>, mut parts: Vec<DatasetPart>) -> Vec<DatasetPart> {
     let yolo_parts = parts.iter().filter(|part| part.layout == DataLayout::Yolo);
@@ -58,11 +68,21 @@ pub(crate) fn apply_configs(survey: &Survey<'_>, mut parts: Vec<DatasetPart>) ->
     parts
 }
 
+fn read_config(survey: &Survey<'_>, path: &Path) -> Option<YoloConfig> {
+    let config = YoloConfig::read(survey.files, &survey.root.join(path))
+        .and_then(|config| config.check_spaces().map(|()| config));
+    if let Err(error) = &config {
+        // A recorded error is not reported if the user's flags choose the labels.
+        survey.notes.borrow_mut().push(format!("not used: {error}"));
+    }
+    survey.ok_or_record(path, config)
+}
+
 /// Returns a part for each labelled split in a YAML file. A file that declares no classes (`names`
 /// or `nc`) is not a YOLO config and has none.
 fn config_parts(survey: &Survey<'_>, path: &Path, template: &DatasetPart) -> Vec<DatasetPart> {
     let file = survey.root.join(path);
-    let Some(config) = survey.ok_or_record(path, YoloConfig::read(survey.files, &file)) else {
+    let Some(config) = read_config(survey, path) else {
         return Vec::new();
     };
     let spec = convoy_common::spec::ImagesSpec::new(file.clone(), None);
@@ -111,6 +131,7 @@ fn config_parts(survey: &Survey<'_>, path: &Path, template: &DatasetPart) -> Vec
                     .keys
                     .contains_key("kpt_shape")
                     .then_some(BoxFormat::Cxcywh),
+                numeric_labels: template.labels_spec.numeric_labels,
                 ..LabelsSpec::default()
             },
             evidence: format!("{} lists the splits", quote_path(path)),

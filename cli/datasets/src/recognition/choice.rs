@@ -357,11 +357,27 @@ fn not_found_message(survey: &Survey<'_>) -> String {
         .filter(may_be_labels)
         .min_by_key(|file| !is_label_file_name(file));
     let unknown_file =
-        unknown_file.map(|file| format!(", and {} has no known format", quote_path(file)));
+        unknown_file.map(|file| format!(", and {} {}", quote_path(file), why_unused(survey, file)));
     format!(
         "no labels were found for its {} images, such as {}{}; {hint}",
         survey.images.len(),
         quote_path(first),
         unknown_file.unwrap_or_default()
     )
+}
+
+/// Why a file that may hold labels gave none.
+fn why_unused(survey: &Survey<'_>, file: &Path) -> &'static str {
+    const UNKNOWN: &str = "has no known format";
+    if !has_extension(file, &["csv", "tsv", "jsonl", "ndjson", "parquet"]) {
+        return UNKNOWN;
+    }
+    let Ok(sheet) = sheet::Sheet::open(survey.files, &survey.root.join(file), true) else {
+        return UNKNOWN;
+    };
+    // The first row ends the visit.
+    if sheet.for_each_row(&mut |_, _| Err(String::new())).is_ok() {
+        return "has no rows";
+    }
+    "has no column that names them"
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use convoy_common::spec::DataLayout;
 use convoy_data::images::class_list::{self, ClassList};
 use convoy_data::images::error::format_names;
+use convoy_data::images::folders::has_extension;
 use convoy_data::images::layouts::yolo;
 use convoy_data::images::lookup::{parent, stem};
 use convoy_data::images::names::SplitRole;
@@ -57,7 +58,13 @@ pub(super) fn find(
             if !is_config && !has_class_list_name(path) {
                 return None;
             }
-            let list = class_list::read(survey.files, &survey.root.join(path)).ok()?;
+            let list = class_list::read(survey.files, &survey.root.join(path));
+            // Other files with such names are often tables of labels.
+            let is_class_list = has_extension(path, &["json"]) && stem(path) != "labels";
+            if let Some(error) = list.as_ref().err().filter(|_| is_class_list) {
+                notes.push(format!("not used: {error}"));
+            }
+            let list = list.ok()?;
             let covers_indexes = indexes
                 .iter()
                 .flatten()
@@ -72,7 +79,8 @@ pub(super) fn find(
             let labels_images = lists_image_files || (path == part.path && !is_config);
             (fits && !labels_images && !list.names.is_empty()).then(|| (path.to_path_buf(), list))
         });
-    choose(lists.collect(), part, notes)
+    let lists = lists.collect();
+    choose(lists, part, notes)
 }
 
 fn has_class_list_name(path: &Path) -> bool {

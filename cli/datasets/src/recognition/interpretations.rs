@@ -303,10 +303,12 @@ pub(super) fn format_options(survey: &Survey<'_>, interpretations: &[&Interpreta
         }
         format!("\n  {}: {}", flags.join(" "), interpretation.train.evidence)
     };
-    interpretations
+    let hint = interpretations
         .iter()
-        .take(MAX_OPTIONS_LISTED)
-        .map(line)
+        .find_map(|interpretation| interpretation.train.other_task_hint.as_ref());
+    let lines = interpretations.iter().take(MAX_OPTIONS_LISTED).map(line);
+    lines
+        .chain(hint.map(|hint| format!("\n  or {hint}")))
         .collect()
 }
 

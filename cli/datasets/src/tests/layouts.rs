@@ -5,6 +5,8 @@ mod ambiguous;
 mod cases;
 mod edge_cases;
 mod hugging_face;
+mod missing_values;
+mod parquet_files;
 mod parquet_writer;
 mod property;
 mod shards;

@@ -35,7 +35,7 @@ const NON_DATA_MARKERS: [&str; 3] = ["convoy-owner", "pyvenv.cfg", "CACHEDIR.TAG
 /// Limit on the files listed to recognise a dataset; ImageNet-21k has 14 million.
 const MAX_FILES: usize = 30_000_000;
 /// Maximum folder depth; deeper nesting indicates a symlink cycle.
-const MAX_LEVELS: usize = 16;
+pub(crate) const MAX_LEVELS: usize = 16;
 
 /// The names in one folder, by kind.
 #[derive(Default)]

@@ -28,7 +28,7 @@ use super::error::{ImagesError, unusable};
 use super::folders::{self, has_extension};
 use super::lookup::parent;
 use super::names::SplitRole;
-use super::samples::{SampleList, classes};
+use super::samples::{SampleList, classes, missing, numeric};
 use super::sheet::{LABEL_COLUMNS, column_name};
 use super::sources::{self, Source};
 use crate::files::{Files, Subject};
@@ -105,14 +105,9 @@ pub(crate) fn read(request: SplitRequest<'_>) -> Result<SampleList, ImagesError>
     };
     let mut list = match layout {
         DataLayout::ClassFolders => class_folders::read(request),
-        DataLayout::Table if request.reads_as_classifier() => {
-            table::read(request).map(|list| with_class_names(list, request))
-        }
         DataLayout::Table => table::read(request),
-        DataLayout::Webdataset => {
-            webdataset::read(request).map(|list| with_class_names(list, request))
-        }
-        DataLayout::Parquet => parquet::read(request).map(|list| with_class_names(list, request)),
+        DataLayout::Webdataset => webdataset::read(request),
+        DataLayout::Parquet => parquet::read(request),
         DataLayout::PairedFiles | DataLayout::Yolo | DataLayout::Voc | DataLayout::Labelme => {
             paired::read(request)
         }
@@ -120,6 +115,14 @@ pub(crate) fn read(request: SplitRequest<'_>) -> Result<SampleList, ImagesError>
         DataLayout::Cvat => cvat::read(request),
         DataLayout::LabelStudio => label_studio::read(request),
     }?;
+    let labels_spec = &request.spec.labels;
+    missing::remove_listed(&mut list, labels_spec, request.task);
+    let has_class_list = !list.class_names.is_empty() || labels_spec.class_names.is_some();
+    let is_packed = matches!(layout, DataLayout::Webdataset | DataLayout::Parquet);
+    let is_remote_table = layout == DataLayout::Table && request.reads_as_classifier();
+    if !has_class_list && (is_packed || is_remote_table) {
+        infer_class_names(&mut list, request.task);
+    }
     let reader_selects_subset = request.spec.labels.split_column.is_some()
         || layout == DataLayout::Cvat
         || yolo::is_config(&path);
@@ -130,6 +133,7 @@ pub(crate) fn read(request: SplitRequest<'_>) -> Result<SampleList, ImagesError>
     if let Some(file) = &request.spec.labels.class_names {
         list.class_names = super::class_list::read(request.files, file)?.names;
     }
+    numeric::match_class_list(&mut list);
     if list.images.is_empty() {
         let subset = request
             .subset
@@ -137,6 +141,15 @@ pub(crate) fn read(request: SplitRequest<'_>) -> Result<SampleList, ImagesError>
         let reason = format!("it has no samples{}", subset.unwrap_or_default());
         let error = unusable(&list.path, reason);
         return Err(super::unsupported::explain(request.files, &path, error));
+    }
+    if request.files.audit.is_active() {
+        missing::warn_about_markers(&list, labels_spec, request.task);
+        if !has_class_list {
+            numeric::warn_about_floats(&list);
+        }
+        if request.key == "data.train" {
+            missing::warn_about_no_negatives(&list);
+        }
     }
     request
         .files
@@ -181,13 +194,11 @@ fn in_subset(
 
 /// Fills in missing class names as for a classifier, so that an archive has the same classes for
 /// any network.
-fn with_class_names(mut list: SampleList, request: &SplitRequest<'_>) -> SampleList {
-    let is_unnamed = list.class_names.is_empty() && request.spec.labels.class_names.is_none();
-    if is_unnamed && !request.task.is_classifier {
+fn infer_class_names(list: &mut SampleList, task: &Task) {
+    if !task.is_classifier {
         list.class_names = classes::infer_names(list.labels.texts());
         list.labels_are_names = true;
     }
-    list
 }
 
 /// Returns the split's layout, and the file or folder to read.

@@ -38,6 +38,8 @@ struct Archive {
     path: PathBuf,
     local_path: PathBuf,
     version: FileVersion,
+    /// Is hashed with the names of its images to choose a share. Usually empty.
+    salt: PathBuf,
 }
 
 /// The byte range of an image in an archive.
@@ -70,6 +72,7 @@ impl Listing {
                 path: path.clone(),
                 version: version(&local_path.metadata()?),
                 local_path,
+                salt: PathBuf::new(),
             })
         };
         let archives: io::Result<Vec<Archive>> = archives.iter().map(archive).collect();
@@ -170,13 +173,28 @@ impl Listing {
         self.partition(|index| is_selected[index])
     }
 
+    /// Makes shares depend on the path of each archive below `base`. Otherwise many small archives
+    /// with the same names in them would all have the same few images held out, or none.
+    pub(crate) fn split_by_paths_below(&mut self, base: &Path) {
+        for archive in Arc::make_mut(&mut self.archives) {
+            let below = archive.path.strip_prefix(base);
+            archive.salt = below.unwrap_or(&archive.path).to_path_buf();
+        }
+    }
+
     /// For each image, whether the hash of its name, scaled to 0..1, falls within `shares`.
     pub(crate) fn in_shares(&self, shares: Range<f64>) -> Vec<bool> {
         // Scale shares from 0..1 to 32-bit integers, to compare them with the top half of the hash.
         let bound = |share: f64| (share * (1_u64 << 32) as f64) as u64;
         let bounds = bound(shares.start)..bound(shares.end);
-        let is_inside = |index| {
-            let hash = blake3::hash(self.name(index).as_os_str().as_bytes());
+        let is_inside = |index: usize| {
+            let mut hasher = blake3::Hasher::new();
+            if let Some(location) = self.locations.get(index) {
+                let salt = &self.archives[location.archive as usize].salt;
+                hasher.update(salt.as_os_str().as_bytes());
+            }
+            hasher.update(self.name(index).as_os_str().as_bytes());
+            let hash = hasher.finalize();
             let hash = hash.as_bytes().first_chunk().copied().unwrap_or_default();
             bounds.contains(&(mix(u64::from_le_bytes(hash)) >> 32))
         };

@@ -180,7 +180,9 @@ fn manifest_names(
     if is_parquet && !parquet::is_manifest(disk, copy.path())? {
         return Ok(None);
     }
-    let (sheet, mut names) = (Sheet::open(disk, copy.path(), true)?, Vec::new());
+    let mut sheet = Sheet::open(disk, copy.path(), true)?;
+    sheet.skip_to_column(&FILE_COLUMNS)?;
+    let mut names = Vec::new();
     let column = sheet.find_column(&FILE_COLUMNS).ok_or_else(|| {
         let reason = format!(
             "there is no column {:?}; the columns are {}; for other columns, name the folder in its bucket, or an archive",

@@ -6,6 +6,8 @@ pub mod annotation;
 pub mod boxes;
 pub mod cells;
 pub mod classes;
+pub mod missing;
+pub mod numeric;
 pub mod objects;
 pub(crate) mod regions;
 pub(crate) mod rotation;
@@ -53,19 +55,36 @@ pub struct LabelInterner {
     pub(crate) file: PathBuf,
     /// Whether the spec names a layout. Only then are labels Unicode-normalised.
     has_explicit_layout: bool,
+    /// `data.labels.numeric_labels`.
+    pub(crate) has_numeric_labels: bool,
+    /// The table row that is being read. Set only while a command checks the data.
+    pub(crate) line: Option<u64>,
+    /// The first lines with each label that may mark a missing value.
+    marker_lines: HashMap<String, Vec<u64>>,
 }
 
 impl LabelInterner {
     /// Returns the label's index in `entries`, adding it if it is new.
     pub(crate) fn add(&mut self, label: &str) -> u32 {
+        let integer = numeric::as_integer(label).filter(|integer| {
+            self.has_numeric_labels || self.shard_index_map.contains_key(integer)
+        });
+        let label = integer.as_deref().unwrap_or(label);
         let label = self
             .shard_index_map
             .get(label)
             .map_or(label, String::as_str);
-        let label = match self.has_explicit_layout {
-            true => to_nfc(label),
-            false => label.into(),
+        let label = if self.has_explicit_layout {
+            to_nfc(label)
+        } else {
+            label.into()
         };
+        if let Some(line) = self.line.filter(|_| missing::may_be_marker(&label)) {
+            let lines = self.marker_lines.entry(label.to_string()).or_default();
+            if lines.len() < missing::MAX_EXAMPLES && lines.last() != Some(&line) {
+                lines.push(line);
+            }
+        }
         if let Some(index) = self.indexes.get(&*label) {
             return *index;
         }
@@ -73,6 +92,24 @@ impl LabelInterner {
         self.indexes.insert(label.to_string(), index);
         self.entries.push((label.into_owned(), self.file.clone()));
         index
+    }
+
+    /// Removes the labels for which `is_removed` is set. Returns the new index of each other label.
+    fn remove(&mut self, is_removed: &[bool]) -> Vec<u32> {
+        let mut new_indexes = Vec::new();
+        self.indexes.clear();
+        for (entry, is_removed) in std::mem::take(&mut self.entries)
+            .into_iter()
+            .zip(is_removed)
+        {
+            let index = self.entries.len() as u32;
+            new_indexes.push(index);
+            if !is_removed {
+                self.indexes.insert(entry.0.clone(), index);
+                self.entries.push(entry);
+            }
+        }
+        new_indexes
     }
 
     pub(crate) fn texts(&self) -> impl Iterator<Item = &str> + Clone {
@@ -94,6 +131,9 @@ impl SampleList {
                 shard_index_map: HashMap::new(),
                 file: path.to_path_buf(),
                 has_explicit_layout,
+                has_numeric_labels: false,
+                line: None,
+                marker_lines: HashMap::new(),
             },
             audit: audit.clone(),
             class_names: Vec::new(),

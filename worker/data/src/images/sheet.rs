@@ -1,6 +1,8 @@
 //! Reads a table file (a *sheet*) as rows of named cells. Supports CSV and similar formats, JSON
 //! Lines, a JSON list of objects, and Parquet.
 
+mod delimited;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -8,10 +10,13 @@ use convoy_common::document::decode_text;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
+use self::delimited::{Delimited, DelimitedReader};
 use super::error::{ImagesError, format_names, line_error, quote_truncated, unusable};
-use super::folders::{has_extension, is_image};
+use super::folders::has_extension;
+use super::json;
 use super::layouts::parquet::{self, ColumnTypes};
-use crate::files::{Audit, Files};
+use super::lookup::file_name;
+use crate::files::Files;
 
 /// Common names of the image file column. The first is Hugging Face's.
 pub const FILE_COLUMNS: [&str; 6] = [
@@ -35,8 +40,6 @@ pub const LABEL_COLUMNS: [&str; 6] = [
 pub(crate) const MAX_BYTES: u64 = 1 << 30;
 /// Generous, because one cell may hold a run-length encoded mask of several megabytes.
 const MAX_LINE_BYTES: usize = 16 << 20;
-/// Allows one column per class of the largest network, plus some others.
-const MAX_COLUMNS: usize = 100_100;
 
 /// A table file in memory. [`Sheet::for_each_row`] gives its rows in the same form for all formats.
 pub struct Sheet {
@@ -54,13 +57,7 @@ pub struct Sheet {
 }
 
 enum Body {
-    Delimited {
-        text: String,
-        separator: u8,
-        has_header: bool,
-        /// The number of leading lines that were removed from `text`.
-        skipped_lines: u64,
-    },
+    Delimited(Delimited),
     JsonLines(String),
     /// Already parsed, from Parquet or a JSON list. A row's number serves as its line number.
     Rows(Vec<Value>),
@@ -124,13 +121,77 @@ impl Sheet {
     /// Only in comma-separated files can a comma in a number be a thousands separator. Other files
     /// use it as the decimal mark.
     pub fn is_comma_separated(&self) -> bool {
-        matches!(
-            self.body,
-            Body::Delimited {
-                separator: b',',
-                ..
+        matches!(&self.body, Body::Delimited(table) if table.separator == b',')
+    }
+
+    /// The number of the line with the column names, from 1.
+    pub(crate) fn header_line(&self) -> u64 {
+        match &self.body {
+            Body::Delimited(table) => table.skipped_lines + 1,
+            Body::JsonLines(_) | Body::Rows(_) => 1,
+        }
+    }
+
+    /// The non-empty cells of the first lines, if the file may have a title above its header.
+    pub fn leading_lines(&self) -> Vec<Vec<String>> {
+        match &self.body {
+            Body::Delimited(table) if table.has_header => table.leading_lines(),
+            Body::Delimited(_) | Body::JsonLines(_) | Body::Rows(_) => Vec::new(),
+        }
+    }
+
+    /// Takes the header from the line with this index in [`Self::leading_lines`].
+    pub fn skip_to_line(&mut self, index: usize) -> Result<(), ImagesError> {
+        let Body::Delimited(table) = &mut self.body else {
+            return Ok(());
+        };
+        table.skip_lines(index);
+        let header = table.header();
+        self.header = header.map_err(|(line, reason)| line_error(&self.path, line, reason))?;
+        self.columns = self.header.iter().map(|name| column_name(name)).collect();
+        self.files.audit.warn(format!(
+            "the header of {:?} is in line {}; the lines above it are skipped",
+            file_name(&self.path),
+            self.header_line()
+        ));
+        Ok(())
+    }
+
+    /// If the header has none of `names`, takes the first line that has one as the header.
+    pub(crate) fn skip_to_column<S: AsRef<str>>(&mut self, names: &[S]) -> Result<(), ImagesError> {
+        if self.find_column(names).is_some() {
+            return Ok(());
+        }
+        let names = Vec::from_iter(names.iter().map(|name| column_name(name.as_ref())));
+        let is_header =
+            |cells: &Vec<String>| cells.iter().any(|cell| names.contains(&column_name(cell)));
+        let index = self.leading_lines().iter().position(is_header);
+        index.map_or(Ok(()), |index| self.skip_to_line(index))
+    }
+
+    /// Gives each row of a Parquet file this cell, unless the file has such a column.
+    pub(crate) fn add_constant_column(&mut self, name: &str, cell: &Value) {
+        let column = column_name(name);
+        if let Body::Rows(rows) = &mut self.body
+            && self.columns.insert(column.clone())
+        {
+            self.header.push(name.to_owned());
+            rows.iter_mut().for_each(|row| row[&column] = cell.clone());
+        }
+    }
+
+    /// Prepends `folder` to the paths of a Parquet file's embedded images.
+    pub(crate) fn prefix_images(&mut self, folder: &Path) {
+        let Body::Rows(rows) = &mut self.body else {
+            return;
+        };
+        for row in rows {
+            for column in &self.types.images {
+                if let Some(Value::String(path)) = row.get_mut(column) {
+                    *path = folder.join(&*path).to_string_lossy().into_owned();
+                }
             }
-        )
+        }
     }
 
     /// Returns the first of `names` that is a column, in normalised form.
@@ -151,7 +212,7 @@ impl Sheet {
                 quote_truncated(names.first().map_or("", AsRef::as_ref)),
                 format_names(&self.header)
             );
-            line_error(&self.path, 1, reason)
+            line_error(&self.path, self.header_line(), reason)
         })
     }
 
@@ -163,23 +224,18 @@ impl Sheet {
             visit(line, row)
         };
         match &self.body {
-            Body::Delimited {
-                text,
-                separator,
-                has_header,
-                skipped_lines,
-            } => {
+            Body::Delimited(table) => {
                 let reader = DelimitedReader {
                     audit: &self.files.audit,
                     columns: self.header.iter().map(|name| column_name(name)).collect(),
-                    separator: *separator,
-                    skipped_lines: *skipped_lines,
+                    separator: table.separator,
+                    skipped_lines: table.skipped_lines,
                     tolerates_extra_cells: self.tolerates_extra_cells,
                 };
-                reader.for_each_row(text, usize::from(*has_header), visit)
+                reader.for_each_row(&table.text, usize::from(table.has_header), visit)
             }
             Body::JsonLines(text) => non_empty_lines(text).try_for_each(|(line, text)| {
-                let row = serde_json::from_str(text).map_err(|error| (line, error.to_string()))?;
+                let row = json::from_text(text).map_err(|reason| (line, reason))?;
                 visit(line, &normalise_keys(row)).map_err(|reason| (line, reason))
             }),
             Body::Rows(rows) => (1..)
@@ -215,7 +271,8 @@ fn parse_text(
     if has_extension(path, &["jsonl", "ndjson", "json"]) {
         return parse_json_lines(text);
     }
-    parse_delimited(text, has_header, has_extension(path, &["txt"]))
+    let table = Delimited::new(text, has_header, has_extension(path, &["txt"]));
+    Ok((table.header()?, Body::Delimited(table)))
 }
 
 fn check_line_lengths(text: &str) -> Result<(), LineError> {
@@ -239,8 +296,9 @@ fn normalise_keys(row: Map<String, Value>) -> Value {
 }
 
 fn parse_json_list(text: &str) -> Result<(Vec<String>, Body), LineError> {
-    let rows: Vec<Map<String, Value>> =
-        serde_json::from_str(text).map_err(|error| (error.line() as u64, error.to_string()))?;
+    let rows: Vec<Map<String, Value>> = serde_json::from_str(text).or_else(|error| {
+        json::from_reader(text.as_bytes()).map_err(|reason| (error.line() as u64, reason))
+    })?;
     let header: BTreeSet<String> = rows.iter().flat_map(Map::keys).cloned().collect();
     let rows = rows.into_iter().map(normalise_keys).collect();
     Ok((header.into_iter().collect(), Body::Rows(rows)))
@@ -250,145 +308,8 @@ fn parse_json_lines(text: String) -> Result<(Vec<String>, Body), LineError> {
     let mut header = BTreeSet::new();
     for (line, text) in non_empty_lines(&text) {
         let row: BTreeMap<String, IgnoredAny> =
-            serde_json::from_str(text).map_err(|error| (line, error.to_string()))?;
+            json::from_text(text).map_err(|reason| (line, reason))?;
         header.extend(row.into_keys());
     }
     Ok((header.into_iter().collect(), Body::JsonLines(text)))
 }
-
-fn parse_delimited(
-    mut text: String,
-    has_header: bool,
-    is_plain_text: bool,
-) -> Result<(Vec<String>, Body), LineError> {
-    // Skip Excel's `sep=` line; the separator is detected from the next line anyway.
-    let mut skipped_lines = 0;
-    if text.starts_with("sep=")
-        && let Some(line_end) = text.find('\n')
-    {
-        text.drain(..=line_end);
-        skipped_lines += 1;
-    }
-    // Skip the comments at the top of an image list.
-    let is_comment = |line: &&str| is_plain_text && line.starts_with('#');
-    let comments = text.split_inclusive('\n').take_while(is_comment);
-    let comment_lengths = Vec::from_iter(comments.map(str::len));
-    text.drain(..comment_lengths.iter().sum::<usize>());
-    skipped_lines += comment_lengths.len() as u64;
-    let first_line = non_empty_lines(&text).next().map_or("", |(_, line)| line);
-    let count = |separator: &u8| first_line.bytes().filter(|byte| byte == separator).count();
-    // Take the most frequent separator in the first line; on a tie, the comma. Spreadsheets use
-    // semicolons in locales with a decimal comma. A `.txt` file with none of them uses spaces.
-    let separator = match [b'\t', b';', b','].into_iter().max_by_key(count) {
-        Some(separator) if count(&separator) > 0 || !is_plain_text => separator,
-        Some(_) | None => b' ',
-    };
-    let columns = count(&separator) + 1;
-    if columns > MAX_COLUMNS {
-        let reason = format!("its {columns} columns exceed the limit of {MAX_COLUMNS}");
-        return Err((1, reason));
-    }
-    let record = records(&text, separator).next().transpose();
-    let record = record.map_err(|error| (1, error.to_string()))?;
-    let name = |(number, name): (usize, &str)| match has_header {
-        true => name.to_owned(),
-        false => number.to_string(),
-    };
-    let header = (1..).zip(record.iter().flatten()).map(name).collect();
-    let body = Body::Delimited {
-        skipped_lines,
-        text,
-        separator,
-        has_header,
-    };
-    Ok((header, body))
-}
-
-fn records(text: &str, separator: u8) -> csv::StringRecordsIntoIter<&[u8]> {
-    csv::ReaderBuilder::new()
-        .delimiter(separator)
-        .has_headers(false)
-        .flexible(true)
-        .trim(csv::Trim::All)
-        .from_reader(text.as_bytes())
-        .into_records()
-}
-
-struct DelimitedReader<'a> {
-    audit: &'a Audit,
-    columns: Vec<String>,
-    separator: u8,
-    skipped_lines: u64,
-    tolerates_extra_cells: bool,
-}
-
-impl DelimitedReader<'_> {
-    fn for_each_row(
-        &self,
-        text: &str,
-        header_rows: usize,
-        visit: RowVisitor<'_>,
-    ) -> Result<(), LineError> {
-        let line_at = |position: Option<&csv::Position>| {
-            self.skipped_lines + position.map_or(1, csv::Position::line)
-        };
-        let mut last = None;
-        for record in records(text, self.separator).skip(header_rows) {
-            let record = record.map_err(|error| (line_at(error.position()), error.to_string()))?;
-            // Spreadsheets write a line of separators for a row that was emptied.
-            if record.iter().all(str::is_empty) {
-                continue;
-            }
-            let line = line_at(record.position());
-            let cell = |(index, name): (usize, &String)| {
-                let cell = record.get(index).filter(|cell| !cell.is_empty());
-                (name.clone(), cell)
-            };
-            // If two columns have the same name, the first wins, because it is inserted last.
-            let row = self.columns.iter().enumerate().rev().map(cell).collect();
-            let result = self.check_record(&record).and_then(|()| visit(line, &row));
-            result.map_err(|reason| (line, reason))?;
-            last = Some((line, record));
-        }
-        let Some((line, record)) = last else {
-            return Ok(());
-        };
-        // An unclosed quote swallows the rest of the file, so it shows in the last record.
-        let rest = &text[record.position().map_or(0, |start| start.byte() as usize)..];
-        let has_unclosed_quote = rest.matches('"').count() % 2 == 1;
-        match has_unclosed_quote && record.iter().any(|cell| cell.contains(['\n', '\r'])) {
-            true => self
-                .audit
-                .reject_if_strict(UNCLOSED_QUOTE_MESSAGE.to_owned())
-                .map_err(|reason| (line, reason)),
-            false => Ok(()),
-        }
-    }
-
-    /// Detects a cell that has swallowed later rows through a stray quote, and surplus cells.
-    fn check_record(&self, record: &csv::StringRecord) -> Result<(), String> {
-        let (separator, columns) = (char::from(self.separator), self.columns.len());
-        let is_row = |line: &str| {
-            let mut cells = line.split(separator);
-            cells.clone().count() >= columns && cells.any(|cell| is_image(Path::new(cell.trim())))
-        };
-        if record.iter().any(|cell| cell.lines().skip(1).any(is_row)) {
-            self.audit
-                .reject_if_strict(UNCLOSED_QUOTE_MESSAGE.to_owned())?;
-        }
-        let has_extra_cells = record.iter().skip(columns).any(|cell| !cell.is_empty());
-        if has_extra_cells && self.tolerates_extra_cells {
-            self.audit.count("row", "with more cells than columns", || {
-                quote_truncated(&record[0])
-            });
-        } else if has_extra_cells {
-            self.audit.reject_if_strict(format!(
-                "it has {} cells, but the table has {columns} columns; put double quotes around a cell that contains {separator:?}",
-                record.len()
-            ))?;
-        }
-        Ok(())
-    }
-}
-
-const UNCLOSED_QUOTE_MESSAGE: &str = "a double quote opens a cell and is not closed, so the cell includes the following lines; close or remove it";

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::{ImagesError, format_names, unusable};
 use super::folders::{self, Entries, has_extension};
+use super::layouts::parquet::partitions;
 use super::unsupported::describe;
 use crate::files::Files;
 
@@ -104,6 +105,15 @@ fn find_in_folder(
                 Source::Folders(_) => Ok(Source::Folders(folder.to_path_buf())),
                 found @ (Source::Manifest(_) | Source::Shards(_) | Source::Tables(_)) => Ok(found),
             }
+        }
+        ([_, ..], [])
+            if images.is_empty() && folders.iter().all(|name| partitions::is_partition(name)) =>
+        {
+            let tables = partitions::tables(files, folder)?;
+            if tables.is_empty() {
+                return Ok(Source::Folders(folder.to_path_buf()));
+            }
+            Ok(Source::Tables(tables))
         }
         _ => Ok(Source::Folders(folder.to_path_buf())),
     }

@@ -1,13 +1,13 @@
 //! Guesses which columns of a table hold each field (input or target) of a task, as part of layout
 //! recognition.
 
+pub(super) mod reasons;
 pub(super) mod types;
 
 use std::path::Path;
 
 use convoy_common::spec::LabelsSpec;
 use convoy_common::task::{Field, FieldKind};
-use convoy_data::images::error::format_names;
 use convoy_data::images::folders::{has_extension, is_image};
 use convoy_data::images::layouts::{field_aliases, is_mask, main_target};
 use convoy_data::images::names::has_label_word;
@@ -15,10 +15,11 @@ use convoy_data::images::samples::values::{is_binary_flag, parse_number};
 use convoy_data::images::sheet::{LABEL_COLUMNS, column_name};
 use serde_json::Value;
 
+use self::reasons::no_column_reason;
 use self::types::{guess_by_type, other_task_by_type};
 use super::notation::guess_notation;
 use super::profile::{EXTRA_LABEL_COLUMNS, TableProfile};
-use crate::names::{is_label_file_name, quote_path};
+use crate::names::is_label_file_name;
 use crate::part::{LabelKind, TaskFit};
 use crate::survey::Survey;
 
@@ -76,12 +77,7 @@ pub(super) fn candidate_specs(
             .take(MAX_CANDIDATES)
             .collect();
         if candidates.is_empty() {
-            let reason = format!(
-                "{} has no column for {:?}; its columns are {}; name one with --column",
-                quote_path(&table.path),
-                field.name,
-                format_names(&table.header)
-            );
+            let reason = no_column_reason(survey, table, field, labels_spec);
             return vec![(labels_spec.clone(), TaskFit::Unusable(reason))];
         }
     }
@@ -232,6 +228,11 @@ fn find_by_name<'t>(
     field: &Field,
     is_main: bool,
 ) -> Option<&'t String> {
+    table.find(&usual_names(survey, field, is_main))
+}
+
+/// The names that the field's column may have, likeliest first.
+fn usual_names(survey: &Survey<'_>, field: &Field, is_main: bool) -> Vec<String> {
     let mut names = field_aliases(field, survey.task);
     if matches!(field.kind, FieldKind::Class | FieldKind::Classes) && is_main {
         names.extend(
@@ -241,7 +242,7 @@ fn find_by_name<'t>(
                 .map(|name| (*name).to_owned()),
         );
     }
-    table.find(&names)
+    names
 }
 
 fn used_columns(labels_spec: &LabelsSpec) -> Vec<String> {
@@ -296,15 +297,12 @@ fn find_column_group<'t>(
                 .filter(|candidate| predicate(candidate)),
         )
     };
-    let is_flag_or_unknown = |cell: &Value| is_binary_flag(cell) || parse_number(cell) == Ok(-1.0);
     let columns = match kind {
         FieldKind::Class => Some(columns_where(&|candidate| {
             table.all_cells(candidate, is_binary_flag)
         }))
         .filter(|group| is_one_hot(table, group)),
-        FieldKind::Classes => Some(columns_where(&|candidate| {
-            table.all_cells(candidate, is_flag_or_unknown)
-        })),
+        FieldKind::Classes => Some(columns_where(&|candidate| table.has_only_flags(candidate))),
         FieldKind::Numbers { length } => {
             Some(columns_where(&|candidate| table.is_numeric(candidate)))
                 .filter(|group| group.len() == *length)

@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use convoy_common::spec::{DecimalMark, LabelsSpec, RunOrder};
 use convoy_common::task::{Field, FieldKind};
 use convoy_data::images::decode;
+use convoy_data::images::samples::cells::strip_zero_fraction;
+use convoy_data::images::samples::numeric::find_float;
 use convoy_data::images::samples::objects::ObjectList;
 use convoy_data::images::samples::values::{
     has_thousands_separators, is_binary_flag, parse_number, split_items,
@@ -30,6 +32,7 @@ pub(super) fn guess_notation(
     let Some(last) = columns.last() else {
         return;
     };
+    guess_markers(table, field, columns, labels_spec);
     match field.kind {
         FieldKind::Boxes { .. } => {
             // A box takes one column or four. An extra first column holds the class.
@@ -55,15 +58,7 @@ pub(super) fn guess_notation(
         FieldKind::Classes if columns.len() == 1 => {
             guess_class_list_format(table, last, survey.task.classes, labels_spec)
         }
-        FieldKind::Classes => {
-            let has_value = |mark| {
-                columns
-                    .iter()
-                    .any(|text| table.cells(text).any(|cell| parse_number(cell) == Ok(mark)))
-            };
-            // With flags of -1 and 1, -1 means absent. If 0 occurs too, -1 means unknown.
-            labels_spec.minus_one_is_absent = has_value(-1.0) && !has_value(0.0);
-        }
+        FieldKind::Classes => guess_absence(table, columns, labels_spec),
         FieldKind::Numbers { length: 1 } => {
             let with_commas = table
                 .cells(last)
@@ -91,6 +86,50 @@ pub(super) fn guess_notation(
         | FieldKind::Image
         | FieldKind::View => {}
     }
+}
+
+/// Sets how a table with a column for each class says that a class is absent.
+fn guess_absence(table: &TableProfile, columns: &[String], labels_spec: &mut LabelsSpec) {
+    let cells = || columns.iter().flat_map(|column| table.cells(column));
+    let has_value = |flag| cells().any(|cell| parse_number(cell) == Ok(flag));
+    // With flags of -1 and 1, -1 means absent. If 0 occurs too, -1 means unknown.
+    labels_spec.minus_one_is_absent = has_value(-1.0) && !has_value(0.0);
+    // If there is nothing but 1, only the empty cells can say that a class is absent.
+    labels_spec.blank_is_absent =
+        has_value(1.0) && cells().all(|cell| parse_number(cell) == Ok(1.0));
+}
+
+/// Sets how the column with classes or file names writes missing values and class indexes. Columns
+/// of numbers and flags need neither.
+fn guess_markers(
+    table: &TableProfile,
+    field: &Field,
+    columns: &[String],
+    labels_spec: &mut LabelsSpec,
+) {
+    let is_applicable = match field.kind {
+        FieldKind::Class | FieldKind::Classes | FieldKind::Image => columns.len() == 1,
+        // The class comes before the box or the run lengths.
+        FieldKind::Boxes { .. } | FieldKind::Mask { .. } | FieldKind::Instances { .. } => {
+            columns.len() != 4
+        }
+        FieldKind::Text { .. } | FieldKind::Numbers { .. } | FieldKind::View => false,
+    };
+    let Some(column) = columns.first().filter(|_| is_applicable) else {
+        return;
+    };
+    for marker in table
+        .markers
+        .get(&column_name(column))
+        .into_iter()
+        .flatten()
+    {
+        let markers = labels_spec.missing_values.get_or_insert_default();
+        markers.push(marker.clone());
+    }
+    let labels = table.distinct(column);
+    let labels = labels.iter().map(|label| strip_zero_fraction(label));
+    labels_spec.numeric_labels |= find_float(labels).is_some();
 }
 
 /// Guesses the box format of an [`ObjectList`] column by comparing the boxes with their image
@@ -206,5 +245,11 @@ pub(super) fn guess_notes(labels_spec: &LabelsSpec) -> Vec<String> {
         .run_lengths
         .map(|_| "run lengths are taken to count column by column".to_owned());
     let add_hint = |guess| format!("{guess}; check that with `convoy data show`");
-    boxes.into_iter().chain(runs).map(add_hint).collect()
+    let mut notes = Vec::from_iter(boxes.into_iter().chain(runs).map(add_hint));
+    if labels_spec.blank_is_absent {
+        let note =
+            "an empty cell is taken to mean that the class is absent (data.labels.blank_is_absent)";
+        notes.push(note.to_owned());
+    }
+    notes
 }

@@ -1,31 +1,30 @@
 //! Samples rows from across a table and infers what its columns hold: image names, splits, boxes or
 //! masks. Used for layout recognition.
 
-use std::collections::BTreeSet;
+mod read;
+mod splits;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{BoxFormat, RunOrder};
-use convoy_data::ImagesError;
 use convoy_data::images::folders::is_image;
 use convoy_data::images::layouts::parquet::ColumnTypes;
 use convoy_data::images::layouts::table::MAX_COLUMNS_INSPECTED;
-use convoy_data::images::layouts::table::columns::{box_numbers, parse_run_lengths};
+use convoy_data::images::layouts::table::geometry::{box_numbers, parse_run_lengths};
 use convoy_data::images::layouts::table::splits::SPLIT_WORDS;
 use convoy_data::images::lookup::parent;
-use convoy_data::images::names::{SplitRole, has_label_word, split_words};
+use convoy_data::images::names::{has_label_word, split_words};
 use convoy_data::images::samples::objects::{CLASS_KEYS, ObjectList};
 use convoy_data::images::samples::values::{cell_text, is_binary_flag, parse_number};
-use convoy_data::images::sheet::{FILE_COLUMNS, LABEL_COLUMNS, Sheet, column_name, scalar};
+use convoy_data::images::sheet::{FILE_COLUMNS, LABEL_COLUMNS, column_name, scalar};
 use serde_json::Value;
 
 use crate::part::LabelKind;
-use crate::sampling::StreamSampler;
 use crate::survey::Survey;
 
 /// Cells sampled to test whether a column names images.
 const MAX_NAMES_SAMPLED: usize = 50;
-/// A column with more distinct values is not a split column.
-const MAX_SUBSETS: usize = 8;
 /// A column with one of these words in its name describes the row, not the image.
 const METADATA_WORDS: [&str; 17] = [
     "unnamed",
@@ -88,68 +87,17 @@ pub(super) struct TableProfile {
     pub(super) rows: Vec<Value>,
     pub(super) total_rows: usize,
     pub(super) types: ColumnTypes,
-    /// The Parquet files, if the images are embedded.
+    /// The Parquet files, if the images are embedded or the table is partitioned.
     pub(super) shards: Vec<PathBuf>,
+    /// The folder that the paths of embedded images are relative to.
+    pub(super) base: PathBuf,
+    /// The markers of missing values in each column, by normalised name. `rows` has null for them.
+    pub(super) markers: BTreeMap<String, BTreeSet<String>>,
+    /// The normalised names of the leading columns that have a value in any row of the table.
+    pub(super) filled_columns: BTreeSet<String>,
 }
 
 impl TableProfile {
-    /// `path` is relative to the survey's root.
-    pub(super) fn read(survey: &Survey<'_>, path: &Path) -> Result<Self, ImagesError> {
-        let file = survey.root.join(path);
-        let mut sheet = Sheet::open(survey.files, &file, true)?;
-        let is_file = |name: &String| {
-            let is_id = !name.bytes().all(|byte| byte.is_ascii_alphabetic()) && name.len() > 2;
-            is_image(Path::new(name)) || (is_id && !survey.index().matches(name).is_empty())
-        };
-        // If the first line already names an image, it is data and not a header.
-        let has_header = !sheet.header.iter().take(2).any(is_file);
-        if !has_header {
-            sheet = Sheet::open(survey.files, &file, false)?;
-        }
-        let mut rows = StreamSampler::default();
-        sheet.for_each_row(&mut |_, row| {
-            rows.offer(|| row.clone());
-            Ok(())
-        })?;
-        Ok(Self {
-            path: path.to_path_buf(),
-            is_comma_separated: sheet.is_comma_separated(),
-            header: sheet.header,
-            has_header,
-            total_rows: rows.offered,
-            rows: rows.items,
-            ..Self::default()
-        })
-    }
-
-    /// Profiles the Parquet shards that `path` matches. All are sampled, because rows may be sorted
-    /// by class or split.
-    pub(super) fn read_shards(
-        survey: &Survey<'_>,
-        path: &Path,
-        shards: &[PathBuf],
-    ) -> Result<Self, ImagesError> {
-        let (mut table, mut rows) = (Self::default(), StreamSampler::default());
-        for shard in shards {
-            let sheet = Sheet::open(survey.files, &survey.root.join(shard), true)?;
-            sheet.for_each_row(&mut |_, row| {
-                rows.offer(|| row.clone());
-                Ok(())
-            })?;
-            if table.header.is_empty() {
-                (table.header, table.types) = (sheet.header, sheet.types);
-            }
-        }
-        Ok(Self {
-            path: path.to_path_buf(),
-            has_header: true,
-            total_rows: rows.offered,
-            rows: rows.items,
-            shards: shards.to_vec(),
-            ..table
-        })
-    }
-
     /// The kind of label that the column's type implies.
     pub(super) fn label_kind(&self, column: &str) -> Option<LabelKind> {
         let name = column_name(column);
@@ -190,6 +138,24 @@ impl TableProfile {
 
     pub(super) fn is_numeric(&self, column: &str) -> bool {
         self.all_cells(column, |cell| parse_number(cell).is_ok())
+    }
+
+    /// Whether all cells are 1, 0, -1 for "unknown", or empty.
+    pub(super) fn has_only_flags(&self, column: &str) -> bool {
+        self.all_cells(column, |cell| {
+            is_binary_flag(cell) || parse_number(cell) == Ok(-1.0)
+        })
+    }
+
+    /// Finds the first of `names` that is a column without a value in any row.
+    pub(super) fn find_empty<S: AsRef<str>>(&self, names: &[S]) -> Option<&String> {
+        names.iter().find_map(|name| {
+            let name = column_name(name.as_ref());
+            let column = self
+                .leading_columns()
+                .find(|column| column_name(column) == name);
+            column.filter(|_| !self.filled_columns.contains(&name))
+        })
     }
 
     /// Finds the first of `names` that is a non-empty column, and returns its spelling in the
@@ -254,43 +220,6 @@ impl TableProfile {
         });
         let (_, best) = scored.max_by_key(|(score, _)| *score)?;
         Some(best)
-    }
-
-    /// Finds the column that assigns rows to splits, and the values that select each split.
-    pub(super) fn split_column(&self) -> Option<(&String, Vec<(String, SplitRole)>)> {
-        self.leading_columns().find_map(|column| {
-            let values = self.distinct(column);
-            if values.len() > MAX_SUBSETS || values.iter().any(|text| is_image(Path::new(text))) {
-                return None;
-            }
-            // A 0/1 column such as `is_valid` marks one split. A plain `valid` in a wider table
-            // may be a class instead.
-            let flag_role =
-                SplitRole::from_name(column).filter(|_| self.all_cells(column, is_binary_flag));
-            let flag_role =
-                flag_role.filter(|_| split_words(column).len() > 1 || self.header.len() <= 3);
-            let names = self.types.class_names.get(&column_name(column));
-            let name_of = |value: &str| names?.get(value.parse::<usize>().ok()?);
-            let role = |value: &String| match flag_role {
-                Some(role) if parse_number(&value.as_str().into()) == Ok(1.0) => Some(role),
-                Some(SplitRole::Train) => Some(SplitRole::Test),
-                Some(_) => Some(SplitRole::Train),
-                None => SplitRole::from_name(name_of(value).unwrap_or(value)),
-            };
-            let mut roles =
-                Vec::from_iter(values.iter().filter_map(|v| Some((v.clone(), role(v)?))));
-            let are_mostly_splits = values.len() <= 2 * roles.len();
-            roles.sort_by_key(|(value, role)| (*role, value.to_lowercase()));
-            roles.dedup_by(|(a, _), (b, _)| a.eq_ignore_ascii_case(b));
-            let join_spellings = |group: &[(String, SplitRole)]| {
-                let spellings = Vec::from_iter(group.iter().map(|(value, _)| value.as_str()));
-                (spellings.join("|"), group[0].1)
-            };
-            let roles = Vec::from_iter(roles.chunk_by(|a, b| a.1 == b.1).map(join_spellings));
-            let training_count = roles.iter().filter(|(_, role)| role.is_training()).count();
-            (training_count > 0 && training_count < roles.len() && are_mostly_splits)
-                .then_some((column, roles))
-        })
     }
 
     /// Columns that may hold a target, excluding `used_columns`.

@@ -138,6 +138,7 @@ fn restrict_to_list(full_part: &DatasetPart, list: &DatasetPart) -> DatasetPart 
         false => LabelsSpec {
             image_name: full_part.labels_spec.image_name.clone(),
             label_name: full_part.labels_spec.label_name.clone(),
+            numeric_labels: full_part.labels_spec.numeric_labels,
             ..list.labels_spec.clone()
         },
     };

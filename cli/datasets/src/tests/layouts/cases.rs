@@ -3,6 +3,7 @@
 
 mod annotations;
 mod folders;
+mod notations;
 mod overlooked;
 mod tables;
 

@@ -3,10 +3,12 @@
 
 use std::sync::Arc;
 
+use parquet::basic::Compression;
 use parquet::column::writer::ColumnWriter;
 use parquet::data_type::ByteArray;
 use parquet::errors::ParquetError;
 use parquet::file::metadata::KeyValue;
+use parquet::file::properties::WriterProperties;
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
 use serde_json::{Value, json};
@@ -16,8 +18,18 @@ const GROUP_ROWS: usize = 10;
 /// Infers the schema from the first row. Columns are sorted by name; a field called `bytes` is
 /// binary.
 pub(crate) fn parquet_file(rows: &[Value], features: &Value) -> Result<Vec<u8>, ParquetError> {
+    compressed_parquet_file(rows, features, Compression::UNCOMPRESSED)
+}
+
+/// Like [`parquet_file`], with this codec.
+pub(crate) fn compressed_parquet_file(
+    rows: &[Value],
+    features: &Value,
+    codec: Compression,
+) -> Result<Vec<u8>, ParquetError> {
+    let properties = WriterProperties::builder().set_compression(codec).build();
     let schema = parse_message_type(&format!("message schema {{ {} }}", group_schema(&rows[0])))?;
-    let mut file = SerializedFileWriter::new(Vec::new(), Arc::new(schema), Arc::default())?;
+    let mut file = SerializedFileWriter::new(Vec::new(), Arc::new(schema), Arc::new(properties))?;
     let info = json!({"info": {"features": features}}).to_string();
     file.append_key_value_metadata(KeyValue::new("huggingface".to_owned(), info));
     let leaves = file.schema_descr().columns().to_vec();

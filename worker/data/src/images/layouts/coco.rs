@@ -18,16 +18,17 @@ use convoy_common::task::FieldKind;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use self::file::{
-    Category, Coco, Crowd, Object, Presence, Rotation, Segmentation, SegmentationField,
+    Category, Coco, Crowd, LooseSegmentation, Object, Presence, Rotation, Segmentation,
+    SegmentationField,
 };
 use super::{SplitRequest, is_mask};
 use crate::files::Files;
-use crate::images::error::{ImagesError, quote_truncated, unusable};
+use crate::images::error::{ImagesError, unusable};
 use crate::images::lookup::{FileLookup, parent, stem};
 use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::CoordinateUnit;
 use crate::images::samples::{SampleList, rotation};
-use crate::images::sheet;
+use crate::images::{json, sheet};
 
 /// File names that labelling tools use for annotations stored next to the images.
 const ANNOTATION_FILES: [&str; 4] = [
@@ -76,6 +77,22 @@ pub(crate) fn parse_json<T: DeserializeOwned>(
     path: &Path,
     format: &str,
 ) -> Result<T, ImagesError> {
+    let mut reader = open_json(files, path)?;
+    let start = reader.fill_buf().map_err(ImagesError::io(path))?;
+    // After a UTF-16 byte order mark, the file must be decoded as a whole.
+    let parsed = if matches!(start, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+        json::from_text(&sheet::read_text(files, path)?)
+    } else if let Ok(parsed) = serde_json::from_reader(reader) {
+        Ok(parsed)
+    } else {
+        json::from_reader(open_json(files, path)?)
+    };
+    parsed.map_err(|reason| unusable(path, format!("it is not in {format} format: {reason}")))
+}
+
+/// Returns a reader that starts after a UTF-8 byte order mark.
+fn open_json(files: &Files, path: &Path) -> Result<impl BufRead, ImagesError> {
+    const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
     let (content, bytes) = files.stream(path).map_err(ImagesError::io(path))?;
     if bytes > MAX_BYTES {
         let reason = format!(
@@ -84,30 +101,11 @@ pub(crate) fn parse_json<T: DeserializeOwned>(
         return Err(unusable(path, reason));
     }
     let mut reader = BufReader::with_capacity(1 << 16, content);
-    let parsed = match reader.fill_buf().map_err(ImagesError::io(path))? {
-        // A UTF-16 byte order mark: the file must be decoded as a whole.
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
-            serde_json::from_str(&sheet::read_text(files, path)?)
-        }
-        start => {
-            let bom_len = if start.starts_with("\u{feff}".as_bytes()) {
-                3
-            } else {
-                0
-            };
-            reader.consume(bom_len);
-            serde_json::from_reader(reader)
-        }
-    };
-    parsed.map_err(|error| {
-        let reason = error.to_string();
-        let reason = if reason.len() > 200 {
-            quote_truncated(&reason)
-        } else {
-            reason
-        };
-        unusable(path, format!("it is not in {format} format: {reason}"))
-    })
+    let start = reader.fill_buf().map_err(ImagesError::io(path))?;
+    if start.starts_with(BYTE_ORDER_MARK) {
+        reader.consume(BYTE_ORDER_MARK.len());
+    }
+    Ok(reader)
 }
 
 fn parse<S: SegmentationField>(files: &Files, path: &Path) -> Result<Coco<S>, ImagesError> {
@@ -118,7 +116,7 @@ fn parse<S: SegmentationField>(files: &Files, path: &Path) -> Result<Coco<S>, Im
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     let files = request.files;
     if request.task.fields().any(|field| is_mask(&field.kind)) {
-        return build_samples(request, parse::<Segmentation>(files, request.path)?);
+        return read_with_shapes(request);
     }
     // Segmentations are large, so skip them. Parse again only if a box is missing or rotated.
     let coco = parse::<IgnoredAny>(files, request.path)?;
@@ -126,10 +124,18 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         .annotations
         .iter()
         .all(|object| object.bbox.0.is_some() && !matches!(object.rotation, Rotation::Degrees(_)));
-    match are_boxes_enough {
-        true => build_samples(request, coco),
-        false => build_samples(request, parse::<Segmentation>(files, request.path)?),
+    if are_boxes_enough {
+        return build_samples(request, coco);
     }
+    read_with_shapes(request)
+}
+
+fn read_with_shapes(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
+    if let Ok(coco) = parse::<Segmentation>(request.files, request.path) {
+        return build_samples(request, coco);
+    }
+    let coco = parse::<LooseSegmentation>(request.files, request.path)?;
+    build_samples(request, coco)
 }
 
 fn build_samples<S: SegmentationField>(
@@ -155,7 +161,7 @@ fn build_samples<S: SegmentationField>(
     let labels = Vec::from_iter(
         coco.categories
             .iter()
-            .map(|entry| list.labels.add(&entry.name)),
+            .map(|entry| list.labels.add(&entry.name.0)),
     );
     let mut objects_by_image = Vec::from_iter(coco.images.iter().map(|_| Vec::new()));
     for object in coco.annotations {
@@ -268,7 +274,7 @@ fn drop_parent_categories<S>(coco: &mut Coco<S>) {
                 .is_none_or(|supercategory| supercategory == "none")
             && parents
                 .iter()
-                .any(|(name, id)| **name == category.name && **id != category.id)
+                .any(|(name, id)| **name == category.name.0 && **id != category.id)
     };
     let mut dropped = Vec::from_iter(coco.categories.iter().map(is_parent)).into_iter();
     coco.categories.retain(|_| dropped.next() == Some(false));

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use crate::files::Audit;
+use crate::images::json::{self, Coordinate};
 use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::{CoordinateUnit, enclosing_box};
 use crate::images::samples::regions::Shape;
@@ -25,14 +26,14 @@ const IGNORE: &str = "__ignore__";
 pub struct File {
     pub shapes: Vec<RawShape>,
     pub flags: Option<BTreeMap<String, bool>>,
-    image_width: Option<f64>,
-    image_height: Option<f64>,
+    image_width: Option<Coordinate>,
+    image_height: Option<Coordinate>,
 }
 
 #[derive(Deserialize)]
 pub struct RawShape {
     label: String,
-    points: Vec<[f64; 2]>,
+    points: Vec<[Coordinate; 2]>,
     /// Absent in files of early releases, which had only polygons.
     shape_type: Option<String>,
     /// Shapes of one group and label are one object.
@@ -47,7 +48,7 @@ pub(crate) fn parse(
     label_interner: &mut LabelInterner,
 ) -> Result<Annotation, String> {
     let file: File =
-        serde_json::from_str(text).map_err(|error| format!("it is not a LabelMe file: {error}"))?;
+        json::from_text(text).map_err(|error| format!("it is not a LabelMe file: {error}"))?;
     let (mut objects, mut groups) = (Vec::<AnnotatedObject>::new(), BTreeMap::new());
     for raw in &file.shapes {
         let Some(shape) = convert_shape(raw)?.filter(|_| raw.label != IGNORE) else {
@@ -79,7 +80,7 @@ pub(crate) fn parse(
         .filter(|(name, is_set)| **is_set && *name != IGNORE);
     Ok(Annotation {
         unit: CoordinateUnit::Pixels(
-            [file.image_width, file.image_height].map(Option::unwrap_or_default),
+            [file.image_width, file.image_height].map(|side| side.map_or(0.0, |side| side.0)),
         ),
         objects,
         tags: flags.map(|(name, _)| label_interner.add(name)).collect(),
@@ -88,12 +89,10 @@ pub(crate) fn parse(
 
 /// Returns `None` for unsupported shapes, such as points and lines.
 fn convert_shape(raw: &RawShape) -> Result<Option<Shape>, String> {
-    let points = raw.points.iter();
+    let numbers = Vec::from_iter(raw.points.iter().map(|[x, y]| [x.0, y.0]));
+    let points = numbers.iter();
     Ok(
-        match (
-            raw.shape_type.as_deref().unwrap_or("polygon"),
-            &raw.points[..],
-        ) {
+        match (raw.shape_type.as_deref().unwrap_or("polygon"), &numbers[..]) {
             ("polygon" | "rotation" | "oriented_rectangle", _) => Some(Shape::polygon(
                 points
                     .map(|point| point.map(|value| value as f32))

@@ -10,6 +10,8 @@
 //! ```
 
 mod chunks;
+mod limited;
+pub mod partitions;
 mod rows;
 mod schema;
 
@@ -25,11 +27,13 @@ use parquet::file::reader::{ChunkReader, FileReader, SerializedFileReader};
 use serde_json::Value;
 use tar::Builder;
 
+use self::limited::{Budget, LimitedFile};
 use super::{SplitRequest, table, webdataset};
 use crate::files::{Files, Subject};
 use crate::images::error::{ImagesError, unusable};
 use crate::images::listing::{ArchiveLocation, Listing};
-use crate::images::lookup::{file_name, parent};
+use crate::images::lookup::parent;
+use crate::images::names::common_folder;
 use crate::images::samples::SampleList;
 use crate::images::sources::{self, Source};
 use crate::stream::shard_index::ShardIndex;
@@ -39,6 +43,8 @@ pub use schema::ColumnTypes;
 
 /// Number of images read into memory at once.
 const IMAGE_BATCH_SIZE: usize = 16;
+
+const UNSUPPORTED_CODEC: &str = "it is compressed with Brotli or LZO, which are not read; write it again with compression=\"zstd\" or \"snappy\"";
 
 struct Table {
     files: Files,
@@ -52,32 +58,40 @@ struct Table {
 /// Reads the images that the files embed or refer to.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
     let files = request.files;
-    let Source::Tables(tables) = sources::find(files, request.key, request.path)? else {
+    let tables = match sources::find(files, request.key, request.path)? {
+        Source::Tables(tables) => tables,
+        // Partitions may lie beside other folders, such as that of the images.
+        Source::Folders(folder) => partitions::tables(files, &folder)?,
+        Source::Manifest(_) | Source::Shards(_) => Vec::new(),
+    };
+    let Some(first) = tables.first() else {
         return Err(unusable(request.path, "it names no Parquet files"));
     };
-    files.check(Subject::Shards(request.path, &tables))?;
-    let path = tables.first().cloned().unwrap_or_default();
-    files.check(Subject::Parquet(&path))?;
-    if is_manifest(files, &path)? {
-        let path = &path;
-        return table::read_all(&SplitRequest { path, ..*request }, &tables);
+    let base = common_folder(tables.iter().map(|table| parent(table)));
+    // The files of partitions are not numbered as one series.
+    let is_partitioned = base != parent(first);
+    if !is_partitioned {
+        files.check(Subject::Shards(request.path, &tables))?;
     }
-    let (images, labels) = (Some(parent(&path)), Some(parent(&path)));
-    let mut list = table::read_all(
-        &SplitRequest {
-            images,
-            labels,
-            ..*request
-        },
-        &tables,
-    )?;
-    if list.labels.texts().any(|label| label == rows::NO_CLASS) {
-        let note =
-            "the label -1 is taken as a class; if it marks rows without a label, write null for it";
-        files.audit.warn(note.to_owned());
+    files.check(Subject::Parquet(first))?;
+    let open = |table: &PathBuf| partitions::open(files, table, request.path, &base);
+    let sheets = tables.iter().map(open);
+    if is_manifest(files, first)? {
+        // The names in the rows are relative to the folder that has this path.
+        let path = if is_partitioned { &base } else { first };
+        return table::read_all(&SplitRequest { path, ..*request }, sheets);
     }
+    let embedded_request = SplitRequest {
+        images: Some(&base),
+        labels: Some(&base),
+        ..*request
+    };
+    let mut list = table::read_all(&embedded_request, sheets)?;
     if !request.task.without_image {
-        list.images = with_offsets(files, &list.images, &tables)?;
+        list.images = with_offsets(files, &list.images, &tables, &base)?;
+    }
+    if is_partitioned {
+        list.images.split_by_paths_below(&base);
     }
     Ok(list)
 }
@@ -94,11 +108,13 @@ fn catch_reader_panic<T>(
     })
 }
 
-/// Resolves image names to offsets in the archives, so that workers need no archive index.
+/// Resolves image names to offsets in the archives, so that workers need no archive index. The
+/// names are relative to `base`.
 fn with_offsets(
     files: &Files,
     by_name: &Listing,
     tables: &[PathBuf],
+    base: &Path,
 ) -> Result<Listing, ImagesError> {
     let archives = Vec::from_iter(tables.iter().map(|table| table.with_added_extension("tar")));
     let mut listing =
@@ -121,7 +137,8 @@ fn with_offsets(
             .iter()
             .map(|entry| (&*entry.name, entry.location))
             .collect();
-        while let Some(name) = names.next_if(|name| name.starts_with(&*file_name(archive))) {
+        let prefix = archive.strip_prefix(base).unwrap_or(archive);
+        while let Some(name) = names.next_if(|name| name.starts_with(prefix)) {
             let name = Path::new(name.file_name().unwrap_or_default());
             let missing_error = || {
                 unusable(
@@ -235,6 +252,7 @@ impl Table {
     ) -> Result<Self, ImagesError> {
         let bytes = file.len();
         let reader = SerializedFileReader::new(file).map_err(|error| unusable(path, error))?;
+        let reader = LimitedFile::new(reader, Budget::for_compressed(bytes));
         Ok(Self {
             path: path.to_path_buf(),
             files: files.clone(),
@@ -246,8 +264,8 @@ impl Table {
 
     fn error(&self, reason: impl ToString) -> ImagesError {
         let mut reason = reason.to_string();
-        if reason.contains("Disabled feature") {
-            reason += "; write it again with compression=\"snappy\" or \"gzip\"";
+        if reason.contains("Disabled feature") || reason.contains("The codec type") {
+            reason = UNSUPPORTED_CODEC.to_owned();
         }
         unusable(&self.path, reason)
     }

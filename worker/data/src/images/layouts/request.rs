@@ -48,12 +48,21 @@ impl SplitRequest<'_> {
 
     /// An empty list of images below `folder`.
     pub(crate) fn empty_list(&self, folder: &Path) -> SampleList {
-        SampleList::new(
-            &self.files.audit,
-            self.path,
-            folder,
-            self.has_explicit_layout(),
-        )
+        let has_explicit_layout = self.has_explicit_layout();
+        let mut list = SampleList::new(&self.files.audit, self.path, folder, has_explicit_layout);
+        list.labels.has_numeric_labels = self.spec.labels.numeric_labels;
+        list
+    }
+
+    /// Opens a table. Its header is the first line that names the image column.
+    pub(crate) fn open_sheet(&self, path: &Path) -> Result<Sheet, ImagesError> {
+        let mut sheet = Sheet::open(self.files, path, !self.spec.labels.no_header)?;
+        match &self.spec.labels.image_column {
+            _ if self.task.without_image => {}
+            Some(name) => sheet.skip_to_column(&[name])?,
+            None => sheet.skip_to_column(&FILE_COLUMNS)?,
+        }
+        Ok(sheet)
     }
 
     /// Creates a resolver for the image names in the file at `path`.
@@ -111,7 +120,7 @@ impl SplitRequest<'_> {
             }
             return Ok(paths);
         }
-        let sheet = Sheet::open(self.files, self.path, !self.spec.labels.no_header)?;
+        let sheet = self.open_sheet(self.path)?;
         let column = self.image_column(&sheet)?;
         table::for_each_split_row(self, &sheet, &mut |_, row| {
             add(&sheet::scalar(&row[&column]).ok_or("there is no file name")?)

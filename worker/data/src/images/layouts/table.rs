@@ -12,11 +12,12 @@
 
 pub mod columns;
 mod embedded;
+pub mod geometry;
 pub mod splits;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use convoy_common::task::FieldKind;
 use serde_json::Value;
@@ -36,13 +37,13 @@ pub const MAX_COLUMNS_INSPECTED: usize = 64;
 
 /// Reads one table. Samples are in row order.
 pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError> {
-    read_all(request, &[request.path.to_path_buf()])
+    read_all(request, [request.open_sheet(request.path)])
 }
 
 /// Reads and concatenates several tables that have the same columns.
 pub(crate) fn read_all(
     request: &SplitRequest<'_>,
-    tables: &[PathBuf],
+    sheets: impl IntoIterator<Item = Result<Sheet, ImagesError>>,
 ) -> Result<SampleList, ImagesError> {
     let images = request.lookup();
     let mut reader = TableReader {
@@ -58,8 +59,8 @@ pub(crate) fn read_all(
         unlabelled_rows: 0,
     };
     reader.list.folder.clone_from(&reader.label_files.folder);
-    for table in tables {
-        reader.add_table(table)?;
+    for sheet in sheets {
+        reader.add_table(sheet?)?;
     }
     if reader.unlabelled_rows > 0 && reader.list.images.is_empty() {
         let (rows, key) = (reader.unlabelled_rows, request.key);
@@ -119,9 +120,9 @@ struct TableReader<'a> {
 }
 
 impl TableReader<'_> {
-    fn add_table(&mut self, path: &Path) -> Result<(), ImagesError> {
-        let (request, task) = (self.request, self.request.task);
-        let mut sheet = Sheet::open(request.files, path, !request.spec.labels.no_header)?;
+    fn add_table(&mut self, mut sheet: Sheet) -> Result<(), ImagesError> {
+        let request = self.request;
+        let task = request.task;
         let image_column = match task.without_image {
             true => None,
             false => Some(request.image_column(&sheet)?),
@@ -205,6 +206,7 @@ impl TableReader<'_> {
             let Some(image) = image else {
                 return Ok(());
             };
+            self.list.labels.line = audit.is_active().then_some(line);
             let cells = self.parse_cells(row, columns)?;
             if task.is_classifier && matches!(cells[..], [Cell::Missing]) {
                 self.unlabelled_rows += 1;

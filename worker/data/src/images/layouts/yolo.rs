@@ -96,6 +96,8 @@ pub fn is_config(path: &Path) -> bool {
 pub struct YoloConfig {
     path: PathBuf,
     pub keys: yaml::TopLevelKeys,
+    /// See [`yaml::find_unusual_space`].
+    unusual_space: Option<String>,
 }
 
 impl YoloConfig {
@@ -109,11 +111,31 @@ impl YoloConfig {
         path: &Path,
         last_key: Option<&str>,
     ) -> Result<Self, ImagesError> {
-        let keys = yaml::top_level_keys(&sheet::read_text(files, path)?, last_key);
-        Ok(Self {
+        let text = sheet::read_text(files, path)?;
+        let unusual_space = yaml::find_unusual_space(&text);
+        let keys = yaml::top_level_keys(&text, last_key).map_err(|error| {
+            let cause = unusual_space.as_ref().unwrap_or(&error);
+            unusable(path, format!("it is not valid YAML: {cause}"))
+        })?;
+        let mentions_classes = text.contains("names") || text.contains("nc:");
+        let config = Self {
             path: path.to_path_buf(),
-            keys: keys.map_err(|error| unusable(path, format!("it is not valid YAML: {error}")))?,
-        })
+            keys,
+            unusual_space: unusual_space.filter(|_| mentions_classes),
+        };
+        // Only a warning, since earlier releases trained with what was left of such a file.
+        if let Some(reason) = &config.unusual_space {
+            files
+                .audit
+                .warn(format!("{path:?} may be misread: {reason}"));
+        }
+        Ok(config)
+    }
+
+    /// Fails if keys may have been lost through a character that only looks like a space.
+    pub fn check_spaces(&self) -> Result<(), ImagesError> {
+        let reason = self.unusual_space.as_ref();
+        reason.map_or(Ok(()), |reason| Err(unusable(&self.path, reason)))
     }
 
     pub fn values(&self, key: &str) -> impl Iterator<Item = &String> {

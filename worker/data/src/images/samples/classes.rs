@@ -4,12 +4,13 @@
 //! a class, or the network's own class index. `ClassMap` decides which.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use convoy_common::limits::MAX_CLASSES;
 use convoy_common::task::{Field, FieldKind, Task};
 
-use super::SampleList;
 use super::cells::{Cell, strip_zero_fraction};
+use super::{SampleList, missing};
 use crate::files::Audit;
 use crate::images::error::{ImagesError, format_names, quote_truncated, unusable};
 use crate::images::lookup::to_nfc;
@@ -40,11 +41,14 @@ pub fn assign(
     for label in &list.deferred_labels {
         used[*label as usize] = true;
     }
-    let class = |((label, file), is_used): (&(String, _), bool)| match classes.index(label) {
+    let class = |((label, file), is_used): (&(String, PathBuf), bool)| match classes.index(label) {
         Ok(class) => Ok(class),
         Err(_) if !is_used => Ok(0),
+        Err(name) if let Some(reason) = missing::unknown_marker_reason(name, &classes.names) => {
+            Err(unusable(file, reason))
+        }
         Err(name) if known_classes.is_some() => Err(ImagesError::UnknownClass {
-            path: std::path::PathBuf::clone(file),
+            path: file.clone(),
             class: name.to_owned(),
             known: format_names(&classes.names),
         }),

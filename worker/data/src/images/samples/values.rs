@@ -11,9 +11,10 @@ use super::annotation::{AnnotatedObject, Annotation};
 use super::boxes::CoordinateUnit;
 use super::cells::{Cell, strip_zero_fraction};
 use super::objects::{CLASS_KEYS, DEFAULT_CLASS, ObjectList, parse_json_text};
-use super::{LabelInterner, rotation};
+use super::{LabelInterner, missing, rotation};
 use crate::files::Files;
 use crate::images::error::quote_truncated;
+use crate::images::json::{self, Coordinate};
 use crate::images::layouts::{label_studio, paired};
 use crate::images::lookup::FileLookup;
 
@@ -30,7 +31,9 @@ pub(crate) struct ValueReader<'a> {
 
 impl ValueReader<'_> {
     pub(crate) fn parse_cell(&mut self, value: &Value, kind: &FieldKind) -> Result<Cell, String> {
-        if value.is_null() {
+        // Any text may be meant literally.
+        let is_text = matches!(kind, FieldKind::Text { .. });
+        if value.is_null() || (!is_text && self.is_missing(value)) {
             return Ok(Cell::Missing);
         }
         Ok(match kind {
@@ -60,6 +63,12 @@ impl ValueReader<'_> {
                 }
             }
         })
+    }
+
+    /// Whether `data.labels.missing_values` lists the value.
+    fn is_missing(&self, value: &Value) -> bool {
+        self.spec.missing_values.is_some()
+            && cell_text(value).is_ok_and(|text| missing::is_listed(self.spec, &text))
     }
 
     pub(crate) fn intern_label(&mut self, value: &Value) -> Result<u32, String> {
@@ -97,7 +106,7 @@ impl ValueReader<'_> {
         let object = |object: &Value| {
             rotation::check(&self.files.audit, object, &self.labels.file);
             let numbers =
-                ["x", "y", "width", "height"].map(|key| object["coordinates"][key].as_f64());
+                ["x", "y", "width", "height"].map(|key| json::number(&object["coordinates"][key]));
             let [Some(x), Some(y), Some(width), Some(height)] = numbers else {
                 return Err(format!(
                     "{} is not a Label Studio or Create ML object",
@@ -144,8 +153,9 @@ impl ValueReader<'_> {
             .unwrap_or_default();
         let format = self.spec.box_format.unwrap_or_default();
         let object = |(index, bbox): (usize, &Value)| {
-            let bbox = Deserialize::deserialize(bbox)
-                .map_err(|error| format!("{error}; {OBJECTS_HINT}"))?;
+            let bbox = <[Coordinate; 4]>::deserialize(bbox)
+                .map_err(|error| format!("{error}; {OBJECTS_HINT}"))?
+                .map(|number| number.0);
             Ok(AnnotatedObject {
                 is_crowd: crowds
                     .get(index)
@@ -204,10 +214,14 @@ impl ValueReader<'_> {
     }
 
     /// Returns the label and a value from 0 to 1. An empty or negative flag means "unknown", unless
-    /// the spec says that -1 means "absent".
+    /// the spec says that it means "absent".
     fn parse_class_flag(&mut self, name: &str, flag: &Value) -> Result<(u32, f32), String> {
         let label = self.labels.add(name.trim());
+        if self.is_missing(flag) {
+            return Ok((label, MISSING));
+        }
         match parse_number(flag)? as f32 {
+            flag if flag.is_nan() && self.spec.blank_is_absent => Ok((label, 0.0)),
             -1.0 if self.spec.minus_one_is_absent => Ok((label, 0.0)),
             flag if flag.is_nan() || flag < 0.0 => Ok((label, MISSING)),
             flag if flag <= 1.0 => Ok((label, flag)),
@@ -224,7 +238,12 @@ impl ValueReader<'_> {
             1 => &['|', ';', ' '],
             _ => &['|', ';', ',', ' '],
         };
-        let parse = |item: &Value| parse_finite(item, self.spec.decimal_mark);
+        let parse = |item: &Value| {
+            if self.is_missing(item) {
+                return Ok(f32::NAN);
+            }
+            parse_finite(item, self.spec.decimal_mark)
+        };
         split_items(value, separators)?.iter().map(parse).collect()
     }
 }
@@ -302,6 +321,7 @@ fn normalise_number(value: &Value, decimal_mark: Option<DecimalMark>) -> Result<
         ("true", _) => "1".to_owned(),
         ("false", _) => "0".to_owned(),
         ("na" | "n/a" | "null" | "none", _) => "NaN".to_owned(),
+        _ if missing::is_standard_marker(&text) => "NaN".to_owned(),
         (_, Some(DecimalMark::Point)) => text.replace(',', ""),
         (_, Some(DecimalMark::Comma)) => text.replace('.', "").replace(',', "."),
         (_, None) => text.replace(',', "."),

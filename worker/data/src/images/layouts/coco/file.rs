@@ -8,8 +8,10 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use crate::images::error::quote_truncated;
+use crate::images::json::{self, Coordinate};
 use crate::images::samples::regions::{Runs, Shape};
 use crate::images::samples::rotation::angle_key;
+use crate::images::sheet::scalar;
 
 /// `S` selects how much of each segmentation is parsed.
 #[derive(Deserialize)]
@@ -77,9 +79,23 @@ impl From<Value> for Rotation {
 #[derive(Deserialize)]
 pub(super) struct Category {
     pub(super) id: Id,
-    pub(super) name: String,
+    pub(super) name: CategoryName,
     #[serde(default)]
     pub(super) supercategory: Value,
+}
+
+/// A text or a number.
+#[derive(Deserialize)]
+#[serde(try_from = "Value")]
+pub(super) struct CategoryName(pub(super) String);
+
+impl TryFrom<Value> for CategoryName {
+    type Error = &'static str;
+
+    fn try_from(value: Value) -> Result<Self, Self::Error> {
+        let reason = "a category needs a text or a number as its name";
+        scalar(&value).map(Self).ok_or(reason)
+    }
 }
 
 /// `7` and `"7"` are the same id.
@@ -158,16 +174,16 @@ impl From<Value> for Crowd {
 
 /// `None` if the JSON value is null or empty.
 #[derive(Default, Deserialize)]
-#[serde(try_from = "Option<Vec<f64>>")]
+#[serde(try_from = "Option<Vec<Coordinate>>")]
 pub(super) struct Bbox(pub(super) Option<[f64; 4]>);
 
-impl TryFrom<Option<Vec<f64>>> for Bbox {
+impl TryFrom<Option<Vec<Coordinate>>> for Bbox {
     type Error = String;
 
-    fn try_from(numbers: Option<Vec<f64>>) -> Result<Self, String> {
+    fn try_from(numbers: Option<Vec<Coordinate>>) -> Result<Self, String> {
         match numbers.as_deref().unwrap_or_default() {
             [] => Ok(Self(None)),
-            [x, y, a, b] => Ok(Self(Some([*x, *y, *a, *b]))),
+            [x, y, a, b] => Ok(Self(Some([x.0, y.0, a.0, b.0]))),
             [_, _, _, _, _] => Err("a bbox has 5 numbers, not 4 (if the fifth is an angle about the centre, move it to the annotation's attributes.rotation, in degrees)".to_owned()),
             other => Err(format!("a bbox has {} numbers, not 4", other.len())),
         }
@@ -278,6 +294,63 @@ impl<'de> Visitor<'de> for Segmentation {
         let lengths = lengths.ok_or_else(|| A::Error::custom("counts are not run lengths"))?;
         let runs = Runs::from_alternating(lengths, [0, 0, width, height], false);
         Ok(Self(vec![runs.map_err(A::Error::custom)?]))
+    }
+}
+
+/// Also accepts a polygon without the list around it, a list of points as a polygon, an empty text,
+/// and numbers in quotes. It is slower than [`Segmentation`], and may round numbers differently.
+#[derive(Default, Deserialize)]
+#[serde(try_from = "Value")]
+pub(super) struct LooseSegmentation(Segmentation);
+
+impl SegmentationField for LooseSegmentation {
+    fn shapes(self) -> Vec<Shape> {
+        self.0.shapes()
+    }
+}
+
+impl TryFrom<Value> for LooseSegmentation {
+    type Error = String;
+
+    fn try_from(mut value: Value) -> Result<Self, String> {
+        if let Some(items) = value.as_array() {
+            // Two numbers are a point, since they can't be a polygon.
+            let is_point = |item: &Value| item.as_array().is_some_and(|pair| pair.len() == 2);
+            let is_bare = |item: &Value| !item.is_array() || is_point(item);
+            let polygons = if items.iter().all(is_bare) {
+                std::slice::from_ref(&value)
+            } else {
+                items.as_slice()
+            };
+            let polygons = polygons.iter().map(polygon_numbers);
+            value = polygons.collect::<Result<_, _>>()?;
+        } else if let Some(keys) = value.as_object_mut() {
+            let lists = keys.values_mut().filter_map(Value::as_array_mut);
+            lists.flatten().for_each(to_integer);
+        } else if value == "" {
+            value = Value::Null;
+        }
+        let segmentation = Segmentation::deserialize(value);
+        segmentation.map(Self).map_err(|error| error.to_string())
+    }
+}
+
+/// The interleaved x and y coordinates of a list of numbers or points.
+fn polygon_numbers(polygon: &Value) -> Result<Vec<f64>, String> {
+    let items = polygon.as_array().ok_or("a polygon is not a list")?;
+    let numbers = items.iter().flat_map(|item| {
+        item.as_array()
+            .map_or(std::slice::from_ref(item), Vec::as_slice)
+    });
+    numbers
+        .map(|number| Ok(Coordinate::try_from(number.clone())?.0))
+        .collect()
+}
+
+/// Turns `"7"` and `7.0` into `7`.
+fn to_integer(value: &mut Value) {
+    if let Some(number) = json::number(value).filter(|number| number.fract() == 0.0) {
+        *value = Value::from(number as i64);
     }
 }
 

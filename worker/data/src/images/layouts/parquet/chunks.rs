@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parquet::basic::{Compression, GzipLevel, Type};
+use parquet::basic::{Compression, GzipLevel, Type, ZstdLevel};
 use parquet::column::reader::get_column_reader;
 use parquet::errors::ParquetError;
 use parquet::file::metadata::ColumnChunkMetaData;
@@ -16,7 +16,8 @@ use parquet::schema::types::{ColumnDescriptor, Type as Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ColumnTypes, Table, catch_reader_panic, for_each_value};
+use super::limited::{Budget, LimitedPages};
+use super::{ColumnTypes, Table, UNSUPPORTED_CODEC, catch_reader_panic, for_each_value};
 use crate::files::Files;
 use crate::images::error::{ImagesError, unusable};
 use crate::stream::block::{DecodedBlock, MAX_BLOCK_BYTES};
@@ -52,6 +53,10 @@ enum Codec {
     None,
     Snappy,
     Gzip,
+    Zstd,
+    /// With the framing of Hadoop.
+    Lz4,
+    Lz4Raw,
 }
 
 /// Reads the footer and the labels of a remote file.
@@ -83,11 +88,9 @@ impl Table {
         let non_null_level = self.schema().column(column).max_def_level();
         for group in self.reader.metadata().row_groups() {
             let chunk = group.column(column);
-            let (compression, rows) = (chunk.compression(), chunk.num_values() as usize);
-            let mut codecs = [Codec::None, Codec::Snappy, Codec::Gzip].into_iter();
-            let codec = codecs.find(|codec| codec.compression() == compression);
-            let codec =
-                codec.ok_or_else(|| self.error(format!("Disabled feature: {compression}")))?;
+            let rows = chunk.num_values() as usize;
+            let codec = Codec::from_compression(chunk.compression());
+            let codec = codec.ok_or_else(|| self.error(UNSUPPORTED_CODEC))?;
             let (start, length) = chunk.byte_range();
             let format = ChunkFormat {
                 rows,
@@ -106,11 +109,26 @@ impl Table {
 }
 
 impl Codec {
+    fn from_compression(compression: Compression) -> Option<Self> {
+        match compression {
+            Compression::UNCOMPRESSED => Some(Self::None),
+            Compression::SNAPPY => Some(Self::Snappy),
+            Compression::GZIP(_) => Some(Self::Gzip),
+            Compression::ZSTD(_) => Some(Self::Zstd),
+            Compression::LZ4 => Some(Self::Lz4),
+            Compression::LZ4_RAW => Some(Self::Lz4Raw),
+            Compression::BROTLI(_) | Compression::LZO => None,
+        }
+    }
+
     fn compression(self) -> Compression {
         match self {
             Self::None => Compression::UNCOMPRESSED,
             Self::Snappy => Compression::SNAPPY,
             Self::Gzip => Compression::GZIP(GzipLevel::default()),
+            Self::Zstd => Compression::ZSTD(ZstdLevel::default()),
+            Self::Lz4 => Compression::LZ4,
+            Self::Lz4Raw => Compression::LZ4_RAW,
         }
     }
 }
@@ -136,7 +154,9 @@ impl ChunkFormat {
             .set_compression(self.codec.compression())
             .set_total_compressed_size(bytes.len() as i64)
             .build()?;
+        let budget = Budget::for_compressed(bytes.len() as u64);
         let pages = SerializedPageReader::new(Arc::new(bytes), &metadata, self.rows, None)?;
+        let pages = LimitedPages::new(Box::new(pages), budget);
         let mut decoded = DecodedBlock::default();
         for_each_value(
             get_column_reader(column, Box::new(pages)),

@@ -22,7 +22,7 @@ const MAX_VALUES: usize = 50_000_000;
 /// A list with at least this many floats per row is an embedding: slow to read, and not a label.
 const EMBEDDING_LENGTH: usize = 64;
 /// The class that Hugging Face uses for unlabelled samples.
-pub(super) const NO_CLASS: &str = "-1";
+const NO_CLASS: &str = "-1";
 
 impl Table {
     /// Returns the header, rows and column types. Scalars become strings, and nested columns get

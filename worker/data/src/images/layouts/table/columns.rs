@@ -3,10 +3,11 @@
 //! `data.labels.columns` lists a field's columns, such as `["class", "x", "y", "w", "h"]` for
 //! boxes. A field that it omits uses the column named like the field.
 
-use convoy_common::spec::{BoxFormat, LabelsSpec, RunOrder};
+use convoy_common::spec::{LabelsSpec, RunOrder};
 use convoy_common::task::{Field, FieldKind, Task};
 use serde_json::Value;
 
+use super::geometry::{box_edges, parse_run_lengths};
 use crate::files::Audit;
 use crate::images::error::{ImagesError, line_error, quote_truncated};
 use crate::images::layouts::{SplitRequest, field_aliases, is_mask, takes_only_classes};
@@ -15,11 +16,8 @@ use crate::images::samples::annotation::{AnnotatedObject, Annotation};
 use crate::images::samples::boxes::CoordinateUnit;
 use crate::images::samples::cells::Cell;
 use crate::images::samples::objects::{DEFAULT_CLASS, ObjectList};
-use crate::images::samples::regions::{Runs, Shape};
 use crate::images::samples::rotation;
-use crate::images::samples::values::{
-    ValueReader, cell_text, has_thousands_separators, parse_number, split_items,
-};
+use crate::images::samples::values::{ValueReader, has_thousands_separators, parse_number};
 use crate::images::sheet::{LABEL_COLUMNS, Sheet, column_name, scalar};
 
 /// The columns that hold one field. Names are normalised by [`column_name`] unless noted.
@@ -82,7 +80,7 @@ impl FieldColumns {
                     "data.labels.columns names {count} columns for {name:?}, which can't be read from that many"
                 )
             };
-            return column.ok_or_else(|| line_error(&sheet.path, 1, reason()));
+            return column.ok_or_else(|| line_error(&sheet.path, sheet.header_line(), reason()));
         }
         let (names, classes) = (column_aliases(field, task, sheet), &task.class_names);
         let has_column = |name: &String| sheet.find_column(&[name]).is_some();
@@ -340,61 +338,4 @@ fn object_cell(
         false => CoordinateUnit::Pixels([0.0; 2]),
     };
     Annotation::new(unit, objects).to_cell(&reader.files.audit, kind, &reader.labels.file)
-}
-
-/// Parses a box's coordinates from one or four columns. Returns `None` if all are missing.
-pub fn box_numbers(row: &Value, columns: &[String]) -> Result<Option<[f64; 4]>, String> {
-    let cells = match columns {
-        [column] if row[column].is_null() => Vec::new(),
-        [column] => split_items(&row[column], &['|', ';', ',', ' '])?,
-        names => names.iter().map(|name| row[name].clone()).collect(),
-    };
-    let numbers = cells.iter().map(parse_number);
-    let numbers: Vec<f64> = numbers.collect::<Result<_, _>>()?;
-    if numbers.iter().all(|number| number.is_nan()) {
-        return Ok(None);
-    }
-    let present = numbers.iter().filter(|number| !number.is_nan()).count();
-    match <[f64; 4]>::try_from(numbers) {
-        Ok(numbers) if present == 4 => Ok(Some(numbers)),
-        Ok(_) | Err(_) => Err(format!("a box needs 4 numbers, but this one has {present}")),
-    }
-}
-
-fn box_edges(
-    row: &Value,
-    columns: &[String],
-    labels_spec: &LabelsSpec,
-) -> Result<Option<[f64; 4]>, String> {
-    let format: BoxFormat = labels_spec.box_format.unwrap_or_default();
-    Ok(box_numbers(row, columns)?.map(|numbers| format.edges(numbers)))
-}
-
-/// Parses pairs of a 1-based start and a length. Returns `None` if the cell has no region.
-pub fn parse_run_lengths(value: &Value, order: RunOrder) -> Result<Option<Shape>, String> {
-    let text = if value.is_null() {
-        String::new()
-    } else {
-        cell_text(value)?
-    };
-    let text = text.trim_matches(['[', ']', ' ']);
-    if ["", "-1", "nan"].contains(&&*text.to_lowercase()) {
-        return Ok(None);
-    }
-    let words = text.split([' ', ',']).filter(|word| !word.is_empty());
-    let numbers: Option<Vec<u32>> = words.map(|word| word.parse().ok()).collect();
-    let run = |[start, length]: &[u32; 2]| Some([start.checked_sub(1)?, *length]);
-    let runs = numbers.and_then(|numbers| match numbers.as_chunks() {
-        (pairs, []) => pairs.iter().map(run).collect(),
-        _ => None,
-    });
-    let reason = || {
-        let hint = "run lengths are pairs of a first pixel, counted from 1, and a length";
-        format!("{} is not a valid mask; {hint}", quote_truncated(text))
-    };
-    Ok(Some(Shape::Runs(Box::new(Runs {
-        runs: runs.ok_or_else(reason)?,
-        window: None,
-        is_row_major: order == RunOrder::Rows,
-    }))))
 }

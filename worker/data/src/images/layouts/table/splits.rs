@@ -31,6 +31,12 @@ pub fn subset_matches(subset: &str, value: &str) -> bool {
     names.any(|name| strip_zero_fraction(name).eq_ignore_ascii_case(strip_zero_fraction(value)))
 }
 
+/// Whether the column's name suggests that it assigns rows to splits.
+pub fn has_split_name(column: &str) -> bool {
+    let is_split_word = |word: &String| SPLIT_WORDS.contains(&word.as_str());
+    SplitRole::from_name(column).is_some() || split_words(column).iter().any(is_split_word)
+}
+
 /// The distinct values of each column that the spec does not use.
 #[derive(Default)]
 pub(super) struct UnusedColumns(BTreeMap<String, BTreeSet<String>>);
@@ -40,7 +46,8 @@ impl UnusedColumns {
         for column in columns {
             let values = self.0.entry(column.clone()).or_default();
             if values.len() <= MAX_VALUES {
-                values.extend(cell_text(&row[column]));
+                // An empty cell counts too: some tables mark only their test rows.
+                values.insert(cell_text(&row[column]).unwrap_or_default());
             }
         }
     }
@@ -56,14 +63,13 @@ impl UnusedColumns {
             let roles = values
                 .iter()
                 .filter_map(|value| SplitRole::from_name(value));
-            let has_split_name = SplitRole::from_name(&column).is_some()
-                || split_words(&column)
-                    .iter()
-                    .any(|word| SPLIT_WORDS.contains(&&**word));
-            // Values such as `train` and `test` are enough. A name such as `fold` counts only if
-            // the test data don't come from elsewhere.
-            let is_split =
-                BTreeSet::from_iter(roles).len() > 1 || (has_split_name && !has_separate_test_data);
+            let is_role_word =
+                |value: &String| SplitRole::from_word(&value.to_lowercase()).is_some();
+            let marks_one_split = values.contains("") && values.iter().any(is_role_word);
+            // Values such as `train` and `test` are enough. A name such as `fold`, or one such
+            // value among empty cells, counts only if the test data don't come from elsewhere.
+            let is_split = BTreeSet::from_iter(roles).len() > 1
+                || ((has_split_name(&column) || marks_one_split) && !has_separate_test_data);
             if is_split && (2..=MAX_VALUES).contains(&values.len()) {
                 let (column, values) = (
                     quote_truncated(&column),

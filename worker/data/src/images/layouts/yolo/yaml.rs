@@ -79,6 +79,25 @@ pub(super) fn top_level_keys(text: &str, last_key: Option<&str>) -> Result<TopLe
     Ok(keys)
 }
 
+/// Describes the first character that only looks like a space, and stands where YAML needs one: in
+/// the indentation, or after a key or a dash. Text that is pasted from web pages has them.
+pub(super) fn find_unusual_space(text: &str) -> Option<String> {
+    const ZERO_WIDTH_SPACE: char = '\u{200b}';
+    let is_unusual = |ch: char| (ch.is_whitespace() && !ch.is_ascii()) || ch == ZERO_WIDTH_SPACE;
+    let is_key = |key: &str| key.chars().all(|ch| ch.is_alphanumeric() || ch == '_');
+    (1..).zip(text.lines()).find_map(|(number, line)| {
+        let (offset, space) = line.char_indices().find(|(_, ch)| is_unusual(*ch))?;
+        let before = line[..offset].trim();
+        let needs_space = ["", "-"].contains(&before) || before.strip_suffix(':').is_some_and(is_key);
+        needs_space.then(|| {
+            format!(
+                "line {number} has U+{:04X}, which looks like a plain space but is none in YAML: replace each with a space",
+                u32::from(space)
+            )
+        })
+    })
+}
+
 fn too_long() -> String {
     format!("it has more than {MAX_BYTES} bytes, with its aliases expanded")
 }

@@ -1,0 +1,75 @@
+//! Explains why no column of a table holds a field, and how else its columns can be read.
+
+use convoy_common::spec::LabelsSpec;
+use convoy_common::task::Field;
+use convoy_data::images::error::{format_names, quote_truncated};
+use convoy_data::images::layouts::main_target;
+use convoy_data::images::sheet::column_name;
+
+use super::{is_one_hot, usual_names};
+use crate::layouts::table::profile::TableProfile;
+use crate::names::quote_path;
+use crate::survey::Survey;
+
+pub(super) fn no_column_reason(
+    survey: &Survey<'_>,
+    table: &TableProfile,
+    field: &Field,
+    labels_spec: &LabelsSpec,
+) -> String {
+    if let Some(reason) = empty_column_reason(survey, table, field) {
+        return format!("{reason}; fill in the labels, or name another column with --column");
+    }
+    let hint = multi_label_hint(survey, table, labels_spec);
+    format!(
+        "{} has no column for {:?}; its columns are {}; name one with --column{}",
+        quote_path(&table.path),
+        field.name,
+        format_names(&table.header),
+        hint.map(|hint| format!(", or add {hint}"))
+            .unwrap_or_default()
+    )
+}
+
+/// Says so if the column that the user chose, or that is named like the field, has no values.
+pub(crate) fn empty_column_reason(
+    survey: &Survey<'_>,
+    table: &TableProfile,
+    field: &Field,
+) -> Option<String> {
+    let is_main = main_target(survey.task).is_some_and(|main| main.name == field.name);
+    let column = if is_main && !survey.choices.columns.is_empty() {
+        table.find_empty(&survey.choices.columns)?
+    } else {
+        table.find_empty(&usual_names(survey, field, is_main))?
+    };
+    let mut reason = format!(
+        "the column {} of {} is empty",
+        quote_truncated(column),
+        quote_path(&table.path)
+    );
+    if let Some(markers) = table.markers.get(&column_name(column)) {
+        let markers = Vec::from_iter(markers.iter().cloned());
+        reason += &format!(" apart from {}", format_names(&markers));
+    }
+    Some(reason)
+}
+
+/// For a classifier, the flag that learns all columns of flags at once, if there are several.
+pub(crate) fn multi_label_hint(
+    survey: &Survey<'_>,
+    table: &TableProfile,
+    labels_spec: &LabelsSpec,
+) -> Option<String> {
+    let reserved = labels_spec
+        .image_column
+        .iter()
+        .chain(&labels_spec.split_column);
+    let mut flags = table.free_columns(&Vec::from_iter(reserved.cloned()));
+    flags.retain(|column| table.has_only_flags(column));
+    if !survey.task.is_classifier || flags.len() < 2 || is_one_hot(table, &flags) {
+        return None;
+    }
+    let names = format_names(&Vec::from_iter(flags.into_iter().cloned()));
+    Some(format!("--task multi_label: a class for each of {names}"))
+}

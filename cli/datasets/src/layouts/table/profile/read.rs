@@ -1,0 +1,141 @@
+//! Builds a [`TableProfile`]: finds the header, samples the rows, and notes the markers of missing
+//! values in all of them.
+
+use std::path::{Path, PathBuf};
+
+use convoy_data::ImagesError;
+use convoy_data::images::folders::is_image;
+use convoy_data::images::layouts::parquet::partitions;
+use convoy_data::images::lookup::parent;
+use convoy_data::images::names::common_folder;
+use convoy_data::images::samples::missing::is_standard_marker;
+use convoy_data::images::sheet::{FILE_COLUMNS, LABEL_COLUMNS, Sheet, column_name};
+use serde_json::Value;
+
+use super::TableProfile;
+use crate::sampling::StreamSampler;
+use crate::survey::Survey;
+
+impl TableProfile {
+    /// `path` is relative to the survey's root.
+    pub(crate) fn read(survey: &Survey<'_>, path: &Path) -> Result<Self, ImagesError> {
+        let file = survey.root.join(path);
+        let mut sheet = Sheet::open(survey.files, &file, true)?;
+        let is_file = |name: &String| {
+            let is_id = !name.bytes().all(|byte| byte.is_ascii_alphabetic()) && name.len() > 2;
+            is_image(Path::new(name)) || (is_id && !survey.index().matches(name).is_empty())
+        };
+        // If the first line already names an image, it is data and not a header.
+        let has_header = !sheet.header.iter().take(2).any(is_file);
+        if !has_header {
+            sheet = Sheet::open(survey.files, &file, false)?;
+        } else if let Some(index) = header_below_title(&sheet.leading_lines(), is_file) {
+            sheet.skip_to_line(index)?;
+        }
+        let mut table = Self {
+            path: path.to_path_buf(),
+            is_comma_separated: sheet.is_comma_separated(),
+            header: sheet.header.clone(),
+            has_header,
+            ..Self::default()
+        };
+        let mut rows = StreamSampler::default();
+        table.scan(&sheet, &mut rows)?;
+        Ok(table.with_rows(survey, rows))
+    }
+
+    /// Profiles the Parquet shards that `path` matches or holds. All are sampled, because rows may
+    /// be sorted by class or split.
+    pub(crate) fn read_shards(
+        survey: &Survey<'_>,
+        path: &Path,
+        shards: &[PathBuf],
+    ) -> Result<Self, ImagesError> {
+        let mut table = Self {
+            path: path.to_path_buf(),
+            has_header: true,
+            shards: shards.to_vec(),
+            base: common_folder(shards.iter().map(|shard| parent(shard))),
+            ..Self::default()
+        };
+        let root = survey.root.join(path);
+        let base = survey.root.join(&table.base);
+        let mut rows = StreamSampler::default();
+        for shard in shards {
+            let mut sheet = partitions::open(survey.files, &survey.root.join(shard), &root, &base)?;
+            if table.header.is_empty() {
+                table.header.clone_from(&sheet.header);
+                table.types = std::mem::take(&mut sheet.types);
+            }
+            table.scan(&sheet, &mut rows)?;
+        }
+        Ok(table.with_rows(survey, rows))
+    }
+
+    fn scan(&mut self, sheet: &Sheet, rows: &mut StreamSampler<Value>) -> Result<(), ImagesError> {
+        let columns = Vec::from_iter(self.leading_columns().map(|name| column_name(name)));
+        sheet.for_each_row(&mut |_, row| {
+            for column in &columns {
+                let cell = &row[column];
+                if let Some(marker) = cell.as_str().filter(|text| is_standard_marker(text)) {
+                    let markers = self.markers.entry(column.clone()).or_default();
+                    markers.insert(marker.to_owned());
+                } else if !cell.is_null() && !self.filled_columns.contains(column) {
+                    self.filled_columns.insert(column.clone());
+                }
+            }
+            rows.offer(|| row.clone());
+            Ok(())
+        })
+    }
+
+    /// Takes the sampled rows, with null for the markers that are not classes.
+    fn with_rows(mut self, survey: &Survey<'_>, rows: StreamSampler<Value>) -> Self {
+        self.total_rows = rows.offered;
+        self.rows = rows.items;
+        for (column, mut markers) in std::mem::take(&mut self.markers) {
+            markers.retain(|marker| !survey.task.class_names.contains(marker));
+            // Among codes such as `EU` and `AS`, `NA` is another one.
+            let is_code = |text: &String| {
+                text.len() == 2 && text.bytes().all(|byte| byte.is_ascii_uppercase())
+            };
+            if self
+                .distinct(&column)
+                .iter()
+                .filter(|text| is_code(text))
+                .count()
+                > 1
+            {
+                markers.remove("NA");
+            }
+            for cell in self.rows.iter_mut().filter_map(|row| row.get_mut(&column)) {
+                if cell.as_str().is_some_and(|text| markers.contains(text)) {
+                    *cell = Value::Null;
+                }
+            }
+            self.markers.insert(column, markers);
+        }
+        self
+    }
+}
+
+/// The index of the header among the first `lines`, if a title is above it. It is the last line
+/// before the first that names an image, and must look more like a header than the first line.
+fn header_below_title(lines: &[Vec<String>], is_file: impl Fn(&String) -> bool) -> Option<usize> {
+    let first_row = lines.iter().position(|cells| cells.iter().any(&is_file))?;
+    let title = lines.iter().position(|cells| !cells.is_empty())?;
+    let header = lines[..first_row]
+        .iter()
+        .rposition(|cells| !cells.is_empty())?;
+    let has_usual_name = |index: usize| {
+        let mut names = lines[index].iter().map(|name| column_name(name));
+        names.any(|name| FILE_COLUMNS.contains(&&*name) || LABEL_COLUMNS.contains(&&*name))
+    };
+    // The rows above the first image that exists may name images that don't.
+    let usual_header =
+        (0..first_row).find(|index| has_usual_name(*index) && lines[*index].len() > 1);
+    let is_wider = lines[title].len() == 1 && lines[header].len() > 1;
+    let is_first = header == title;
+    let index = usual_header.or((is_first || is_wider).then_some(header))?;
+    (index > 0).then_some(index)
+}

@@ -1,0 +1,170 @@
+//! Parses JSON as Python writes it, with `NaN` and `Infinity`, and with numbers in quotes. Errors
+//! name the item and field, since such files are often one long line.
+
+use std::io::{self, BufRead, BufReader, Read};
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::error::quote_truncated;
+
+/// What `json.dump` writes for numbers that JSON lacks.
+const NON_FINITE_WORDS: [&[u8]; 3] = [b"NaN", b"Infinity", b"-Infinity"];
+/// No valid word is longer, so a longer one need not be kept in memory.
+const MAX_WORD_BYTES: usize = 1 << 10;
+/// An error may quote a value of any length.
+const MAX_ERROR_CHARS: usize = 300;
+
+/// Parses `text`, with null for the numbers that are not finite.
+pub(crate) fn from_text<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    serde_json::from_str(text).or_else(|_| from_reader(text.as_bytes()))
+}
+
+/// Like [`from_text`]. It is slower than `serde_json`, so call it after that has failed.
+pub(crate) fn from_reader<T: DeserializeOwned>(source: impl BufRead) -> Result<T, String> {
+    let mut parser = serde_json::Deserializer::from_reader(BufReader::new(NonFiniteAsNull {
+        source,
+        context: Context::Structure,
+        word: Vec::new(),
+        output: io::Cursor::default(),
+    }));
+    let value = serde_path_to_error::deserialize(&mut parser).map_err(shortened)?;
+    parser.end().map_err(shortened)?;
+    Ok(value)
+}
+
+fn shortened(error: impl ToString) -> String {
+    let text = error.to_string();
+    // The path has the file's own keys.
+    let kept = text.chars().take(MAX_ERROR_CHARS);
+    let mut shortened = String::from_iter(kept.filter(|ch| !ch.is_control()));
+    if text.chars().count() > MAX_ERROR_CHARS {
+        shortened += "...";
+    }
+    shortened
+}
+
+/// A finite number, which may be in quotes.
+pub(crate) fn number(value: &Value) -> Option<f64> {
+    let from_text = || value.as_str()?.trim().parse().ok();
+    let number: f64 = value.as_f64().or_else(from_text)?;
+    number.is_finite().then_some(number)
+}
+
+/// Deserialises like [`number`].
+#[derive(Clone, Copy, Deserialize)]
+#[serde(try_from = "Value")]
+pub(crate) struct Coordinate(pub(crate) f64);
+
+impl TryFrom<Value> for Coordinate {
+    type Error = String;
+
+    fn try_from(value: Value) -> Result<Self, String> {
+        if value.is_null() {
+            return Err("a number is missing (null or NaN)".to_owned());
+        }
+        let reason = || {
+            let text = value.as_str().map_or(value.to_string(), str::to_owned);
+            format!("{} is not a number", quote_truncated(&text))
+        };
+        number(&value).map(Self).ok_or_else(reason)
+    }
+}
+
+/// Replaces [`NON_FINITE_WORDS`] outside of strings.
+struct NonFiniteAsNull<R> {
+    source: R,
+    context: Context,
+    /// The number or keyword that has been read so far.
+    word: Vec<u8>,
+    output: io::Cursor<Vec<u8>>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Context {
+    Structure,
+    Text,
+    /// After a backslash in a string.
+    Escape,
+}
+
+impl Context {
+    fn after(self, byte: u8) -> Self {
+        match self {
+            Self::Structure if byte == b'"' => Self::Text,
+            Self::Text if byte == b'"' => Self::Structure,
+            Self::Text if byte == b'\\' => Self::Escape,
+            Self::Text | Self::Escape => Self::Text,
+            Self::Structure => Self::Structure,
+        }
+    }
+}
+
+impl<R: BufRead> NonFiniteAsNull<R> {
+    /// Converts the next bytes of the source. The output stays empty only at its end.
+    fn refill(&mut self) -> io::Result<()> {
+        let mut output = Vec::new();
+        while output.is_empty() {
+            let input = self.source.fill_buf()?;
+            if input.is_empty() {
+                end_word(&mut self.word, &mut output);
+                break;
+            }
+            for byte in input {
+                let is_in_word = self.context == Context::Structure
+                    && (byte.is_ascii_alphanumeric() || *byte == b'-')
+                    && self.word.len() < MAX_WORD_BYTES;
+                if is_in_word {
+                    self.word.push(*byte);
+                } else {
+                    end_word(&mut self.word, &mut output);
+                    output.push(*byte);
+                    self.context = self.context.after(*byte);
+                }
+            }
+            let length = input.len();
+            self.source.consume(length);
+        }
+        self.output = io::Cursor::new(output);
+        Ok(())
+    }
+}
+
+fn end_word(word: &mut Vec<u8>, output: &mut Vec<u8>) {
+    if NON_FINITE_WORDS.contains(&word.as_slice()) {
+        word.clear();
+        output.extend(b"null");
+    }
+    output.append(word);
+}
+
+impl<R: BufRead> Read for NonFiniteAsNull<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.output.fill_buf()?.is_empty() {
+            self.refill()?;
+        }
+        self.output.read(buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn non_finite_numbers_become_null_except_in_strings() {
+        let text = r#"{"NaN \" NaN\\": [NaN, -Infinity, Infinity, -1.5e-3, "NaN", true]}"#;
+        let expected = json!({"NaN \" NaN\\": [null, null, null, -1.5e-3, "NaN", true]});
+        for capacity in [1, 2, 100] {
+            let source = BufReader::with_capacity(capacity, text.as_bytes());
+            assert_eq!(from_reader::<Value>(source).unwrap(), expected);
+        }
+        assert_eq!(from_text::<Value>("NaN"), Ok(Value::Null));
+        for invalid in ["[NaNa]", "[1] 2", "[NaN", ""] {
+            assert!(from_text::<Value>(invalid).is_err(), "{invalid}");
+        }
+    }
+}

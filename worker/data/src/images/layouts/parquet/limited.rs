@@ -1,0 +1,192 @@
+//! Limits what a Parquet file decompresses to, since a few kilobytes of zstd can fill the memory or
+//! the disk. Pages are counted as they are read, because the sizes in the footer may be false. The
+//! format limits one page to 2 GiB.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parquet::bloom_filter::Sbbf;
+use parquet::column::page::{Page, PageMetadata, PageReader};
+use parquet::errors::{ParquetError, Result};
+use parquet::file::metadata::{ParquetMetaData, RowGroupMetaData};
+use parquet::file::reader::{FileReader, RowGroupReader};
+use parquet::record::reader::RowIter;
+use parquet::schema::types::Type as Schema;
+
+/// Any file may decompress to this much.
+const BASE_BYTES: u64 = 1 << 30;
+/// About the most that gzip can reach, so that only newer codecs meet the limit.
+const MAX_RATIO: u64 = 1_000;
+
+/// The decompressed bytes that all readers of one file may produce together.
+#[derive(Clone)]
+pub(super) struct Budget {
+    limit_bytes: u64,
+    used_bytes: Arc<AtomicU64>,
+}
+
+impl Budget {
+    pub(super) fn for_compressed(bytes: u64) -> Self {
+        Self {
+            limit_bytes: bytes.saturating_mul(MAX_RATIO).saturating_add(BASE_BYTES),
+            used_bytes: Arc::default(),
+        }
+    }
+
+    fn spend(&self, bytes: u64) -> Result<()> {
+        if self.used_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > self.limit_bytes {
+            return Err(ParquetError::General(format!(
+                "it decompresses to more than {} bytes, over {MAX_RATIO} times its size; if it is not damaged, write it again with compression=\"snappy\"",
+                self.limit_bytes
+            )));
+        }
+        Ok(())
+    }
+}
+
+pub(super) struct LimitedFile<R> {
+    file: R,
+    budget: Budget,
+}
+
+impl<R> LimitedFile<R> {
+    pub(super) fn new(file: R, budget: Budget) -> Self {
+        Self { file, budget }
+    }
+}
+
+impl<R: FileReader> FileReader for LimitedFile<R> {
+    fn metadata(&self) -> &ParquetMetaData {
+        self.file.metadata()
+    }
+
+    fn num_row_groups(&self) -> usize {
+        self.file.num_row_groups()
+    }
+
+    fn get_row_group(&self, index: usize) -> Result<Box<dyn RowGroupReader + '_>> {
+        Ok(Box::new(LimitedGroup {
+            group: self.file.get_row_group(index)?,
+            budget: &self.budget,
+        }))
+    }
+
+    fn get_row_iter(&self, projection: Option<Schema>) -> Result<RowIter<'_>> {
+        RowIter::from_file(projection, self)
+    }
+}
+
+struct LimitedGroup<'a> {
+    group: Box<dyn RowGroupReader + 'a>,
+    budget: &'a Budget,
+}
+
+impl RowGroupReader for LimitedGroup<'_> {
+    fn metadata(&self) -> &RowGroupMetaData {
+        self.group.metadata()
+    }
+
+    fn num_columns(&self) -> usize {
+        self.group.num_columns()
+    }
+
+    fn get_column_page_reader(&self, column: usize) -> Result<Box<dyn PageReader>> {
+        let pages = self.group.get_column_page_reader(column)?;
+        Ok(Box::new(LimitedPages::new(pages, self.budget.clone())))
+    }
+
+    fn get_column_bloom_filter(&self, column: usize) -> Option<&Sbbf> {
+        self.group.get_column_bloom_filter(column)
+    }
+
+    fn get_row_iter(&self, projection: Option<Schema>) -> Result<RowIter<'_>> {
+        RowIter::from_row_group(projection, self)
+    }
+}
+
+pub(super) struct LimitedPages {
+    pages: Box<dyn PageReader>,
+    budget: Budget,
+}
+
+impl LimitedPages {
+    pub(super) fn new(pages: Box<dyn PageReader>, budget: Budget) -> Self {
+        Self { pages, budget }
+    }
+}
+
+impl Iterator for LimitedPages {
+    type Item = Result<Page>;
+
+    fn next(&mut self) -> Option<Result<Page>> {
+        self.get_next_page().transpose()
+    }
+}
+
+impl PageReader for LimitedPages {
+    fn get_next_page(&mut self) -> Result<Option<Page>> {
+        let page = self.pages.get_next_page()?;
+        if let Some(page) = &page {
+            self.budget.spend(page.buffer().len() as u64)?;
+        }
+        Ok(page)
+    }
+
+    fn peek_next_page(&mut self) -> Result<Option<PageMetadata>> {
+        self.pages.peek_next_page()
+    }
+
+    fn skip_next_page(&mut self) -> Result<()> {
+        self.pages.skip_next_page()
+    }
+
+    fn at_record_boundary(&mut self) -> Result<bool> {
+        self.pages.at_record_boundary()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use parquet::basic::{Compression, ZstdLevel};
+    use parquet::data_type::{ByteArray, ByteArrayType};
+    use parquet::file::properties::WriterProperties;
+    use parquet::file::reader::SerializedFileReader;
+    use parquet::file::writer::SerializedFileWriter;
+    use parquet::schema::parser::parse_message_type;
+
+    use super::*;
+
+    #[test]
+    fn pages_of_all_row_groups_count_against_one_limit() {
+        let schema = parse_message_type("message m { required binary text; }").unwrap();
+        let codec = Compression::ZSTD(ZstdLevel::default());
+        let properties = WriterProperties::builder().set_compression(codec).build();
+        let mut writer =
+            SerializedFileWriter::new(Vec::new(), schema.into(), properties.into()).unwrap();
+        for _ in 0..3 {
+            let mut group = writer.next_row_group().unwrap();
+            let mut column = group.next_column().unwrap().unwrap();
+            let values = [ByteArray::from(vec![b'a'; 100_000])];
+            column
+                .typed::<ByteArrayType>()
+                .write_batch(&values, None, None)
+                .unwrap();
+            column.close().unwrap();
+            group.close().unwrap();
+        }
+        let bytes = Bytes::from(writer.into_inner().unwrap());
+        let read = |limit_bytes| {
+            let budget = Budget {
+                limit_bytes,
+                used_bytes: Arc::default(),
+            };
+            let file = LimitedFile::new(SerializedFileReader::new(bytes.clone()).unwrap(), budget);
+            let rows: Result<Vec<_>> = file.get_row_iter(None).unwrap().collect();
+            rows.map(|rows| rows.len())
+        };
+        assert_eq!(read(310_000).unwrap(), 3);
+        let error = read(250_000).unwrap_err().to_string();
+        assert!(error.contains("more than 250000 bytes"), "{error}");
+    }
+}

@@ -1,0 +1,235 @@
+//! Labels such as `NA` or `-1` (*markers*), which programs write for a missing value.
+//!
+//! **Invariant:** a marker is a class like any other unless `data.labels.missing_values` lists it,
+//! so that existing jobs keep their samples. Commands warn about the markers that are not listed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use convoy_common::spec::LabelsSpec;
+use convoy_common::task::{MISSING, Task};
+use serde_json::json;
+
+use super::SampleList;
+use super::cells::Cell;
+use super::numeric::as_integer;
+use crate::images::error::{format_names, quote_truncated};
+
+/// What R, pandas, NumPy, SQL databases and spreadsheets write. They hardly ever name a class.
+const STANDARD_MARKERS: [&str; 18] = [
+    "NA", "N/A", "n/a", "#N/A", "#NA", "#NV", "<NA>", "NaN", "nan", "NAN", "-nan", "NULL", "null",
+    "\\N", "#NULL!", "#VALUE!", "#REF!", "#DIV/0!",
+];
+/// These are often classes too.
+const AMBIGUOUS_MARKERS: [&str; 16] = [
+    "",
+    "-1",
+    "-99",
+    "-100",
+    "-999",
+    "-9999",
+    "None",
+    "Null",
+    "na",
+    "n.a.",
+    "missing",
+    "undefined",
+    "?",
+    "-",
+    "--",
+    ".",
+];
+/// Maximum number of lines or images that a warning names.
+pub(super) const MAX_EXAMPLES: usize = 5;
+
+pub fn is_standard_marker(label: &str) -> bool {
+    STANDARD_MARKERS.contains(&label)
+}
+
+pub(super) fn may_be_marker(label: &str) -> bool {
+    let integer = as_integer(label);
+    is_standard_marker(label) || AMBIGUOUS_MARKERS.contains(&integer.as_deref().unwrap_or(label))
+}
+
+/// Whether `data.labels.missing_values` has the label. Its `-1` also stands for `-1.0`.
+pub(super) fn is_listed(spec: &LabelsSpec, label: &str) -> bool {
+    let mut markers = spec.missing_values.iter().flatten();
+    markers.any(|marker| marker == label || as_integer(label).as_ref() == Some(marker))
+}
+
+/// Removes the labels that the spec lists as missing values, and a classifier's samples with them.
+pub(crate) fn remove_listed(list: &mut SampleList, spec: &LabelsSpec, task: &Task) {
+    let is_removed = Vec::from_iter(list.labels.texts().map(|label| is_listed(spec, label)));
+    if !is_removed.contains(&true) {
+        return;
+    }
+    let new_indexes = list.labels.remove(&is_removed);
+    let field_count = task.fields().count();
+    for (index, cell) in list.cells.iter_mut().enumerate() {
+        let image = || list.images.path(index / field_count);
+        if remove_labels(cell, &is_removed) {
+            let reason = "with a label of data.labels.missing_values, which is left out";
+            list.audit
+                .count("image", reason, || format!("{:?}", image()));
+            list.audit.mark_used(&image());
+        }
+        cell.for_each_label(&mut |label| *label = new_indexes[*label as usize]);
+    }
+    for label in &mut list.deferred_labels {
+        *label = new_indexes[*label as usize];
+    }
+    if list.labels_are_names {
+        list.class_names.retain(|name| !is_listed(spec, name));
+    }
+    if task.is_classifier {
+        let keep = Vec::from_iter(list.cells.iter().map(|cell| cell.class().is_some()));
+        list.retain(&keep);
+    }
+}
+
+/// Returns whether the sample had any of the labels. The pixels of a region without a class are
+/// ignored.
+fn remove_labels(cell: &mut Cell, is_removed: &[bool]) -> bool {
+    let is_removed = |label: u32| is_removed[label as usize];
+    let had_label = present_labels(cell).into_iter().any(is_removed);
+    match cell {
+        Cell::Class(_) if had_label => *cell = Cell::Missing,
+        Cell::Classes(flags) => {
+            flags.retain(|(label, _)| !is_removed(*label));
+            if had_label && flags.is_empty() {
+                *cell = Cell::Missing;
+            }
+        }
+        Cell::Boxes(boxes) => boxes.retain(|item| !is_removed(item.class)),
+        Cell::Regions(regions) => {
+            for region in &mut regions.regions {
+                region.class.take_if(|label| is_removed(*label));
+            }
+        }
+        Cell::Class(_) | Cell::Missing | Cell::File(_) | Cell::Values { .. } => {}
+    }
+    had_label
+}
+
+/// The labels of the classes that are in the image.
+fn present_labels(cell: &Cell) -> BTreeSet<u32> {
+    match cell {
+        Cell::Class(label) => [*label].into(),
+        Cell::Classes(flags) => {
+            let present = flags.iter().filter(|(_, flag)| *flag > 0.0);
+            present.map(|(label, _)| *label).collect()
+        }
+        Cell::Boxes(boxes) => boxes.iter().map(|item| item.class).collect(),
+        Cell::Regions(regions) => regions
+            .regions
+            .iter()
+            .filter_map(|item| item.class)
+            .collect(),
+        Cell::Missing | Cell::File(_) | Cell::Values { .. } => BTreeSet::new(),
+    }
+}
+
+/// Warns about each marker that becomes a class.
+pub(crate) fn warn_about_markers(list: &SampleList, spec: &LabelsSpec, task: &Task) {
+    if spec.missing_values.as_ref().is_some_and(Vec::is_empty) {
+        return;
+    }
+    let labels = BTreeSet::from_iter(list.labels.texts());
+    // -1 is an ordinary class of a binary task, and of a scale that goes on below it.
+    let has_signed_classes = labels == ["-1", "1"].into() || labels.contains("-2");
+    let is_suspect = |label: &str| may_be_marker(label) && !(has_signed_classes && label == "-1");
+    let suspects = (0..)
+        .zip(list.labels.texts())
+        .filter(|(_, label)| is_suspect(label));
+    let mut samples: BTreeMap<u32, Vec<usize>> =
+        suspects.map(|(label, _)| (label, Vec::new())).collect();
+    if samples.is_empty() {
+        return;
+    }
+    let field_count = task.fields().count();
+    for (index, cell) in list.cells.iter().enumerate() {
+        for label in present_labels(cell) {
+            if let Some(samples) = samples.get_mut(&label) {
+                samples.push(index / field_count);
+            }
+        }
+    }
+    samples.retain(|_, samples| !samples.is_empty());
+    let text = |label: &u32| list.labels.entries[*label as usize].0.as_str();
+    let cure = how_to_list(spec, samples.keys().map(text));
+    let otherwise = match spec.missing_values {
+        None => "; if it is a class, set that key to []",
+        Some(_) => "",
+    };
+    for (label, samples) in &samples {
+        let (name, file) = &list.labels.entries[*label as usize];
+        list.audit.warn(format!(
+            "{file:?}: the label {} is taken as a class, in {} of {} samples ({}); {cure}{otherwise}",
+            quote_truncated(name),
+            samples.len(),
+            list.images.len(),
+            examples(list, name, samples)
+        ));
+    }
+}
+
+/// The first lines with the marker or, outside of tables, its first images.
+fn examples(list: &SampleList, marker: &str, samples: &[usize]) -> String {
+    let image = |index: &usize| format!("{:?}", list.images.name(*index));
+    let mut examples = match list.labels.marker_lines.get(marker) {
+        Some(lines) => Vec::from_iter(lines.iter().map(|line| format!("line {line}"))),
+        None => Vec::from_iter(samples.iter().take(MAX_EXAMPLES).map(image)),
+    };
+    if samples.len() > examples.len() {
+        examples.push("...".to_owned());
+    }
+    examples.join(", ")
+}
+
+fn how_to_list<'a>(spec: &'a LabelsSpec, markers: impl Iterator<Item = &'a str>) -> String {
+    let listed = spec.missing_values.iter().flatten().map(String::as_str);
+    let all = Vec::from_iter(listed.chain(markers));
+    format!(
+        "if it marks a missing label, set data.labels.missing_values = {}",
+        json!(all)
+    )
+}
+
+/// The error for a label that is not among `classes`, if it may be a marker.
+pub(super) fn unknown_marker_reason(label: &str, classes: &[String]) -> Option<String> {
+    may_be_marker(label).then(|| {
+        format!(
+            "it has the label {}, which is none of the classes ({}); if it marks a missing label, add it to data.labels.missing_values",
+            quote_truncated(label),
+            format_names(classes)
+        )
+    })
+}
+
+/// Warns about the classes of a multi-label target that are present or unknown, but never absent.
+pub(crate) fn warn_about_no_negatives(list: &SampleList) {
+    // For each label, the samples in which it is present, and those in which it is unknown.
+    let mut present = vec![0; list.labels.entries.len()];
+    let mut unknown = present.clone();
+    let mut total = 0_usize;
+    for cell in &list.cells {
+        let Cell::Classes(flags) = cell else {
+            continue;
+        };
+        total += 1;
+        for (label, flag) in flags {
+            present[*label as usize] += usize::from(*flag > 0.0);
+            unknown[*label as usize] += usize::from(*flag == MISSING);
+        }
+    }
+    let is_never_absent =
+        |index: usize| unknown[index] > 0 && present[index] + unknown[index] >= total;
+    let labels = list.labels.texts().enumerate();
+    let names = labels.filter(|(index, _)| is_never_absent(*index));
+    let names = Vec::from_iter(names.map(|(_, name)| name.to_owned()));
+    if !names.is_empty() {
+        list.audit.warn(format!(
+            "no training sample has a 0 for {}, and empty cells count as unknown, so the network will predict that for every image; if an empty cell means absent, set data.labels.blank_is_absent = true",
+            format_names(&names)
+        ));
+    }
+}
