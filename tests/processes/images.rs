@@ -122,6 +122,7 @@ fn packed_images_train_with_class_balancing_and_early_stopping() {
         "exactly once: each of ",
         " entries in each of ",
         " of 40, as no later one was better",
+        "stopped early: accuracy did not rise for 2 epochs",
     ] {
         assert!(
             outcome.text.contains(message),

@@ -10,6 +10,7 @@ pub mod clusters;
 pub mod config_file;
 pub mod coordinators;
 pub mod display;
+pub mod early_stop;
 pub mod failure;
 pub mod formatting;
 pub mod goodput;

@@ -10,7 +10,7 @@ use anyhow::Context;
 use convoy_cli::Interrupt;
 use convoy_cli::display::{summary_rows, table};
 use convoy_cli::summary::{Outcome, RunSummary};
-use convoy_cli::{failure, not_finite, result_file, summary};
+use convoy_cli::{early_stop, failure, not_finite, result_file, summary};
 use convoy_common::ids::JobId;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
@@ -39,7 +39,9 @@ impl Reporter<'_> {
     ) -> anyhow::Result<ExitCode> {
         let summary = self.summary(job, result);
         let written = self.write(&summary);
-        print_line(table(&summary_rows(&summary, folder)));
+        let mut rows = summary_rows(&summary, folder);
+        rows.extend(early_stop::reason(&result.view).map(|reason| ("note", reason)));
+        print_line(table(&rows));
         let warnings = not_finite::final_warnings(&result.view);
         warnings.iter().for_each(eprint_line);
         if result.outcome == Outcome::Failed {
