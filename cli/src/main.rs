@@ -12,6 +12,7 @@ mod job_polling;
 mod loss_files;
 mod metric_rows;
 mod not_found;
+mod ranking;
 mod replay_worker;
 mod script_check;
 mod search_space;

@@ -4,11 +4,13 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use clap::Args;
-use convoy_cli::settings::{Setting, SparesFlag, parse_spec};
+use convoy_cli::settings::{Setting, SparesFlag, has_key, parse_spec};
+use convoy_common::document::decode_text;
 use convoy_common::spec::JobSpec;
 
 use crate::checkpoints::resolve_init;
 use crate::job_locator::JobLocator;
+use crate::ranking;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SpecSource {
@@ -23,6 +25,9 @@ pub(crate) struct SpecSource {
     pub(crate) spares: SparesFlag,
     #[arg(skip)]
     spec: OnceLock<JobSpec>,
+    /// Whether the spec that was read sets `training.best_is`.
+    #[arg(skip)]
+    has_best_is: OnceLock<bool>,
 }
 
 impl SpecSource {
@@ -32,6 +37,7 @@ impl SpecSource {
             settings,
             spares: SparesFlag::default(),
             spec: OnceLock::new(),
+            has_best_is: OnceLock::new(),
         }
     }
 
@@ -45,7 +51,20 @@ impl SpecSource {
         let settings = self.spares.added_to(&self.settings);
         let mut spec = parse_spec(&bytes, &self.path.display().to_string(), &settings)?;
         resolve_init(&mut spec, &self.folder()?, locator)?;
+        let text = decode_text(&bytes, &self.path.display().to_string())?;
+        self.has_best_is
+            .get_or_init(|| has_key(&text, &settings, "training", "best_is"));
         Ok(self.spec.get_or_init(|| spec).clone())
+    }
+
+    /// Warns if the spec that was read ranks by a script's own metric, but does not say which way.
+    /// `metrics` is empty if the script was not checked.
+    pub(crate) fn ranking_warning(&self, metrics: &[String]) -> Option<String> {
+        let spec = self
+            .spec
+            .get()
+            .filter(|_| self.has_best_is.get() == Some(&false))?;
+        ranking::warning(spec, metrics)
     }
 
     /// Like [`Self::read`], with absolute paths.

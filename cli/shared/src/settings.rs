@@ -148,6 +148,17 @@ pub fn parse_spec(bytes: &[u8], file_name: &str, settings: &[Setting]) -> anyhow
     )?)
 }
 
+/// Whether a spec has this key after `settings`. A parsed spec can't tell that from its default.
+#[must_use]
+pub fn has_key(text: &str, settings: &[Setting], table: &str, key: &str) -> bool {
+    let edited = edited_text(text, settings).unwrap_or_default();
+    let document: DocumentMut = edited.parse().unwrap_or_default();
+    document
+        .get(table)
+        .and_then(|table| table.get(key))
+        .is_some()
+}
+
 /// Applies `settings` to the text of a spec, keeping its other lines and comments.
 ///
 /// # Errors

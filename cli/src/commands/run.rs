@@ -68,6 +68,7 @@ fn launch(
         Ok(SpecFile {
             spec: spec.read(&JobLocator::for_work_dir(&options.work_dir))?,
             folder: spec.folder()?,
+            warning: spec.ranking_warning(&[]),
         })
     };
     convoy_launch::run::run(options, read_spec, shard_warning)

@@ -95,6 +95,8 @@ fn validate_script(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Res
         .map(|_| check_inputs(spec, &arguments.work_dir));
     let (workload, summary) = checked.transpose()?.unzip();
     let report = script_check::check(spec, arguments.python.as_deref(), arguments.gpus)?;
+    let warning = arguments.spec.ranking_warning(&report.metrics);
+    warning.iter().for_each(eprint_line);
     let batch = spec.training.global_batch.into();
     let plan = EpochPlan::new(report.train_samples, batch, spec.data_shards())?;
     let sizes = match workload.filter(|workload| workload.is_sampled) {

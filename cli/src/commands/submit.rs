@@ -45,6 +45,8 @@ fn submit_with(
         .spec
         .read(&JobLocator::cluster(&arguments.coordinators))?;
     check_range(&spec, arguments.workers)?;
+    let warning = arguments.spec.ranking_warning(&[]);
+    warning.iter().for_each(eprint_line);
     let mut request = job_request(arguments)?;
     starting_weights::check_built_in_metric(&spec, &spec.model)?;
     let folder = arguments.spec.folder()?;

@@ -33,7 +33,20 @@ impl Project {
             warnings: vec!["a callback is not run".to_owned()],
             ..ScriptReport::default()
         };
-        let report = serde_json::to_string(&report).unwrap();
+        Self::with_report(&report)
+    }
+
+    fn with_metrics(names: &[&str]) -> Self {
+        Self::with_report(&ScriptReport {
+            train_samples: 100,
+            validation_samples: 10,
+            metrics: names.iter().map(ToString::to_string).collect(),
+            ..ScriptReport::default()
+        })
+    }
+
+    fn with_report(report: &ScriptReport) -> Self {
+        let report = serde_json::to_string(report).unwrap();
         Self::with_script(&format!(
             "cp \"$spec\" checked.json; echo '{report}' > \"$report\""
         ))
@@ -50,7 +63,7 @@ impl Project {
 
     /// Asserts the exit code, and that standard error and then output contain `phrase`.
     #[track_caller]
-    fn expect(&self, arguments: &str, code: i32, phrase: &str) {
+    fn expect(&self, arguments: &str, code: i32, phrase: &str) -> String {
         let mut command = self.dir.command_of(&self.programs.path().join("convoy"));
         command
             .args(arguments.split(' '))
@@ -59,6 +72,7 @@ impl Project {
         let text = output.stderr + &output.stdout;
         assert_eq!(output.code, Some(code), "{text}");
         assert!(text.contains(phrase), "{text}");
+        text
     }
 
     fn spec_text(&self) -> String {
@@ -111,6 +125,50 @@ fn parameter_from_a_flag_reaches_the_check_and_the_spec() {
         text.contains("\nroot = \"/a\"\n") && !text.contains("# root"),
         "{text}"
     );
+}
+
+#[test]
+fn new_writes_the_direction_that_the_name_of_a_metric_implies() {
+    for (metrics, flags, best) in [
+        (&["val_loss"][..], "", "lowest val_loss"),
+        (
+            &["MulticlassF1Score", "other"],
+            "",
+            "highest MulticlassF1Score",
+        ),
+        (
+            &["accuracy", "mae"],
+            " --set training.best_by=mae",
+            "lowest mae",
+        ),
+        (
+            &["error"],
+            " --set training.best_is=highest",
+            "highest error",
+        ),
+    ] {
+        let project = Project::with_metrics(metrics);
+        project.expect(&format!("new train.py{flags}"), 0, best);
+        let training = JobSpec::parse(&project.spec_text(), "train.toml")
+            .unwrap()
+            .training;
+        let written = format!("{} {}", training.best_is.name(), training.best_by.unwrap());
+        assert_eq!(written, best);
+        let text = project.expect("validate train.toml", 0, "is valid");
+        assert!(!text.contains("warning"), "{text}");
+    }
+}
+
+#[test]
+fn spec_without_a_direction_for_the_scripts_own_metric_gets_a_warning() {
+    let warning = "training.best_is is not set, so its highest value counts";
+    for name in ["quality", "neg_loss", "error_or_accuracy"] {
+        let project = Project::with_metrics(&[name, "other"]);
+        project.expect("new train.py", 0, warning);
+        project.expect("validate train.toml", 0, warning);
+    }
+    let text = Project::with_metrics(&["loss", "other"]).expect("new train.py", 0, "next:");
+    assert!(!text.contains("best_is"), "{text}");
 }
 
 #[test]

@@ -47,6 +47,7 @@ pub(super) fn job(
         lines.extend(workload.notes.clone());
     }
     lines.extend(prepared.setup.weights_summary.clone());
+    lines.extend(prepared.setup.spec_warning.clone());
     // Skip the advice for a resumed run, whose spec can't be changed.
     if !prepared.is_resume
         && let Some(workload) = workload

@@ -24,6 +24,8 @@ pub struct SpecFile {
     pub spec: JobSpec,
     /// The absolute folder against which the paths are resolved.
     pub folder: PathBuf,
+    /// A warning about the spec, for the description of the run.
+    pub warning: Option<String>,
 }
 
 /// The settings of a run that don't depend on its worker count or job number.
@@ -45,6 +47,8 @@ pub(super) struct RunSetup {
     pub(super) weights_summary: Option<String>,
     /// Set if the job has a custom network.
     pub(super) network: Option<PinnedNetwork>,
+    /// See [`SpecFile::warning`].
+    pub(super) spec_warning: Option<String>,
     /// From `--pause-after-epoch`.
     pub(super) pause_epoch: Option<u32>,
     /// The working directory.
@@ -137,14 +141,11 @@ pub(super) fn inspect(
     } else {
         convoy_cli::worker_program::WorkerProgram::find_with_libtorch()?;
     }
-    // A pause after the last epoch is ignored: the job finishes instead.
-    let pause_epoch = options
-        .pause_after_epoch
-        .filter(|epoch| *epoch < spec.training.epochs);
     Ok(RunSetup {
         newest_in_bucket: super::bucket_access::check(options, &spec)
             .context("checkpoints can't be written to the bucket")?,
-        pause_epoch,
+        spec_warning: spec_file.warning,
+        pause_epoch: pause_epoch(options, &spec),
         python,
         code,
         spec,
@@ -156,6 +157,12 @@ pub(super) fn inspect(
         folder: current_dir().context("the working directory is gone")?,
         work_dir,
     })
+}
+
+/// A pause after the last epoch is ignored: the job finishes instead.
+fn pause_epoch(options: &RunOptions, spec: &JobSpec) -> Option<u32> {
+    let epoch = options.pause_after_epoch?;
+    (epoch < spec.training.epochs).then_some(epoch)
 }
 
 /// The slots that `--workers` needs on this machine, with those of the spares.

@@ -7,13 +7,13 @@ use std::process::ExitCode;
 use anyhow::ensure;
 use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::{count, printable};
-use convoy_cli::settings::{edited_text, parse_spec};
+use convoy_cli::settings::{edited_text, has_key, parse_spec};
 use convoy_cli::{spec_file, starting_weights};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::partition::EpochPlan;
 use convoy_common::script::ScriptReport;
 use convoy_common::spec::{ElasticSpec, JobSpec};
-use convoy_output::print_line;
+use convoy_output::{eprint_line, print_line};
 use serde_json::Value;
 
 use super::data_keys::{DataKeys, to_toml};
@@ -23,8 +23,8 @@ use super::{
     print_dataset_summary, quote_path, write_new,
 };
 use crate::arguments::NewArguments;
-use crate::script_check;
 use crate::shards::{TargetWorkers, script_batch};
+use crate::{ranking, script_check};
 
 /// The parts of the spec that are known before the check.
 struct Template {
@@ -35,6 +35,8 @@ struct Template {
     data_tables: String,
     data_shards: u32,
     min_workers: Option<u32>,
+    /// The lines for `best_by` and `best_is`, which the check fills in.
+    ranking: String,
 }
 
 /// Whether the argument of `convoy new` is a script. Fails if a flag is for the other kind.
@@ -81,6 +83,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         data_tables: String::new(),
         data_shards,
         min_workers: arguments.workers.and_then(|range| range.min),
+        ranking: String::new(),
     };
     let mut estimate = None;
     if let Some(data) = &arguments.data {
@@ -103,8 +106,11 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         report.parameters.remove(name);
     }
     let settings = arguments.spares.added_to(&arguments.settings);
+    let is_best_is_given = has_key("", &settings, "training", "best_is");
+    template.ranking = ranking_lines(&draft, &report.metrics, is_best_is_given);
     let text = edited_text(&template.render(&report), &settings)?;
     let spec = JobSpec::parse(&text, &out.display().to_string())?;
+    print_ranking(&spec, &text, &report.metrics);
     let batch = spec.training.global_batch;
     let plan = EpochPlan::new(report.train_samples, batch.into(), spec.data_shards())?;
     write_new(&out, &text)?;
@@ -118,6 +124,19 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     ));
     print_line(next_steps(&out, &spec, Some(workers), arguments));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Says which way a script's own metric ranks the epochs, or asks for it.
+fn print_ranking(spec: &JobSpec, text: &str, metrics: &[String]) {
+    if !has_key(text, &[], "training", "best_is") {
+        ranking::warning(spec, metrics).iter().for_each(eprint_line);
+    } else if let Some(name) = ranking::own_metric(spec, metrics) {
+        print_line(format_args!(
+            "best epoch: the one with the {} {} (training.best_is)",
+            spec.training.best_is.name(),
+            printable(name)
+        ));
+    }
 }
 
 /// Each worker gets one data shard, unless `--set` chooses their number. An invalid number is
@@ -176,17 +195,11 @@ impl Template {
             script,
             data_tables,
             data_shards,
+            ranking,
             ..
         } = self;
         let parameters = commented_parameters(&report.parameters);
         let batch = script_batch(report.train_samples, *data_shards);
-        let best_by = match report.metrics.as_slice() {
-            [first, _, ..] => {
-                let names = printable(&report.metrics.join(", "));
-                format!("# best_by = {first:?}   # ranks the epochs; one of {names}\n")
-            }
-            [] | [_] => String::new(),
-        };
         let keep_best = match report.validation_samples {
             0 => "",
             _ => "keep_best = 1   # the best epoch stays, beside the newest ones\n",
@@ -206,7 +219,7 @@ epochs = {EPOCHS}
 global_batch = {batch}   # samples in a step, over all workers
 data_shards = {data_shards}   # the most workers that the job can have; loss() gets one shard
 # precision = "bf16"
-{best_by}{elastic}
+{ranking}{elastic}
 [checkpoints]
 folder = "checkpoints"
 {keep_best}"#
@@ -221,6 +234,32 @@ folder = "checkpoints"
             false => String::new(),
         }
     }
+}
+
+/// The lines of `[training]` that say how epochs are ranked, apart from those that `--set` writes.
+fn ranking_lines(draft: &JobSpec, metrics: &[String], is_best_is_given: bool) -> String {
+    let mut lines = Vec::new();
+    let own_metric = ranking::own_metric(draft, metrics);
+    if let Some(first) = metrics.first().filter(|_| draft.training.best_by.is_none()) {
+        let first = to_toml(&Value::from(first.as_str()));
+        let names = metrics.join(", ");
+        let line = format!("best_by = {first}   # ranks the epochs; one of {names}");
+        if own_metric.is_some() {
+            lines.push(line);
+        } else if metrics.len() > 1 {
+            lines.push(format!("# {line}"));
+        }
+    }
+    if let Some(name) = own_metric.filter(|_| !is_best_is_given) {
+        lines.push(match ranking::guess(name) {
+            Some(guess) => format!(
+                "best_is = {:?}   # guessed from the name {name}",
+                guess.name()
+            ),
+            None => format!("# best_is = \"lowest\"   # or \"highest\": which {name} is best?"),
+        });
+    }
+    lines.iter().map(|line| printable(line) + "\n").collect()
 }
 
 /// As keys, the defaults would silently override later edits of the script.

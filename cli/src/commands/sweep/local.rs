@@ -48,6 +48,8 @@ pub(super) fn check_script(arguments: &SweepArguments, trial: &Trial) -> anyhow:
     let mut spec = trial.spec.clone();
     spec.resolve_paths(&arguments.spec.folder()?);
     let report = script_check::check(&spec, arguments.python.as_deref(), arguments.gpus)?;
+    let warning = arguments.spec.ranking_warning(&report.metrics);
+    warning.iter().for_each(convoy_output::eprint_line);
     anyhow::ensure!(
         report.validation_samples > 0,
         "the script has no validation set to rank the trials by: define validation_dataset()"
