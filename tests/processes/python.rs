@@ -2,6 +2,7 @@
 
 mod frameworks;
 mod rules;
+mod samples;
 mod spares;
 
 use std::fs;

@@ -62,9 +62,12 @@ fn long_parts_of_lightning_that_are_not_run_are_listed() {
 Module.configure_callbacks = lambda self: pl.callbacks.EarlyStopping('val_loss')
 weighted = torch.utils.data.WeightedRandomSampler([1] * 16, 16)
 Module.train_dataloader = lambda self: DataLoader(self.splits[0], sampler=weighted, collate_fn=as_dict)
+plain_step = Module.training_step
+Module.training_step = lambda self, batch, index: self.all_gather(plain_step(self, batch, index))
 if __name__ == '__main__':
     Module(learning_rate=0.1)";
     let phrases = [
+        "all_gather() in train.py:",
         "EarlyStopping",
         "WeightedRandomSampler",
         "Module(learning_rate=0.1)",

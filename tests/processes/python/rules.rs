@@ -77,7 +77,8 @@ plain_sample, Points.loaded = Points.__getitem__, 0
 def next_sample(self, index):
     self.loaded += 1
     return plain_sample(self, self.loaded % len(self))
-Points.__getitem__ = next_sample";
+Points.__getitem__ = next_sample
+del validation_dataset";
     assert_refused(history, &["the samples of dataset()", "dataset.loaded"]);
     let one_way = "
 def set_epoch(self, epoch):

@@ -15,15 +15,13 @@ from . import packages
 from .attributes import Attributes, Snapshot, container_of, differences
 from .datasets import BatchSource
 from .encoding import Encoder
-from .errors import ScriptError, list_names
+from .errors import DATASET_CURE, RANDOMNESS_CURE, ScriptError, list_names
 from .replica import Replica
 from .tensors import digest
 
 Probe = dict[str, str]
 
 MODEL_CURE = "Compute such values from `progress`, or make them state: a buffer, or get_extra_state() and set_extra_state(), changed in after_step()."
-DATASET_CURE = "A sample may depend only on its index, the latest set_epoch() and seeded generators: sort lists of files, and keep no history."
-RANDOMNESS_CURE = "Draw random numbers from torch, random, np.random or a generator made in __init__, not from a new default_rng(), the clock or the pid."
 GPU_CURE = 'If an operator has no deterministic GPU kernel, set training.reproducibility = "fast".'
 
 
@@ -31,7 +29,6 @@ class Checks:
     def __init__(self, replica: Replica) -> None:
         self.replica, self.attributes = replica, replica.attributes
         self.named: set[str] = set()
-        self.logged_warnings = 0
 
     def probe(self, source: BatchSource, step: int, shard: int) -> Probe:
         replica = self.replica
@@ -45,6 +42,7 @@ class Checks:
                 loss.backward()
             gradients = [parameter.grad.to_dense() for parameter in replica.gradients.parameters if parameter.grad is not None]
             self.had_gradients = bool(gradients)
+            self.buffer_digests = replica.buffer_check.digests()
             return {"batch": samples, "result": digest([*gradients, *replica.model.buffers()])}
 
     def backward_with_digests(self, *arguments: Any) -> Snapshot:
@@ -66,13 +64,19 @@ class Checks:
         """Computes a shard, another batch, and the first again. Returns the versions in use, and a
         digest of them and of the results.
         """
-        state, step = self.state_digests(), 0
-        probe, after_first, had_gradients = self.probe(first, step, 0), self.attributes.snapshot(), self.had_gradients
+        state = self.state_digests()
+        step = 0
+        probe = self.probe(first, step, 0)
+        after_first = self.attributes.snapshot()
+        had_gradients = self.had_gradients
+        first_buffers = self.buffer_digests
         self.probe(other, step, 0)
+        self.replica.buffer_check.report(differences(first_buffers, self.buffer_digests))
         after_other = self.attributes.snapshot()
         if not (had_gradients or self.had_gradients):
             raise ScriptError("the loss has no gradient for any parameter of the optimizer: look for detach(), item() and no_grad() in loss()")
-        repeated, self.baseline = self.probe(again, step, 0), self.attributes.snapshot()
+        repeated = self.probe(again, step, 0)
+        self.baseline = self.attributes.snapshot()
         self.require_unchanged(state, "loss()")
         counters = differences(after_first, self.baseline)
         # Values such as the latest loss follow from the batch, so they rightly differ between
@@ -125,11 +129,9 @@ class Checks:
 
     def new_warnings(self) -> list[str]:
         """What the worker has not logged yet."""
-        warnings = self.replica.script.warnings
         if names := self.not_yet_named(self.drift()):
-            warnings.append(f"{names} changed, but is in no checkpoint")
-        new, self.logged_warnings = warnings[self.logged_warnings :], len(warnings)
-        return new
+            self.replica.script.warnings.append(f"{names} changed, but is in no checkpoint")
+        return self.replica.warning_log.new_lines()
 
     def not_yet_named(self, paths: Iterable[str]) -> str:
         names = [name for name in map(container_of, paths) if name not in self.named]

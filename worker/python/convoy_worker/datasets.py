@@ -10,7 +10,7 @@ from typing import Any
 import torch
 from torch.utils.data import ConcatDataset, DataLoader, IterableDataset, Subset, default_collate
 
-from .errors import ScriptError
+from .errors import ScriptError, explaining_sizes
 from .loading import Request
 from .samples import Image, file_of, find_images, innermost
 from .script import Script
@@ -29,6 +29,8 @@ class Datasets:
         self.samples, self.validation_samples = (0 if dataset is None else len(dataset) for dataset in (self.training, self.validation))
         self.epoch_aware = with_set_epoch(self.training)
         self.epoch: int | None = None
+        # Describes the sizes of the data shards, unless they are equal and even.
+        self.size_hint: str | None = None
 
     def open(self, name: str) -> Any:
         # The same seed for both, so that two calls of `random_split` give the same split.
@@ -57,18 +59,21 @@ class Datasets:
         self.seeder.find_again()
 
     def load(self, request: Request) -> Any:
-        is_training, epoch, indexes, rows = request
+        is_training, epoch, indexes, rows, variant = request
         dataset = self.training if is_training else self.validation
         # Also for validation, whose samples may come from the same object.
         self.set_epoch(epoch)
         # No other batch of the epoch has this sample. Validation batches are alike in all epochs.
-        self.seeder.seed("batch", epoch if is_training else None, indexes[0])
+        self.seeder.seed(f"variant {variant}" if variant else "batch", epoch if is_training else None, indexes[0])
         samples = dataset.__getitems__(indexes) if getattr(dataset, "__getitems__", None) else [dataset[index] for index in indexes]
         if rows is not None:
             # All are read first, so that each gets its usual random numbers.
             samples = [copy.deepcopy(samples[row]) for row in rows]
         collate = self.script.bound.get("collate", default_collate)
-        return (collate if is_training else self.script.bound.get("validation_collate", collate))(samples)
+        if not is_training:
+            return self.script.bound.get("validation_collate", collate)(samples)
+        with explaining_sizes(None if collate is default_collate else self.size_hint):
+            return collate(samples)
 
     def describe(self, index: int, with_image: bool) -> tuple[str | None, Image | None]:
         """The file and the image of a training sample, as far as they can be found."""

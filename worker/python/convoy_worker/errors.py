@@ -1,9 +1,10 @@
 """Turns exceptions into the cause of a job's or a worker's end."""
 
+import contextlib
 import re
 import sys
 import traceback
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 # The cause is stored in the coordinators' state. The log has the whole text.
 MAX_CAUSE_BYTES = 4000
@@ -13,6 +14,11 @@ MAX_LISTED_NAMES = 5
 # Failures that another node may not have.
 NODE_ERRORS = (OSError, ImportError, MemoryError)
 DEVICE_ERROR = re.compile(r"CUDA (driver )?error|CUDNN_STATUS|CUBLAS_STATUS|NVIDIA driver|No CUDA GPUs|out of memory|DefaultCPUAllocator")
+# An exception that the size of a batch may have caused.
+SIZE_ERROR = re.compile(r"^AssertionError|\b(batch|divisible|even|shape|size)(\b|_)", re.IGNORECASE)
+
+DATASET_CURE = "A sample may depend only on its index, the latest set_epoch() and seeded generators: sort lists of files, and keep no history."
+RANDOMNESS_CURE = "Draw random numbers from torch, random, np.random or a generator made in __init__, not from a new default_rng(), the clock or the pid."
 
 
 class ConvoyError(Exception):
@@ -31,12 +37,12 @@ class NodeError(ConvoyError):
     """This worker can't go on, but another may."""
 
 
-def classify(error: BaseException) -> ConvoyError:
-    """Decides who is at fault, and puts a summary line and the traceback into the message."""
+def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
+    """Decides who is at fault, and puts a summary line, any hint and the traceback into the message."""
     if isinstance(error, ConvoyError):
         return error
     report = traceback.TracebackException.from_exception(error)
-    user_frames = [frame for frame in report.stack if not frame.filename.startswith(("<convoy_worker", "<frozen"))]
+    user_frames = [frame for frame in report.stack if not frame.filename.startswith(("<convoy_worker", "<frozen", contextlib.__file__))]
     report.stack[:] = user_frames or report.stack
     summary = f"the script raised {type(error).__name__}: {error}".splitlines()[0]
     if isinstance(error, SystemExit):
@@ -44,12 +50,25 @@ def classify(error: BaseException) -> ConvoyError:
     if isinstance(error, ModuleNotFoundError):
         summary += f"; install it for {sys.executable}, or choose another Python with --python"
     head = summary.encode(errors="replace")[:MAX_SUMMARY_BYTES] + b"\n"
+    if hint:
+        head += f"{hint}\n".encode()
     whole = "".join(report.format()).rstrip().encode(errors="replace")
     if len(head + whole) > MAX_CAUSE_BYTES:
         print(whole.decode(), file=sys.stderr)
     tail = whole[len(head) - MAX_CAUSE_BYTES :]
     kind = NodeError if isinstance(error, NODE_ERRORS) or DEVICE_ERROR.search(str(error)) else ScriptError
     return kind((head + tail).decode(errors="ignore"))
+
+
+@contextlib.contextmanager
+def explaining_sizes(hint: str | None) -> Iterator[None]:
+    """Adds the hint on the sizes of data shards to an exception that they may have caused."""
+    try:
+        yield
+    except (AssertionError, IndexError, RuntimeError, ValueError) as error:
+        if hint and SIZE_ERROR.search(f"{type(error).__name__}: {error}"):
+            raise classify(error, hint) from None
+        raise
 
 
 def list_names(names: Iterable[str]) -> str:

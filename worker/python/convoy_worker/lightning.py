@@ -92,7 +92,7 @@ class Adapter:
         self.collate = script.bind(script.functions["collate"], 1) if {"dataset", "collate"} <= script.functions.keys() else data.default_collate
         self.utilities = packages[0].utilities
         self.has_evaluate = "evaluate" in script.functions
-        strategy = SimpleNamespace(all_gather=lambda tensor, **_: tensor, barrier=lambda *_: None)
+        strategy = SimpleNamespace(all_gather=self.all_gather, barrier=lambda *_: None)
         self.trainer = Trainer(current_epoch=0, global_step=0, datamodule=None, optimizers=[], strategy=strategy)
         # They would stay 0 in a loader process.
         os.register_at_fork(after_in_child=lambda: [vars(self.trainer).pop(name, None) for name in ("current_epoch", "global_step")])
@@ -110,6 +110,10 @@ class Adapter:
             if name in script.parameters:
                 self.warn(f"python.parameters.{name} does not change how Convoy loads batches; set this instead", [key])
         script.notes.append("Lightning: no Trainer or callback runs, what training_step logs is not recorded, and batch_idx is 0 in validation_step")
+
+    def all_gather(self, tensor: Any, **_: Any) -> Any:
+        self.script.note_collective("all_gather")
+        return tensor
 
     def warn(self, problem: str, subjects: list[str]) -> None:
         warning = f"{problem}: {', '.join(subjects)}"

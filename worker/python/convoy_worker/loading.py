@@ -5,6 +5,7 @@ worker's shards.
 """
 
 import itertools
+import multiprocessing.util
 import os
 import signal
 import socket
@@ -18,6 +19,7 @@ import torch
 
 from .batch_file import read_batch, write_batch
 from .errors import ConvoyError, NodeError, classify
+from .open_files import InheritedFiles, Offsets, read_offsets
 from .process import SHUTDOWN_SIGNALS
 
 
@@ -27,6 +29,8 @@ class Request(NamedTuple):
     indexes: list[int]
     # The positions in `indexes` that the batch keeps; by default all.
     rows: list[int] | None = None
+    # Unless it is 0, the batch gets other random numbers than in training.
+    variant: int = 0
 
 
 class Batch:
@@ -76,9 +80,11 @@ class LoaderProcess:
     def __init__(self, load: Callable[[Request], Any]) -> None:
         self.replies, child_socket = socket.socketpair()
         self.replies.setblocking(True)
-        parent, self.pid = os.getpid(), os.fork()
+        parent = os.getpid()
+        offsets = read_offsets()
+        self.pid = os.fork()
         if self.pid == 0:
-            serve(load, child_socket, parent)
+            serve(load, child_socket, parent, offsets)
         child_socket.close()
         self.requests = Connection(os.dup(self.replies.fileno()))
         self.pending: deque[Batch] = deque()
@@ -111,19 +117,25 @@ class LoaderProcess:
         raise NodeError(f"the process that loads data (pid {self.pid}) {how}; if memory is short, lower training.data_threads")
 
 
-def serve(load: Callable[[Request], Any], replies: socket.socket, parent: int) -> NoReturn:
+def serve(load: Callable[[Request], Any], replies: socket.socket, parent: int, offsets: Offsets) -> NoReturn:
     try:
         convoy_native.die_with_parent(parent)
         # The worker may need more batches before it can stop.
         for number in SHUTDOWN_SIGNALS:
             signal.signal(number, lambda *_: None)
         torch.set_num_threads(1)
+        inherited = InheritedFiles(offsets)
+        # As in a DataLoader's processes, the proxies of a Manager get connections of their own.
+        multiprocessing.util._run_after_forkers()  # type: ignore[attr-defined]
         replies.setblocking(True)
         requests = Connection(os.dup(replies.fileno()))
         while True:
             request = requests.recv()
             try:
-                file = write_batch(load(request))
+                try:
+                    file = write_batch(load(request))
+                finally:
+                    inherited.require_unshared()
             except BaseException as error:  # noqa: BLE001 - the worker raises it
                 file = write_batch(classify(error))
             socket.send_fds(replies, [b"b"], [file])

@@ -12,17 +12,21 @@ import torch
 from torch import Tensor, nn
 
 from .attributes import Attributes
+from .buffer_check import BufferCheck
 from .buffers import Buffers
+from .collectives import CollectiveCheck, join_world_of_one
 from .datasets import BatchSource, Datasets, to_device
-from .errors import ScriptError, list_names
+from .errors import ScriptError, explaining_sizes, list_names
 from .evaluation import Evaluation
 from .gradients import GradientSums
 from .loading import Batch, Loader, Request
 from .optimization import Optimization
+from .sample_check import Rules, SampleCheck
 from .samples import SampleResults, sample_results
 from .script import Script
 from .seeding import Seeder
 from .state import State
+from .warning_log import WarningLog
 
 AUTOCAST_TYPES = {"bf16": torch.bfloat16, "f16": torch.float16}
 
@@ -40,12 +44,15 @@ class Progress:
 
 
 class Replica:
-    def __init__(self, spec_json: str, on_gpu: bool, classes: int | None) -> None:
+    def __init__(self, spec_json: str, on_gpu: bool, classes: int | None, data_shards: int) -> None:
         """Imports the script and opens its datasets. `classes` is given if Convoy's readers replace
         them.
         """
         spec = json.loads(spec_json)
-        self.python, self.training = spec["python"], spec["training"]
+        self.python = spec["python"]
+        self.training = spec["training"]
+        self.data_shards = data_shards
+        self.keeps_comparing = spec.get("checks", {}).get("recompute_every_steps") != 0
         self.is_bitwise = self.training["reproducibility"] == "bitwise"
         self.device = torch.device("cuda:0" if on_gpu else "cpu")
         self.configure_torch()
@@ -55,7 +62,11 @@ class Replica:
         self.seeder = Seeder(self.training["seed"])
         self.seeder.seed("import")
         provided = {"epochs": self.training["epochs"], "global_batch": self.training["global_batch"], "device": self.device}
-        self.script = Script(Path(self.python["script"]).absolute(), self.python.get("parameters", {}), provided | ({"classes": classes} if classes else {}))
+        path = Path(self.python["script"]).absolute()
+        self.warning_log = WarningLog()
+        self.collectives = CollectiveCheck(path, data_shards, self.warning_log.warn)
+        self.script = Script(path, self.python.get("parameters", {}), provided | ({"classes": classes} if classes else {}), self.warning_log.warnings)
+        self.script.note_collective = self.collectives.note_call
         self.datasets = Datasets(self.script, self.seeder)
         # Of the latest `forward`, if the loss has a value for each sample.
         self.latest_results: SampleResults | None = None
@@ -79,11 +90,13 @@ class Replica:
     def sample_counts(self) -> list[int]:
         return [self.datasets.samples, self.datasets.validation_samples]
 
-    def build(self, steps_per_epoch: int, loader_processes: int) -> list[Tensor]:
+    def build(self, steps_per_epoch: int, loader_processes: int, size_hint: str | None) -> list[Tensor]:
         """Builds everything else. Returns the tensors that a step all-reduces: the buckets of
         gradients, then the changes of buffers.
         """
-        script, datasets = self.script, self.datasets
+        script = self.script
+        datasets = self.datasets
+        datasets.size_hint = size_hint
         self.steps_per_epoch = script.provided["steps_per_epoch"] = steps_per_epoch
         steps = self.progress(0).steps
         self.seeder.seed("model")
@@ -97,8 +110,10 @@ class Replica:
         modules = script.modules()
         self.attributes = Attributes({"model": plain, "dataset": datasets.training, "validation_dataset": datasets.validation}, modules)
         self.seeder.find_generators(self.attributes)
-        self.loader = Loader(datasets.load, loader_processes)
+        rules = Rules(self.is_bitwise, self.keeps_comparing, self.training["epochs"])
+        self.loader = Loader(SampleCheck(datasets, modules, rules, self.warning_log.warn).load, loader_processes)
         self.buffers = Buffers(plain, self.device)
+        self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn)
         self.gradients = GradientSums(self.optimization.trained, self.device, self.is_bitwise)
         self.state = State(plain, self.optimization, self.device, steps_per_epoch, [script.parameters, steps])
         return [*self.gradients.buckets, *(group.sum for group in self.buffers.groups)]
@@ -132,7 +147,7 @@ class Replica:
         self.clear_gradients()
         self.state.restore_flags()
         self.seeder.seed("shard", step, shard)
-        with self.autocast():
+        with self.autocast(), self.collectives.in_loss(), explaining_sizes(self.datasets.size_hint):
             loss = self.script.call("loss", self.model, batch, self.progress(step))
         is_by_sample = isinstance(loss, Tensor) and loss.ndim == 1 and len(loss) > 0 and samples in (None, len(loss))
         self.latest_results = sample_results(loss) if is_by_sample else None
@@ -148,6 +163,7 @@ class Replica:
         all sums to `link`.
         """
         self.gradients.backward(loss * (share * loss_scale), link, is_last)
+        self.is_spare = not share
         self.losses.append(loss.detach().to(self.device))
         self.sample_results += [self.latest_results] if self.latest_results and share else []
         self.buffers_are_finite += self.buffers.add(share)
@@ -185,6 +201,8 @@ class Replica:
         if is_present is not None:
             self.gradients.assign(is_present, loss_scale)
             self.buffers.apply()
+            if not self.is_spare:
+                self.buffer_check.compare_with_mean(step, self.progress(step).ends_epoch)
             self.optimization.update()
         self.optimization.advance("step", step + 1, {})
         with torch.no_grad():
@@ -267,12 +285,3 @@ def build_model(script: Script) -> nn.Module:
     else:
         model.train()
     return model
-
-
-def join_world_of_one() -> None:
-    """Code written for DDP may call `all_reduce` or `get_rank`. Each shard then counts as the whole
-    world, whatever the number of workers.
-    """
-    if torch.distributed.is_available():
-        os.environ["GLOO_SOCKET_IFNAME"] = "lo"
-        torch.distributed.init_process_group("gloo", store=torch.distributed.HashStore(), rank=0, world_size=1)

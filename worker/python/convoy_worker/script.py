@@ -34,15 +34,17 @@ PROVIDED = ("epochs", "global_batch", "device", "steps_per_epoch", "progress", "
 
 
 class Script:
-    def __init__(self, path: Path, parameters: dict[str, Any], provided: dict[str, Any]) -> None:
+    def __init__(self, path: Path, parameters: dict[str, Any], provided: dict[str, Any], warnings: list[str]) -> None:
         self.path, self.parameters, self.provided = path, parameters, provided
         # Only the spec's [data] tell the number of classes.
         self.has_data = "classes" in provided
         self.defaults: dict[str, Any] = {}
         self.notes: list[str] = []
-        self.warnings: list[str] = []
+        self.warnings = warnings
         # A spare calls this instead of `loss`.
         self.skip_loss: Callable[[Any], None] = lambda _progress: None
+        # Takes the name of a collective that an adapter has replaced.
+        self.note_collective: Callable[[str], None] = lambda _name: None
         self.module = import_script(path)
         self.functions: dict[str, Callable[..., Any]] = {name: value for name, value in vars(self.module).items() if name in CONTRACT and is_function(value)}
         if "loss" not in self.functions and {"lightning", "pytorch_lightning"} & set(sys.modules):

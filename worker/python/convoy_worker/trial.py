@@ -9,8 +9,8 @@ from typing import Any, NoReturn
 
 from .attributes import container_of, differences
 from .batch_file import read_batch, write_batch
-from .checks import RANDOMNESS_CURE, Checks, Probe, batch_digest
-from .errors import ScriptError, list_names
+from .checks import Checks, Probe, batch_digest
+from .errors import RANDOMNESS_CURE, ScriptError, list_names
 from .loading import Request
 from .process import START_ENVIRONMENT, START_FOLDER
 from .tensors import pack, unpack
@@ -24,7 +24,10 @@ CHECKED_SEEDS = 4
 
 class Trial:
     def __init__(self, checks: Checks) -> None:
-        self.checks, self.replica = checks, checks.replica
+        self.checks = checks
+        self.replica = checks.replica
+        # Its steps have only one of the shards, so their mean says nothing.
+        self.replica.buffer_check.watched.clear()
 
     def save_state(self, engine: str) -> None:
         self.packed = pack(self.replica.state.tensors(engine))

@@ -7,6 +7,7 @@ use convoy_common::best::{RankingMetric, is_reserved};
 use convoy_common::ids::ShardIndex;
 use convoy_common::limits::{MAX_METRIC_NAME_BYTES, MAX_METRICS};
 use convoy_common::metrics::{ACCURACY, LOSS, NO_LOSS};
+use convoy_common::spec::BestIs;
 use convoy_data::{Split, evaluation_requests};
 use convoy_engine::{EngineError, Group};
 use convoy_step::counts::Counts;
@@ -74,6 +75,23 @@ impl ScriptEngine {
             Some(first) if uses_ranking && training.best_by.is_none() && !is_reserved(first) => Err(format!("set training.best_by to one of {names:?}, and training.best_is if its lowest value is best")),
             Some(_) => RankingMetric::from_spec(training, names).map(drop).map_err(|error| error.to_string()),
         }
+    }
+
+    /// Commands warn of a missing `training.best_is`, but don't know the metric if the spec names
+    /// none.
+    pub(crate) fn warn_of_default_ranking(&self) -> Result<(), EngineError> {
+        let training = &self.spec.training;
+        let Ok(ranking) = RankingMetric::from_spec(training, &self.metric_names) else {
+            return Ok(());
+        };
+        let name = ranking.metric;
+        if training.best_by.is_some() || is_reserved(&name) || ranking.direction == BestIs::Lowest {
+            return Ok(());
+        }
+        let warning = format!(
+            "the highest value of the script's metric {name} chooses the best epoch: set training.best_by and training.best_is"
+        );
+        invoke(&self.replica, "warning_log.warn", (warning,))
     }
 
     pub(crate) fn evaluate_split(

@@ -24,8 +24,11 @@ macro_rules! sources {
 const SOURCES: &[(&str, &str)] = &sources![
     "attributes",
     "batch_file",
+    "buffer_check",
     "buffers",
     "checks",
+    "collectives",
+    "contents",
     "datasets",
     "encoding",
     "errors",
@@ -37,16 +40,19 @@ const SOURCES: &[(&str, &str)] = &sources![
     "lightning_validation",
     "loading",
     "observer",
+    "open_files",
     "optimization",
     "packages",
     "process",
     "replica",
+    "sample_check",
     "samples",
     "script",
     "seeding",
     "state",
     "tensors",
-    "trial"
+    "trial",
+    "warning_log"
 ];
 
 /// Makes the package and `native` importable, and prepares the process.

@@ -15,6 +15,7 @@ mod kernels;
 mod link;
 mod load;
 mod native;
+mod shard_sizes;
 mod spares;
 mod state;
 mod step;

@@ -17,6 +17,7 @@ use convoy_step::reduce::noop_reducer;
 use crate::batches::{Batches, ReaderBatches, ScriptBatches};
 use crate::engine::{LatestStep, ScriptEngine};
 use crate::interpreter::{Object, call, invoke, module, with_python};
+use crate::shard_sizes;
 use crate::spares::PendingChecks;
 use crate::state::EngineState;
 use crate::tensor::TensorBuffer;
@@ -39,6 +40,7 @@ impl EngineLoader for ScriptLoader {
     ) -> Result<(Box<dyn Engine>, JobDescription), EngineError> {
         let processes = data_threads(spec, self.on_gpu);
         let engine = ScriptEngine::load(Arc::clone(spec), files, self.on_gpu, processes)?;
+        engine.warn_of_default_ranking()?;
         let script = spec
             .python
             .iter()
@@ -91,8 +93,11 @@ impl ScriptEngine {
             Some(_) => (open_with_readers(&spec, files, on_gpu)?, 0),
             None => (open_with_datasets(&spec, on_gpu, processes)?, processes),
         };
-        let (replica, plan) = (opened.replica, opened.plan);
-        let sums: Vec<TensorBuffer> = call(&replica, "build", (plan.epoch.steps(), processes))?;
+        let replica = opened.replica;
+        let plan = opened.plan;
+        let size_hint = shard_sizes::hint(&spec, &plan.epoch);
+        let arguments = (plan.epoch.steps(), processes, size_hint);
+        let sums: Vec<TensorBuffer> = call(&replica, "build", arguments)?;
         let sizes: Vec<u64> = call(&replica, "trained_sizes", ())?;
         let loss_scale = LossScale::new(spec.training.precision == Precision::F16);
         let mut engine = Self {
@@ -126,7 +131,8 @@ fn import_script(
     classes: Option<u32>,
 ) -> Result<Object, EngineError> {
     let json = spec.to_json().map_err(EngineError::fatal)?;
-    call(&module("replica")?, "Replica", (json, on_gpu, classes))
+    let arguments = (json, on_gpu, classes, spec.data_shards());
+    call(&module("replica")?, "Replica", arguments)
 }
 
 fn open_with_datasets(

@@ -1,0 +1,244 @@
+"""Reads many kinds of dataset through real loader processes. One process has all cases, since
+importing torch costs more than any of them.
+"""
+
+# ruff: noqa: SIM115 - datasets keep their files open
+
+import copy
+import ctypes
+import functools
+import importlib.machinery
+import importlib.util
+import io
+import itertools
+import multiprocessing
+import os
+import random
+import sys
+import tarfile
+import tempfile
+import types
+import zipfile
+from unittest import mock
+
+import numpy as np
+import torch
+from PIL import Image
+
+extension = importlib.machinery.ExtensionFileLoader("convoy_native", os.environ["EXTENSION"])
+sys.modules["convoy_native"] = importlib.util.module_from_spec(importlib.util.spec_from_loader("convoy_native", extension))
+extension.exec_module(sys.modules["convoy_native"])
+sys.path.insert(0, os.environ["PACKAGE_FOLDER"])
+
+from convoy_worker import open_files, sample_check  # noqa: E402
+from convoy_worker.attributes import Attributes  # noqa: E402
+from convoy_worker.datasets import Datasets  # noqa: E402
+from convoy_worker.errors import ScriptError  # noqa: E402
+from convoy_worker.loading import Loader, Request  # noqa: E402
+from convoy_worker.seeding import Seeder  # noqa: E402
+
+# Longer than the part of a list that `Attributes` looks at.
+SAMPLES = 300
+BATCH = 4
+# Every batch is compared, however slow this machine is.
+sample_check.INITIAL_CREDIT_S = 1e9
+sample_check.MAX_SEARCH_S = 1e9
+sample_check.MAX_SEARCH_READS = 20
+
+
+class Samples:
+    def __init__(self, data, read):
+        self.data = data
+        self.read = read
+        self.epoch = 0
+
+    def __len__(self):
+        return SAMPLES
+
+    def __getitem__(self, index):
+        return self.read(self, index)
+
+    def set_epoch(self, epoch):
+        self.epoch = epoch
+
+
+def load(data, read, loaders=1, is_training=True, is_bitwise=True, collate=list):
+    """The last samples in each of three epochs, and the warnings if there are no loaders."""
+    dataset = Samples(data, read)
+    script = types.SimpleNamespace(has_data=False, bound={"collate": collate}, call=lambda name: dataset)
+    warnings = []
+    seeder = Seeder(0)
+    seeder.find_generators(Attributes({}))
+    check = sample_check.SampleCheck(Datasets(script, seeder), [], sample_check.Rules(is_bitwise, True, 3), warnings.append)
+    loader = Loader(check.load, loaders)
+    requests = itertools.product(range(3), range(SAMPLES - 3 * BATCH, SAMPLES, BATCH))
+    # One at a time, so that a shared offset is wrong every time.
+    batches = [loader.submit(Request(is_training, epoch, list(range(start, start + BATCH))))() for epoch, start in requests]
+    return [sample for batch in batches for sample in batch], warnings
+
+
+def assert_refused(data, read, phrase="reading them changes dataset.data", **options):
+    try:
+        load(data, read, **options)
+    except ScriptError as error:
+        assert phrase in str(error), error
+    else:
+        raise AssertionError(f"{read} with {options} was accepted")
+
+
+def record(index):
+    return index.to_bytes(2, "little") * 1500
+
+
+def assert_reads_records(data, read):
+    samples, _ = load(data, lambda self, index: read(self.data, index) == record(index), loaders=3)
+    assert all(samples), (data, samples)
+
+
+def read_at(file, index):
+    file.seek(index * len(record(0)))
+    return file.read(len(record(0)))
+
+
+def loaders_have_their_own_offsets():
+    records = b"".join(map(record, range(SAMPLES)))
+    with open("records", "wb") as file:
+        file.write(records)
+    deleted = tempfile.TemporaryFile()
+    deleted.write(records)
+    for file in [open("records", "rb"), open("records", "a+b"), deleted]:
+        # Fills the buffer, as a dataset that has read its header does.
+        read_at(file, SAMPLES - 3 * BATCH - 1)
+        assert_reads_records(file, read_at)
+
+    with tarfile.open("records.tar", "w") as tar, zipfile.ZipFile("records.zip", "w") as archive:
+        for index in range(SAMPLES):
+            member = tarfile.TarInfo(str(index))
+            member.size = len(record(index))
+            tar.addfile(member, io.BytesIO(record(index)))
+            archive.writestr(str(index), record(index))
+    tar = tarfile.open("records.tar")
+    members = tar.getmembers()
+    assert_reads_records(tar, lambda tar, index: tar.extractfile(members[index]).read())
+    assert_reads_records(zipfile.ZipFile("records.zip"), lambda archive, index: archive.read(str(index)))
+
+    libc = ctypes.CDLL(None)
+    libc.fopen.restype = ctypes.c_void_p
+
+    def read_in_c(stream, index):
+        buffer = ctypes.create_string_buffer(len(record(0)))
+        libc.fseek(stream, ctypes.c_long(index * len(buffer)), os.SEEK_SET)
+        libc.fread(buffer, ctypes.c_size_t(len(buffer)), ctypes.c_size_t(1), stream)
+        return buffer.raw
+
+    assert_reads_records(ctypes.c_void_p(libc.fopen(b"records", b"rb")), read_in_c)
+
+    with mock.patch.object(open_files, "reopen", side_effect=PermissionError(13, "Permission denied")):
+        load(None, lambda self, index: index)
+        assert_refused(open("records", "rb"), lambda self, index: read_at(self.data, index), "/records, as they can't open it again")
+
+
+def logs_keep_the_lines_of_all_loaders():
+    for mode in ["w", "a", "a+"]:
+        with open(f"log-{mode}", mode) as log:
+            load(log, lambda self, index: print(os.getpid(), file=self.data, flush=True), loaders=3)
+        assert len(set(open(f"log-{mode}"))) == 3, mode
+
+
+def erase(values):
+    values[random.randrange(len(values))] = 0
+    return values
+
+
+def erase_sample(self, index):
+    return erase(self.data[index])
+
+
+def changes_in_place_are_refused():
+    def move_box(self, index):
+        self.data[index][0]["box"][0] += 1
+        return self.data[index]
+
+    def paint(self, index):
+        self.data[index].putpixel((random.randrange(64), 0), 1)
+        return self.data[index]
+
+    def erase_late(self, index):
+        if self.epoch > 0 and index == SAMPLES - 2:
+            erase(self.data[index])
+        return self.data[index]
+
+    def erase_by_epoch(self, index):
+        self.data[index][self.epoch] = 0
+        return self.data[index]
+
+    def scale(self, index):
+        return self.data[index].mul_(0.5)
+
+    def ones():
+        return torch.ones(SAMPLES, 64)
+
+    def annotations():
+        return {index: [{"box": [0, 0, 1, 1]}] for index in range(SAMPLES)}
+
+    for options in [{"loaders": 0}, {"loaders": 2}, {"is_bitwise": False}]:
+        assert_refused(ones(), erase_sample, **options)
+    assert_refused(ones().numpy(), erase_sample)
+    assert_refused(ones().tolist(), erase_sample)
+    assert_refused(list(ones()), erase_sample)
+    assert_refused(ones().share_memory_(), erase_sample, loaders=2)
+    assert_refused(annotations(), move_box)
+    assert_refused(annotations(), lambda self, index: self.data[index][0].pop("box"), "dataset.data\nThe second read raised KeyError")
+    assert_refused([Image.new("L", (64, 1)) for _ in range(SAMPLES)], paint)
+    assert_refused(functools.cache(lambda index: torch.ones(64)), lambda self, index: erase(self.data(index)))
+    assert_refused({}, lambda self, index: erase(self.data.setdefault(index, np.ones(64))))
+    assert_refused(ones(), erase_late)
+    assert_refused(ones(), erase_by_epoch)
+    assert_refused(ones(), scale, "the samples of validation_dataset() differ", is_training=False)
+    assert_refused(ones(), lambda self, index: self.data[index], collate=lambda samples: [erase(sample) for sample in samples])
+
+
+def caches_and_copies_change_no_sample():
+    def decode(index):
+        return [float(index)] * 8
+
+    def from_dict(self, index):
+        if index not in self.data:
+            self.data[index] = decode(index)
+        return erase(copy.copy(self.data[index]))
+
+    def from_array(self, index):
+        if not self.data[index].any():
+            self.data[index] = torch.tensor(decode(index))
+        return erase(self.data[index].tolist())
+
+    expected = load(None, lambda self, index: erase(decode(index)), loaders=0)
+    with multiprocessing.get_context("fork").Manager() as manager:
+        shared = manager.dict({0: decode(0)})
+        assert len(shared) == 1
+        for loaders in [0, 2]:
+            assert load({}, from_dict, loaders) == expected
+            assert load(shared, from_dict, loaders) == expected
+            assert load(torch.zeros(SAMPLES, 8).share_memory_(), from_array, loaders) == expected
+            assert load(functools.lru_cache(3)(decode), lambda self, index: erase(list(self.data(index))), loaders) == expected
+
+    decoded = []
+    load(functools.cache(decoded.append), lambda self, index: self.data(index), loaders=0)
+    assert len(decoded) == 3 * BATCH, "a cache lasts for all epochs"
+
+
+def unseeded_randomness_is_refused_only_in_bitwise_training():
+    def read(self, index):
+        return random.SystemRandom().random()
+
+    assert_refused(None, read, "Draw random numbers")
+    for options in [{"is_bitwise": False}, {"is_training": False}]:
+        _, warnings = load(None, read, loaders=0, **options)
+        assert len(warnings) == 1 and "differ when they are read again" in warnings[0], warnings
+
+
+loaders_have_their_own_offsets()
+logs_keep_the_lines_of_all_loaders()
+changes_in_place_are_refused()
+caches_and_copies_change_no_sample()
+unseeded_randomness_is_refused_only_in_bitwise_training()

@@ -1,0 +1,57 @@
+"""Warns of buffers that data shards fill differently, such as a queue. A step keeps their mean,
+which is right only for a running average.
+"""
+
+from collections.abc import Callable, Iterable
+
+import torch
+from torch import nn
+
+from .attributes import Snapshot
+from .buffers import Buffers
+from .errors import list_names
+from .tensors import digest
+
+STATISTICS = ("running_mean", "running_var", "num_batches_tracked")
+# A prime, so that it meets updates of any usual period.
+CHECK_EVERY_STEPS = 17
+# Far more than the rounding of the mean in fixed point.
+TOLERANCE = 1e-5
+
+
+class BufferCheck:
+    def __init__(self, buffers: Buffers, data_shards: int, warn: Callable[[str], None]) -> None:
+        self.buffers = buffers
+        self.warn = warn
+        slots = [slot for group in buffers.groups for slot in group.slots.items()]
+        self.watched = {name: slot for name, slot in slots if data_shards > 1 and not is_statistic(*slot)}
+
+    def digests(self) -> Snapshot:
+        """Of the values that the watched buffers have now."""
+        return {name: digest([module._buffers[key]]) for name, (module, key) in self.watched.items() if module._buffers.get(key) is not None}
+
+    def compare_with_mean(self, step: int, ends_epoch: bool) -> None:
+        """After a step, compares what this worker's last shard left with the mean of all shards."""
+        if not self.watched or not (ends_epoch or step % CHECK_EVERY_STEPS == 0):
+            return
+        are_close = {
+            name: torch.isclose(own, mean, rtol=TOLERANCE, atol=TOLERANCE, equal_nan=True).all()
+            for group in self.buffers.groups
+            for name, own, mean in zip(group.slots, group.latest_views, group.start_views, strict=True)
+            if name in self.watched
+        }
+        # Waits for a GPU only once.
+        results = torch.stack(list(are_close.values())).tolist()
+        self.report(name for name, is_close in zip(are_close, results, strict=True) if not is_close)
+
+    def report(self, names: Iterable[str]) -> None:
+        """Warns of these buffers, and stops watching them."""
+        if new := [f"model.{name}" for name in list(names) if self.watched.pop(name, None)]:
+            self.warn(
+                f"data shards leave different values in the buffer {list_names(new)}, and a step keeps their mean. That suits a running average, "
+                'but blends the entries of a queue or a memory bank: see "A queue" in docs/reference/python.md'
+            )
+
+
+def is_statistic(module: nn.Module, key: str) -> bool:
+    return key in STATISTICS or any(kind.__name__.endswith(("Norm", "Norm1d", "Norm2d", "Norm3d")) for kind in type(module).__mro__)

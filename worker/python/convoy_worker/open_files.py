@@ -1,0 +1,73 @@
+"""Gives a forked loader its own offset in each file that it inherits.
+
+After a fork, both processes share the offset of every open file, so one's seek moves the other's
+read. This works on descriptors, and so also for C libraries and for deleted files.
+"""
+
+import contextlib
+import fcntl
+import os
+import stat
+
+from .errors import ScriptError
+
+DESCRIPTORS = "/proc/self/fd"
+# The others, such as O_TMPFILE and O_NOFOLLOW, would make opening the file again fail.
+KEPT_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_DIRECT | os.O_NONBLOCK | os.O_SYNC
+
+# By descriptor.
+Offsets = dict[int, int]
+
+
+def read_offsets() -> Offsets:
+    """The offsets of the files that this process can read. Write-only files, such as logs, must
+    keep sharing theirs, or the processes would overwrite each other's lines.
+    """
+    offsets = {}
+    for descriptor in map(int, os.listdir(DESCRIPTORS)):
+        # It may be closed already, or have no offset.
+        with contextlib.suppress(OSError):
+            if descriptor > 2 and is_readable_file(descriptor):
+                offsets[descriptor] = os.lseek(descriptor, 0, os.SEEK_CUR)
+    return offsets
+
+
+def is_readable_file(descriptor: int) -> bool:
+    mode = os.fstat(descriptor).st_mode
+    is_write_only = fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_WRONLY
+    return (stat.S_ISREG(mode) or stat.S_ISBLK(mode)) and not is_write_only
+
+
+class InheritedFiles:
+    def __init__(self, at_fork: Offsets) -> None:
+        """Opens the files again. Buffered readers rely on the offsets `at_fork`, which the parent
+        may have moved since.
+        """
+        # The offset of each file that is still shared, and the reason.
+        self.shared: dict[int, tuple[int, str | None]] = {}
+        for descriptor, offset in read_offsets().items():
+            try:
+                reopen(descriptor, at_fork.get(descriptor, offset))
+            except OSError as error:
+                self.shared[descriptor] = offset, error.strerror
+
+    def require_unshared(self) -> None:
+        """A file that could not be opened again does no harm until its offset moves."""
+        for descriptor, (offset, reason) in self.shared.items():
+            with contextlib.suppress(OSError):
+                if os.lseek(descriptor, 0, os.SEEK_CUR) != offset:
+                    name = os.readlink(f"{DESCRIPTORS}/{descriptor}")
+                    raise ScriptError(
+                        f"the processes that load data share one offset in {name}, as they can't open it again ({reason}): "
+                        "keep the file readable, or read it with os.pread() or mmap"
+                    )
+
+
+def reopen(descriptor: int, offset: int) -> None:
+    flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & KEPT_FLAGS
+    own = os.open(f"{DESCRIPTORS}/{descriptor}", flags)
+    try:
+        os.lseek(own, offset, os.SEEK_SET)
+        os.dup2(own, descriptor, inheritable=os.get_inheritable(descriptor))
+    finally:
+        os.close(own)

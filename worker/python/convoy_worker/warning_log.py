@@ -1,0 +1,30 @@
+"""Collects the warnings about a script, for the report of a check and for the worker's log."""
+
+import os
+
+# `convoy run` shows the lines of the log that have this; see `cli/launch/src/run/script_warnings.rs`.
+MARKER = "script warning: "
+
+
+class WarningLog:
+    def __init__(self) -> None:
+        self.warnings: list[str] = []
+        self.logged = 0
+        self.worker_pid = os.getpid()
+
+    def warn(self, warning: str) -> None:
+        """Also works in a loader, whose list the worker never sees."""
+        if os.getpid() == self.worker_pid:
+            self.warnings.append(warning)
+        else:
+            os.write(2, f"{log_line(warning)}\n".encode(errors="replace"))
+
+    def new_lines(self) -> list[str]:
+        """What the worker has not logged yet."""
+        new = self.warnings[self.logged :]
+        self.logged = len(self.warnings)
+        return [log_line(warning) for warning in new]
+
+
+def log_line(warning: str) -> str:
+    return MARKER + warning.replace("\n", ". ")
