@@ -1,6 +1,7 @@
 //! Tests that jobs which train the user's Python script keep every promise.
 
 mod frameworks;
+mod meaning;
 mod rules;
 mod samples;
 mod spares;
@@ -61,7 +62,8 @@ def after_step(model, progress):
         "in after_step",
         "ValueError: no such box",
     ];
-    job.expect("run train.toml --workers 1", 1, &phrases);
+    let text = job.expect("run train.toml --workers 1", 1, &phrases);
+    assert!(text.contains("`convoy fork"), "{text}");
     job.expect("describe train-1", 0, &phrases);
     let logs = job.logs();
     assert_eq!(logs.matches("about to fail").count(), 1, "{logs}");

@@ -20,6 +20,7 @@ mod origin;
 mod preflight;
 mod report;
 mod run_result;
+mod script_warnings;
 mod submission;
 mod uploads;
 mod worker_exit;

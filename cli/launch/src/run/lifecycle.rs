@@ -9,7 +9,7 @@ use convoy_cleanup::names::LOGS_FOLDER;
 use convoy_cli::browser::open_in_browser;
 use convoy_cli::display::Screen;
 use convoy_cli::summary::Outcome;
-use convoy_cli::{Interrupts, spec_file};
+use convoy_cli::{Interrupt, Interrupts, spec_file};
 use convoy_client::JobsClient;
 use convoy_output::eprint_line;
 use convoy_process::force_exit_after;
@@ -20,7 +20,8 @@ use super::follow::JobFollower;
 use super::job_number::replica_folders;
 use super::preflight::PreparedRun;
 use super::report::Reporter;
-use super::run_result::RunResult;
+use super::run_result::{RunResult, fork_hint};
+use super::script_warnings::ScriptWarnings;
 use super::submission::{self, NeverStartedError};
 use super::worker_exit::wait_for_workers_to_exit;
 use super::worker_host::WorkerHost;
@@ -183,14 +184,19 @@ async fn follow(
     if node.is_founder() {
         node.published = Some(publish(prepared, node)?);
     }
-    let (jobs, host) = (node.jobs(), WorkerHost::Node(node));
+    let jobs = node.jobs();
+    let printer = screen.printer().filter(|_| prepared.setup.python.is_some());
+    let warnings = printer.map(|printer| ScriptWarnings::new(jobs.clone(), job.clone(), printer));
+    let host = WorkerHost::Node(node);
     let follower = JobFollower::watch(jobs, job.clone(), host, interrupts, screen).await?;
-    let mut result = follower
-        .with_pause_epoch(prepared.setup.pause_epoch)
-        .follow()
-        .await;
+    let follower = follower.with_pause_epoch(prepared.setup.pause_epoch);
+    let mut result = match warnings {
+        Some(warnings) => follow_script(follower, warnings).await,
+        None => follower.follow().await,
+    };
     if prepared.setup.spec.checkpoints.bucket.is_some() {
-        let (jobs, host) = (node.jobs(), WorkerHost::Node(node));
+        let jobs = node.jobs();
+        let host = WorkerHost::Node(node);
         uploads::wait((&jobs, job), host, interrupts, screen, &mut result).await;
     }
     // The job may have failed because the printing node was lost, before another took over.
@@ -201,6 +207,25 @@ async fn follow(
         screen.set_silent(false);
     }
     Ok(result)
+}
+
+/// Follows a job with a script, shows its warnings, and says how to continue after an exception.
+async fn follow_script(follower: JobFollower<'_>, mut warnings: ScriptWarnings) -> RunResult {
+    let mut result = tokio::select! {
+        result = follower.follow() => result,
+        never = warnings.follow() => match never {},
+    };
+    // After a signal, the agent may be gone and time is short.
+    if result
+        .interrupt
+        .is_none_or(|interrupt| interrupt == Interrupt::Planned)
+    {
+        warnings.show_new(&result.view).await;
+    }
+    if let Some(hint) = fork_hint(&result.view) {
+        result.reason = format!("{}\n{hint}", result.reason);
+    }
+    result
 }
 
 /// Lets other commands reach the job, and then writes `--id-file`.

@@ -53,6 +53,20 @@ pub(super) fn resume_hint(view: &v1::JobView) -> String {
     }
 }
 
+/// Says how to continue a run that an exception of its script has ended.
+pub(super) fn fork_hint(view: &v1::JobView) -> Option<String> {
+    if outcome(view) != Some(Outcome::Failed) || !view.reason.contains("the script raised ") {
+        return None;
+    }
+    Some(match view.checkpoints.last() {
+        Some(newest) => format!(
+            "once the script is corrected, `convoy fork {}` continues with it after step {}; --resume would run the code as it was",
+            view.job_id, newest.step
+        ),
+        None => "correct the script and run it again: there is no checkpoint that `convoy fork` could continue from".to_owned(),
+    })
+}
+
 /// How the job ended, if it has.
 pub(super) fn outcome(view: &v1::JobView) -> Option<Outcome> {
     match view.state() {

@@ -32,6 +32,20 @@ enum ProgressView {
     Plain(StatusThrottle),
 }
 
+/// Prints permanent lines, above the live bar of its screen if that has one.
+pub struct LinePrinter {
+    bar: Option<ProgressBar>,
+}
+
+impl LinePrinter {
+    pub fn print_line(&self, line: &str) {
+        match &self.bar {
+            Some(bar) => bar.suspend(|| eprint_line(line)),
+            None => eprint_line(line),
+        }
+    }
+}
+
 impl Screen {
     /// Uses a live bar if stderr is a terminal and `plain` is false. Paths are shown relative to
     /// `folder`; `started` is the start of the run.
@@ -60,13 +74,18 @@ impl Screen {
 
     /// Prints a permanent line, above the live bar if there is one.
     pub fn print_line(&self, line: &str) {
-        if self.is_silent {
-            return;
+        if let Some(printer) = self.printer() {
+            printer.print_line(line);
         }
-        match &self.progress {
-            ProgressView::Live(bar) => bar.suspend(|| eprint_line(line)),
-            ProgressView::Plain(_) => eprint_line(line),
-        }
+    }
+
+    /// Prints lines while this screen is in use elsewhere. `None` if it is silent.
+    pub fn printer(&self) -> Option<LinePrinter> {
+        let bar = match &self.progress {
+            ProgressView::Live(bar) => Some(bar.clone()),
+            ProgressView::Plain(_) => None,
+        };
+        (!self.is_silent).then_some(LinePrinter { bar })
     }
 
     /// Prints the new events in `view` and updates the progress.

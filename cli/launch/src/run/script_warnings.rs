@@ -1,0 +1,106 @@
+//! Shows the warnings about a job's script, which its workers write to their logs. All workers run
+//! the same code, so the log of one is read.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use convoy_cli::display::LinePrinter;
+use convoy_cli::formatting::printable;
+use convoy_client::{JobsClient, LogFrom};
+use convoy_common::ids::{Incarnation, JobId, WorkerId, WorkerRef};
+use convoy_proto::v1;
+use tokio::time::{sleep, timeout};
+
+/// Precedes each warning; see `worker/python/convoy_worker/warning_log.py`.
+const MARKER: &str = "script warning: ";
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// A lost node must not hold up the end of the run.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// A script can write anything to its log.
+const MAX_WARNINGS: usize = 50;
+
+pub(super) struct ScriptWarnings {
+    jobs: JobsClient,
+    job: JobId,
+    printer: LinePrinter,
+    /// The worker whose log is read.
+    worker: Option<WorkerRef>,
+    offset: u64,
+    shown: BTreeSet<String>,
+}
+
+impl ScriptWarnings {
+    pub(super) fn new(jobs: JobsClient, job: JobId, printer: LinePrinter) -> Self {
+        Self {
+            jobs,
+            job,
+            printer,
+            worker: None,
+            offset: 0,
+            shown: BTreeSet::new(),
+        }
+    }
+
+    /// Shows warnings as they appear. It can be cancelled at any time.
+    pub(super) async fn follow(&mut self) -> Infallible {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if let Ok(view) = self.jobs.describe(&self.job).await {
+                self.show_new(&view).await;
+            }
+        }
+    }
+
+    /// Ignores errors: the warnings stay in the log, and the next call tries again.
+    pub(super) async fn show_new(&mut self, view: &v1::JobView) {
+        let started = view.workers.iter().filter(|worker| worker.pid > 0);
+        // Spares load no batches, and don't call the loss.
+        let Some(chosen) =
+            started.min_by_key(|worker| (worker.shards.is_empty(), worker.worker_id))
+        else {
+            return;
+        };
+        let worker = WorkerRef {
+            job: self.job.clone(),
+            worker: WorkerId(chosen.worker_id),
+            incarnation: Incarnation(chosen.incarnation),
+        };
+        if self.worker.as_ref() != Some(&worker) {
+            self.worker = Some(worker.clone());
+            self.offset = 0;
+        }
+        let _ = timeout(READ_TIMEOUT, self.read_to_end(&worker)).await;
+    }
+
+    async fn read_to_end(&mut self, worker: &WorkerRef) {
+        while let Ok(part) = self
+            .jobs
+            .read_log(worker, LogFrom::Offset(self.offset))
+            .await
+        {
+            let is_last = part.offset.saturating_add(part.bytes.len() as u64) >= part.length;
+            // An incomplete line is read again, unless it fills a whole part.
+            let complete = match part.bytes.iter().rposition(|byte| *byte == b'\n') {
+                Some(newline) => newline + 1,
+                None if is_last => 0,
+                None => part.bytes.len(),
+            };
+            self.offset = part.offset.saturating_add(complete as u64);
+            self.show(&String::from_utf8_lossy(&part.bytes[..complete]));
+            if is_last || complete == 0 {
+                return;
+            }
+        }
+    }
+
+    fn show(&mut self, text: &str) {
+        for (_, warning) in text.lines().filter_map(|line| line.split_once(MARKER)) {
+            if self.shown.len() < MAX_WARNINGS && self.shown.insert(warning.to_owned()) {
+                self.printer
+                    .print_line(&format!("warning: {}", printable(warning)));
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Code that means something else with data shards gets a warning, and an early stop says why.
+
+use harness::python::ScriptJob;
+
+/// `memory` is filled from the start, and `late` only after the check. All shards count alike.
+const COLLECTIVES_AND_QUEUES: &str = "
+from torch.distributed import all_reduce
+plain_model, plain_loss = model, loss
+def model():
+    network = plain_model()
+    for name in ['memory', 'late', 'counter']:
+        network.register_buffer(name, torch.zeros(8))
+    return network
+def loss(model, batch, progress):
+    all_reduce(torch.ones(()))
+    if torch.distributed.get_world_size() > 1:
+        raise NotImplementedError
+    model.memory.copy_(batch[0][0])
+    model.counter += 0.1
+    if progress.step > 7:
+        model.late.copy_(batch[0][0])
+        torch.distributed.all_gather([torch.ones(1)], torch.ones(1))
+    return plain_loss(model, batch, progress)
+def evaluate(model, batch, progress):
+    return {'val_loss': 1 / (1 + progress.epoch)}";
+
+const EARLY_WARNINGS: [&str; 3] = [
+    "warning: all_reduce() in train.py:",
+    "warning: get_world_size() in train.py:",
+    "warning: data shards leave different values in the buffer model.memory,",
+];
+
+#[test]
+fn run_warns_of_collectives_queues_and_the_ranking_and_says_why_it_stopped() {
+    let Some(job) = ScriptJob::tiny(COLLECTIVES_AND_QUEUES) else {
+        return;
+    };
+    let command =
+        "run train.toml --workers 1 --set training.patience=2 --set training.best_by=val_loss";
+    let reason = "stopped early: val_loss did not rise for 2 epochs";
+    let others = [
+        "warning: all_gather() in train.py:",
+        "the buffer model.late,",
+        "training.best_is is not set",
+        reason,
+    ];
+    let text = job.expect(command, 0, &[&EARLY_WARNINGS[..], &others].concat());
+    assert_eq!(text.matches("all_reduce()").count(), 1, "{text}");
+    assert_eq!(text.matches("in the buffer").count(), 2, "{text}");
+    job.expect("describe train-1", 0, &[reason]);
+}
+
+#[test]
+#[ignore = "starts PyTorch three times"]
+fn long_new_warns_of_collectives_and_queues_unless_there_is_one_shard() {
+    let Some(job) = ScriptJob::tiny(COLLECTIVES_AND_QUEUES) else {
+        return;
+    };
+    let command = "new train.py --out new.toml --set training.patience=2 \
+                   --set training.best_by=val_loss --set training.epochs=4";
+    let text = job.expect(command, 0, &EARLY_WARNINGS);
+    assert!(!text.contains("model.counter"), "{text}");
+    let command = "run new.toml --workers 1 --set training.data_shards=1";
+    let text = job.expect(command, 0, &["epoch 4"]);
+    assert!(
+        !text.contains("warning") && !text.contains("stopped early"),
+        "{text}"
+    );
+}
+
+#[test]
+#[ignore = "compiles with PyTorch"]
+fn long_collective_in_compiled_code_gets_its_warning_and_breaks_no_graph() {
+    let code = "
+plain_loss = loss
+@torch.compile(backend='eager', fullgraph=True)
+def total(value):
+    torch.distributed.all_reduce(value)
+    return value / torch.distributed.get_world_size()
+def loss(model, batch, progress):
+    return plain_loss(model, batch, progress) * total(torch.ones(()))";
+    if let Some(job) = ScriptJob::tiny(code) {
+        job.expect("run train.toml --workers 1", 0, &EARLY_WARNINGS[..1]);
+    }
+}
+
+#[test]
+#[ignore = "starts PyTorch seven times"]
+fn long_queue_of_the_manual_holds_whole_keys_and_is_unchanged_by_faults() {
+    let page = include_str!("../../../docs/reference/python.md");
+    let (_, section) = page.split_once("### A queue").unwrap();
+    let queue = section.split("```").nth(1).unwrap();
+    let script = format!(
+        "
+import torch
+from torch import nn
+from torch.nn.functional import normalize
+from torch.utils.data import default_collate
+
+def dataset():
+    return torch.utils.data.TensorDataset(torch.randn(80, 8), torch.zeros(80))
+def model():
+    net = nn.ModuleDict({{'query': nn.Linear(8, 4), 'key': nn.Linear(8, 4)}})
+    net.register_buffer('queue', torch.zeros(64, 4))
+    return net
+def optimizer(model, steps):
+    return torch.optim.SGD(model.query.parameters(), 0.1)
+def loss(model, batch, progress):
+    lengths = model.queue.norm(dim=1)
+    assert torch.allclose(lengths, lengths.round())
+    assert lengths.sum().round() >= min(64, 16 * progress.step)
+    return (model.query(batch[0]) @ model.queue.T).logsumexp(1).mean()
+{}",
+        queue.trim_start_matches("python")
+    );
+    if let Some(job) = ScriptJob::new(&script) {
+        job.assert_faults_change_nothing("");
+        assert!(!job.logs().contains("script warning"), "{}", job.logs());
+    }
+}
+
+#[test]
+#[ignore = "trains twice"]
+fn long_fork_continues_with_the_corrected_script_after_an_exception() {
+    let code = "
+def after_step(model, progress):
+    assert progress.step < 12";
+    let Some(job) = ScriptJob::tiny(code) else {
+        return;
+    };
+    job.expect("run train.toml --workers 1", 1, &["`convoy fork train-1`"]);
+    job.append("train.py", "del after_step\n");
+    job.expect("fork train-1", 0, &["finished"]);
+}
