@@ -117,14 +117,14 @@ impl CodeFiles {
         let mut notes = Vec::new();
         if !self.secrets.is_empty() {
             notes.push(format!(
-                "note: left out of the code for possible secrets: {}. The script finds these only on nodes that have its folder; \
+                "note: left out of the code for possible secrets: {}. The script finds these at most on nodes that have its folder; \
                  give it values by [env] or python.parameters, or include a file by a line !NAME in .convoyignore",
                 name_list(&self.secrets)
             ));
         }
         if !self.exposed.is_empty() {
             notes.push(format!(
-                "warning: a secret of [env] is also in {}, and a cluster's members can read a job's code: take it from os.environ there",
+                "warning: a secret of the spec is also in {}, which is part of the job's code. A cluster's members can read that once it is submitted: replace the secret then, and take it from os.environ",
                 name_list(&self.exposed)
             ));
         }
@@ -243,7 +243,7 @@ impl CodeFiles {
     }
 
     /// Reads the files, so call it only once they are known to be within the limits.
-    fn leave_out_secrets(&mut self, search: &SecretSearch<'_>, script: &Path) {
+    fn leave_out_secrets(&mut self, search: &SecretSearch, script: &Path) {
         for name in Vec::from_iter(self.file_names().cloned()) {
             let path = self.folder.join(&name);
             if is_module(&name) || name == script {

@@ -130,12 +130,11 @@ impl IgnoreRules {
         let request = pattern.filter(|pattern| {
             pattern.is_whitelist() && pattern.from().is_some_and(|file| file.ends_with(OWN_FILE))
         });
-        if self.names_credentials(path, &real, is_folder) {
-            return request.map_or(Verdict::Credentials, |_| Verdict::Requested);
-        }
-        // Whoever writes `!*.toml` does not think of the secrets in a spec.
-        if request.is_some_and(|pattern| !pattern.original().contains(['*', '?', '['])) {
+        if request.is_some_and(|pattern| may_include_secrets(pattern.original())) {
             return Verdict::Requested;
+        }
+        if self.names_credentials(path, &real, is_folder) {
+            return Verdict::Credentials;
         }
         if pattern.is_some_and(|pattern| !pattern.is_whitelist()) {
             return Verdict::Ignored;
@@ -179,6 +178,13 @@ impl PatternFile {
     fn text(&self) -> Option<String> {
         self.path.is_file().then(|| read_text(&self.path))
     }
+}
+
+/// Whoever writes `!*.json` or `!*.toml` does not think of the credentials and specs among these.
+fn may_include_secrets(line: &str) -> bool {
+    let pattern = line.trim_start_matches('!');
+    let mut credentials = CREDENTIAL_PATTERNS.split_whitespace();
+    !pattern.contains(['*', '?', '[']) || credentials.any(|known| known == pattern)
 }
 
 /// The later file overrides the earlier.

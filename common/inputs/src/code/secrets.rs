@@ -30,43 +30,45 @@ const QUOTES: [char; 2] = ['"', '\''];
 const PADDING: [char; 4] = ['"', '\'', ' ', '\t'];
 
 /// Searches the contents of files for the secrets of one job, and of other specs.
-pub(super) struct SecretSearch<'a> {
-    /// The values of the job's variables with names such as `HF_TOKEN`.
-    values: Vec<&'a str>,
+pub(super) struct SecretSearch {
+    /// The job's signed addresses, and the values of its variables with names such as `HF_TOKEN`.
+    values: Vec<String>,
 }
 
-impl<'a> SecretSearch<'a> {
-    pub(super) fn new(spec: &'a JobSpec) -> Self {
-        let shown = spec.to_json().ok().and_then(|json| redacted_spec(&json));
+impl SecretSearch {
+    pub(super) fn new(spec: &JobSpec) -> Self {
+        let json = spec.to_json().unwrap_or_default();
+        let shown = redacted_spec(&json);
         let is_hidden = |value: &str| shown.as_ref().is_some_and(|shown| !shown.contains(value));
-        let values = spec.env.values().map(String::as_str);
-        let values = values.filter(|value| value.len() >= MIN_SECRET_BYTES && is_hidden(value));
+        let variables = spec.env.values().map(String::as_str);
+        let variables =
+            variables.filter(|value| value.len() >= MIN_SECRET_BYTES && is_hidden(value));
+        let addresses = json
+            .split('"')
+            .filter(|text| text.len() >= redacted(text).len() + MIN_SECRET_BYTES);
         Self {
-            values: values.collect(),
+            values: variables.chain(addresses).map(str::to_owned).collect(),
         }
     }
 
     /// Whether a file that is not Python has secrets.
     pub(super) fn finds_secret(&self, file: &Path) -> bool {
-        let text = read_small_file(file);
+        // Such as a notebook with plots: too large to be a spec or a key.
+        let metadata = file.metadata();
+        if metadata.is_ok_and(|metadata| metadata.len() > MAX_SPEC_BYTES as u64) {
+            return self.finds_value(file);
+        }
+        let text = read_text(file);
         self.has_value(&text) || text.contains(PRIVATE_KEY_MARKER) || is_spec_with_secrets(&text)
     }
 
-    /// Whether the file has the value of one of the job's secret variables.
+    /// Whether the file has one of the job's own secrets.
     pub(super) fn finds_value(&self, file: &Path) -> bool {
-        !self.values.is_empty() && self.has_value(&read_small_file(file))
+        !self.values.is_empty() && self.has_value(&read_text(file))
     }
 
     fn has_value(&self, text: &str) -> bool {
         self.values.iter().any(|value| text.contains(value))
-    }
-}
-
-/// Empty for a file that is larger than any spec, which is taken to be data.
-fn read_small_file(file: &Path) -> String {
-    match file.metadata() {
-        Ok(metadata) if metadata.len() <= MAX_SPEC_BYTES as u64 => read_text(file),
-        Ok(_) | Err(_) => String::new(),
     }
 }
 

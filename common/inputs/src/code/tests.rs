@@ -163,6 +163,8 @@ fn credentials_are_named_and_only_convoyignore_includes_them() {
         "{notes}"
     );
     assert!(notes.contains("and 5 more"), "{notes}");
+    project.write(".convoyignore", "!*");
+    assert_eq!(project.names(), "env/__init__.py train.py");
     project.write(".convoyignore", "!.env.local\n!*.pem");
     assert_eq!(
         project.names(),
@@ -204,6 +206,24 @@ fn spec_with_secrets_is_left_out_whatever_its_name_and_syntax() {
     assert_eq!(project.names(), "train.py");
     project.write(".convoyignore", "!train.toml");
     assert_eq!(project.names(), "train.py train.toml");
+}
+
+#[test]
+fn large_files_and_signed_addresses_are_searched_too() {
+    const SIGNED: &str = "https://a.example/b?sig=0123456789abcdef";
+    let project = Project::with(&[]);
+    project.write("plots.ipynb", &format!("{}{TOKEN}", "0".repeat(2 << 20)));
+    project.write(
+        "launch.sh",
+        &format!("--set python.parameters.url='{SIGNED}'"),
+    );
+    let text = format!("{SPEC}\nenv.HF_TOKEN = '{TOKEN}'").replace(
+        "python.script",
+        &format!("python.parameters.url = '{SIGNED}'\npython.script"),
+    );
+    let mut spec = JobSpec::parse(&text, "train.toml").unwrap();
+    spec.resolve_paths(&project.path(""));
+    assert_eq!(CodeFiles::find(&spec, &[]).unwrap().totals().0, 1);
 }
 
 #[test]
