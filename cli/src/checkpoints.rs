@@ -69,7 +69,7 @@ impl Checkpoint {
         let read_job = |job: &JobSource| {
             block_on(locator.with_source(job, async |located: &LocatedJob| {
                 let checkpoint = from_job::read(located, choice, |_| Ok(())).await?;
-                Ok((checkpoint, Author::of_source(job, located).await?))
+                Ok((checkpoint, Author::from_source(job, located).await?))
             }))
         };
         if let Ok(job @ JobSource::Bucket(_)) = source.to_string_lossy().parse::<JobSource>() {
@@ -80,7 +80,7 @@ impl Checkpoint {
             let manifest = read_manifest(&path)?;
             let stored =
                 StoredCheckpoint::open(path.parent().unwrap_or(Path::new(".")), &manifest)?;
-            return Ok((Self { manifest, stored }, Author::of_path(&path)?));
+            return Ok((Self { manifest, stored }, Author::from_path(&path)?));
         };
         read_job(&JobSource::Id(job.clone())).with_context(|| {
             format!("there is no file or folder {job}, and no model of a job of that name came from a cluster or a run")

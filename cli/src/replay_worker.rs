@@ -80,7 +80,7 @@ impl ReplayWorker {
         if submitted.is_masked && !std::mem::take(&mut spec.env).is_empty() {
             other_causes.push("the job's [env] is hidden from you, and was not set".to_owned());
         }
-        let author = Author::of_job(job).await?.with_flag(flags.trust);
+        let author = Author::from_job(job).await?.with_flag(flags.trust);
         author.check_spec(&spec)?;
         let mut inputs = LocalInputs::stage(job, flags, &mut spec).await?;
         if let Some(path) = &spec.model.file {

@@ -35,18 +35,18 @@ pub(crate) enum Author {
 
 impl Author {
     /// A bucket does not record who wrote to it, so its jobs count as another user's.
-    pub(crate) async fn of_source(source: &JobSource, job: &LocatedJob) -> anyhow::Result<Self> {
+    pub(crate) async fn from_source(source: &JobSource, job: &LocatedJob) -> anyhow::Result<Self> {
         match source {
-            JobSource::Id(_) => Self::of_job(job).await,
+            JobSource::Id(_) => Self::from_job(job).await,
             JobSource::Bucket(address) => Ok(Self::Other(format!(
                 "{address} may come from anyone who can write there"
             ))),
         }
     }
 
-    pub(crate) async fn of_job(job: &LocatedJob) -> anyhow::Result<Self> {
+    pub(crate) async fn from_job(job: &LocatedJob) -> anyhow::Result<Self> {
         if let Some(work_dir) = &job.work_dir {
-            return Ok(Self::of_path(&work_dir.join(job.id.as_str()))?);
+            return Ok(Self::from_path(&work_dir.join(job.id.as_str()))?);
         }
         let owner = &job.view.owner;
         let accounts = AccountsClient::new(job.jobs.caller().clone());
@@ -56,7 +56,7 @@ impl Author {
         Ok(Self::Other(format!("job {} belongs to {owner}", job.id)))
     }
 
-    pub(crate) fn of_path(path: &Path) -> Result<Self, FileError> {
+    pub(crate) fn from_path(path: &Path) -> Result<Self, FileError> {
         let metadata = path.metadata();
         let metadata = metadata.map_err(|error| FileError::new("read", path, error))?;
         let uid = metadata.uid();

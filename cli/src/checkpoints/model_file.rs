@@ -77,7 +77,7 @@ impl ModelFile {
             return Ok(Self {
                 path,
                 name: model.display().to_string(),
-                author: Author::of_path(model)?.with_flag(*trust),
+                author: Author::from_path(model)?.with_flag(*trust),
                 _temp_folder: None,
             });
         }

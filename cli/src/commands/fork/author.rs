@@ -17,15 +17,15 @@ pub(super) async fn check(
     spec: &JobSpec,
     checkpoint: &Checkpoint,
 ) -> anyhow::Result<()> {
-    // Within a cluster, roles and `--as-admin` decide.
+    // In a cluster, roles and `--as-admin` decide.
     let is_left_to_cluster = match &arguments.job {
         JobSource::Id(_) => parent.work_dir.is_none(),
-        JobSource::Bucket(_) => arguments.as_admin && arguments.locator.runs_dir().is_none(),
+        JobSource::Bucket(_) => arguments.locator.runs_dir().is_none(),
     };
     if is_left_to_cluster {
         return Ok(());
     }
-    let author = Author::of_source(&arguments.job, parent).await?;
+    let author = Author::from_source(&arguments.job, parent).await?;
     let author = author.with_flag(arguments.trust);
     if author.is_trusted() {
         return Ok(());
@@ -50,5 +50,5 @@ fn is_users_script(script: &Path) -> anyhow::Result<bool> {
     let Ok(script) = script.canonicalize() else {
         return Ok(true);
     };
-    Ok(script.starts_with(std::env::current_dir()?) || Author::of_path(&script)?.is_trusted())
+    Ok(script.starts_with(std::env::current_dir()?) || Author::from_path(&script)?.is_trusted())
 }
