@@ -125,6 +125,32 @@ fn local_run_answers_its_owner_without_a_key_and_refuses_other_users() {
     assert_eq!(job["state"], "training");
 }
 
+#[test]
+fn run_that_cannot_recognise_its_user_warns_and_trains() {
+    let unshare = || {
+        let mut command = Command::new("unshare");
+        command.arg("--user");
+        command
+    };
+    if !unshare().arg("true").status().unwrap().success() {
+        return report_forbidden("needs user namespaces");
+    }
+    let bench = TestBench::new();
+    let _ = bench.spec(1, unchanged);
+    let run = bench.command("run tiny.toml --workers 1");
+    let mut command = unshare();
+    command.arg(run.get_program()).args(run.get_args());
+    command.envs(
+        run.get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    command.current_dir(bench.folder.path());
+    let outcome = Run::start(command, bench.folder.path()).wait();
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
+    let warning = "all users of this machine can control this run";
+    assert_eq!(outcome.text.matches(warning).count(), 1, "{}", outcome.text);
+}
+
 /// Writes a spec whose network calls `as_strided`, and whose checkpoints also go to a bucket.
 fn write_strided_job(bench: &TestBench) {
     let side = SIDE as usize;

@@ -28,7 +28,8 @@ pub enum Access {
     /// The default: no authentication, and listeners on loopback only.
     #[default]
     Loopback,
-    /// Like `Loopback`, and only this process's Unix user is admitted. The default of `convoy run`.
+    /// Like `Loopback`, and only this process's Unix user and root are admitted. The default of
+    /// `convoy run`.
     Owner,
 }
 

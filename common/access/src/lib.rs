@@ -37,7 +37,7 @@ pub use bearer::{Fingerprint, InvalidToken, TOKEN_VARIABLE, Token, TokenKind};
 pub use file::KeyFileError;
 pub use key::{ClusterKey, WeakKey};
 #[cfg(feature = "grpc")]
-pub use owner::{NotOwner, check_owner};
+pub use owner::{NotOwner, check_owner, probe_owner_lookup};
 pub use proof::{NONCE_BYTES, Nonce, PROOF_BYTES, Proof, Role};
 
 /// Unix time in seconds, for tokens and proofs. A clock before 1970 yields 0, which peers report as

@@ -6,6 +6,7 @@ mod sockets;
 #[cfg(test)]
 mod tests;
 
+use std::net::Ipv4Addr;
 use std::{fs, io};
 
 use rustix::process::geteuid;
@@ -31,9 +32,8 @@ pub enum NotOwner {
     Unknown(String),
 }
 
-/// Checks that the other end of `stream` belongs to this process's user or to root, as which the
-/// port forwarders of WSL 2 and Kubernetes run. Call it once for each connection, after that was
-/// accepted.
+/// Checks that the other end of `stream` belongs to this process's user. Call it once for each
+/// connection, while its peer still waits for an answer.
 ///
 /// # Errors
 /// If it belongs to another user, is closed or is not on this machine.
@@ -41,8 +41,32 @@ pub async fn check_owner(stream: &TcpStream) -> Result<(), NotOwner> {
     let peer = peer_uid(stream).await;
     let peer = peer.map_err(|error| NotOwner::Unknown(error.to_string()))?;
     let owner = geteuid().as_raw();
-    if peer != owner && peer != ROOT_UID {
+    if peer != owner {
         return Err(NotOwner::OtherUser { owner, peer });
+    }
+    Ok(())
+}
+
+/// Like [`check_owner`], but also admits root, as which the port forwarders of WSL 2 and Kubernetes
+/// run.
+pub(crate) async fn check_owner_or_root(stream: &TcpStream) -> Result<(), NotOwner> {
+    match check_owner(stream).await {
+        Err(NotOwner::OtherUser { peer: ROOT_UID, .. }) => Ok(()),
+        result => result,
+    }
+}
+
+/// Checks, on a connection to itself, that this process can recognise its own user.
+///
+/// # Errors
+/// If the kernel lists no sockets, or a user namespace does not map the user.
+pub fn probe_owner_lookup() -> io::Result<()> {
+    let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let client = std::net::TcpStream::connect(listener.local_addr()?)?;
+    let addresses = SocketAddresses::new(client.local_addr()?, client.peer_addr()?);
+    let uid = socket_uid(addresses)?;
+    if uid != geteuid().as_raw() {
+        return Err(io::Error::other(format!("its own socket has uid {uid}")));
     }
     Ok(())
 }

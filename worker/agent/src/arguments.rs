@@ -107,7 +107,7 @@ pub(crate) struct RunAccess {
     /// Accept --cluster-key from users' commands, but use only --credentials for calls.
     #[arg(long, hide = true, requires_all = ["credentials", "cluster_key"])]
     pub(crate) in_allocation: bool,
-    /// Admit only the agent's own Unix user.
+    /// Admit only the agent's own Unix user and root.
     #[arg(long, hide = true, conflicts_with_all = ["credentials", "cluster_key", "insecure"])]
     pub(crate) owner_only: bool,
 }

@@ -51,12 +51,16 @@ impl Channel {
         if magic != *MAGIC {
             return Err(ChannelError::ProtocolMismatch);
         }
-        // The dialer checks first, while the listener still waits, so that it can name the cause.
-        // For a host on another machine, `Access::check_listen` gives the better error.
+        // Both check before the handshake, after which a dialer may send and close at once. For a
+        // host on another machine, `Access::check_listen` gives the dialer a better error.
+        let user_check = check_user(&stream, access).await;
         let is_loopback = stream.peer_addr()?.ip().to_canonical().is_loopback();
-        if role == Role::Dialer && is_loopback {
-            check_user(&stream, access).await?;
-        }
+        let deferred_check = match (role, user_check) {
+            (Role::Dialer, Err(error)) if is_loopback => return Err(error),
+            (Role::Dialer, _) => Ok(()),
+            // The connection stays open until the dialer has checked too, and can name the cause.
+            (Role::Listener, result) => result,
+        };
         // A run without a cluster key uses a fixed one, which anyone can know.
         let key = access.key().cloned();
         let key = key.unwrap_or_else(|| ClusterKey::derive(&[]));
@@ -66,10 +70,7 @@ impl Channel {
             }
             result => Self(result?),
         };
-        if role == Role::Listener {
-            check_user(channel.socket(), access).await?;
-        }
-        Ok(channel)
+        deferred_check.map(|()| channel)
     }
 
     fn socket(&self) -> &TcpStream {
@@ -143,6 +144,22 @@ mod tests {
         let dialer = Channel::open(dialed, &Access::Owner, Role::Dialer);
         let host = Channel::open(accepted, &Access::Owner, Role::Listener);
         Some(tokio::join!(dialer, host).into())
+    }
+
+    #[tokio::test]
+    async fn message_arrives_from_a_dialer_that_closes_at_once() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let announce = async {
+            let stream = TcpStream::connect(listener.local_addr().unwrap()).await;
+            let channel = Channel::open(stream.unwrap(), &Access::Owner, Role::Dialer).await;
+            channel.unwrap().send(&7).await.unwrap();
+        };
+        let receive = async {
+            let stream = listener.accept().await.unwrap().0;
+            let channel = Channel::open(stream, &Access::Owner, Role::Listener).await;
+            channel.unwrap().receive::<u32>().await.unwrap()
+        };
+        assert_eq!(tokio::join!(announce, receive).1, 7);
     }
 
     #[tokio::test]

@@ -3,13 +3,24 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf, absolute};
+use std::sync::LazyLock;
 
-use convoy_access::Access;
+use convoy_access::{Access, probe_owner_lookup};
 use convoy_cli::arguments::{NodeRange, RendezvousFlags};
 use convoy_cli::failure::UsageError;
 
 use super::gpus;
 use super::slurm::{SlurmStep, StepFiles};
+
+/// Where this is false, a run would refuse its own connections. Warns once.
+static CAN_RECOGNISE_OWNER: LazyLock<bool> = LazyLock::new(|| {
+    let probe = probe_owner_lookup().inspect_err(|error| {
+        convoy_output::eprint_line(format_args!(
+            "warning: all users of this machine can control this run, since the user of a connection can't be found ({error}); `convoy run --cluster-key FILE` keeps them out"
+        ));
+    });
+    probe.is_ok()
+});
 
 /// The command-line flags that affect a launch.
 pub struct LaunchFlags<'a> {
@@ -134,7 +145,10 @@ impl LaunchConfig {
     /// Without a key or `--insecure`, a run admits only the Unix user who started it.
     pub(super) fn access(&self) -> anyhow::Result<Access> {
         let access = Access::open(self.key_file.as_deref(), self.is_insecure)?;
-        Ok(access.restricted_to_owner())
+        if !matches!(access, Access::Loopback) || !*CAN_RECOGNISE_OWNER {
+            return Ok(access);
+        }
+        Ok(Access::Owner)
     }
 
     /// Removes the Slurm rendezvous files. Only task 0 does so: another task might delete the files

@@ -26,7 +26,8 @@ use super::identity::BrowserCertResolver;
 use super::verify::KeyPossessionVerifier;
 use super::{CONVOY_ALPN, Identity, PROVIDER, RAFT_ALPN, Transport};
 use crate::gate::{AccessDenied, Principal};
-use crate::{Access, NotOwner, check_owner};
+use crate::owner::check_owner_or_root;
+use crate::{Access, NotOwner};
 
 /// Measured from accepting the connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -137,7 +138,7 @@ impl Acceptor {
         let address = socket.peer_addr().ok();
         let mut owner_check = None;
         if self.checks_owner {
-            owner_check = Some(check_owner(&socket).await);
+            owner_check = Some(check_owner_or_root(&socket).await);
         }
         let accepted = match &self.tls {
             None => Ok(AcceptedConnection::plaintext(socket)),
