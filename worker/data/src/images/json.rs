@@ -23,14 +23,24 @@ pub(crate) fn from_text<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 
 /// Like [`from_text`]. It is slower than `serde_json`, so call it after that has failed.
 pub(crate) fn from_reader<T: DeserializeOwned>(source: impl BufRead) -> Result<T, String> {
+    from_reader_with_line(source).map_err(|(_, reason)| reason)
+}
+
+/// Like [`from_reader`], with the number of the line in an error.
+pub(crate) fn from_reader_with_line<T: DeserializeOwned>(
+    source: impl BufRead,
+) -> Result<T, (u64, String)> {
     let mut parser = serde_json::Deserializer::from_reader(BufReader::new(NonFiniteAsNull {
         source,
         context: Context::Structure,
         word: Vec::new(),
         output: io::Cursor::default(),
     }));
-    let value = serde_path_to_error::deserialize(&mut parser).map_err(shortened)?;
-    parser.end().map_err(shortened)?;
+    let value = serde_path_to_error::deserialize(&mut parser)
+        .map_err(|error| (error.inner().line() as u64, shortened(error)))?;
+    parser
+        .end()
+        .map_err(|error| (error.line() as u64, shortened(error)))?;
     Ok(value)
 }
 

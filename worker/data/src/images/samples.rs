@@ -59,7 +59,7 @@ pub struct LabelInterner {
     pub(crate) has_numeric_labels: bool,
     /// The table row that is being read. Set only while a command checks the data.
     pub(crate) line: Option<u64>,
-    /// The first lines with each label that may mark a missing value.
+    /// The first lines with each label that may mark a missing value, in its file of `entries`.
     marker_lines: HashMap<String, Vec<u64>>,
 }
 
@@ -79,14 +79,20 @@ impl LabelInterner {
         } else {
             label.into()
         };
-        if let Some(line) = self.line.filter(|_| missing::may_be_marker(&label)) {
+        let known_index = self.indexes.get(&*label).copied();
+        let is_in_first_file =
+            || known_index.is_none_or(|index| self.entries[index as usize].1 == self.file);
+        if let Some(line) = self.line
+            && missing::may_be_marker(&label)
+            && is_in_first_file()
+        {
             let lines = self.marker_lines.entry(label.to_string()).or_default();
             if lines.len() < missing::MAX_EXAMPLES && lines.last() != Some(&line) {
                 lines.push(line);
             }
         }
-        if let Some(index) = self.indexes.get(&*label) {
-            return *index;
+        if let Some(index) = known_index {
+            return index;
         }
         let index = self.entries.len() as u32;
         self.indexes.insert(label.to_string(), index);

@@ -296,9 +296,8 @@ fn normalise_keys(row: Map<String, Value>) -> Value {
 }
 
 fn parse_json_list(text: &str) -> Result<(Vec<String>, Body), LineError> {
-    let rows: Vec<Map<String, Value>> = serde_json::from_str(text).or_else(|error| {
-        json::from_reader(text.as_bytes()).map_err(|reason| (error.line() as u64, reason))
-    })?;
+    let rows: Vec<Map<String, Value>> =
+        serde_json::from_str(text).or_else(|_| json::from_reader_with_line(text.as_bytes()))?;
     let header: BTreeSet<String> = rows.iter().flat_map(Map::keys).cloned().collect();
     let rows = rows.into_iter().map(normalise_keys).collect();
     Ok((header.into_iter().collect(), Body::Rows(rows)))
