@@ -26,6 +26,7 @@ use convoy_data::images::layouts::paired::is_image_folder;
 use convoy_data::images::lookup::parent;
 use convoy_data::images::names::SplitRole;
 use convoy_data::images::resolved::ensure_local;
+use convoy_data::images::samples::numeric::as_integer;
 use convoy_data::images::sources::{self, Source};
 use convoy_data::{Files, ImagesError};
 
@@ -55,6 +56,20 @@ pub struct RecognisedDataset {
     pub is_training_split: bool,
     /// The classes counted in the mask files, if the task did not give their number.
     mask_count: Option<conversion::MaskClassCount>,
+}
+
+impl RecognisedDataset {
+    /// Withdraws the guesses that would rename or leave out any of a trained model's `classes`.
+    pub fn keep_classes(&mut self, classes: &[String]) {
+        let labels = &mut self.images.labels;
+        let old_notes = label_notes(labels);
+        self.notes.retain(|note| !old_notes.contains(note));
+        if let Some(markers) = &mut labels.missing_values {
+            markers.retain(|marker| !classes.contains(marker));
+        }
+        labels.numeric_labels &= classes.iter().all(|name| as_integer(name).is_none());
+        self.notes.extend(label_notes(labels));
+    }
 }
 
 /// Why a dataset was not recognised.
@@ -206,12 +221,7 @@ fn build_result(
             .iter()
             .map(|hint| format!("to learn other columns, add {hint}")),
     );
-    if let Some(markers) = &images.labels.missing_values {
-        notes.push(format!(
-            "taken as missing values, not as classes: {} (data.labels.missing_values)",
-            format_names(markers)
-        ));
-    }
+    notes.extend(label_notes(&images.labels));
     let classes = class_names::find(survey, &train, &mut notes);
     images.labels.class_names = classes.as_ref().map(|(path, _)| path.clone());
     let join_root = |files: &[PathBuf]| files.iter().map(|file| survey.root.join(file)).collect();
@@ -243,6 +253,24 @@ fn build_result(
         is_training_split,
         mask_count: mask_class_count,
     }
+}
+
+/// The notes on the guesses that decide which labels are classes.
+fn label_notes(labels: &LabelsSpec) -> Vec<String> {
+    let mut notes = Vec::new();
+    let markers = labels.missing_values.as_deref().unwrap_or_default();
+    if !markers.is_empty() {
+        notes.push(format!(
+            "taken as missing values, not as classes: {} (data.labels.missing_values)",
+            format_names(markers)
+        ));
+    }
+    if labels.numeric_labels {
+        let note =
+            "labels such as 1.00 are taken as integers, not as names (data.labels.numeric_labels)";
+        notes.push(note.to_owned());
+    }
+    notes
 }
 
 /// If there is no test split, the validation split is used as the test split.

@@ -88,6 +88,7 @@ fn select_split(
         ..LayoutChoices::default()
     };
     let mut dataset = convoy_datasets::recognise(&Files::default(), path, task, &choices)?;
+    dataset.keep_classes(&model.classes);
     // Without a label map, a palette may number the classes differently from the model.
     let has_label_map =
         dataset.images.labels.class_names.is_some() && !dataset.images.masks.palette.is_empty();

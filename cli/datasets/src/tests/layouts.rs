@@ -6,6 +6,7 @@ mod cases;
 mod edge_cases;
 mod hugging_face;
 mod missing_values;
+mod model_classes;
 mod parquet_files;
 mod parquet_writer;
 mod property;

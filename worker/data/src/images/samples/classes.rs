@@ -10,7 +10,8 @@ use convoy_common::limits::MAX_CLASSES;
 use convoy_common::task::{Field, FieldKind, Task};
 
 use super::cells::{Cell, strip_zero_fraction};
-use super::{SampleList, missing};
+use super::numeric::as_integer;
+use super::{LabelInterner, SampleList, missing};
 use crate::files::Audit;
 use crate::images::error::{ImagesError, format_names, quote_truncated, unusable};
 use crate::images::lookup::to_nfc;
@@ -190,23 +191,15 @@ impl ClassMap {
                 background_index.map_or(BACKGROUND.to_owned(), |index| names.remove(index));
             names.insert(0, background);
         }
-        let mut indexes: BTreeMap<String, u32> = names.iter().cloned().zip(0..).collect();
-        // A model's class names are spelled as in its training data, so accept normalised forms
-        // too.
-        for (name, index) in names.iter().zip(0..) {
-            indexes
-                .entry(to_nfc(strip_zero_fraction(name)).into())
-                .or_insert(index);
-            if let Some(number) = number(name).filter(|_| list.labels.has_explicit_layout) {
-                indexes.entry(number.to_string()).or_insert(index);
-            }
-        }
+        let is_number = |name: &String| {
+            number(name).is_some() || (list.labels.has_numeric_labels && as_integer(name).is_some())
+        };
         Self {
             // If class names are numbers, an unknown number must not be treated as an index.
-            allows_raw_indexes: names.iter().all(|name| number(name).is_none())
+            allows_raw_indexes: names.iter().all(|name| !is_number(name))
                 && !(labels_are_names && task.is_classifier),
             numbers_are_indexes: !labels_are_names,
-            indexes,
+            indexes: indexes_by_spelling(&names, &list.labels),
             names,
             dataset_names,
             index_offset,
@@ -233,6 +226,25 @@ impl ClassMap {
         let found = self.indexes.get(name).or(self.indexes.get(label)).copied();
         found.or(background).or(index).ok_or(name)
     }
+}
+
+/// A model's class names are spelled as in its training data, so this has their normalised forms
+/// too.
+fn indexes_by_spelling(names: &[String], labels: &LabelInterner) -> BTreeMap<String, u32> {
+    let mut indexes: BTreeMap<String, u32> = names.iter().cloned().zip(0..).collect();
+    for (name, index) in names.iter().zip(0..) {
+        indexes
+            .entry(to_nfc(strip_zero_fraction(name)).into())
+            .or_insert(index);
+        let number: Option<u32> = name.parse().ok();
+        if let Some(number) = number.filter(|_| labels.has_explicit_layout) {
+            indexes.entry(number.to_string()).or_insert(index);
+        }
+        if let Some(integer) = as_integer(name).filter(|_| labels.has_numeric_labels) {
+            indexes.entry(integer).or_insert(index);
+        }
+    }
+    indexes
 }
 
 /// Derives class names from labels. Integers starting at 0 are used as indexes; any other labels

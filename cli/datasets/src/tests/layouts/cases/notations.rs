@@ -1,6 +1,8 @@
 //! Files as other programs and people write them: titles, floats for integers, numbers in quotes.
 //! Each is read, or refused for its true cause.
 
+use convoy_data::images::sheet::Sheet;
+use convoy_data::{Files, ImagesError};
 use serde_json::Value;
 
 use super::*;
@@ -127,13 +129,14 @@ const YOLO_SPLITS: &str = "train: images/train\nval: images/val";
 
 #[test]
 fn class_indexes_may_be_written_as_floats() {
+    const NOTE: &str = "(data.labels.numeric_labels)";
     check(&[
-        ("without names", Boxes, WithSplits(""), write_float_yolo),
-        ("with names", Boxes, WithSplits(""), |dataset| {
+        ("without names", Boxes, WithSplits(NOTE), write_float_yolo),
+        ("with names", Boxes, WithSplits(NOTE), |dataset| {
             write_float_yolo(dataset);
             dataset.write_yaml("data.yaml", YOLO_SPLITS);
         }),
-        ("table", Class, NoSplits(""), |dataset| {
+        ("table", Class, NoSplits(NOTE), |dataset| {
             dataset.write_images("{i}.png");
             dataset.write_table("labels.csv", "file,label", "{i}.png,{n}.00");
         }),
@@ -286,4 +289,17 @@ fn other_json_formats_may_have_nan_and_numbers_in_quotes() {
             dataset.write_table("metadata.jsonl", "", row);
         }),
     ]);
+}
+
+#[test]
+fn error_in_a_json_list_is_reported_in_its_line_and_not_at_an_earlier_nan() {
+    with_dataset(|dataset| {
+        dataset.write("labels.json", "[\n{\"a\": NaN},\n{\"a\": 1},\n{\"a\" 2}\n]");
+        let path = dataset.root.join("labels.json");
+        let error = Sheet::open(&Files::default(), &path, true).err().unwrap();
+        assert!(
+            matches!(error, ImagesError::Manifest { line: 4, .. }),
+            "{error}"
+        );
+    });
 }
