@@ -64,11 +64,11 @@ pub struct IndexOptions {
 impl IndexOptions {
     #[must_use]
     pub fn from_spec(spec: &JobSpec) -> Self {
-        // Shares are chosen by the names of samples, which counts lack.
-        let has_share = matches!(spec.data_files(), Some(DataFiles::Images(images)) if images.test.is_none() || images.validation_share.is_some());
+        let is_balanced = spec.training.balance_classes != Balance::None;
+        let needs_scan = matches!(spec.data_files(), Some(DataFiles::Images(images)) if counts::are_insufficient(images));
         Self {
             classes: spec.model.classes,
-            needs_all_labels: has_share || spec.training.balance_classes != Balance::None,
+            needs_all_labels: is_balanced || needs_scan,
             ..Self::default()
         }
     }
@@ -326,7 +326,11 @@ impl Indexer<'_> {
             .bytes
             .filter(|bytes| *bytes <= MAX_INDEX_BYTES)
             .unwrap_or(0);
-        Ok(remote.read_range(&file, 0..bytes, &|_| progress.advance(0).is_ok())?)
+        let content = remote.read_range(&file, 0..bytes, &|_| progress.advance(0).is_ok())?;
+        if webdataset::is_html_page(&content) {
+            return Ok(Vec::new());
+        }
+        Ok(content)
     }
 
     fn name(&self, file: &RemoteFile) -> PathBuf {

@@ -145,8 +145,8 @@ fn packed_shards_stream_alike_with_and_without_their_indexes() {
     });
 }
 
-#[test]
-fn unusable_index_and_info_files_are_named() {
+/// The notes on local and on streamed shards whose index and info files all have this content.
+fn notes_with_index_files(content: &str) -> (String, String) {
     with_dataset(|loose| {
         loose.write_masks("{s}/{c}/{i}.png");
         let root = &loose.root.with_file_name("packed");
@@ -159,13 +159,12 @@ fn unusable_index_and_info_files_are_named() {
         let bucket = MockBucket::start();
         for name in all_files(&Files::default(), root).unwrap() {
             if has_extension(&name, &["index", "json"]) {
-                fs::write(root.join(&name), "{").unwrap();
+                fs::write(root.join(&name), content).unwrap();
             }
             let bytes = fs::read(root.join(&name)).unwrap();
             bucket.put(&format!("fruit/{}", name.display()), bytes);
         }
         let local = loose.read(root, Target::Class, &LayoutChoices::default());
-        assert!(local.unwrap().notes.contains("_info.json\" is ignored"));
 
         let folder = TempDir::new_in("/dev/shm")
             .or_else(|_| TempDir::new())
@@ -185,8 +184,38 @@ fn unusable_index_and_info_files_are_named() {
             ..ImagesSpec::new(train, Some(test))
         };
         let (_, notes) = crate::inspect(&files.unwrap(), &images.into(), None, None, true).unwrap();
-        let notes = notes.join("\n");
-        assert!(notes.contains("2 index files ignored (damaged"), "{notes}");
-        assert!(notes.contains("\"_info.json\""), "{notes}");
-    });
+        (local.unwrap().notes, notes.join("\n"))
+    })
+}
+
+#[test]
+fn unusable_index_and_info_files_are_named() {
+    let (local, notes) = notes_with_index_files("{");
+    assert!(local.contains("_info.json\" is ignored"), "{local}");
+    assert!(notes.contains("2 index files ignored (damaged"), "{notes}");
+    assert!(notes.contains("\"_info.json\""), "{notes}");
+}
+
+#[test]
+fn html_page_in_place_of_a_streamed_index_counts_as_a_missing_file() {
+    let (_, notes) = notes_with_index_files("\n<!DOCTYPE html>\n<title>Not found</title>");
+    assert!(!notes.contains("ignored"), "{notes}");
+}
+
+#[test]
+fn all_shards_are_scanned_if_labels_are_left_out_or_converted() {
+    let needs_all_labels = |labels: serde_json::Value| {
+        let data = json!({"format": "images", "train": "a", "test": "b", "labels": labels});
+        let spec = json!({
+            "name": "fruit",
+            "data": data,
+            "checkpoints": {"folder": "checkpoints"},
+            "training": {"epochs": 1, "global_batch": 8},
+        });
+        IndexOptions::from_spec(&serde_json::from_value(spec).unwrap()).needs_all_labels
+    };
+    assert!(!needs_all_labels(json!({})));
+    assert!(!needs_all_labels(json!({"missing_values": []})));
+    assert!(needs_all_labels(json!({"missing_values": ["2"]})));
+    assert!(needs_all_labels(json!({"numeric_labels": true})));
 }

@@ -154,18 +154,21 @@ fn read_classes_file(files: &Files, archive: &Path) -> Result<Vec<String>, Image
 
 pub(crate) fn parse_classes(file: &Path, bytes: &[u8]) -> Result<Vec<String>, ImagesError> {
     let text = decode_text(bytes, &file.display().to_string())?;
-    // Some web servers return an HTML page for any missing file.
-    let first = text
-        .trim_start()
-        .lines()
-        .next()
-        .unwrap_or_default()
-        .to_lowercase();
-    if first.starts_with("<!doctype html") || first.starts_with("<html") {
+    if is_html_page(text.as_bytes()) {
         return Ok(Vec::new());
     }
     let names = text.trim_end().lines();
     Ok(names.map(|name| name.trim().to_owned()).collect())
+}
+
+/// Some web servers return an HTML page for any missing file.
+pub(crate) fn is_html_page(bytes: &[u8]) -> bool {
+    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    let text = text.trim_ascii_start();
+    ["<!doctype html", "<html"].iter().any(|tag| {
+        let start = text.get(..tag.len());
+        start.is_some_and(|start| start.eq_ignore_ascii_case(tag.as_bytes()))
+    })
 }
 
 /// Adds the images of one archive, and returns its list of classes if it has one.

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use convoy_common::document::decode_text;
+use convoy_common::spec::ImagesSpec;
 use convoy_inputs::ObjectWriter;
 use convoy_stores::RemoteFile;
 use serde::Deserialize;
@@ -104,6 +105,15 @@ impl Indexer<'_> {
         }
         info.unwrap_or_default()
     }
+}
+
+/// Whether the spec needs more of each shard than its number of samples.
+pub(super) fn are_insufficient(images: &ImagesSpec) -> bool {
+    // Shares are chosen by the names of samples.
+    let has_share = images.test.is_none() || images.validation_share.is_some();
+    let markers = images.labels.missing_values.as_deref().unwrap_or_default();
+    // The labels of counted shards are class indexes as they stand, and none is left out.
+    has_share || !markers.is_empty() || images.labels.numeric_labels
 }
 
 /// Whether all labels are class indexes, in a shuffled order.
