@@ -9,6 +9,7 @@ use convoy_common::spec::DataLayout;
 use convoy_common::task::Task;
 use convoy_data::files::archive::{Format, normalised};
 use convoy_data::images::folders::{all_files, has_extension, is_image};
+use convoy_data::images::layouts::parquet::partitions;
 use convoy_data::images::lookup::{NameIndex, file_name, parent, stem};
 use convoy_data::images::names::{
     SplitRole, are_splits, common_folder, has_label_word, split_words,
@@ -149,6 +150,15 @@ impl<'a> Survey<'a> {
 
     pub(crate) fn images_below(&self, folder: &Path) -> &[PathBuf] {
         paths_under(&self.images, folder)
+    }
+
+    /// The folder with all partitions, if `file` is in one. As for the reader, folders are not
+    /// partitions if images lie below any of them.
+    pub(crate) fn partition_root<'f>(&self, file: &'f Path) -> Option<&'f Path> {
+        let root = partitions::root(file)?;
+        let mut image_folders = self.children(root).iter();
+        let has_images = image_folders.any(|folder| partitions::is_partition(folder));
+        (!has_images).then_some(root)
     }
 
     /// Whether there are non-image files under `folder`, a path that includes the root.

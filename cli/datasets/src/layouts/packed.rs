@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use convoy_common::spec::DataLayout;
 use convoy_data::images::folders::has_extension;
-use convoy_data::images::layouts::parquet::partitions;
 use convoy_data::images::layouts::takes_only_classes;
 use convoy_data::images::layouts::webdataset::{label_by_folder, scan};
 use convoy_data::images::lookup::{parent, stem};
@@ -57,7 +56,7 @@ pub(crate) fn recognise_parquet(survey: &Survey<'_>) -> Vec<DatasetPart> {
 fn partitioned_tables(survey: &Survey<'_>) -> Vec<(DatasetPart, Vec<PathBuf>)> {
     let mut groups: BTreeMap<&Path, Vec<PathBuf>> = BTreeMap::new();
     for file in &survey.other_files {
-        if let Some(root) = partitions::root(file) {
+        if let Some(root) = survey.partition_root(file) {
             groups.entry(root).or_default().push(file.clone());
         }
     }
@@ -78,7 +77,9 @@ fn series(
     let is_unpacked = |file: &Path| has_extension(Path::new(&*stem(file)), &["parquet"]);
     let mut groups: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
     for file in survey.other_files.iter().filter(|file| {
-        has_extension(file, extensions) && !is_unpacked(file) && partitions::root(file).is_none()
+        has_extension(file, extensions)
+            && !is_unpacked(file)
+            && survey.partition_root(file).is_none()
     }) {
         groups
             .entry((parent(file), SplitRole::from_path(file)))

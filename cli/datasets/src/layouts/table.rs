@@ -13,7 +13,7 @@ use convoy_common::task::FieldKind;
 use convoy_data::Files;
 use convoy_data::images::error::{format_names, quote_truncated};
 use convoy_data::images::folders::{has_extension, is_image};
-use convoy_data::images::layouts::parquet::{self, is_manifest, partitions};
+use convoy_data::images::layouts::parquet::{self, is_manifest};
 use convoy_data::images::layouts::table::splits::subset_matches;
 use convoy_data::images::layouts::{main_target, takes_only_classes};
 use convoy_data::images::lookup::{file_name, parent, to_nfc};
@@ -43,7 +43,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
                 && !label_studio::is_export(survey.files, &file);
         }
         let is_packed =
-            || partitions::root(path).is_some() || have_embedded_images(survey.files, &[file]);
+            || survey.partition_root(path).is_some() || have_embedded_images(survey.files, &[file]);
         !has_extension(path, &["parquet"]) || !is_packed()
     };
     let tables = survey.documents(&extensions).into_iter().filter(is_table);

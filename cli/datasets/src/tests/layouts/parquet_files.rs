@@ -162,3 +162,46 @@ fn folders_named_like_partitions_that_have_images_stay_classes() {
         assert_eq!(read.splits.train.class_names()[0], "label=apple");
     });
 }
+
+#[test]
+fn folders_named_like_partitions_may_have_images_and_their_table() {
+    for name in ["{i}.png", "images/{i}.png"] {
+        with_dataset(|dataset| {
+            dataset.write_images(&format!("split={{s}}/{name}"));
+            dataset.write_tables("split={s}/metadata.parquet", zstd(), |example| {
+                let label = dataset.expand("{c}", example);
+                json!({"file_name": dataset.expand(name, example), "label": label})
+            });
+            let choices = LayoutChoices::default();
+            let read = dataset.read(dataset.root, Target::Class, &choices).unwrap();
+            assert_eq!(dataset.mismatch(&read, Target::Class, true), None);
+        });
+    }
+}
+
+#[test]
+fn class_folders_with_a_parquet_file_and_nested_images_stay_classes() {
+    with_dataset(|dataset| {
+        dataset.write_images("label={c}/day/{i}.png");
+        dataset.write_tables("label={c}/0.parquet", zstd(), |_| json!({"note": "x"}));
+        let images = ImagesSpec::new(dataset.root.into(), None);
+        let read = dataset.read_spec(images, Target::Class).unwrap();
+        assert_eq!(read.splits.train.class_names()[0], "label=apple");
+    });
+}
+
+#[test]
+fn warning_about_a_marker_has_only_the_lines_of_the_file_that_it_names() {
+    with_dataset(|dataset| {
+        dataset.write_tables("part-{n}.parquet", zstd(), |example| {
+            // The first row of the first file, and the second of the second.
+            let is_unlabelled = ["im000", "im004"].contains(&&*example.id);
+            let label = if is_unlabelled { "None" } else { "{c}" };
+            json!({"image": image(example), "label": dataset.expand(label, example)})
+        });
+        let images = ImagesSpec::new(dataset.root.into(), None);
+        let notes = dataset.read_spec(images, Target::Class).unwrap().notes;
+        let expected = r#"part-0.parquet": the label "None" is taken as a class, in 2 of 33 samples (line 1, ...)"#;
+        assert!(notes.contains(expected), "{notes}");
+    });
+}

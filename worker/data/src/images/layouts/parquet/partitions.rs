@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::files::Files;
 use crate::images::error::ImagesError;
-use crate::images::folders::{MAX_LEVELS, entries, has_extension};
+use crate::images::folders::{MAX_LEVELS, entries, has_extension, images_within};
 use crate::images::lookup::parent;
 use crate::images::sheet::Sheet;
 
@@ -27,11 +27,13 @@ fn parse(name: &OsStr) -> Option<(&str, &str)> {
     pair.filter(|(column, _)| !column.is_empty())
 }
 
-pub(crate) fn is_partition(folder: &Path) -> bool {
+/// Whether the folder is named like a partition.
+pub fn is_partition(folder: &Path) -> bool {
     folder.file_name().and_then(parse).is_some()
 }
 
-/// The folder with all partitions of the dataset, if `file` is a Parquet file in one of them.
+/// The folder with all partitions of the dataset, if `file` is a Parquet file in one of them. This
+/// goes by names alone: the caller must check that no images lie below the partitions.
 pub fn root(file: &Path) -> Option<&Path> {
     if !has_extension(file, &["parquet"]) || !is_partition(parent(file)) {
         return None;
@@ -41,8 +43,8 @@ pub fn root(file: &Path) -> Option<&Path> {
         .find(|folder| !is_partition(folder))
 }
 
-/// The Parquet files in the partitions of `root`, sorted. There are none if such a folder has
-/// images, since it is a class folder then.
+/// The Parquet files in the partitions of `root`, sorted. There are none if images lie below such a
+/// folder, since it is the folder of a class or a split then.
 pub(crate) fn tables(files: &Files, root: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let mut tables = Vec::new();
     let mut pending = vec![PathBuf::new()];
@@ -53,11 +55,11 @@ pub(crate) fn tables(files: &Files, root: &Path) -> Result<Vec<PathBuf>, ImagesE
             let levels = MAX_LEVELS;
             return Err(ImagesError::TooDeep { path, levels });
         }
+        if level == 1 && !images_within(files, &path)?.is_empty() {
+            return Ok(Vec::new());
+        }
         let children = entries(files, &path)?;
         if level > 0 {
-            if !children.images.is_empty() {
-                return Ok(Vec::new());
-            }
             tables.extend(children.packed.iter().map(|file| path.join(file)));
         }
         let partitions = children.folders.iter().filter(|child| is_partition(child));
