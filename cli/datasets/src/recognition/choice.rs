@@ -375,8 +375,12 @@ fn why_unused(survey: &Survey<'_>, file: &Path) -> &'static str {
     let Ok(sheet) = sheet::Sheet::open(survey.files, &survey.root.join(file), true) else {
         return UNKNOWN;
     };
-    // The first row ends the visit.
-    if sheet.for_each_row(&mut |_, _| Err(String::new())).is_ok() {
+    let mut has_rows = false;
+    let result = sheet.for_each_row(&mut |_, _| {
+        has_rows = true;
+        Ok(())
+    });
+    if result.is_ok() && !has_rows {
         return "has no rows";
     }
     "has no column that names them"

@@ -119,8 +119,8 @@ pub(crate) fn read(request: SplitRequest<'_>) -> Result<SampleList, ImagesError>
     missing::remove_listed(&mut list, labels_spec, request.task);
     let has_class_list = !list.class_names.is_empty() || labels_spec.class_names.is_some();
     let is_packed = matches!(layout, DataLayout::Webdataset | DataLayout::Parquet);
-    let is_remote_table = layout == DataLayout::Table && request.reads_as_classifier();
-    if !has_class_list && (is_packed || is_remote_table) {
+    let is_table = layout == DataLayout::Table;
+    if !has_class_list && (is_packed || (is_table && request.reads_as_classifier())) {
         infer_class_names(&mut list, request.task);
     }
     let reader_selects_subset = request.spec.labels.split_column.is_some()
