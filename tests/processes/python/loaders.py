@@ -4,6 +4,7 @@ importing torch costs more than any of them.
 
 # ruff: noqa: SIM115 - datasets keep their files open
 
+import collections
 import copy
 import ctypes
 import functools
@@ -30,7 +31,7 @@ sys.modules["convoy_native"] = importlib.util.module_from_spec(importlib.util.sp
 extension.exec_module(sys.modules["convoy_native"])
 sys.path.insert(0, os.environ["PACKAGE_FOLDER"])
 
-from convoy_worker import open_files, sample_check  # noqa: E402
+from convoy_worker import contents, open_files, sample_check, suspects  # noqa: E402
 from convoy_worker.attributes import Attributes  # noqa: E402
 from convoy_worker.datasets import Datasets  # noqa: E402
 from convoy_worker.errors import ScriptError  # noqa: E402
@@ -42,15 +43,16 @@ SAMPLES = 300
 BATCH = 4
 # Every batch is compared, however slow this machine is.
 sample_check.INITIAL_CREDIT_S = 1e9
-sample_check.MAX_SEARCH_S = 1e9
-sample_check.MAX_SEARCH_READS = 20
+suspects.MAX_SEARCH_S = 1e9
+suspects.MAX_SEARCH_READS = 20
 
 
 class Samples:
     def __init__(self, data, read):
         self.data = data
         self.read = read
-        self.epoch = 0
+        self.epochs_set = []
+        self.epoch = -1
 
     def __len__(self):
         return SAMPLES
@@ -60,20 +62,22 @@ class Samples:
 
     def set_epoch(self, epoch):
         self.epoch = epoch
+        self.epochs_set.append(epoch)
 
 
-def load(data, read, loaders=1, is_training=True, is_bitwise=True, collate=list):
+def load(data, read, loaders=1, is_training=True, is_bitwise=True, keeps_comparing=True, collate=list, wrap=lambda dataset: dataset):
     """The last samples in each of three epochs, and the warnings if there are no loaders."""
     dataset = Samples(data, read)
-    script = types.SimpleNamespace(has_data=False, bound={"collate": collate}, call=lambda name: dataset)
+    script = types.SimpleNamespace(has_data=False, bound={"collate": collate}, call=lambda name: wrap(dataset))
     warnings = []
     seeder = Seeder(0)
     seeder.find_generators(Attributes({}))
-    check = sample_check.SampleCheck(Datasets(script, seeder), [], sample_check.Rules(is_bitwise, True, 3), warnings.append)
+    check = sample_check.SampleCheck(Datasets(script, seeder), [], sample_check.Rules(is_bitwise, keeps_comparing), warnings.append)
     loader = Loader(check.load, loaders)
     requests = itertools.product(range(3), range(SAMPLES - 3 * BATCH, SAMPLES, BATCH))
     # One at a time, so that a shared offset is wrong every time.
     batches = [loader.submit(Request(is_training, epoch, list(range(start, start + BATCH))))() for epoch, start in requests]
+    assert loaders or dataset.epochs_set == [0, 1, 2], dataset.epochs_set
     return [sample for batch in batches for sample in batch], warnings
 
 
@@ -164,12 +168,8 @@ def changes_in_place_are_refused():
         return self.data[index]
 
     def erase_late(self, index):
-        if self.epoch > 0 and index == SAMPLES - 2:
+        if self.epoch > 0 and index == SAMPLES - 2 * BATCH + 1:
             erase(self.data[index])
-        return self.data[index]
-
-    def erase_by_epoch(self, index):
-        self.data[index][self.epoch] = 0
         return self.data[index]
 
     def scale(self, index):
@@ -188,12 +188,21 @@ def changes_in_place_are_refused():
     assert_refused(list(ones()), erase_sample)
     assert_refused(ones().share_memory_(), erase_sample, loaders=2)
     assert_refused(annotations(), move_box)
-    assert_refused(annotations(), lambda self, index: self.data[index][0].pop("box"), "dataset.data\nThe second read raised KeyError")
+    assert_refused(annotations(), lambda self, index: self.data[index][0].pop("box"), "KeyError: 'box'\nThe first read worked, but")
+    assert_refused(annotations(), lambda self, index: self.data[index][0].pop("box"))
     assert_refused([Image.new("L", (64, 1)) for _ in range(SAMPLES)], paint)
     assert_refused(functools.cache(lambda index: torch.ones(64)), lambda self, index: erase(self.data(index)))
     assert_refused({}, lambda self, index: erase(self.data.setdefault(index, np.ones(64))))
     assert_refused(ones(), erase_late)
-    assert_refused(ones(), erase_by_epoch)
+    assert_refused(ones(), lambda self, index: erase(self.data[SAMPLES - 1 - index]), is_bitwise=False)
+    assert_refused(ones(), scale, "changes dataset.dataset.data", is_bitwise=False, wrap=lambda dataset: torch.utils.data.Subset(dataset, range(SAMPLES)[::-1]))
+    assert_refused(annotations(), move_box, "checks.recompute_every_steps = 0", is_bitwise=False)
+    _, warnings = load(ones(), erase_sample, loaders=0, keeps_comparing=False)
+    assert len(warnings) == 1 and "changes dataset.data" in warnings[0], warnings
+    with mock.patch.multiple(contents, MAX_SNAPSHOT_BYTES=1024, MIN_VALUE_BYTES=1024):
+        for data in [ones(), ones().numpy(), list(ones())]:
+            assert_refused(data, erase_sample, is_bitwise=False)
+        assert_refused([list(ones()), ones()], lambda self, index: erase(self.data[1][index]), is_bitwise=False)
     assert_refused(ones(), scale, "the samples of validation_dataset() differ", is_training=False)
     assert_refused(ones(), lambda self, index: self.data[index], collate=lambda samples: [erase(sample) for sample in samples])
 
@@ -237,8 +246,73 @@ def unseeded_randomness_is_refused_only_in_bitwise_training():
         assert len(warnings) == 1 and "differ when they are read again" in warnings[0], warnings
 
 
+def caches_and_logs_do_not_make_unseeded_randomness_an_error():
+    def count(data, index):
+        data["reads"] += 1
+
+    def count_sample(data, index):
+        data[index] += 1
+
+    def keep_recent(data, index):
+        for chosen in [index, random.randrange(SAMPLES)]:
+            if data.images[chosen] is None:
+                data.images[chosen] = np.full(8, chosen)
+                data.buffer.append(chosen)
+            if len(data.buffer) > 6:
+                data.images[data.buffer.pop(0)] = None
+
+    def cases():
+        yield [], lambda data, index: data.append(random.random())
+        yield collections.deque(maxlen=5), lambda data, index: data.append(random.random())
+        yield {"reads": 0}, count
+        yield torch.zeros(SAMPLES), count_sample
+        yield torch.zeros(8, 8), lambda data, index: data.normal_()
+        yield {}, lambda data, index: data.setdefault(index, np.ones(8))
+        yield torch.zeros(SAMPLES, 8), lambda data, index: data.index_fill_(0, torch.tensor([index, random.randrange(SAMPLES)]), 1)
+        yield functools.lru_cache(3)(lambda index: torch.full((8,), index)), lambda data, index: data(index)
+        yield types.SimpleNamespace(images=[None] * SAMPLES, buffer=[]), keep_recent
+
+    def read(self, index):
+        data, note = self.data
+        note(data, index)
+        return random.SystemRandom().random()
+
+    for options in [{"is_bitwise": False}, {"is_training": False}]:
+        for case in cases():
+            _, warnings = load(list(case), read, loaders=0, **options)
+            assert len(warnings) == 1, warnings
+
+
+def read_errors_in_comparisons_end_no_job():
+    def substitute(self, index):
+        self.data.log.append(index)
+        return index + (len(self.data.log) in self.data.failing)
+
+    def fail(self, index):
+        self.data.log.append(index)
+        if len(self.data.log) in self.data.failing:
+            raise RuntimeError("the store did not answer")
+        return index
+
+    # The first batch is read as a reference, as a variant, for the comparison, and for training.
+    for failing, warning_count in [([1], 1), ([BATCH + 1], 0), ([2 * BATCH + 1], 0)]:
+        _, warnings = load(types.SimpleNamespace(log=[], failing=failing), substitute, loaders=0)
+        assert len(warnings) == warning_count, warnings
+        samples, warnings = load(types.SimpleNamespace(log=[], failing=failing), fail, loaders=0)
+        assert samples == 3 * list(range(SAMPLES - 3 * BATCH, SAMPLES)) and not warnings
+
+    def substitute_once_in_each_epoch(self, index):
+        is_first_read = self.epoch not in self.data
+        self.data.add(self.epoch)
+        return index + is_first_read
+
+    load(set(), substitute_once_in_each_epoch, loaders=0)
+
+
 loaders_have_their_own_offsets()
 logs_keep_the_lines_of_all_loaders()
 changes_in_place_are_refused()
 caches_and_copies_change_no_sample()
 unseeded_randomness_is_refused_only_in_bitwise_training()
+caches_and_logs_do_not_make_unseeded_randomness_an_error()
+read_errors_in_comparisons_end_no_job()

@@ -77,8 +77,7 @@ plain_sample, Points.loaded = Points.__getitem__, 0
 def next_sample(self, index):
     self.loaded += 1
     return plain_sample(self, self.loaded % len(self))
-Points.__getitem__ = next_sample
-del validation_dataset";
+Points.__getitem__ = next_sample";
     assert_refused(history, &["the samples of dataset()", "dataset.loaded"]);
     let one_way = "
 def set_epoch(self, epoch):
@@ -87,6 +86,13 @@ def set_epoch(self, epoch):
 Points.set_epoch = set_epoch
 dataset = lambda: torch.utils.data.Subset(Points(80, 0.1), range(70))";
     assert_refused(one_way, &["returns to epoch 0", "dataset.dataset.noise"]);
+    let by_epoch = "
+def erased(self, index):
+    self.points[index][self.epoch] = 0
+    return self.points[index], 0, index
+Points.__getitem__, Points.epoch = erased, 0
+Points.set_epoch = lambda self, epoch: setattr(self, 'epoch', epoch)";
+    assert_refused(by_epoch, &["returns to epoch 0", "dataset.points"]);
     let entropy = "
 def factor(model, progress):
     return random.Random().random()";

@@ -9,38 +9,67 @@ import pickle
 import sys
 import types
 import zlib
+from collections.abc import Iterable
 from typing import Any
 
 import torch
 
 from .attributes import COLLECTIONS, MAX_ENTRIES, Attributes, Snapshot, describe
 
-# Arrays may be mapped from disk. These limits keep a snapshot within seconds.
-MAX_ARRAY_ELEMENTS = 1 << 26
+# Arrays may be mapped from disk. To keep a snapshot within seconds, its values share this limit.
 MAX_SNAPSHOT_BYTES = 1 << 30
+MIN_VALUE_BYTES = 1 << 16
 # Their objects keep their data where only pickle finds them.
 OPAQUE_PACKAGES = ("PIL", "pandas", "array")
 CACHED_FUNCTION = type(functools.cache(len))
 
 
 class Contents(Attributes):
+    """Also reaches the entries at `indexes` of long containers, and of arrays with a row for each
+    of `samples`.
+    """
+
+    def __init__(self, roots: dict[str, Any], modules: Iterable[types.ModuleType] = (), indexes: Iterable[int] = (), samples: int = 0) -> None:
+        super().__init__(roots, modules)
+        self.indexes = sorted(set(indexes))
+        self.samples = samples
+
     def children(self, value: Any) -> list[tuple[str, Any]]:
         if type(value) is CACHED_FUNCTION:
             return [(f"[{index}]", item) for index, item in enumerate(gc.get_referents(value)[-MAX_ENTRIES:])]
-        return [] if is_opaque(value) else super().children(value)
+        first = [] if is_opaque(value) else super().children(value)
+        return list(dict(first + self.indexed_entries(value)).items())
 
-    def read(self) -> Snapshot:
-        """A description of each value, by its path, up to `MAX_SNAPSHOT_BYTES`."""
-        checksum = Checksum()
-        snapshot = {}
-        for path, value in self.walk():
-            is_long = isinstance(value, (dict, *COLLECTIONS)) and len(value) > MAX_ENTRIES
-            description = checksum.describe(value) if is_long or is_array(value) or is_opaque(value) else describe(value, None)
-            if checksum.is_full():
-                break
-            if description is not None:
-                snapshot[path] = description
-        return snapshot
+    def indexed_entries(self, value: Any) -> list[tuple[str, Any]]:
+        # The `__getitem__` of a subclass may do anything.
+        if isinstance(value, dict) and is_long(value):
+            return [(f"[{index}]", dict.get(value, index)) for index in self.indexes]
+        if (type(value) in (list, tuple) and is_long(value)) or (self.indexes and has_rows(value) and len(value) >= self.samples):
+            return [(f"[{index}]", value[index]) for index in self.indexes if 0 <= index < len(value)]
+        return []
+
+
+def contents_of(batch: Any) -> Snapshot:
+    """A description of each value, by its path."""
+    values = dict(Contents({"batch": batch}).walk())
+    limit = byte_limit(values.values())
+    return {path: description for path, value in values.items() if (description := describe_whole(value, limit)) is not None}
+
+
+def byte_limit(values: Iterable[Any]) -> int:
+    """How much of each value a snapshot covers."""
+    count = sum(map(needs_checksum, values))
+    return max(MAX_SNAPSHOT_BYTES // max(count, 1), MIN_VALUE_BYTES)
+
+
+def describe_whole(value: Any, limit: int) -> str | None:
+    if not needs_checksum(value):
+        return describe(value, None)
+    checksum = Checksum(limit)
+    # What precedes the limit, or an object that can't be pickled, still counts.
+    with contextlib.suppress(Exception):
+        ContentPickler(checksum).dump(value)
+    return f"checksum {checksum.crc}"
 
 
 def changed_paths(before: Snapshot, after: Snapshot) -> list[str]:
@@ -48,6 +77,20 @@ def changed_paths(before: Snapshot, after: Snapshot) -> list[str]:
     was really added or removed shows in the length of its container.
     """
     return [path for path, description in before.items() if after.get(path, description) != description]
+
+
+def needs_checksum(value: Any) -> bool:
+    return is_long(value) or is_array(value) or is_opaque(value)
+
+
+def is_long(value: Any) -> bool:
+    return isinstance(value, (dict, *COLLECTIONS)) and len(value) > MAX_ENTRIES
+
+
+def has_rows(value: Any) -> bool:
+    if isinstance(value, torch.Tensor) and (not value.is_cpu or value.is_nested or value.layout != torch.strided):
+        return False
+    return is_array(value) and value.ndim > 1 and type(value).__name__ != "matrix"
 
 
 def is_array(value: Any) -> bool:
@@ -61,30 +104,20 @@ def is_opaque(value: Any) -> bool:
 
 
 class Checksum:
-    """The file that values are pickled into. It counts the bytes of all of them."""
+    """The file that a value is pickled into."""
 
-    def __init__(self) -> None:
-        self.byte_count = 0
+    def __init__(self, limit: int) -> None:
+        self.bytes_left = limit
         self.crc = 0
-
-    def describe(self, value: Any) -> str:
-        self.crc = 0
-        # What precedes an object that can't be pickled still counts.
-        with contextlib.suppress(Exception):
-            ContentPickler(self).dump(value)
-        return f"checksum {self.crc}"
 
     def write(self, data: Any) -> None:
+        self.add(data, memoryview(data).nbytes)
+
+    def add(self, data: Any, byte_count: int) -> None:
         self.crc = zlib.crc32(data, self.crc)
-        self.count(memoryview(data).nbytes)
-
-    def count(self, byte_count: int) -> None:
-        self.byte_count += byte_count
-        if self.is_full():
+        self.bytes_left -= byte_count
+        if self.bytes_left <= 0:
             raise OverflowError
-
-    def is_full(self) -> bool:
-        return self.byte_count > MAX_SNAPSHOT_BYTES
 
 
 class ContentPickler(pickle.Pickler):
@@ -98,15 +131,17 @@ class ContentPickler(pickle.Pickler):
 
     def reducer_override(self, value: Any) -> Any:
         if is_array(value):
-            return str, (self.describe_array(value),)
+            self.add_array(value)
+            return str, ()
         if isinstance(value, type | types.FunctionType) and value is not str:
             # Local classes and lambdas can't be pickled.
             return str, (value.__qualname__,)
         return NotImplemented
 
-    def describe_array(self, array: Any) -> str | None:
+    def add_array(self, array: Any) -> None:
+        """Bypasses the pickler's buffer, which is lost at the limit."""
         if isinstance(array, torch.Tensor) and not array.is_cpu:
             # A forked loader must not touch the GPU.
-            return None
-        self.checksum.count(min(array.nbytes, MAX_ARRAY_ELEMENTS * array.itemsize))
-        return f"{tuple(array.shape)} {describe(array, MAX_ARRAY_ELEMENTS)}"
+            return
+        description = f"{tuple(array.shape)} {describe(array, self.checksum.bytes_left // array.itemsize)}"
+        self.checksum.add(description.encode(), array.nbytes)

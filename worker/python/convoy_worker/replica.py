@@ -110,7 +110,7 @@ class Replica:
         modules = script.modules()
         self.attributes = Attributes({"model": plain, "dataset": datasets.training, "validation_dataset": datasets.validation}, modules)
         self.seeder.find_generators(self.attributes)
-        rules = Rules(self.is_bitwise, self.keeps_comparing, self.training["epochs"])
+        rules = Rules(self.is_bitwise, self.keeps_comparing)
         self.loader = Loader(SampleCheck(datasets, modules, rules, self.warning_log.warn).load, loader_processes)
         self.buffers = Buffers(plain, self.device)
         self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn)

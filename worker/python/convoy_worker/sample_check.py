@@ -4,10 +4,11 @@ Loaders last for all epochs, so that caches work. Such changes would therefore a
 differently in each loader. A cache changes a dataset too, so only the samples are compared: from
 time to time, a loader reads an earlier batch with other random numbers, and then as it did before.
 
-**Invariant:** the clock decides when batches are compared, never what they contain.
+**Invariant:** the clock decides when batches are compared, never what they contain. So a comparison
+never calls `set_epoch` with another epoch than that of the batch being loaded.
 """
 
-import contextlib
+import dataclasses
 import random
 import re
 import time
@@ -15,11 +16,12 @@ import types
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from .attributes import PLAIN, Snapshot
-from .contents import Contents, changed_paths
+from .attributes import Snapshot
+from .contents import changed_paths, contents_of
 from .datasets import Datasets
-from .errors import DATASET_CURE, NODE_ERRORS, RANDOMNESS_CURE, ScriptError, list_names
+from .errors import DATASET_CURE, NODE_ERRORS, RANDOMNESS_CURE, ScriptError, classify, list_names
 from .loading import Request
+from .suspects import Search
 
 # Comparisons take this share of a loader's time, so cheap samples are compared more often.
 TIME_SHARE = 0.05
@@ -27,11 +29,9 @@ INITIAL_CREDIT_S = 0.25
 # A spare must not save up comparisons for the moment at which it takes over.
 MAX_CREDITED_GAP_S = 2.0
 MAX_REFERENCES = 64
-# The search for the attribute repeats its reads, since an augmentation may be rare.
-MAX_SEARCH_READS = 200
-MAX_SEARCH_S = 2.0
 
 IN_PLACE_CURE = "If __getitem__ or collate() changes stored data in place, let it work on a clone(), copy() or copy.deepcopy() of them."
+WAY_OUT = "With checks.recompute_every_steps = 0, this is only a warning."
 
 
 class Reference(NamedTuple):
@@ -41,30 +41,30 @@ class Reference(NamedTuple):
 
 class Rules(NamedTuple):
     is_bitwise: bool
-    # Otherwise only the first batch of each split is compared.
+    # Otherwise only the first batch of each split is compared, and nothing is refused.
     keeps_comparing: bool
-    epochs: int
 
 
-class Suspects(NamedTuple):
-    """The attributes that reading changes."""
+@dataclasses.dataclass
+class Split:
+    """What is known about the training or the validation samples."""
 
-    paths: list[str]
-    # Whether later reads change them again, and they are more than counters.
-    accumulate: bool
+    references: list[Reference] = dataclasses.field(default_factory=list)
+    was_compared: bool = False
+    latest_differed: bool = False
+    has_warned: bool = False
+    is_unreproducible: bool = False
 
 
 class SampleCheck:
     def __init__(self, datasets: Datasets, modules: list[types.ModuleType], rules: Rules, warn: Callable[[str], None]) -> None:
         self.datasets = datasets
-        self.attributes = Contents({"dataset": datasets.training, "validation_dataset": datasets.validation}, modules)
+        self.search = Search(datasets, modules)
         self.rules = rules
         self.warn = warn
-        # These two have `Request.is_training` as keys.
-        self.references: dict[bool, list[Reference]] = {True: [], False: []}
-        self.unreproducible: set[bool] = set()
+        self.training = Split()
+        self.validation = Split()
         self.generator = random.Random(0)
-        self.variant = 0
         self.credit_s = INITIAL_CREDIT_S
         self.latest_load = time.monotonic()
 
@@ -73,90 +73,73 @@ class SampleCheck:
         now = time.monotonic()
         self.credit_s += TIME_SHARE * min(now - self.latest_load, MAX_CREDITED_GAP_S)
         self.latest_load = now
-        references = self.references[request.is_training]
-        is_due = not references or (self.rules.keeps_comparing and self.credit_s > 0)
-        if not is_due or request.rows is not None or request.is_training in self.unreproducible:
+        self.enter_epoch(request.epoch)
+        split = self.training if request.is_training else self.validation
+        is_due = not split.was_compared or (self.rules.keeps_comparing and self.credit_s > 0)
+        if not is_due or request.rows is not None or split.is_unreproducible:
             return self.datasets.load(request)
-        if not references:
-            self.load_as_reference(request)
+        split.was_compared = True
         start = time.monotonic()
-        self.compare(self.generator.choice(references), request.epoch)
-        # Last, because a dataset may reuse the memory of its batches.
-        batch = self.load_as_reference(request)
+        batch = self.compare_and_load(split, request)
         self.credit_s -= time.monotonic() - start
         return batch
 
-    def load_as_reference(self, request: Request) -> Any:
-        batch = self.datasets.load(request)
-        references = self.references[request.is_training]
-        if len(references) == MAX_REFERENCES:
-            del references[self.generator.randrange(MAX_REFERENCES)]
-        references.append(Reference(request, contents_of(batch)))
+    def enter_epoch(self, epoch: int) -> None:
+        if self.datasets.epoch_aware and self.datasets.epoch != epoch:
+            self.training.references.clear()
+            self.validation.references.clear()
+            self.datasets.set_epoch(epoch)
+
+    def compare_and_load(self, split: Split, request: Request) -> Any:
+        first_read = None if split.references else self.search.read(request)
+        if first_read is not None:
+            self.compare(split, Reference(request, first_read))
+        elif split.references:
+            self.compare(split, self.generator.choice(split.references))
+        try:
+            # Last, because a dataset may reuse the memory of its batches.
+            batch = self.datasets.load(request)
+        except NODE_ERRORS:
+            raise
+        except Exception as error:
+            if first_read is not None and (paths := self.search.find(request).paths):
+                raise classify(error, f"The first read worked, but {describe_fault(request, paths)}. {IN_PLACE_CURE}") from None
+            raise
+        if len(split.references) == MAX_REFERENCES:
+            del split.references[self.generator.randrange(MAX_REFERENCES)]
+        split.references.append(Reference(request, contents_of(batch)))
         return batch
 
-    def compare(self, reference: Reference, epoch: int) -> None:
-        request = reference.request
-        if request.is_training:
-            self.read_variant(request._replace(epoch=epoch))
-        try:
-            contents = contents_of(self.datasets.load(request))
-        except NODE_ERRORS:
-            # It says nothing about the samples.
-            return
-        except Exception as error:
-            if suspects := self.find_suspects(request, epoch).paths:
-                raise ScriptError(f"{describe_fault(request, suspects)}\nThe second read raised {error!r:.200}\n{IN_PLACE_CURE}") from None
-            raise
-        if changed_paths(reference.contents, contents):
-            self.judge(request, self.find_suspects(request, epoch))
+    def compare(self, split: Split, reference: Reference) -> None:
+        if reference.request.is_training:
+            self.search.read_variant(reference.request)
+        # A dataset may return another sample after a read error, so a difference is confirmed.
+        if self.differs(reference) and self.differs(reference):
+            self.judge(split, reference.request)
+        else:
+            split.latest_differed = False
 
-    def read_variant(self, request: Request) -> None:
-        """Training never draws these random numbers, so their errors don't count."""
-        self.variant += 1
-        with contextlib.suppress(Exception):
-            self.datasets.load(request._replace(variant=self.variant))
+    def differs(self, reference: Reference) -> bool:
+        contents = self.search.read(reference.request)
+        return contents is not None and bool(changed_paths(reference.contents, contents))
 
-    def judge(self, request: Request, suspects: Suspects) -> None:
-        """Unseeded randomness is tolerated in "fast" and in validation."""
+    def judge(self, split: Split, request: Request) -> None:
+        """A single difference may stem from a read error in the reference. Unseeded randomness is
+        tolerated in "fast" and in validation.
+        """
+        suspects = self.search.find(request)
         fault = describe_fault(request, suspects.paths)
-        if suspects.accumulate:
-            raise ScriptError(f"{fault}\n{IN_PLACE_CURE} {DATASET_CURE}")
-        if self.rules.is_bitwise and (request.is_training or suspects.paths):
-            raise ScriptError(f"{fault}\n{DATASET_CURE} {IN_PLACE_CURE} {RANDOMNESS_CURE}")
-        self.unreproducible.add(request.is_training)
-        self.warn(f"{fault}. {RANDOMNESS_CURE} {IN_PLACE_CURE}")
-
-    def find_suspects(self, request: Request, epoch: int) -> Suspects:
-        """Prefers attributes that change in repeated reads, since a cache changes only once."""
-        samples = self.datasets.samples if request.is_training else self.datasets.validation_samples
-        # The request's own samples may be unable to change any further.
-        others = request._replace(indexes=[(index + len(request.indexes)) % samples for index in request.indexes])
-        # Later epochs are tried only if the job ends anyway.
-        epochs = self.rules.epochs if self.rules.is_bitwise and request.is_training else epoch + 1
-
-        def read_attributes() -> Snapshot:
-            self.datasets.set_epoch(request.epoch)
-            return self.attributes.read()
-
-        before = read_attributes()
-        self.read_variant(request)
-        self.read_variant(others)
-        after_first = read_attributes()
-        deadline = time.monotonic() + MAX_SEARCH_S
-        for read in range(MAX_SEARCH_READS):
-            self.read_variant(request._replace(epoch=(epoch + read) % epochs))
-            self.read_variant(others._replace(epoch=(epoch + read) % epochs))
-            if time.monotonic() > deadline:
-                break
-        repeated = changed_paths(after_first, read_attributes())
-        counters = {path for path, value in self.attributes.walk() if issubclass(type(value), PLAIN) and "[" not in path}
-        if data := [path for path in repeated if path not in counters]:
-            return Suspects(data, accumulate=True)
-        return Suspects(repeated + changed_paths(before, after_first), accumulate=False)
-
-
-def contents_of(batch: Any) -> Snapshot:
-    return Contents({"batch": batch}).read()
+        cure = f"{IN_PLACE_CURE} {DATASET_CURE}" if suspects.accumulate else f"{DATASET_CURE} {IN_PLACE_CURE} {RANDOMNESS_CURE}"
+        must_be_equal = self.rules.is_bitwise and request.is_training
+        if self.rules.keeps_comparing and (suspects.accumulate or (must_be_equal and split.latest_differed)):
+            raise ScriptError(f"{fault}\n{cure} {WAY_OUT}")
+        if not split.has_warned:
+            self.warn(f"{fault}. {cure}")
+        split.has_warned = True
+        split.is_unreproducible = split.latest_differed
+        split.latest_differed = True
+        # The same read error may have affected the others.
+        split.references.clear()
 
 
 def describe_fault(request: Request, suspects: list[str]) -> str:

@@ -2,6 +2,7 @@
 continue from its state with the same bits.
 """
 
+import contextlib
 import json
 import os
 import sys
@@ -20,6 +21,7 @@ WHEN = "in a fresh process that continues from the same state"
 CHECKED_EPOCHS = 25
 CHECKED_SAMPLES = 8
 CHECKED_SEEDS = 4
+SAMPLES_IN_EACH_EPOCH = 2
 
 
 class Trial:
@@ -67,14 +69,21 @@ class Trial:
         self.check_set_epoch()
 
     def check_set_epoch(self) -> None:
-        """Loaders work ahead and are then sent back, so `set_epoch` must be able to go back too."""
-        datasets, epochs = self.replica.datasets, range(self.replica.training["epochs"])
+        """Loaders work ahead and are then sent back, so `set_epoch` must be able to go back too.
+        The reads in between reveal changes in place that depend on the epoch.
+        """
+        datasets = self.replica.datasets
+        epochs = range(self.replica.training["epochs"])
         if not datasets.epoch_aware:
             return
         request = Request(True, 0, list(range(min(datasets.samples, CHECKED_SAMPLES))))
-        before, attributes = batch_digest(datasets.load(request)), self.checks.attributes.snapshot()
+        before = batch_digest(datasets.load(request))
+        attributes = self.checks.attributes.snapshot()
         for epoch in sorted({*epochs[:CHECKED_EPOCHS], *epochs[-CHECKED_EPOCHS:]}):
             datasets.set_epoch(epoch)
+            # Training never asks for this batch, so its errors don't count.
+            with contextlib.suppress(Exception):
+                datasets.load(Request(True, epoch, request.indexes[:SAMPLES_IN_EACH_EPOCH]))
         probes = [{"batch": before}, {"batch": batch_digest(datasets.load(request))}]
         self.checks.judge("when set_epoch() returns to epoch 0 from later ones", probes, differences(attributes, self.checks.attributes.snapshot()))
 

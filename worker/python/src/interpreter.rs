@@ -50,6 +50,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "script",
     "seeding",
     "state",
+    "suspects",
     "tensors",
     "trial",
     "warning_log"
