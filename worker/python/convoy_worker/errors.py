@@ -11,6 +11,9 @@ MAX_CAUSE_BYTES = 4000
 MAX_SUMMARY_BYTES = 1500
 MAX_LISTED_NAMES = 5
 
+# `convoy run` looks for this in a job's cause; see `cli/launch/src/run/run_result.rs`.
+EXCEPTION_MARKER = "the script raised "
+
 # Failures that another node may not have.
 NODE_ERRORS = (OSError, ImportError, MemoryError)
 DEVICE_ERROR = re.compile(r"CUDA (driver )?error|CUDNN_STATUS|CUBLAS_STATUS|NVIDIA driver|No CUDA GPUs|out of memory|DefaultCPUAllocator")
@@ -44,7 +47,7 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
     report = traceback.TracebackException.from_exception(error)
     user_frames = [frame for frame in report.stack if not frame.filename.startswith(("<convoy_worker", "<frozen", contextlib.__file__))]
     report.stack[:] = user_frames or report.stack
-    summary = f"the script raised {type(error).__name__}: {error}".splitlines()[0]
+    summary = f"{EXCEPTION_MARKER}{type(error).__name__}: {error}".splitlines()[0]
     if isinstance(error, SystemExit):
         summary += '; put code that parses arguments or trains below `if __name__ == "__main__":`'
     if isinstance(error, ModuleNotFoundError):

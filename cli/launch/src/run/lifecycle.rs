@@ -185,8 +185,9 @@ async fn follow(
         node.published = Some(publish(prepared, node)?);
     }
     let jobs = node.jobs();
-    let printer = screen.printer().filter(|_| prepared.setup.python.is_some());
-    let warnings = printer.map(|printer| ScriptWarnings::new(jobs.clone(), job.clone(), printer));
+    let has_script = prepared.setup.spec.python.is_some();
+    let warnings =
+        has_script.then(|| ScriptWarnings::new(jobs.clone(), job.clone(), screen.printer()));
     let host = WorkerHost::Node(node);
     let follower = JobFollower::watch(jobs, job.clone(), host, interrupts, screen).await?;
     let follower = follower.with_pause_epoch(prepared.setup.pause_epoch);

@@ -4,6 +4,9 @@ use convoy_cli::Interrupt;
 use convoy_cli::summary::Outcome;
 use convoy_proto::v1;
 
+/// Precedes a script's exception in a job's reason; see `worker/python/convoy_worker/errors.py`.
+const EXCEPTION_MARKER: &str = "the script raised ";
+
 pub(crate) struct RunResult {
     /// The last known state of the job.
     pub(crate) view: v1::JobView,
@@ -55,7 +58,7 @@ pub(super) fn resume_hint(view: &v1::JobView) -> String {
 
 /// Says how to continue a run that an exception of its script has ended.
 pub(super) fn fork_hint(view: &v1::JobView) -> Option<String> {
-    if outcome(view) != Some(Outcome::Failed) || !view.reason.contains("the script raised ") {
+    if outcome(view) != Some(Outcome::Failed) || !view.reason.contains(EXCEPTION_MARKER) {
         return None;
     }
     Some(match view.checkpoints.last() {

@@ -47,7 +47,9 @@ impl ScriptWarnings {
     pub(super) async fn follow(&mut self) -> Infallible {
         loop {
             sleep(POLL_INTERVAL).await;
-            if let Ok(view) = self.jobs.describe(&self.job).await {
+            if !self.printer.is_silent()
+                && let Ok(view) = self.jobs.describe(&self.job).await
+            {
                 self.show_new(&view).await;
             }
         }
@@ -55,6 +57,10 @@ impl ScriptWarnings {
 
     /// Ignores errors: the warnings stay in the log, and the next call tries again.
     pub(super) async fn show_new(&mut self, view: &v1::JobView) {
+        // A node that takes over the display then reads the log from its start.
+        if self.printer.is_silent() {
+            return;
+        }
         let started = view.workers.iter().filter(|worker| worker.pid > 0);
         // Spares load no batches, and don't call the loss.
         let Some(chosen) =

@@ -3,6 +3,8 @@
 
 use std::io::{IsTerminal, stderr};
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use convoy_output::eprint_line;
@@ -22,7 +24,7 @@ pub struct Screen {
     started: Instant,
     events: EventLines,
     progress: ProgressView,
-    is_silent: bool,
+    printer: LinePrinter,
 }
 
 enum ProgressView {
@@ -32,13 +34,24 @@ enum ProgressView {
     Plain(StatusThrottle),
 }
 
-/// Prints permanent lines, above the live bar of its screen if that has one.
+/// Prints permanent lines, above the live bar of its screen if that has one. It is silent whenever
+/// its screen is.
+#[derive(Clone)]
 pub struct LinePrinter {
     bar: Option<ProgressBar>,
+    is_silent: Arc<AtomicBool>,
 }
 
 impl LinePrinter {
+    #[must_use]
+    pub fn is_silent(&self) -> bool {
+        self.is_silent.load(Ordering::Relaxed)
+    }
+
     pub fn print_line(&self, line: &str) {
+        if self.is_silent() {
+            return;
+        }
         match &self.bar {
             Some(bar) => bar.suspend(|| eprint_line(line)),
             None => eprint_line(line),
@@ -55,37 +68,38 @@ impl Screen {
         } else {
             ProgressView::Live(live_bar())
         };
+        let bar = match &progress {
+            ProgressView::Live(bar) => Some(bar.clone()),
+            ProgressView::Plain(_) => None,
+        };
         Self {
             started,
             events: EventLines::new(folder),
             progress,
-            is_silent: false,
+            printer: LinePrinter {
+                bar,
+                is_silent: Arc::default(),
+            },
         }
     }
 
     /// While silent, a plain screen prints nothing but still tracks the job's events.
     pub fn set_silent(&mut self, is_silent: bool) {
-        self.is_silent = is_silent;
+        self.printer.is_silent.store(is_silent, Ordering::Relaxed);
     }
 
     pub fn is_silent(&self) -> bool {
-        self.is_silent
+        self.printer.is_silent()
     }
 
     /// Prints a permanent line, above the live bar if there is one.
     pub fn print_line(&self, line: &str) {
-        if let Some(printer) = self.printer() {
-            printer.print_line(line);
-        }
+        self.printer.print_line(line);
     }
 
-    /// Prints lines while this screen is in use elsewhere. `None` if it is silent.
-    pub fn printer(&self) -> Option<LinePrinter> {
-        let bar = match &self.progress {
-            ProgressView::Live(bar) => Some(bar.clone()),
-            ProgressView::Plain(_) => None,
-        };
-        (!self.is_silent).then_some(LinePrinter { bar })
+    /// Prints lines while this screen is in use elsewhere.
+    pub fn printer(&self) -> LinePrinter {
+        self.printer.clone()
     }
 
     /// Prints the new events in `view` and updates the progress.
@@ -153,6 +167,16 @@ fn style(template: &str) -> ProgressStyle {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn printer_of_a_silent_screen_prints_once_that_takes_over() {
+        let mut screen = Screen::new(true, PathBuf::new(), Instant::now());
+        screen.set_silent(true);
+        let printer = screen.printer();
+        assert!(printer.is_silent());
+        screen.set_silent(false);
+        assert!(!printer.is_silent());
+    }
 
     #[test]
     fn templates_can_be_parsed() {
