@@ -160,6 +160,13 @@ fn new_writes_the_direction_that_the_name_of_a_metric_implies() {
 }
 
 #[test]
+fn new_says_that_mae_without_accuracy_ranks_lowest_in_any_case() {
+    let command = "new train.py --set training.best_is=highest";
+    let phrase = "lowest mae (training.best_is does not apply";
+    Project::with_metrics(&["mae"]).expect(command, 0, phrase);
+}
+
+#[test]
 fn spec_without_a_direction_for_the_scripts_own_metric_gets_a_warning() {
     let warning = "training.best_is is not set, so its highest value counts";
     for name in ["quality", "neg_loss", "error_or_accuracy"] {

@@ -62,10 +62,12 @@ fn long_new_warns_of_collectives_and_queues_unless_there_is_one_shard() {
     assert!(!text.contains("model.counter"), "{text}");
     let command = "run new.toml --workers 1 --set training.data_shards=1";
     let text = job.expect(command, 0, &["epoch 4"]);
-    assert!(
-        !text.contains("warning") && !text.contains("stopped early"),
-        "{text}"
-    );
+    for phrase in EARLY_WARNINGS
+        .into_iter()
+        .chain(["best_is", "stopped early"])
+    {
+        assert!(!text.contains(phrase), "{text}");
+    }
 }
 
 #[test]
@@ -97,7 +99,9 @@ from torch import nn
 from torch.nn.functional import normalize
 from torch.utils.data import default_collate
 
-def dataset():
+transform = None
+def ImageFolder(folder, transform):
+    assert folder == 'other'
     return torch.utils.data.TensorDataset(torch.randn(80, 8), torch.zeros(80))
 def model():
     net = nn.ModuleDict({{'query': nn.Linear(8, 4), 'key': nn.Linear(8, 4)}})
@@ -114,7 +118,7 @@ def loss(model, batch, progress):
         queue.trim_start_matches("python")
     );
     if let Some(job) = ScriptJob::new(&script) {
-        job.assert_faults_change_nothing("");
+        job.assert_faults_change_nothing("--set python.parameters.folder=other");
         assert!(!job.logs().contains("script warning"), "{}", job.logs());
     }
 }

@@ -47,12 +47,12 @@ pub(super) fn job(
         lines.extend(workload.notes.clone());
     }
     lines.extend(prepared.setup.weights_summary.clone());
-    lines.extend(prepared.setup.spec_warning.clone());
     // Skip the advice for a resumed run, whose spec can't be changed.
-    if !prepared.is_resume
-        && let Some(workload) = workload
-    {
-        lines.extend(shard_warning(spec, workload, prepared.workers, on_gpus));
+    if !prepared.is_resume {
+        lines.extend(prepared.setup.spec_warning.clone());
+        if let Some(workload) = workload {
+            lines.extend(shard_warning(spec, workload, prepared.workers, on_gpus));
+        }
     }
     if let Some(job) = &prepared.unfinished {
         lines.push(format!(

@@ -9,6 +9,7 @@ use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::{count, printable};
 use convoy_cli::settings::{edited_text, has_key, parse_spec};
 use convoy_cli::{spec_file, starting_weights};
+use convoy_common::best::RankingMetric;
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::partition::EpochPlan;
 use convoy_common::script::ScriptReport;
@@ -130,11 +131,18 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
 fn print_ranking(spec: &JobSpec, text: &str, metrics: &[String]) {
     if !has_key(text, &[], "training", "best_is") {
         ranking::warning(spec, metrics).iter().for_each(eprint_line);
-    } else if let Some(name) = ranking::own_metric(spec, metrics) {
+    } else if ranking::own_metric(spec, metrics).is_some()
+        && let Ok(ranking) = RankingMetric::from_spec(&spec.training, metrics)
+    {
+        let source = if ranking.direction == spec.training.best_is {
+            "training.best_is"
+        } else {
+            "training.best_is does not apply to this name"
+        };
         print_line(format_args!(
-            "best epoch: the one with the {} {} (training.best_is)",
-            spec.training.best_is.name(),
-            printable(name)
+            "best epoch: the one with the {} {} ({source})",
+            ranking.direction.name(),
+            printable(&ranking.metric)
         ));
     }
 }
