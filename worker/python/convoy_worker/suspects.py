@@ -100,6 +100,12 @@ class Search:
 
     def find(self, request: Request) -> Suspects:
         """`request` has been read before, so caches have its samples."""
+        # The objects of a dataset may fail in any way when they are looked at.
+        with contextlib.suppress(Exception):
+            return self.read_and_watch(request)
+        return Suspects([], accumulate=False)
+
+    def read_and_watch(self, request: Request) -> Suspects:
         dataset = self.datasets.training if request.is_training else self.datasets.validation
         watch = self.watch(dataset, request.indexes)
         before = self.read_steadily(request)
