@@ -71,6 +71,22 @@ fn long_new_warns_of_collectives_and_queues_unless_there_is_one_shard() {
 }
 
 #[test]
+#[ignore = "trains twice"]
+fn long_resumed_run_is_not_asked_to_set_best_is() {
+    let code = "
+def evaluate(model, batch):
+    return {'quality': 1.0}";
+    let Some(job) = ScriptJob::tiny(code) else {
+        return;
+    };
+    let command = "run train.toml --workers 1 --set training.best_by=quality";
+    let warning = "training.best_is is not set";
+    job.expect(&format!("{command} --pause-after-epoch 1"), 0, &[warning]);
+    let text = job.expect(&format!("{command} --resume"), 0, &["finished"]);
+    assert!(!text.contains(warning), "{text}");
+}
+
+#[test]
 #[ignore = "compiles with PyTorch"]
 fn long_collective_in_compiled_code_gets_its_warning_and_breaks_no_graph() {
     let code = "
