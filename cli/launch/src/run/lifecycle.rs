@@ -188,6 +188,7 @@ async fn follow(
     let has_script = prepared.setup.spec.python.is_some();
     let warnings =
         has_script.then(|| ScriptWarnings::new(jobs.clone(), job.clone(), screen.printer()));
+    screen.set_resumed(prepared.is_resume);
     let host = WorkerHost::Node(node);
     let follower = JobFollower::watch(jobs, job.clone(), host, interrupts, screen).await?;
     let follower = follower.with_pause_epoch(prepared.setup.pause_epoch);

@@ -20,6 +20,8 @@ pub(crate) struct EventLines {
     /// Paths inside this folder are shown relative to it.
     folder: PathBuf,
     has_seen_view: bool,
+    /// The first view of a run that was killed may still say that it trains.
+    pub(crate) is_resumed: bool,
     generation: u64,
     last_evaluation_step: Option<u64>,
     last_checkpoint_step: Option<u64>,
@@ -71,14 +73,15 @@ impl EventLines {
             view.state(),
             v1::JobState::Waiting | v1::JobState::Forming | v1::JobState::Paused
         );
-        if !is_first_view || !is_starting {
+        let was_killed = self.is_resumed && view.state() == v1::JobState::Training;
+        if !is_first_view || !(is_starting || was_killed) {
             return None;
         }
         self.last_checkpoint_step = view.checkpoints.last().map(|last| last.step);
         let last = Evaluation::from(view.evaluations.last()?.clone());
         self.last_evaluation_step = Some(last.step);
         let has_results = !last.results.is_empty();
-        has_results.then(|| format!("last result before this run (step {}): {last}", last.step))
+        has_results.then(|| format!("last result so far (step {}): {last}", last.step))
     }
 
     fn warnings(&mut self, view: &v1::JobView) -> Vec<String> {

@@ -88,6 +88,11 @@ impl Screen {
         self.printer.is_silent.store(is_silent, Ordering::Relaxed);
     }
 
+    /// Call before the first view, if the job's results so far are from an earlier run.
+    pub fn set_resumed(&mut self, is_resumed: bool) {
+        self.events.is_resumed = is_resumed;
+    }
+
     pub fn is_silent(&self) -> bool {
         self.printer.is_silent()
     }

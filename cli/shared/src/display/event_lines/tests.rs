@@ -151,11 +151,25 @@ fn resumed_job_does_not_report_its_earlier_evaluations_as_new() {
     }];
     assert_eq!(
         events.update(&job),
-        ["last result before this run (step 32): accuracy 90.00 %, loss 0.5000"]
+        ["last result so far (step 32): accuracy 90.00 %, loss 0.5000"]
     );
     job.evaluations.push(evaluation(48));
     assert_eq!(
         events.update(&job),
         ["evaluation after step 48: accuracy 90.00 %, loss 0.5000"]
     );
+}
+
+#[test]
+fn killed_run_that_still_seems_to_train_gets_one_line_for_its_evaluations() {
+    let mut job = view(v1::JobState::Training);
+    job.evaluations = Vec::from([16, 32].map(|step| v1::Evaluation {
+        step,
+        samples: 10,
+        ..Default::default()
+    }));
+    let mut events = EventLines::new(PathBuf::new());
+    events.is_resumed = true;
+    let [line] = <[String; 1]>::try_from(events.update(&job)).unwrap();
+    assert!(line.starts_with("last result so far (step 32)"), "{line}");
 }
