@@ -3,6 +3,7 @@
 mod compiled;
 mod frameworks;
 mod hangs;
+mod loading;
 mod pins;
 mod rules;
 mod samples;

@@ -92,11 +92,7 @@ impl Training {
     ) -> Result<TrainingOutcome, Interruption> {
         self.start_time_account(group.formed_unix_ms);
         let liveness = Arc::clone(&self.liveness);
-        let start = self.agenda.position();
-        let _guard = liveness.start_training(start);
-        self.loaded
-            .engine
-            .prefetch(&group.own_member.shards, start)?;
+        let _guard = liveness.start_training(self.agenda.position());
         loop {
             self.progress.start_generation(self.completed());
             let rank = group.own_member.rank;
@@ -176,13 +172,8 @@ impl Training {
             source,
             receivers,
         } = pending;
-        if next.own_member.shards != group.own_member.shards {
-            // Start prefetching while the members synchronize.
-            let start = self.agenda.position();
-            self.loaded
-                .engine
-                .prefetch(&next.own_member.shards, start)?;
-        }
+        // A running member keeps its position, so it can load while the members synchronize.
+        self.prefetch(&next)?;
         let old_group = std::mem::replace(group, next);
         self.sync_with_group(group, generation, source, receivers)?;
         drop(old_group);

@@ -171,7 +171,8 @@ impl Training {
         Ok(state_digest)
     }
 
-    /// Uses this group for all further reductions and checkpoints, and checks its new members.
+    /// Uses this group for all further batches, reductions and checkpoints, and checks its new
+    /// members.
     pub(super) fn activate_group(&mut self, joined: &JoinedGroup) -> Result<(), JoinError> {
         let JoinedGroup { attempt, ring, .. } = joined;
         let engine = &mut self.loaded.engine;
@@ -189,6 +190,8 @@ impl Training {
         )?;
         self.checkpoints.writes_metadata = joined.version >= GroupVersion::CLASSES;
         self.watch_data_waits(joined);
+        // First, so that the group waits only once for the batches of the check and of the step.
+        self.prefetch(joined)?;
         self.checks.set_group(&joined.roles.shards, ring.rank());
         if joined.version >= GroupVersion::SPARES {
             self.compare_members(joined, Comparison::NewGroup)?;

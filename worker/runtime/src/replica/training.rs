@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use convoy_common::digest::StateDigest;
 use convoy_common::goodput::Activity;
-use convoy_common::ids::{Attempt, EpochIndex, Phase, Position};
+use convoy_common::ids::{Attempt, EpochIndex, Phase, Position, ShardIndex};
 use convoy_engine::{Comparison, EngineError, GroupVersion, StepRequest};
 use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
 use convoy_step::activity;
@@ -83,6 +83,8 @@ pub(super) struct Training {
     pub(super) curves: CurveWriter,
     pub(super) loss_file: LossFile,
     pub(super) data_waits: DataWaits,
+    /// The data shards whose batches the engine is loading.
+    prefetched_shards: Option<Vec<ShardIndex>>,
     /// Set once all members have armed the switch, which then happens before the next step.
     switch: Option<PreparedSwitch>,
 }
@@ -114,6 +116,7 @@ impl Training {
             curves,
             loss_file,
             data_waits: DataWaits::default(),
+            prefetched_shards: None,
             switch: None,
         }
     }
@@ -140,7 +143,20 @@ impl Training {
     /// Closes the ring, with its thread and connections.
     pub(super) fn leave(&mut self) {
         self.loaded.engine.disconnect();
+        self.prefetched_shards = None;
         self.group = None;
+    }
+
+    /// Starts loading this member's batches in `group` from the current position, unless they are
+    /// the ones that are being loaded.
+    pub(super) fn prefetch(&mut self, group: &JoinedGroup) -> Result<(), EngineError> {
+        let shards = &group.own_member.shards;
+        if self.prefetched_shards.as_ref() != Some(shards) {
+            let start = self.agenda.position();
+            self.loaded.engine.prefetch(shards, start)?;
+            self.prefetched_shards = Some(shards.clone());
+        }
+        Ok(())
     }
 
     pub(super) fn state_digest(&mut self) -> Result<StateDigest, EngineError> {
