@@ -15,7 +15,8 @@ const MAX_PROBES_AHEAD: usize = 4;
 pub struct ProbesAhead<T> {
     plan: JobPlan,
     recompute_every_steps: u64,
-    loading: RefCell<Vec<(BatchRequest, T)>>,
+    /// A batch that was taken stays as `None`, so that it is not loaded again.
+    loading: RefCell<Vec<(BatchRequest, Option<T>)>>,
 }
 
 impl<T> ProbesAhead<T> {
@@ -40,7 +41,7 @@ impl<T> ProbesAhead<T> {
             let request = self.plan.request(step, shard);
             let is_new = loading.iter().all(|(other, _)| *other != request);
             if is_new && loading.len() < MAX_PROBES_AHEAD {
-                loading.push((request.clone(), load(request)?));
+                loading.push((request.clone(), Some(load(request)?)));
             }
         }
         Ok(())
@@ -49,8 +50,8 @@ impl<T> ProbesAhead<T> {
     /// Removes the batch of `request`, if it was loaded ahead.
     pub fn take(&self, request: &BatchRequest) -> Option<T> {
         let mut loading = self.loading.borrow_mut();
-        let index = loading.iter().position(|(other, _)| other == request)?;
-        Some(loading.swap_remove(index).1)
+        let (_, batch) = loading.iter_mut().find(|(other, _)| other == request)?;
+        batch.take()
     }
 
     /// Drops the batches of checks that other members have made.
@@ -106,6 +107,9 @@ mod tests {
             Ok(())
         };
         for step in 0..10 {
+            if step == 3 {
+                probes.take(&plan.request(StepIndex(step), ShardIndex(0)));
+            }
             probes.drop_before(StepIndex(step));
             for ahead in step..step + 4 {
                 probes.start(StepIndex(ahead), load).unwrap();

@@ -98,9 +98,9 @@ impl Readers {
             .map_err(EngineError::fatal)
     }
 
-    /// The most steps that a job can take while one thread makes a batch.
+    /// How early to start loading a single batch: the most steps that a job can take meanwhile.
     #[must_use]
-    pub fn steps_per_batch(&self) -> u64 {
+    pub fn prefetch_steps(&self) -> u64 {
         self.threads as u64
     }
 

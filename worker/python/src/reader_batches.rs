@@ -52,7 +52,7 @@ impl ReaderBatches {
     fn start_probes(&mut self, step: StepIndex) -> Result<(), EngineError> {
         self.probes.drop_before(step);
         let load = |request| self.readers.start_one(&self.plan, request);
-        let mut steps = step.0..=step.0 + self.readers.steps_per_batch();
+        let mut steps = step.0..=step.0 + self.readers.prefetch_steps();
         steps.try_for_each(|step| self.probes.start(StepIndex(step), load))
     }
 
