@@ -50,6 +50,14 @@ pub struct BatchRequest {
     pub positions: Range<u64>,
 }
 
+impl BatchRequest {
+    /// The size of the batch.
+    #[must_use]
+    pub fn samples(&self) -> u64 {
+        self.positions.end - self.positions.start
+    }
+}
+
 /// A batch in pinned memory. Only the trainer knows its type, as this crate has no libtorch.
 pub type PinnedCopy = Arc<dyn Any + Send + Sync>;
 

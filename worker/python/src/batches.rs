@@ -32,7 +32,7 @@ pub(crate) struct Batch {
 
 impl Batch {
     pub(crate) fn samples(&self) -> u64 {
-        self.request.positions.end - self.request.positions.start
+        self.request.samples()
     }
 
     /// The activity that `convoy stack` shows.

@@ -16,7 +16,7 @@ impl ScriptEngine {
         if !call::<bool>(&module("compilation")?, "has_compiled", ())? {
             return Ok(());
         }
-        let first_size = size(&self.plan.request(StepIndex(0), ShardIndex(0)));
+        let first_size = self.plan.request(StepIndex(0), ShardIndex(0)).samples();
         if let Some(request) = self.other_size(Phase::Train, first_size) {
             let source = self.batches.load(request)?.source;
             invoke(&self.checks, "probe", (source, 0, 0))?;
@@ -48,10 +48,6 @@ impl ScriptEngine {
         let mut in_phase = requests.take_while(|request| {
             request.epoch.0 == 0 && (request.split == Split::Train) == is_training
         });
-        in_phase.find(|request| size(request) != known && size(request) > 1)
+        in_phase.find(|request| request.samples() != known && request.samples() > 1)
     }
-}
-
-fn size(request: &BatchRequest) -> u64 {
-    request.positions.end - request.positions.start
 }
