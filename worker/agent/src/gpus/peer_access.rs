@@ -6,7 +6,7 @@
 //! **Invariant:** unless the admin allows it, no worker runs beside another job's worker that can
 //! open its GPU. All workers of a job on this node have the same access, which NCCL needs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use convoy_common::ids::WorkerRef;
@@ -28,8 +28,14 @@ struct State {
     workers: BTreeSet<WorkerRef>,
     /// Set if they can open all GPUs, to the token of their job.
     exclusive_job: Option<OwnerToken>,
-    /// Whether another job waits for the exclusive job's workers to leave.
-    is_contested: bool,
+    /// The workers that wait to be admitted, with the tokens of their jobs.
+    waiting: BTreeMap<WorkerRef, OwnerToken>,
+}
+
+/// Removes a worker from those that wait, also if its launch is cancelled.
+struct Waiting<'a> {
+    worker: &'a WorkerRef,
+    state: &'a watch::Sender<State>,
 }
 
 /// Lets a worker run. Drop it when its process has exited.
@@ -58,11 +64,13 @@ impl PeerAccess {
     ) -> Admission {
         let wants_all = wants_all && !self.is_always_granted;
         let mut changes = self.state.subscribe();
+        let state = &self.state;
+        let _waiting = Waiting { worker, state };
         loop {
             let mut is_exclusive = None;
             self.state.send_if_modified(|state| {
                 is_exclusive = state.try_admit(worker, job, wants_all);
-                // Only exits let others start.
+                // Only workers that exit or stop waiting let others start.
                 false
             });
             if let Some(is_exclusive) = is_exclusive {
@@ -79,19 +87,31 @@ impl PeerAccess {
 
     pub(crate) fn restart_reason(&self, worker: &WorkerRef) -> Option<String> {
         let state = self.state.borrow();
-        (state.is_contested && state.workers.contains(worker)).then(|| RESTART_REASON.to_owned())
+        (state.is_contested() && state.workers.contains(worker)).then(|| RESTART_REASON.to_owned())
     }
 }
 
 impl State {
+    /// Whether another job waits for the exclusive job's workers to leave.
+    fn is_contested(&self) -> bool {
+        self.exclusive_job
+            .is_some_and(|job| self.has_other_waiting(job))
+    }
+
+    fn has_other_waiting(&self, job: OwnerToken) -> bool {
+        self.waiting.values().any(|other| *other != job)
+    }
+
     /// Returns whether the worker's job is exclusive, or `None` if the worker must wait.
     fn try_admit(&mut self, worker: &WorkerRef, job: OwnerToken, wants_all: bool) -> Option<bool> {
         match self.exclusive_job {
-            Some(exclusive) if exclusive != job || self.is_contested => {
-                self.is_contested = true;
+            Some(exclusive) if exclusive != job || self.is_contested() => {
+                self.waiting.insert(worker.clone(), job);
                 return None;
             }
-            None if wants_all && self.workers.is_empty() => self.exclusive_job = Some(job),
+            None if wants_all && self.workers.is_empty() && !self.has_other_waiting(job) => {
+                self.exclusive_job = Some(job);
+            }
             Some(_) | None => {}
         }
         self.workers.insert(worker.clone());
@@ -104,26 +124,51 @@ impl Drop for Admission {
         self.state.send_modify(|state| {
             state.workers.remove(&self.worker);
             if state.workers.is_empty() {
-                *state = State::default();
+                state.exclusive_job = None;
             }
         });
     }
 }
 
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.state
+            .send_if_modified(|state| state.waiting.remove(self.worker).is_some());
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::task::{Context, Waker};
+
     use convoy_common::ids::{Incarnation, JobId, WorkerId};
 
     use super::*;
 
-    /// Returns whether the worker gets all GPUs, or `None` if it waits.
-    fn admit(state: &mut State, job: u64, worker: u32, wants_all: bool) -> Option<bool> {
-        let worker = WorkerRef {
+    fn worker_of(job: u64, worker: u32) -> WorkerRef {
+        WorkerRef {
             job: JobId::try_from(format!("job-{job}")).unwrap(),
             worker: WorkerId(worker),
             incarnation: Incarnation(1),
-        };
-        state.try_admit(&worker, OwnerToken(job), wants_all)
+        }
+    }
+
+    /// Returns whether the worker gets all GPUs, or `None` if it waits.
+    fn admit(state: &mut State, job: u64, worker: u32, wants_all: bool) -> Option<bool> {
+        state.try_admit(&worker_of(job, worker), OwnerToken(job), wants_all)
+    }
+
+    #[tokio::test]
+    async fn workers_with_all_gpus_are_not_restarted_for_a_job_that_was_cancelled() {
+        let access = PeerAccess::new(false);
+        let (running, cancelled) = (worker_of(1, 0), worker_of(2, 0));
+        let _admission = access.admit(&running, OwnerToken(1), true).await;
+        let mut launch = Box::pin(access.admit(&cancelled, OwnerToken(2), false));
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(launch.as_mut().poll(&mut context).is_pending());
+        assert!(access.restart_reason(&running).is_some());
+        drop(launch);
+        assert_eq!(access.restart_reason(&running), None);
     }
 
     #[test]
@@ -131,10 +176,13 @@ mod tests {
         let mut state = State::default();
         assert_eq!(admit(&mut state, 1, 0, true), Some(true));
         assert_eq!(admit(&mut state, 1, 1, false), Some(true));
-        assert!(!state.is_contested);
+        assert!(!state.is_contested());
         assert_eq!(admit(&mut state, 2, 0, false), None);
-        assert!(state.is_contested);
+        assert!(state.is_contested());
         assert_eq!(admit(&mut state, 1, 2, true), None);
+        state.workers.clear();
+        state.exclusive_job = None;
+        assert_eq!(admit(&mut state, 1, 2, true), Some(false));
     }
 
     #[test]
