@@ -336,7 +336,7 @@ impl Agent {
     }
 
     fn spawn_worker(&mut self, assignment: Assignment) {
-        let may_have_node = self.leader_restarts_workers && self.has_whole_node(&assignment);
+        let may_use_whole_node = self.leader_restarts_workers && self.has_whole_node(&assignment);
         let (stop, stopped) = oneshot::channel();
         self.stop_senders.insert(assignment.worker.clone(), stop);
         let context = Arc::clone(&self.context);
@@ -348,7 +348,7 @@ impl Agent {
                 &context,
                 &inputs,
                 &assignment,
-                may_have_node,
+                may_use_whole_node,
                 stopped,
                 |started, process| send(Event::WorkerStarted(started, process)),
             )

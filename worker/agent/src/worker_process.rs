@@ -119,13 +119,13 @@ pub(crate) struct DataPlane {
 }
 
 /// Starts the worker, calls `on_started`, and waits for it to exit. Sending on `stop` or dropping
-/// its sender starts a graceful shutdown at any time, even during the launch. `may_have_node` is
-/// set if the worker's job has every slot, and the leader can restart its workers.
+/// its sender starts a graceful shutdown at any time, even during the launch.
+/// `may_use_whole_node` is set if its job has every slot, and the leader can restart workers.
 pub(crate) async fn run_worker(
     context: &WorkerContext,
     inputs: &Arc<Inputs>,
     assignment: &Assignment,
-    may_have_node: bool,
+    may_use_whole_node: bool,
     mut stop: oneshot::Receiver<()>,
     on_started: impl FnOnce(StartedWorker, Child),
 ) -> ExitReport {
@@ -133,7 +133,7 @@ pub(crate) async fn run_worker(
     let launched = tokio::select! {
         biased;
         _ = &mut stop => Err(LaunchError::Stopped),
-        launched = launch(context, inputs, assignment, may_have_node) => launched,
+        launched = launch(context, inputs, assignment, may_use_whole_node) => launched,
     };
     let mut running = match launched {
         Ok(running) => running,

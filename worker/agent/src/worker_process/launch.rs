@@ -103,10 +103,10 @@ pub(super) async fn launch(
     context: &WorkerContext,
     inputs: &Arc<Inputs>,
     assignment: &Assignment,
-    may_have_node: bool,
+    may_use_whole_node: bool,
 ) -> Result<RunningWorker, LaunchError> {
     let sandboxes = context.sandboxes_for(assignment);
-    let resources = acquire(context, inputs, assignment, may_have_node).await?;
+    let resources = acquire(context, inputs, assignment, may_use_whole_node).await?;
     let (worker, folders) = (&assignment.worker, &resources.folders);
     let python = match sandboxes.and(folders.spec.python.as_ref()) {
         Some(_) => Some(query_python(context).await?),
@@ -208,7 +208,7 @@ async fn acquire(
     context: &WorkerContext,
     inputs: &Arc<Inputs>,
     assignment: &Assignment,
-    may_have_node: bool,
+    may_use_whole_node: bool,
 ) -> Result<Resources, LaunchError> {
     let mut spec = context.unresolved_spec(&assignment.spec_json)?;
     let worker = &assignment.worker;
@@ -222,7 +222,7 @@ async fn acquire(
     let folders = context.folders.claim_async(job, owner, spec).await?;
     let is_sandboxed = context.sandboxes_for(assignment).is_some();
     let is_member = is_sandboxed && assignment.is_confined;
-    let wants_all = may_have_node && is_member && context.gpus.count() > 0;
+    let wants_all = may_use_whole_node && is_member && context.gpus.count() > 0;
     let admission = context
         .peer_access
         .admit(worker, owner.token, wants_all)
