@@ -72,6 +72,15 @@ fn long_one_bad_sample_fails_a_job_of_two_workers() {
 }
 
 #[test]
+#[ignore = "starts PyTorch five times"]
+fn long_bad_sample_in_the_first_step_of_a_replacement_counts_as_a_hang() {
+    if let Some(job) = ScriptJob::tiny(BAD_SAMPLE) {
+        let flags = "--workers 2 --set elastic.min_workers=2";
+        job.expect(&format!("{RUN} {flags}"), 1, &["workers hung 3 times"]);
+    }
+}
+
+#[test]
 #[ignore = "starts PyTorch four times"]
 fn long_workers_that_all_hang_once_in_an_evaluation_are_replaced() {
     let code = "

@@ -209,7 +209,10 @@ pub enum Comparison {
     /// The coordinator is about to compare digests of the state or of the weights.
     State,
     /// A new group has its state. Members may have received it, or have been spares until now.
+    /// [`Engine::prefetch`] follows.
     NewGroup,
+    /// Completes `NewGroup`, while the batches of the group's first step are being loaded.
+    NewOwners,
     /// A step is complete.
     Step,
     /// Some members of a group older than [`GroupVersion::SPARES`] have just received the state.

@@ -1,5 +1,5 @@
-//! The batches that a script's scheduled checks need. They are loaded ahead, since the group would
-//! otherwise wait while one is decoded.
+//! The batches that a script's checks need. They are loaded ahead, since the group would otherwise
+//! wait while one is decoded.
 
 use std::cell::RefCell;
 
@@ -37,21 +37,38 @@ impl<T> ProbesAhead<T> {
         load: impl Fn(BatchRequest) -> Result<T, EngineError>,
     ) -> Result<(), EngineError> {
         let mut loading = self.loading.borrow_mut();
-        for shard in self.probed_shards(step) {
-            let request = self.plan.request(step, shard);
-            let is_new = loading.iter().all(|(other, _)| *other != request);
-            if is_new && loading.len() < MAX_PROBES_AHEAD {
+        let shards = self.probed_shards(step);
+        for shard in &shards {
+            let request = self.plan.request(step, *shard);
+            // A recomputation and a checkpoint may need the same shard.
+            let needed = shards.iter().filter(|other| *other == shard).count();
+            let started = loading
+                .iter()
+                .filter(|(other, _)| *other == request)
+                .count();
+            if started < needed && loading.len() < MAX_PROBES_AHEAD {
                 loading.push((request.clone(), Some(load(request)?)));
             }
         }
         Ok(())
     }
 
+    /// Starts loading the batch of a check that is not in the schedule.
+    pub fn start_unscheduled(
+        &self,
+        request: BatchRequest,
+        load: impl FnOnce(BatchRequest) -> Result<T, EngineError>,
+    ) -> Result<(), EngineError> {
+        let batch = load(request.clone())?;
+        self.loading.borrow_mut().push((request, Some(batch)));
+        Ok(())
+    }
+
     /// Removes the batch of `request`, if it was loaded ahead.
     pub fn take(&self, request: &BatchRequest) -> Option<T> {
         let mut loading = self.loading.borrow_mut();
-        let (_, batch) = loading.iter_mut().find(|(other, _)| other == request)?;
-        batch.take()
+        let mut equal = loading.iter_mut().filter(|(other, _)| other == request);
+        equal.find_map(|(_, batch)| batch.take())
     }
 
     /// Drops the batches of checks that other members have made.
@@ -118,7 +135,7 @@ mod tests {
         let last_probe = plan.request(StepIndex(9), ShardIndex(0));
         assert_eq!(
             probes.take(&last_probe).is_some(),
-            recompute_every_steps > 0
+            recompute_every_steps == 3
         );
         loaded.into_inner()
     }
@@ -127,5 +144,10 @@ mod tests {
     fn each_recomputation_and_each_checkpoint_but_the_last_has_its_batch_loaded_once() {
         assert_eq!(loaded_batches(3), [(3, 0), (4, 0), (6, 1), (9, 0)]);
         assert_eq!(loaded_batches(0), []);
+    }
+
+    #[test]
+    fn recomputation_and_checkpoint_of_the_same_shard_get_a_batch_each() {
+        assert_eq!(loaded_batches(4), [(4, 0), (4, 0), (8, 1)]);
     }
 }

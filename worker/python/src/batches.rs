@@ -62,6 +62,12 @@ pub(crate) trait Batches {
     /// Any batch, out of order.
     fn load(&self, request: BatchRequest) -> Result<Batch, EngineError>;
 
+    /// Starts loading a batch that [`Batches::load`] is about to be asked for.
+    fn start_probe(&self, request: BatchRequest) -> Result<(), EngineError>;
+
+    /// Forgets the batches of checks. The loss of a group may have interrupted their loading.
+    fn drop_probes(&mut self);
+
     /// Describes a sample of the training split.
     fn describe_sample(
         &self,
@@ -169,7 +175,6 @@ impl Batches for ScriptBatches {
         let step = StepIndex(start.step.0.saturating_sub(earlier_steps));
         self.open_epoch = self.plan.timeline.epochs_after(step);
         self.shards = shards.len();
-        self.probes.clear();
         // Only the first step's batches, so that loading more does not delay a recovery.
         (0..self.shards.min(MAX_BATCHES_AHEAD)).try_for_each(|_| self.request_next())
     }
@@ -207,6 +212,15 @@ impl Batches for ScriptBatches {
             Some(batch) => Ok(batch),
             None => self.submit(request),
         }
+    }
+
+    fn start_probe(&self, request: BatchRequest) -> Result<(), EngineError> {
+        self.probes
+            .start_unscheduled(request, |probe| self.submit(probe))
+    }
+
+    fn drop_probes(&mut self) {
+        self.probes.clear();
     }
 
     fn describe_sample(

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use convoy_common::digest::NUMERICS_VERSION;
 use convoy_common::ids::{ShardIndex, StepIndex};
 use convoy_common::script::ScriptFingerprint;
+use convoy_data::BatchRequest;
 use convoy_engine::numerics::{NumericsClass, cpu_model};
 use convoy_engine::{Engine, EngineError, Group};
 use serde::{Deserialize, Serialize};
@@ -43,9 +44,15 @@ impl ScriptEngine {
         call(&self.checks, "probe", (batch.source, step.0, shard.0))
     }
 
-    /// Probes the last of the completed `steps`, so that the script never sees a step too early.
+    /// A batch of the last of the completed `steps`: the script must not see a step too early.
+    pub(crate) fn latest_request(&self, steps: StepIndex) -> BatchRequest {
+        let step = StepIndex(steps.0.saturating_sub(1));
+        self.plan.request(step, ShardIndex(0))
+    }
+
     pub(crate) fn probe_latest(&self, steps: StepIndex) -> Result<Snapshot, EngineError> {
-        self.probe(StepIndex(steps.0.saturating_sub(1)), ShardIndex(0))
+        let request = self.latest_request(steps);
+        self.probe(request.step, request.shard)
     }
 
     /// Computes the canary from the job's first shard, twice.

@@ -96,10 +96,12 @@ impl Engine for ScriptEngine {
         self.reducer = reducer;
         self.idle_buckets.reset();
         self.pending.compares_step = false;
+        self.pending.has_new_owners = false;
     }
 
     fn disconnect(&mut self) {
         self.reducer = noop_reducer();
+        self.batches.drop_probes();
     }
 
     fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError> {
@@ -188,6 +190,7 @@ impl Engine for ScriptEngine {
     ) -> Result<(), EngineError> {
         match comparison {
             Comparison::NewGroup => self.compare_new_members(step, group),
+            Comparison::NewOwners => self.compare_new_owners(step, group),
             Comparison::Step => self.compare_new_spares(step, group),
             _ if group.world == 1 => Ok(()),
             Comparison::State => self.compare_states(step, group),

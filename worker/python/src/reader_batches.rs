@@ -102,7 +102,6 @@ impl ReaderBatches {
 impl Batches for ReaderBatches {
     fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError> {
         self.ahead = None;
-        self.probes.clear();
         self.pipeline = Some(self.readers.start(&self.plan, shards, start)?);
         Ok(())
     }
@@ -129,6 +128,15 @@ impl Batches for ReaderBatches {
             None => self.readers.start_one(&self.plan, request)?,
         };
         self.wrap(Arc::new(wait_for_batch(&pipeline)?))
+    }
+
+    fn start_probe(&self, request: BatchRequest) -> Result<(), EngineError> {
+        let load = |request| self.readers.start_one(&self.plan, request);
+        self.probes.start_unscheduled(request, load)
+    }
+
+    fn drop_probes(&mut self) {
+        self.probes.clear();
     }
 
     fn describe_sample(

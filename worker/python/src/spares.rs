@@ -20,6 +20,8 @@ pub(crate) struct PendingChecks {
     pub(crate) received_state: bool,
     /// This member has missed calls of `loss`, and any side effects that they have.
     pub(crate) was_spare: bool,
+    /// Set on all members while the batch with which they compare new owners is being loaded.
+    pub(crate) has_new_owners: bool,
     /// Set on all members if the next step compares [`COMPARED_SHARD`].
     pub(crate) compares_step: bool,
     /// This member's result for that shard; empty unless it has computed it.
@@ -70,7 +72,9 @@ impl ScriptEngine {
             return Ok(());
         }
         if has(Role::NewOwner) {
-            return self.compare_after_handover(step, group);
+            // Ahead of the first step's batches: a sample that hangs there must do so in its step.
+            self.pending.has_new_owners = true;
+            return self.batches.start_probe(self.latest_request(step));
         }
         if has(Role::PromotedSpare) && disagree(group, &call(&self.checks, "drift_digest", ())?)? {
             let when = format!("on a worker that was a spare until step {step}");
@@ -80,6 +84,17 @@ impl ScriptEngine {
         self.pending.compares_step = has(Role::NewSpare);
         self.pending.step_digests.clear();
         Ok(())
+    }
+
+    pub(crate) fn compare_new_owners(
+        &mut self,
+        step: StepIndex,
+        group: &Group<'_>,
+    ) -> Result<(), EngineError> {
+        if !self.pending.has_new_owners {
+            return Ok(());
+        }
+        self.compare_after_handover(step, group)
     }
 
     pub(crate) fn compare_new_spares(

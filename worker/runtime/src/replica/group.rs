@@ -190,13 +190,12 @@ impl Training {
         )?;
         self.checkpoints.writes_metadata = joined.version >= GroupVersion::CLASSES;
         self.watch_data_waits(joined);
-        // First, so that the group waits only once for the batches of the check and of the step.
-        self.prefetch(joined)?;
         self.checks.set_group(&joined.roles.shards, ring.rank());
         if joined.version >= GroupVersion::SPARES {
             self.compare_members(joined, Comparison::NewGroup)?;
         }
-        Ok(())
+        self.prefetch(joined)?;
+        Ok(self.compare_members(joined, Comparison::NewOwners)?)
     }
 
     /// Calls the engine with its view of `joined`.
