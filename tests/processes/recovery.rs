@@ -117,6 +117,20 @@ fn job_continues_from_its_newest_checkpoint_when_those_of_the_backup_are_pruned(
 }
 
 #[test]
+fn checkpoint_that_a_job_continues_from_is_not_written_again() {
+    let shape = JobShape::new(1, 5);
+    let mut training = TrainingJob::start_with(shape, |spec| spec.checkpoints.keep_last = 16);
+    training.wait_until("a checkpoint", |view| view.checkpoints.first().map(drop));
+    training.cut_power();
+    let view = wait_until_finished(&training.cluster, &tiny_1());
+    let restored = restored_steps(&training.cluster, &tiny_1());
+    let mut checkpoints = view.checkpoints.iter();
+    let checkpoint = checkpoints.find(|checkpoint| restored == [checkpoint.step]);
+    let files = files_below(Path::new(&checkpoint.unwrap().folder));
+    assert_eq!(files.len(), 2, "a manifest and one slice: {files:?}");
+}
+
+#[test]
 fn models_finished_after_the_backup_survive_repeated_recovery() {
     let (mut cluster, bench) = (Cluster::start(), TestBench::new());
     let submit = |cluster: &Cluster, epochs| {

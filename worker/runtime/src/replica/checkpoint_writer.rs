@@ -64,6 +64,8 @@ pub(super) struct CheckpointWriter {
     /// Whether slices include `metadata`. This depends on the group's version, since both copies of
     /// a checkpoint must be identical.
     pub(super) writes_metadata: bool,
+    /// The step of the checkpoint that this group has restored, if any.
+    pub(super) restored_step: Option<StepIndex>,
     /// The slice to write, as (rank, world size). `None` if other ranks write full copies.
     own_slice: Option<(Rank, u32)>,
     state: WriterState,
@@ -115,6 +117,7 @@ impl CheckpointWriter {
             storage_mode: StorageMode::SharedFolder,
             metadata: BTreeMap::new(),
             writes_metadata: true,
+            restored_step: None,
             own_slice: Some((Rank(0), 1)),
             state: WriterState::Idle(SliceCopy::default()),
             skipped: 0,
@@ -129,7 +132,9 @@ impl CheckpointWriter {
         storage_mode: StorageMode,
         slice_len: impl FnOnce(Rank, u32) -> usize,
     ) -> Result<(), SaveError> {
-        (self.attempt, self.storage_mode) = (attempt, storage_mode);
+        self.attempt = attempt;
+        self.storage_mode = storage_mode;
+        self.restored_step = None;
         self.own_slice = storage_mode.slice_of(rank, world_size);
         if let (WriterState::Idle(copy), Some((rank, world_size))) =
             (&mut self.state, self.own_slice)

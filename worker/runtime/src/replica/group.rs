@@ -165,8 +165,10 @@ impl Training {
             .builder
             .build_group(attempt, &members, own_index, receivers, abort)?;
         joined.ring.connect_devices()?;
+        let is_restored = matches!(start.state, StateSource::Checkpoint { .. });
         let state_digest = self.load_start_state(&joined, start)?;
         self.activate_group(&joined)?;
+        self.checkpoints.restored_step = is_restored.then(|| self.agenda.position().step);
         self.group = Some(joined);
         Ok(state_digest)
     }

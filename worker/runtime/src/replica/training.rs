@@ -300,8 +300,13 @@ impl Training {
         sender: &EventSender,
     ) -> Result<(), SaveError> {
         self.agenda.on_checkpoint_handled();
-        let engine = &mut self.loaded.engine;
         let step = due.position.step;
+        let is_last = due.is_final || self.switch.is_some();
+        if self.checkpoints.restored_step == Some(step) && !is_last {
+            // The coordinator would ignore a second checkpoint of this step, and never delete it.
+            return Ok(());
+        }
+        let engine = &mut self.loaded.engine;
         // The writer first waits for the previous checkpoint.
         let disk_wait = self.liveness.wait_for_disk();
         let fill = |rank, world, copy: &mut _| {
