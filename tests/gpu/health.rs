@@ -190,8 +190,14 @@ fn long_faults_outlast_the_agent_until_an_admin_returns_the_node() {
         let mut lines = events.lines();
         lines.any(|line| line.contains("has a fault: GPU 0") && line.contains("health_check"))
     });
+    let doctor = cluster.run("doctor");
+    assert!(doctor.contains("`convoy drain a --undo`"), "{doctor}");
     fs::remove_file(broken).unwrap();
-    cluster.run("drain a --undo");
+    let returned = cluster.run("drain a --undo");
+    assert!(
+        returned.contains("slots that pass its checks"),
+        "{returned}"
+    );
     cluster.wait_for_node("3 of 3 slots free");
 }
 

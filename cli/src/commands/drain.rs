@@ -28,24 +28,27 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;
     let jobs = JobsClient::new(caller.clone());
     let reason = (!undo).then_some(reason.as_str());
-    block_on(async {
+    let has_withheld_slots = block_on(async {
         let withheld = match undo {
             true => withheld_reason(caller.clone(), node).await,
             false => None,
         };
         explain_node_error(&jobs, node, jobs.drain_node(node, reason).await).await?;
-        if let Some(withheld) = withheld {
+        if let Some(withheld) = &withheld {
             eprint_line(format_args!(
                 "warning: node {node} had slots out of service: {}\nRecorded faults are now cleared, even if they are not repaired. `convoy nodes` shows what the agent still finds.",
-                one_line(&withheld)
+                one_line(withheld)
             ));
         }
         if *wait {
             wait_until_drained(caller, node).await?;
         }
-        Ok(())
+        Ok(withheld.is_some())
     })?;
     print_line(match (undo, wait) {
+        (true, _) if has_withheld_slots => {
+            format!("node {node} accepts workers again, in the slots that pass its checks")
+        }
         (true, _) => format!("node {node} accepts workers again"),
         (false, true) => format!("node {node} is drained: it can be switched off"),
         (false, false) => format!(

@@ -96,6 +96,16 @@ async fn skew_ms(node: &v1::NodeView, credentials: &Credentials) -> Result<u64, 
         .max(node_time.saturating_sub(now_unix_ms())))
 }
 
+/// What returns the slots that a node withholds.
+fn withheld_hint(node: &v1::NodeView) -> String {
+    if node.load.as_ref().is_some_and(|load| load.fault.is_some()) {
+        let name = &node.node_id;
+        return format!("repair the fault, then run `convoy drain {name} --undo`");
+    }
+    "run `convoy doctor` there; if libtorch is missing, a service needs `convoy setup --system`"
+        .to_owned()
+}
+
 /// Reports a node's health. Returns whether its links can be measured.
 fn check_node(
     report: &mut DoctorReport,
@@ -132,7 +142,7 @@ fn check_node(
         Some(withheld) => report.problem(
             "node",
             &format!("{name}: {}{free}", withheld.reason),
-            "run `convoy doctor` there; if libtorch is missing, a service needs `convoy setup --system`",
+            &withheld_hint(node),
         ),
         None => report.ok(
             "node",
