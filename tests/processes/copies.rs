@@ -26,13 +26,16 @@ fn folder_that_two_nodes_share_is_listed_as_one_copy() {
 fn single_node_job_survives_node_loss_and_loses_no_step_in_a_drain() {
     let mut training = TrainingJob::start_with_private_folders(JobShape::new(1, 5));
     let first_agent = training.add_node();
+    wait_for_two_holders(&training);
+    // A job waits for the only node of its newest checkpoint, so the worker must write no other.
+    let worker = training.worker_processes()[0];
+    signal(worker.pid, "STOP");
     let Checkpoint {
         step: checkpoint_step,
         copies,
         ..
     } = wait_for_two_holders(&training);
     assert_eq!(copies.len(), 2);
-    let worker = training.worker_processes()[0];
     signal(first_agent.pid(), "KILL");
     assert_eq!(first_agent.wait().code, None);
     let replacement = training.wait_for_replacement(worker);
