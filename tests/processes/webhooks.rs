@@ -18,6 +18,8 @@ use serde_json::Value;
 const KEY: [u8; 32] = [7; 32];
 /// The secret part of every address.
 const TOKEN: &str = "T0KEN";
+/// How often a test tries to make a worker hang.
+const MAX_FREEZES: usize = 3;
 
 #[derive(Default)]
 struct Received {
@@ -209,23 +211,36 @@ fn only_worker_that_hangs_is_reported_everywhere_and_replaced() {
     submit(&bench, &coordinators, 10_000, "[elastic]", timeout);
     let text = |line: &str| String::from_utf8(run(&coordinators, line).stdout).unwrap();
     let describe = || serde_json::from_str::<Value>(&text("describe tiny-1 -o json")).unwrap();
-    eventually("it trains", || {
-        let step = describe()["progress"]["step"].as_u64();
-        step.is_some_and(|step| step > 0)
-    });
-    let pid = describe()["workers"][0]["pid"].as_u64().unwrap();
-    let mut freezer = ThreadFreezer::start();
-    if !freezer.freeze(pid.try_into().unwrap(), "replica") {
-        return;
-    }
-    let stacks = text("stack tiny-1");
-    assert!(stacks.starts_with("worker 0: "), "{stacks}");
-    eventually("the job has no speed", || {
-        let job = describe();
+    let has_no_speed = |job: &Value| {
         job["stall"].is_object()
             && job["capacity"]["speed"] == 0.0
             && job["progress"]["images_per_second"] == 0.0
-    });
+    };
+    // A thread that is frozen with a lock can stop the heartbeats too, which is no hang.
+    let mut freezers = Vec::new();
+    let mut job = describe();
+    while !has_no_speed(&job) {
+        assert!(freezers.len() < MAX_FREEZES, "{}", text("events"));
+        let earlier_step = job["progress"]["step"].as_u64().unwrap_or(0);
+        eventually("it trains", || {
+            job = describe();
+            let step = job["progress"]["step"].as_u64();
+            job["workers_training"] == 1 && step.is_some_and(|step| step > earlier_step)
+        });
+        let pid = job["workers"][0]["pid"].as_u64().unwrap();
+        let mut freezer = ThreadFreezer::start();
+        if !freezer.freeze(pid.try_into().unwrap(), "replica") {
+            return;
+        }
+        freezers.push(freezer);
+        let stacks = text("stack tiny-1");
+        assert!(stacks.starts_with("worker 0: "), "{stacks}");
+        eventually("the job has no speed, or another worker", || {
+            job = describe();
+            let current_pid = job["workers"][0]["pid"].as_u64();
+            has_no_speed(&job) || current_pid.is_some_and(|current| current != pid)
+        });
+    }
     receiver.wait_for("job-stalled");
     eventually("the worker is given up", || {
         text("events").contains("it stood still after step")
