@@ -205,13 +205,17 @@ impl DeviceGroup {
 
     fn wait_until_joined(&self, communicator: &Communicator) -> Result<(), CollectiveError> {
         let started = Instant::now();
+        let check_timeout_since = |start| {
+            let action = "connecting the members' GPUs (CONVOY_STARTUP_TIMEOUT_S)";
+            check_timeout(&action, start, self.gpus.timeouts.connect)
+        };
         while communicator.progress()? == Progress::Pending {
-            self.ring.check()?;
-            check_timeout(
-                &"connecting the members' GPUs (CONVOY_STARTUP_TIMEOUT_S)",
-                started,
-                self.gpus.timeouts.connect,
-            )?;
+            if let Err(error) = self.ring.check() {
+                // A peer that leaves at about the timeout has only reached it first.
+                check_timeout_since(started.checked_sub(JOIN_SKEW).unwrap_or(started))?;
+                return Err(error);
+            }
+            check_timeout_since(started)?;
             std::thread::sleep(JOIN_POLL_PERIOD);
         }
         Ok(())
@@ -255,6 +259,9 @@ fn ring_sum(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveErro
 
 /// Polling faster gains nothing: creating a communicator takes tenths of a second or more.
 const JOIN_POLL_PERIOD: Duration = Duration::from_millis(1);
+
+/// How much earlier than this member another may begin to wait for a communicator.
+const JOIN_SKEW: Duration = Duration::from_secs(1);
 
 impl Collective for DeviceGroup {
     fn connect_devices(&self) -> Result<(), CollectiveError> {
