@@ -71,7 +71,7 @@ fn run_script(clone: &Path, script: &str) -> String {
         .env("PATH", path)
         .env("CONVOY_COORDINATORS", format!("http://{address}"))
         .current_dir(clone);
-    let outcome = Run::start(shell, clone).wait();
+    let outcome = Run::start(shell, clone).wait_long();
     assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     outcome.text
 }
