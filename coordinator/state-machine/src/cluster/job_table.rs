@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use convoy_common::ids::{JobId, NodeId, SlotIndex, WorkerId, WorkerRef};
 use serde::ser::SerializeMap;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::job::{AssignedWorker, DepartingWorker, ExitReport, Job, JobPhase, WorkerProcess};
 use crate::shared_map::SharedMap;
@@ -229,7 +229,16 @@ impl Serialize for JobTable {
 impl<'de> Deserialize<'de> for JobTable {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let by_id = BTreeMap::<JobId, Job>::deserialize(deserializer)?;
-        Ok(by_id.into_values().collect())
+        if let Some((id, job)) = by_id.iter().find(|(id, job)| **id != job.id) {
+            let message = format!("the job {} is stored as {id}", job.id);
+            return Err(de::Error::custom(message));
+        }
+        let count = by_id.len();
+        let table: Self = by_id.into_values().collect();
+        if table.len() != count {
+            return Err(de::Error::custom("two jobs have the same number"));
+        }
+        Ok(table)
     }
 }
 
