@@ -21,4 +21,14 @@ extern "C" void stand_in_seed(uint64_t seed) {
   at::Generator(device_generator()).set_current_seed(seed);
 }
 
+extern "C" at::Tensor* stand_in_save_generator() {
+  return new at::Tensor(device_generator().get_state());
+}
+
+// Frees the state.
+extern "C" void stand_in_restore_generator(at::Tensor* state) {
+  at::Generator(device_generator()).set_state(*state);
+  delete state;
+}
+
 }  // namespace stand_in

@@ -8,6 +8,10 @@ import importlib
 import importlib.util
 import os
 from pathlib import Path
+from types import SimpleNamespace
+
+# `c10::DeviceType::CUDA`.
+_CUDA_DEVICE_TYPE = 1
 
 
 def _load() -> ctypes.CDLL:
@@ -44,7 +48,21 @@ def replace_runtime() -> None:
         stream=lambda stream: stream,
         current_stream=torch.accelerator.current_stream,
         manual_seed=lambda seed: _STAND_IN.stand_in_seed(ctypes.c_uint64(seed)),
+        default_generators=[SimpleNamespace(get_state=_save_generator, set_state=_STAND_IN.stand_in_restore_generator)],
+        default_stream=lambda: torch.Stream(stream_id=0, device_index=0, device_type=_CUDA_DEVICE_TYPE),
+        get_device_properties=lambda _device: SimpleNamespace(total_memory=_total_memory()),
     )
+
+
+def _save_generator() -> ctypes.c_void_p:
+    _STAND_IN.stand_in_save_generator.restype = ctypes.c_void_p
+    return ctypes.c_void_p(_STAND_IN.stand_in_save_generator())
+
+
+def _total_memory() -> int:
+    size = ctypes.c_size_t()
+    ctypes.CDLL("libcuda.so").cuDeviceTotalMem_v2(ctypes.byref(size), 0)
+    return size.value
 
 
 def end_step() -> None:
