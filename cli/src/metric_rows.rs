@@ -63,13 +63,18 @@ impl RowReader {
         }
         let (ledger, audit) = audit_ledger(reply)?;
         let epoch_steps = audit.steps_per_epoch;
-        let total = epoch_steps.saturating_mul(ledger.epochs.into());
+        let total = audit.total_steps;
         let interval = total.div_ceil(MAX_POINTS).max(1);
         let first_step = ledger.fork.map_or(0, |fork| fork.step);
         self.last_step = self.last_step.max(first_step).min(total);
         // The last step of an epoch waits for its evaluation.
         let evaluated = job.view.evaluations.last().map_or(0, |last| last.step);
         let next_evaluation = (evaluated.max(self.last_step) / epoch_steps + 1) * epoch_steps;
+        let next_evaluation = if evaluated < total {
+            next_evaluation.min(total)
+        } else {
+            next_evaluation
+        };
         let end = ledger.reached.0.max(evaluated).min(next_evaluation - 1);
         if end > self.last_step {
             let is_point = |step: u64| step.is_multiple_of(interval) || step == total;

@@ -20,6 +20,16 @@ pub(crate) fn check(
     python: Option<&Path>,
     on_gpus: bool,
 ) -> anyhow::Result<ScriptReport> {
+    check_or_choose(spec, python, on_gpus, &[])
+}
+
+/// Like [`check`], but ends early if the script needs a value for any of `keys`.
+pub(crate) fn check_or_choose(
+    spec: &JobSpec,
+    python: Option<&Path>,
+    on_gpus: bool,
+    keys: &[&str],
+) -> anyhow::Result<ScriptReport> {
     let script = &spec
         .python
         .as_ref()
@@ -40,6 +50,7 @@ pub(crate) fn check(
     let uses_gpu = on_gpus && has_gpu();
     let threads = spec.training.threads_per_worker;
     command.arg("check");
+    command.args(keys.iter().map(|key| format!("--choose={key}")));
     command.envs(job_environment(&spec.env, threads, uses_gpu));
     let mut staged_spec = spec.clone();
     let copy = TemporaryCode::stage(&code, &mut staged_spec, &mut command)?;

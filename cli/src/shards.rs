@@ -124,7 +124,10 @@ pub(crate) fn script_batch(report: &ScriptReport, data_shards: u32, gpu_bytes: O
 pub(crate) fn stated_batch_warning(report: &ScriptReport, spec: &JobSpec) -> Option<String> {
     let stated = report.stated_batch?;
     let (batch, shards) = (spec.training.global_batch, spec.data_shards());
-    if batch > stated && u64::from(batch) == script_batch(report, shards, None) {
+    if batch > stated
+        && !spec.has_equal_shards()
+        && u64::from(batch) == script_batch(report, shards, None)
+    {
         return Some(format!(
             "warning: the script's batch of {stated} was raised to {batch}, since a data shard needs \
              {MIN_SHARD_SAMPLES} samples; you can set training.global_batch and training.data_shards yourself"
@@ -172,7 +175,7 @@ pub(crate) struct ShardContext {
 impl ShardContext {
     pub(crate) fn from_workload(workload: &Workload) -> Self {
         Self {
-            samples: Some(workload.plan.samples()),
+            samples: Some(workload.train_samples),
             uses_batch_statistics: workload.uses_batch_statistics,
         }
     }

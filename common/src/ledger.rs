@@ -4,17 +4,18 @@
 //! latest one. Each contributes the steps up to the start of its successor. Every step also
 //! accumulates its sample count and the hashes of its sample indexes
 //! ([`crate::order::sample_hash`]). Both sums are recorded at the end of an epoch and must equal
-//! those of the whole dataset.
+//! those of the whole dataset. A job with full batches counts draws instead of samples; see
+//! [`crate::sample_plan`].
 
 mod recovery;
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{EpochIndex, Generation, StepIndex};
-use crate::order::dataset_hash_sum;
-use crate::partition::{EpochPlan, PlanError};
+use crate::partition::PlanError;
+use crate::sample_plan::{Batching, SamplePlan};
 use crate::skipped::SkippedSamples;
-use crate::spec::ForkSpec;
+use crate::spec::{ForkSpec, is_default};
 
 pub use recovery::RECOVERY_REASON;
 
@@ -73,6 +74,8 @@ pub struct Ledger {
     pub data_shards: u32,
     /// Epochs of the whole job.
     pub epochs: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub batching: Batching,
     /// Whether early stopping is enabled (`training.patience`).
     pub may_end_early: bool,
     /// The job that this one was forked from, if any.
@@ -115,6 +118,8 @@ pub struct Contribution {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Audit {
     pub steps_per_epoch: u64,
+    /// The steps that the job has if it does not stop early.
+    pub total_steps: u64,
     /// Epochs whose sums match the dataset.
     pub proven_epochs: u32,
     /// Samples consumed by the proven epochs.
@@ -152,15 +157,28 @@ impl Audit {
 }
 
 impl Ledger {
+    /// # Errors
+    /// If the job has too few samples for its batches.
+    pub fn plan(&self) -> Result<SamplePlan, PlanError> {
+        SamplePlan::new(
+            self.samples,
+            self.global_batch,
+            self.data_shards,
+            self.epochs,
+            self.batching,
+        )
+    }
+
     /// Verifies that each sample entered the job's history exactly once per epoch.
     ///
     /// # Errors
-    /// If the sample count, batch size and shard count are not a valid [`EpochPlan`].
+    /// As [`Self::plan`].
     pub fn audit(&self) -> Result<Audit, PlanError> {
-        let plan = EpochPlan::new(self.samples, self.global_batch, self.data_shards)?;
+        let plan = self.plan()?;
         let chain = self.chain();
         let mut audit = Audit {
-            steps_per_epoch: plan.steps(),
+            steps_per_epoch: plan.steps_per_epoch(),
+            total_steps: plan.total_steps(),
             abandoned: self.abandoned(&chain),
             ..Audit::default()
         };
@@ -175,7 +193,7 @@ impl Ledger {
             ));
         }
         self.check_chain(&chain, &mut audit);
-        self.check_epochs(plan.steps(), &mut audit);
+        self.check_epochs(&plan, &mut audit);
         for restore in self
             .generations
             .iter()
@@ -270,8 +288,9 @@ impl Ledger {
 
     /// Checks that each complete epoch is recorded once, at the right step, with the dataset's
     /// sums.
-    fn check_epochs(&self, steps_per_epoch: u64, audit: &mut Audit) {
-        let complete_epochs = (self.reached.0 / steps_per_epoch).min(u64::from(self.epochs));
+    fn check_epochs(&self, plan: &SamplePlan, audit: &mut Audit) {
+        let steps_per_epoch = plan.steps_per_epoch();
+        let complete_epochs = plan.complete_epochs(self.reached);
         // Early stopping may finish a job at the end of any epoch.
         let ends_early = self.may_end_early
             && complete_epochs > 0
@@ -281,12 +300,12 @@ impl Ledger {
                 "the job is finished after {} steps, its {} epochs have {}",
                 self.reached,
                 self.epochs,
-                steps_per_epoch * u64::from(self.epochs)
+                plan.total_steps()
             ));
         }
         let pruned_epochs = complete_epochs.min(self.forgotten_epochs.into());
         audit.proven_epochs = u32::try_from(pruned_epochs).unwrap_or(u32::MAX);
-        audit.proven_samples = pruned_epochs * self.samples;
+        audit.proven_samples = pruned_epochs * plan.epoch_samples(EpochIndex(0));
         let gaps = self.recovery_gaps(steps_per_epoch);
         let mut lost = Vec::new();
         for epoch in pruned_epochs..complete_epochs {
@@ -307,7 +326,7 @@ impl Ledger {
                 }
                 continue;
             };
-            match self.epoch_finding(end, steps_per_epoch) {
+            match epoch_finding(end, plan) {
                 Some(finding) => audit.findings.push(finding),
                 None => {
                     audit.proven_epochs += 1;
@@ -318,39 +337,39 @@ impl Ledger {
         audit.lost_epochs = lost.len() as u64;
         audit.findings.extend(recovery::describe_lost_epochs(&lost));
     }
+}
 
-    /// Describes the first mismatch in an epoch's record: its step, sample count or hash sum.
-    fn epoch_finding(&self, end: &LedgerEpoch, steps_per_epoch: u64) -> Option<String> {
-        let EpochSums {
-            epoch,
-            samples,
-            hash_sum,
-        } = end.sums;
-        let step = StepIndex(u64::from(epoch.next().0) * steps_per_epoch);
-        let expected_hash_sum = dataset_hash_sum(self.samples);
-        if end.step != step {
-            return Some(format!(
-                "the end of epoch {epoch} is recorded after {} steps, it lies after {step}",
-                end.step
-            ));
-        }
-        if samples != self.samples {
-            let explanation = if samples > self.samples {
-                "some were counted more than once"
-            } else {
-                "some were left out"
-            };
-            return Some(format!(
-                "epoch {epoch} took {samples} samples of {}: {explanation}",
-                self.samples
-            ));
-        }
-        (hash_sum != expected_hash_sum).then(|| {
-            format!(
-                "epoch {epoch} took as many samples as there are, but not each once: the sum of their hashes is {hash_sum:016x}, not {expected_hash_sum:016x}"
-            )
-        })
+/// Describes the first mismatch in an epoch's record: its step, sample count or hash sum.
+fn epoch_finding(end: &LedgerEpoch, plan: &SamplePlan) -> Option<String> {
+    let EpochSums {
+        epoch,
+        samples,
+        hash_sum,
+    } = end.sums;
+    let step = StepIndex(plan.epoch_steps(epoch).end);
+    if end.step != step {
+        return Some(format!(
+            "the end of epoch {epoch} is recorded after {} steps, it lies after {step}",
+            end.step
+        ));
     }
+    let expected_samples = plan.epoch_samples(epoch);
+    if samples != expected_samples {
+        let explanation = if samples > expected_samples {
+            "some were counted more than once"
+        } else {
+            "some were left out"
+        };
+        return Some(format!(
+            "epoch {epoch} took {samples} samples of {expected_samples}: {explanation}"
+        ));
+    }
+    let expected_hash_sum = plan.epoch_hash_sum(epoch);
+    (hash_sum != expected_hash_sum).then(|| {
+        format!(
+            "epoch {epoch} took as many samples as there are, but not each once: the sum of their hashes is {hash_sum:016x}, not {expected_hash_sum:016x}"
+        )
+    })
 }
 
 #[cfg(test)]

@@ -31,6 +31,7 @@ pub mod partition;
 pub mod placeholder;
 pub mod redaction;
 pub mod relay;
+pub mod sample_plan;
 pub mod schedule;
 pub mod scheduling;
 pub mod script;

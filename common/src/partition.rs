@@ -2,7 +2,7 @@
 //! shards to workers. A *position* is an index into the epoch's sample order.
 //!
 //! Batch sizes differ by at most one sample, as do shard sizes, so nothing is dropped or padded and
-//! there is no tiny last batch.
+//! there is no tiny last batch. [`crate::sample_plan`] has the jobs that need full batches instead.
 
 use std::ops::Range;
 
@@ -33,6 +33,11 @@ pub enum PlanError {
          BatchNorm needs, whatever the batch: lower training.data_shards to {} or fewer", samples / MIN_SHARD_SAMPLES
     )]
     TooFewSamples { samples: u64, data_shards: u32 },
+    /// The job takes only full batches, and the samples don't fill one.
+    #[error(
+        "this job takes only full batches, but has {samples} training samples: lower training.global_batch from {global_batch}"
+    )]
+    NoFullBatch { samples: u64, global_batch: u64 },
 }
 
 impl EpochPlan {
@@ -60,6 +65,28 @@ impl EpochPlan {
             steps,
             data_shards,
         })
+    }
+
+    /// Steps of exactly `global_batch` samples. The positions after the last one are left out.
+    ///
+    /// # Errors
+    /// If the samples don't fill one batch.
+    pub fn with_full_batches(
+        samples: u64,
+        global_batch: u64,
+        data_shards: u32,
+    ) -> Result<Self, PlanError> {
+        match samples.checked_div(global_batch) {
+            None | Some(0) => Err(PlanError::NoFullBatch {
+                samples,
+                global_batch,
+            }),
+            Some(steps) => Ok(Self {
+                samples: steps * global_batch,
+                steps,
+                data_shards: data_shards.max(1),
+            }),
+        }
     }
 
     /// Steps of an epoch.

@@ -54,7 +54,7 @@ impl Schedule {
     /// Builds a job's schedule. Fractional epochs in the spec are rounded to the nearest step.
     #[must_use]
     pub fn from_spec(spec: &JobSpec, steps_per_epoch: u64) -> Self {
-        let total_steps = steps_per_epoch * u64::from(spec.training.epochs);
+        let total_steps = spec.training.total_steps(steps_per_epoch);
         let steps = |epochs: f64| (epochs * steps_per_epoch as f64).round() as u64;
         let curve = match spec.schedule.name {
             ScheduleName::Constant => Curve::Constant,

@@ -1,6 +1,7 @@
 //! What workers report about a job's Python script.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +31,9 @@ pub struct ScriptFingerprint {
     pub versions: BTreeMap<String, String>,
     /// A digest of the initial state and the first shard. The canary also covers `versions`.
     pub results: u64,
+    /// For a script with ranks: how many data shards fit into the worker's memory, unless all do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_shards: Option<NonZeroU32>,
 }
 
 /// One file of a script, or all that match a pattern.
@@ -62,6 +66,10 @@ pub struct ScriptReport {
     pub metrics: Vec<String>,
     /// Versions of Python, torch and the imported packages.
     pub environment: String,
+    /// The values that the script needs for the keys that the check was asked to choose. If there
+    /// are any, the check has ended early, and the other fields are empty.
+    #[serde(default)]
+    pub needed_keys: BTreeMap<String, String>,
     pub notes: Vec<String>,
     pub warnings: Vec<String>,
 }

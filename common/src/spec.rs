@@ -37,6 +37,8 @@ use serde::{Deserialize, Serialize};
 use crate::document::{self, file_path};
 use crate::inputs::{InputKind, Pins};
 use crate::limits::{MAX_DATA_SHARDS, MAX_KEPT_CHECKPOINTS, MAX_SPARES};
+use crate::partition::MIN_SHARD_SAMPLES;
+use crate::sample_plan::Batching;
 
 pub use crate::document::{DocumentErrors as SpecErrors, Problem, SourceLocation};
 pub use augment::{AugmentPreset, AugmentSpec};
@@ -57,7 +59,7 @@ pub use model::{
 };
 pub use optimizer::{OptimizerName, OptimizerSpec};
 pub use pixels::{Colour, MAX_CHANNELS, MasksSpec, PixelsSpec};
-pub use python::PythonSpec;
+pub use python::{PythonSpec, ScriptForm};
 pub use ring::RingSpec;
 pub use schedule::{ScheduleName, ScheduleSpec};
 pub use training::{
@@ -258,6 +260,45 @@ impl JobSpec {
         self.training
             .data_shards
             .unwrap_or(self.elastic.max_workers)
+    }
+
+    /// See [`PythonSpec::has_ranks`].
+    #[must_use]
+    pub fn has_ranks(&self) -> bool {
+        self.python.as_ref().is_some_and(PythonSpec::has_ranks)
+    }
+
+    /// Whether a script chooses the samples of each pass.
+    #[must_use]
+    pub fn has_sampler(&self) -> bool {
+        self.python.as_ref().is_some_and(|python| python.sampler)
+    }
+
+    /// Whether all data shards of all steps must have the same size.
+    #[must_use]
+    pub fn has_equal_shards(&self) -> bool {
+        self.training.drop_last || self.has_ranks() || self.has_sampler()
+    }
+
+    /// The fewest samples that a data shard may have.
+    #[must_use]
+    pub fn min_shard_samples(&self) -> u64 {
+        if self.python.is_some() && self.has_equal_shards() {
+            return 1;
+        }
+        MIN_SHARD_SAMPLES
+    }
+
+    #[must_use]
+    pub fn batching(&self) -> Batching {
+        match self.training.steps.zip(self.training.evaluate_every_steps) {
+            Some((steps, steps_per_epoch)) => Batching::BySteps {
+                steps: steps.into(),
+                steps_per_epoch: steps_per_epoch.into(),
+            },
+            None if self.has_equal_shards() => Batching::FullBatches,
+            None => Batching::EverySample,
+        }
     }
 
     /// The files of `[data]`; `None` if a script loads its own data.

@@ -9,6 +9,8 @@ use crate::ids::{EpochIndex, Phase, StepIndex};
 pub struct JobTimeline {
     pub steps_per_epoch: u64,
     pub epochs: u32,
+    /// Ends the last epoch early, for a job that trains by steps.
+    pub max_steps: Option<u64>,
     /// Epochs between two checkpoints.
     pub checkpoint_every_epochs: u32,
     /// Interval of mid-epoch checkpoints, if any, counted from the start of the job.
@@ -43,14 +45,17 @@ impl BestEvaluation {
 impl JobTimeline {
     #[must_use]
     pub fn total_steps(&self) -> u64 {
-        self.steps_per_epoch * u64::from(self.epochs)
+        let whole_epochs = self.steps_per_epoch * u64::from(self.epochs);
+        self.max_steps.unwrap_or(whole_epochs)
     }
 
     /// The epoch that ends exactly after `step` steps, if any.
     #[must_use]
     pub fn completed_epoch(&self, step: StepIndex) -> Option<EpochIndex> {
-        let is_epoch_end = step.0 > 0 && step.0.is_multiple_of(self.steps_per_epoch);
-        is_epoch_end.then(|| epoch_index(step.0 / self.steps_per_epoch - 1))
+        let last_step = step.0.checked_sub(1)?;
+        let is_epoch_end =
+            step.0.is_multiple_of(self.steps_per_epoch) || step.0 == self.total_steps();
+        is_epoch_end.then(|| epoch_index(last_step / self.steps_per_epoch))
     }
 
     /// The next phase after `step` steps: evaluation at the end of an epoch, otherwise training.
@@ -90,7 +95,7 @@ impl JobTimeline {
         }
     }
 
-    /// The number of complete epochs after `step` steps.
+    /// The number of epochs of full length after `step` steps.
     #[must_use]
     pub fn epochs_after(&self, step: StepIndex) -> EpochIndex {
         epoch_index(step.0 / self.steps_per_epoch)
@@ -132,6 +137,7 @@ mod tests {
     const TIMELINE: JobTimeline = JobTimeline {
         steps_per_epoch: 10,
         epochs: 3,
+        max_steps: None,
         checkpoint_every_epochs: 2,
         checkpoint_every_steps: None,
         patience: None,
@@ -162,6 +168,19 @@ mod tests {
             [5, 15, 20, 25, 30],
             "{message}"
         );
+    }
+
+    #[test]
+    fn job_by_steps_evaluates_saves_and_ends_within_its_last_epoch() {
+        let timeline = JobTimeline {
+            max_steps: Some(24),
+            ..TIMELINE
+        };
+        let end = StepIndex(24);
+        assert_eq!(checkpoint_steps(&timeline), [20, 24]);
+        assert_eq!(timeline.completed_epoch(end), Some(EpochIndex(2)));
+        let phase = timeline.phase_after_evaluation(end, BestEvaluation::default());
+        assert_eq!(phase, Phase::Finish);
     }
 
     #[test]

@@ -25,6 +25,9 @@ def top_level(file, name):
 def script_lines():
     for name, arguments in top_level("script.py", "CONTRACT").items():
         yield f"script function {name}({', '.join(arguments)})"
+    for table in ("STEP_FUNCTIONS", "SAMPLER_FUNCTION"):
+        for name, arguments in top_level("script.py", table).items():
+            yield f"script function {name}({', '.join(arguments)})"
     for name in top_level("script.py", "PROVIDED"):
         yield f"script argument {name}"
     for node in top_level("replica.py", "Progress").body:

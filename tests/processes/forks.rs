@@ -77,6 +77,22 @@ fn extended_fork_that_loses_its_worker_matches_a_full_length_job() {
 }
 
 #[test]
+fn job_by_steps_ends_within_an_epoch_and_a_fork_extends_it() {
+    let bench = TestBench::new();
+    let _ = bench.spec(1, |spec| {
+        spec.replacen("epochs = 1", "steps = 23\nevaluate_every_steps = 7", 1)
+            + "keep_last = 4\n[schedule]\nname = 'constant'\n"
+    });
+    bench.expect("run tiny.toml --workers 2", 0, "evaluation after step 23");
+    bench.expect("audit tiny-1", 0, "4 of 4 proven");
+    let longer = "--workers 1 --set training.steps=30";
+    bench.expect(&format!("run tiny.toml {longer}"), 0, "finished");
+    bench.expect(&format!("fork tiny-1 --step 21 {longer}"), 0, "finished");
+    assert_eq!(bench.weights("tiny-3"), bench.weights("tiny-2"));
+    bench.expect("audit tiny-3", 0, "5 of 5 proven");
+}
+
+#[test]
 fn cluster_trains_a_sweep_and_a_fork_of_its_best_trial() {
     let (cluster, bench) = (Cluster::start(), TestBench::new());
     let (root, side) = (bench.folder.path(), harness::SIDE as usize);

@@ -7,6 +7,7 @@ use convoy_common::ids::{EpochIndex, Generation, JobId, StepIndex};
 use convoy_common::ledger::{
     Audit, EpochSums, Ledger, LedgerEpoch, LedgerGeneration, comparability_note,
 };
+use convoy_common::sample_plan::Batching;
 use convoy_common::spec::{Balance, JobSpec};
 use convoy_proto::v1;
 use convoy_wire::metrics::parse_skipped_samples;
@@ -60,6 +61,7 @@ fn parse_ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
         global_batch: u64::from(spec.training.global_batch),
         data_shards: spec.data_shards(),
         epochs: spec.training.epochs,
+        batching: spec.batching(),
         may_end_early: spec.training.patience.is_some(),
         fork: spec.fork,
         generations: reply.generations.into_iter().map(generation).collect(),
@@ -123,11 +125,12 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
             grouped(skipped.train)
         )
     });
-    format!(
-        "exactly once: each of {} in each of {}{skipped}",
-        sample_count,
-        count(u64::from(audit.proven_epochs), "epoch")
-    )
+    let epochs = count(u64::from(audit.proven_epochs), "epoch");
+    if ledger.batching != Batching::EverySample {
+        let draws = count(audit.proven_samples, "planned draw");
+        return format!("exactly once: each of {draws} in {epochs}{skipped}");
+    }
+    format!("exactly once: each of {sample_count} in each of {epochs}{skipped}")
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use convoy_common::partition::EpochPlan;
+use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::{DataSpec, JobSpec, ModelSpec, NetworkSource, is_remote};
 use convoy_common::task::Task;
 use convoy_data::{Files, ImageShape, Splits, Transform};
@@ -21,8 +21,10 @@ use crate::formatting::{grouped, printable};
 /// The size and shape of a spec's data, as found by [`check_data`].
 #[derive(Clone, Debug)]
 pub struct Workload {
-    /// How epochs are cut into steps.
-    pub plan: EpochPlan,
+    /// How the job is cut into epochs and steps.
+    pub plan: SamplePlan,
+    /// Samples of the training split.
+    pub train_samples: u64,
     /// Samples of the test split.
     pub test_samples: u64,
     /// Samples of the validation split; 0 without one.
@@ -50,7 +52,7 @@ impl Workload {
     #[must_use]
     pub fn describe_splits(&self) -> String {
         let about = if self.is_sampled { "about " } else { "" };
-        let train = format!("{about}{}", grouped(self.plan.samples()));
+        let train = format!("{about}{}", grouped(self.train_samples));
         let test = grouped(self.test_samples);
         match self.validation_samples {
             0 => format!("{train} training and {test} test"),
@@ -215,11 +217,7 @@ pub fn check_data_in(source: &Files, spec: &JobSpec, is_new: bool) -> anyhow::Re
     }
     Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?;
     let samples = splits.train.estimated_len();
-    let plan = EpochPlan::new(
-        samples,
-        u64::from(spec.training.global_batch),
-        spec.data_shards(),
-    )?;
+    let plan = SamplePlan::from_spec(spec, samples)?;
     let named_splits = [("training", &splits.train), ("test", &splits.test)]
         .into_iter()
         .chain(splits.validation.iter().map(|split| ("validation", split)));
@@ -243,6 +241,7 @@ pub fn check_data_in(source: &Files, spec: &JobSpec, is_new: bool) -> anyhow::Re
             .chain(unused_notes)
             .collect(),
         plan,
+        train_samples: samples,
         fingerprint: splits.fingerprint(),
         task: task.cloned(),
         test_samples: splits.test.estimated_len(),

@@ -156,9 +156,9 @@ fn check_init(
         if data.is_sampled {
             return Ok(None);
         }
-        spec.check_fork(plan.samples(), plan.steps())
+        spec.check_fork(data.train_samples, plan.steps_per_epoch())
             .map_err(|error| UsageError(error.to_string()))?;
-        let rate = Schedule::from_spec(spec, plan.steps()).at(fork.step);
+        let rate = Schedule::from_spec(spec, plan.steps_per_epoch()).at(fork.step);
         let (parent, step) = (printable(&fork.job), fork.step);
         return Ok(Some(format!(
             "fork: continues job {parent} after step {step}, at a learning rate of {rate:.3e}"

@@ -63,7 +63,7 @@ struct AuditJson<'a> {
 }
 
 fn rows(job: &JobId, ledger: &Ledger, audit: &Audit) -> Vec<(&'static str, String)> {
-    let total = audit.steps_per_epoch * u64::from(ledger.epochs);
+    let total = audit.total_steps;
     let mut rows = vec![
         ("job", job.to_string()),
         ("verdict", verdict(ledger, audit)),

@@ -196,18 +196,9 @@ async fn prepare_fork(
     );
     let started_epochs = checkpoint.manifest.step.0.div_ceil(audit.steps_per_epoch);
     changes::check_freeze_epochs(spec, &fork, started_epochs)?;
-    // A parent with early stopping (`patience`) that has finished can only continue if the fork has
-    // epochs left and, if the parent stopped early, more patience.
-    let (before, after) = (&spec.training, &fork.training);
-    let ended_early = started_epochs < before.epochs.into();
-    let can_continue =
-        started_epochs < after.epochs.into() && (!ended_early || after.patience > before.patience);
-    if checkpoint.manifest.is_final && before.patience.is_some() && !can_continue {
-        let key = if ended_early { "patience" } else { "epochs" };
-        return Err(UsageError(format!(
-            "{checkpoint} has nothing left to train: raise training.{key} with --set"
-        ))
-        .into());
+    if checkpoint.manifest.is_final {
+        changes::check_after_early_stopping(spec, &fork, checkpoint.manifest.step.0, &audit)
+            .map_err(|problem| UsageError(format!("{checkpoint} {problem}")))?;
     }
     spec.fork = Some(ForkSpec {
         job: parent.id.to_string(),

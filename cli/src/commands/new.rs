@@ -66,7 +66,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let workers = worker_count.map(|count| TargetWorkers { count, on_gpus });
     let min = arguments.workers.and_then(|range| range.min);
     if let Some(workers) = workers {
-        let samples = workload.plan.samples();
+        let samples = workload.train_samples;
         check_enough_samples(workers, samples, network.recipe.sample_cost())?;
         let sizing = Sizing {
             workers,

@@ -114,7 +114,7 @@ fn check_step(
 ) -> anyhow::Result<()> {
     let ledger = &history.ledger;
     let reached = ledger.reached.0.max(losses.last_step());
-    let planned = history.audit.steps_per_epoch * u64::from(ledger.epochs);
+    let planned = history.audit.total_steps;
     // The step in which a job failed was never completed.
     let last = planned.min(reached + u64::from(!ledger.is_finished));
     let (id, first) = (&job.id, history.start + 1);

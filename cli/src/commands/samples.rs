@@ -13,10 +13,12 @@ use std::process::ExitCode;
 use anyhow::{Context, bail, ensure};
 use convoy_cli::formatting::{count, one_line, percent_roughly, relative_to};
 use convoy_cli::result_file;
-use convoy_common::partition::EpochPlan;
+use convoy_common::ids::StepIndex;
+use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::JobSpec;
 use convoy_output::eprint_line;
 use convoy_replay::inspection::SampleDescription;
+use convoy_replay::losses::ShardLosses;
 
 use super::block_on;
 use crate::arguments::SamplesArguments;
@@ -70,10 +72,8 @@ async fn find_suspects(
             "warning: the job skipped {steps} as not finite, and such losses are left out; `convoy describe {id}` says why"
         ));
     }
-    let batch = spec.training.global_batch.into();
-    let plan = EpochPlan::new(train_samples, batch, spec.data_shards())?;
-    let visits_until =
-        |step: u64| step / plan.steps() * train_samples + plan.batch(step % plan.steps()).start;
+    let plan = SamplePlan::from_spec(&spec, train_samples)?;
+    let visits_until = |step| plan.samples_before(StepIndex(step));
     let expected_visits = (visits_until(last_step) - visits_until(first_step)) as f64;
 
     let sorter = StepSorter::new(first_step + 1..=last_step);
@@ -115,7 +115,10 @@ async fn read_histories(
     train_samples: u64,
 ) -> anyhow::Result<Vec<SampleHistory>> {
     let (mut added, mut has_steps, mut has_samples) = (Ok(()), false, false);
+    let mut highest_index = 0u64;
     for_each_record(job, |record| {
+        let losses = record.shards.iter().flat_map(ShardLosses::samples);
+        highest_index = losses.map(|loss| loss.sample).fold(highest_index, u64::max);
         has_steps = true;
         has_samples |= !record.shards.is_empty();
         if added.is_ok() {
@@ -137,6 +140,12 @@ async fn read_histories(
             "the loss of job {id} has no value for each sample. Let {function} return a tensor of shape [batch], as `cross_entropy(outputs, labels, reduction=\"none\")` does, and train again; Convoy takes the mean"
         );
     }
+    // With a sampler, the job knows only its number of draws, and the dataset may be larger.
+    let train_samples = if spec.has_sampler() {
+        highest_index.saturating_add(1)
+    } else {
+        train_samples
+    };
     let (mut histories, length) = (Vec::new(), usize::try_from(train_samples)?);
     let reserved = histories.try_reserve_exact(length);
     reserved.with_context(|| format!("too little memory for {train_samples} samples"))?;

@@ -13,7 +13,7 @@ use convoy_cli::formatting::grouped;
 use convoy_cli::spec_file;
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::order::SampleOrder;
-use convoy_common::partition::EpochPlan;
+use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::{Balance, JobSpec};
 use convoy_common::task::Task;
 use convoy_data::{
@@ -106,8 +106,7 @@ fn training_samples(
     let train =
         maker(transform, SampleOrdering::Shuffled { seed })?.with_balancing(balanced.transpose()?);
     let unused = maker(unaugmented, SampleOrdering::Sequential)?;
-    let batch = u64::from(spec.training.global_batch);
-    let plan = EpochPlan::new(dataset.len() as u64, batch, spec.data_shards())?;
+    let plan = SamplePlan::from_spec(spec, dataset.len() as u64)?.pass;
     let requests = (0..plan.steps()).flat_map(move |step| {
         (0..plan.data_shards())
             .map(ShardIndex)

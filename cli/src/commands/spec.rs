@@ -9,7 +9,7 @@ use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::{count, grouped, printable};
 use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::{starting_weights, streaming};
-use convoy_common::partition::EpochPlan;
+use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::{JobSpec, check_message_size, json_schema};
 use convoy_launch::run::hash_local_data;
 use convoy_output::{eprint_line, print_line};
@@ -97,8 +97,7 @@ fn validate_script(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Res
     let report = script_check::check(spec, arguments.python.as_deref(), arguments.gpus)?;
     let warning = arguments.spec.ranking_warning(&report.metrics);
     warning.iter().for_each(eprint_line);
-    let batch = spec.training.global_batch.into();
-    let plan = EpochPlan::new(report.train_samples, batch, spec.data_shards())?;
+    let plan = SamplePlan::from_spec(spec, report.train_samples)?;
     let sizes = match workload.filter(|workload| workload.is_sampled) {
         Some(estimate) => (estimate.plan, estimate.describe_splits()),
         None => (plan, script_check::describe_splits(spec, &report)),
@@ -139,11 +138,20 @@ pub(crate) fn schema() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// For example, `10 epochs of 32 steps`.
+pub(super) fn describe_length(spec: &JobSpec, plan: &SamplePlan) -> String {
+    let epoch = count(plan.steps_per_epoch(), "step");
+    match spec.training.steps {
+        Some(steps) => format!("{} in epochs of {epoch}", count(steps.into(), "step")),
+        None => format!("{} of {epoch}", count(spec.training.epochs.into(), "epoch")),
+    }
+}
+
 /// `sizes` has the steps and a description of the splits, if the data were opened.
 fn print_verdict(
     arguments: &ValidateArguments,
     spec: &JobSpec,
-    sizes: Option<(EpochPlan, String)>,
+    sizes: Option<(SamplePlan, String)>,
 ) {
     let epochs = count(u64::from(spec.training.epochs), "epoch");
     let shards = count(u64::from(spec.data_shards()), "data shard");
@@ -152,8 +160,10 @@ fn print_verdict(
         None if spec.python.is_some() => format!("{epochs}, {shards}; script and data not checked"),
         None => format!("{epochs}, {shards}; data not checked"),
         Some((plan, splits)) => {
-            let steps = count(plan.steps(), "step");
-            format!("{epochs} of {steps}, {shards}, {splits} samples")
+            format!(
+                "{}, {shards}, {splits} samples",
+                describe_length(spec, &plan)
+            )
         }
     };
     let file = arguments.spec.path.display();

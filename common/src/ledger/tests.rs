@@ -1,6 +1,7 @@
 //! Tests of the audit of a job's ledger.
 
 use super::*;
+use crate::order::dataset_hash_sum;
 use crate::order::sample_hash;
 
 const SAMPLES: u64 = 100;
@@ -38,6 +39,7 @@ fn ledger() -> Ledger {
         global_batch: 10,
         data_shards: 2,
         epochs: 2,
+        batching: Batching::EverySample,
         generations: vec![
             generation(1, 0, 0),
             generation(2, 1, 4),
@@ -326,4 +328,29 @@ fn expired_records_after_a_recovery_gap_are_not_violations() {
     assert_eq!(losses_and_violations(&ledger), (99, false));
     ledger.ends.remove(0);
     assert_eq!(losses_and_violations(&ledger), (99, true));
+}
+
+#[test]
+fn job_by_steps_is_proven_by_the_draws_of_each_epoch() {
+    let end = |epoch, step, draws| LedgerEpoch {
+        step: StepIndex(step),
+        sums: EpochSums {
+            epoch: EpochIndex(epoch),
+            samples: draws,
+            hash_sum: dataset_hash_sum(draws),
+        },
+    };
+    let mut by_steps = Ledger {
+        batching: Batching::BySteps {
+            steps: 20,
+            steps_per_epoch: 13,
+        },
+        ends: vec![end(0, 13, 130), end(1, 20, 70)],
+        ..ledger()
+    };
+    let audit = by_steps.audit().unwrap();
+    assert!(audit.is_clean(), "{:?}", audit.findings);
+    assert_eq!(audit.proven_samples, 200);
+    by_steps.ends[1] = end(1, 20, 60);
+    assert!(findings(&by_steps).contains("took 60 samples of 70"));
 }

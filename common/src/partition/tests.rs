@@ -61,6 +61,7 @@ proptest! {
     fn plan_error_suggests_the_largest_valid_shard_count(samples in 0u64..3_000, batch in 0u64..200, shards in 0u32..40) {
         let retry = |batch, shards| EpochPlan::new(samples, batch, shards);
         match retry(batch, shards) {
+            Err(PlanError::NoFullBatch { .. }) => prop_assert!(false, "this plan needs no full batch"),
             Ok(_) => {}
             Err(PlanError::NoBatch { .. }) => prop_assert!(samples < MIN_SHARD_SAMPLES),
             Err(PlanError::TooFewSamples { .. }) => {

@@ -64,6 +64,14 @@ impl JobSpec {
                 fork.samples, fork.steps_per_epoch
             )));
         }
+        if self
+            .training
+            .steps
+            .is_some_and(|steps| fork.step > steps.into())
+        {
+            let reason = format!("set training.steps to at least {}", fork.step);
+            return Err(fork.mismatch(reason));
+        }
         let started_epochs = fork.step.div_ceil(steps_per_epoch);
         if started_epochs > self.training.epochs.into() {
             let reason = format!(

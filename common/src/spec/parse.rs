@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use super::rules::{check_rules, python};
 use super::{JobSpec, SpecErrors, WeightsSource};
 use crate::document::{self, Document, Finding};
-use crate::partition::MIN_SHARD_SAMPLES;
 
 impl Document for JobSpec {
     const KIND: &'static str = "job spec";
@@ -31,7 +30,7 @@ impl Document for JobSpec {
     }
 
     /// Lowers the default `elastic.max_workers` to the number of data shards, since each worker
-    /// needs one, but not below `elastic.min_workers`.
+    /// needs one, but not below `elastic.min_workers`. Also derives epochs from steps.
     fn derive_defaults(&mut self, has_key: impl Fn(&str, &str) -> bool) {
         // Older builds would take an address in `folder` for a path, but reject `bucket`.
         let checkpoints = &mut self.checkpoints;
@@ -43,10 +42,11 @@ impl Document for JobSpec {
             checkpoints.bucket = Some(address.to_owned());
             checkpoints.folder = "checkpoints".into();
         }
+        self.training.derive_epochs();
         if has_key("elastic", "max_workers") {
             return;
         }
-        let max_shards = self.training.global_batch / MIN_SHARD_SAMPLES as u32;
+        let max_shards = self.training.global_batch / self.min_shard_samples() as u32;
         let shards = self.training.data_shards.unwrap_or(max_shards);
         let elastic = &mut self.elastic;
         elastic.max_workers = elastic

@@ -7,6 +7,7 @@ use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::is_default;
 use crate::document::file_path;
 
 /// Your own PyTorch code.
@@ -22,6 +23,23 @@ pub struct PythonSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     pub project: Option<PathBuf>,
+    /// The functions with which the script trains.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub form: ScriptForm,
+    /// Make each data shard a rank of `torch.distributed`, so that collectives and `SyncBatchNorm`
+    /// see the whole batch. The form `"step"` implies this.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub ranks: bool,
+    /// Let the script's `sampler()`, or that of Lightning's DataLoader, choose the samples of each
+    /// epoch.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub sampler: bool,
     /// Clip gradients to this 2-norm, taken over all trained weights. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1e-9, max = 1e9))]
@@ -32,7 +50,24 @@ pub struct PythonSpec {
     pub parameters: BTreeMap<String, serde_json::Value>,
 }
 
+/// The functions with which a script trains.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ScriptForm {
+    /// `model()`, `optimizer()` and `loss()`. Convoy makes the update.
+    #[default]
+    Loss,
+    /// `setup()` and `step()`, the body of a DDP loop; or Lightning's manual optimization.
+    Step,
+}
+
 impl PythonSpec {
+    /// Whether each data shard is a rank, with a replica of the script's state.
+    #[must_use]
+    pub fn has_ranks(&self) -> bool {
+        self.ranks || self.form == ScriptForm::Step
+    }
+
     /// The folder that is pinned as the job's code.
     #[must_use]
     pub fn code_folder(&self) -> &Path {

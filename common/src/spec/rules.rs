@@ -207,7 +207,10 @@ fn check_enough_shards(spec: &JobSpec) -> Option<Finding> {
 
 fn check_batch_size(spec: &JobSpec) -> Option<Finding> {
     let (batch, shards) = (u64::from(spec.training.global_batch), spec.data_shards());
-    let min_batch = MIN_SHARD_SAMPLES * u64::from(shards);
+    if spec.has_equal_shards() && !batch.is_multiple_of(shards.max(1).into()) {
+        return Some(unequal_shards(spec));
+    }
+    let min_batch = spec.min_shard_samples() * u64::from(shards);
     if batch >= min_batch {
         return None;
     }
@@ -241,6 +244,16 @@ fn check_batch_size(spec: &JobSpec) -> Option<Finding> {
     };
     let finding = Finding::value(path("training.global_batch"), reason);
     Some(finding.or_at(path("training.data_shards")).note(note))
+}
+
+fn unequal_shards(spec: &JobSpec) -> Finding {
+    let batch = u64::from(spec.training.global_batch);
+    let shards = u64::from(spec.data_shards());
+    let reason = format!("{batch} samples cannot be cut into {shards} data shards of equal size");
+    let suitable = batch.div_ceil(shards).max(spec.min_shard_samples()) * shards;
+    Finding::value(path("training.global_batch"), reason)
+        .or_at(path("training.data_shards"))
+        .note(format!("set training.global_batch = {suitable}"))
 }
 
 fn check_keep_every(spec: &JobSpec) -> Option<Finding> {

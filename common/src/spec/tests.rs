@@ -111,7 +111,7 @@ fn misspelt_key_is_displayed_like_a_rustc_error() {
 job.toml:19:1: training.global_bach: unknown key; did you mean `global_batch`?
 19 | global_bach = 128
    | ^^^^^^^^^^^
-   = valid keys here: adversarial_epsilon, balance_classes, best_by, best_is, class_weights, data_shards, data_threads, epochs, focal_gamma, gce_q, global_batch, gpus_per_worker, image_cache_mb, label_smoothing, loss, memory_format, patience, precision, recompute, reproducibility, seed, threads_per_worker";
+   = valid keys here: adversarial_epsilon, balance_classes, best_by, best_is, class_weights, data_shards, data_threads, drop_last, epochs, evaluate_every_steps, focal_gamma, gce_q, global_batch, gpus_per_worker, image_cache_mb, label_smoothing, loss, memory_format, patience, precision, recompute, reproducibility, seed, steps, threads_per_worker";
     assert_eq!(errors.to_string(), expected);
 }
 
@@ -147,7 +147,7 @@ fn a_missing_key_is_shown_at_its_table() {
 job.toml:17:1: training.epochs: this key is missing
 17 | [training]
    | ^^^^^^^^^^
-   = meaning: Passes over the training split.";
+   = meaning: Passes over the training split. `steps` overrides this.";
     assert_eq!(errors.to_string(), expected);
 }
 

@@ -11,13 +11,31 @@ use crate::limits::{MAX_DATA_SHARDS, MAX_GPUS_PER_WORKER, MAX_METRIC_NAME_BYTES}
 const DEFAULT_FOCAL_GAMMA: f64 = 2.0;
 const DEFAULT_GCE_Q: f64 = 0.7;
 
+pub(super) const MAX_EPOCHS: u32 = 1_000_000;
+/// A job that trains by steps is evaluated this often, unless its spec says otherwise.
+const DEFAULT_EVALUATIONS: u32 = 10;
+
 /// Epochs, batch size and other training settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("if" = {"required": ["steps"]}, "else" = {"required": ["epochs"]}))]
 pub struct TrainingSpec {
-    /// Passes over the training split.
-    #[garde(range(min = 1, max = 1_000_000))]
+    /// Passes over the training split. `steps` overrides this.
+    // `derive_defaults` computes it from `steps`.
+    #[serde(default)]
+    #[schemars(!default)]
+    #[garde(range(min = 1, max = MAX_EPOCHS))]
     pub epochs: u32,
+    /// Train for this many steps of exactly `global_batch` samples. Wherever Convoy counts epochs,
+    /// an epoch is then `evaluate_every_steps` steps. Default: train for `epochs`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 1, max = 1_000_000_000))]
+    pub steps: Option<u32>,
+    /// With `steps`, the steps between two evaluations. The last step is always followed by one.
+    /// Default: a tenth of `steps`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 1, max = 1_000_000_000))]
+    pub evaluate_every_steps: Option<u32>,
     /// Stop early after this many consecutive epochs without improvement. The best state is kept.
     /// Default: train all epochs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -38,8 +56,15 @@ pub struct TrainingSpec {
     /// Samples per optimizer update, over all workers. An epoch is split into equal steps of at
     /// most this size, or into one step fewer if a data shard would otherwise get fewer than two
     /// samples.
-    #[garde(range(min = 2, max = 1_048_576))]
+    #[garde(range(min = 1, max = 1_048_576))]
     pub global_batch: u32,
+    /// Give all data shards exactly the same size, and leave out the samples at the end of an epoch
+    /// that don't fill a batch. A script's shards may then have one sample. `python.ranks`,
+    /// `python.sampler` and `python.form = "step"` imply this.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub drop_last: bool,
     /// Number of micro-batches that each step's batch is split into. BatchNorm sees one shard at a
     /// time, and a job can't have more workers than shards. Default: `elastic.max_workers`.
     #[serde(default)]
@@ -134,6 +159,40 @@ pub(super) fn one() -> u32 {
 const DEFAULT_IMAGE_CACHE_MB: u32 = 1_000;
 
 impl TrainingSpec {
+    /// For a job that trains by steps, sets the length and the number of its epochs.
+    pub(super) fn derive_epochs(&mut self) {
+        let Some(steps) = self.steps else {
+            return;
+        };
+        let default = steps.div_ceil(DEFAULT_EVALUATIONS).max(1);
+        let interval = *self.evaluate_every_steps.get_or_insert(default);
+        // Values out of range are reported for the keys that the user wrote.
+        self.epochs = steps.div_ceil(interval.max(1)).clamp(1, MAX_EPOCHS);
+    }
+
+    /// The key that sets how long the job trains.
+    #[must_use]
+    pub fn length_key(&self) -> &'static str {
+        match self.steps {
+            Some(_) => "training.steps",
+            None => "training.epochs",
+        }
+    }
+
+    /// The steps of the whole job, given those of an epoch.
+    #[must_use]
+    pub fn total_steps(&self, steps_per_epoch: u64) -> u64 {
+        let whole_epochs = steps_per_epoch.saturating_mul(self.epochs.into());
+        self.steps.map_or(whole_epochs, u64::from)
+    }
+
+    /// The steps of an epoch, given those of the whole job.
+    #[must_use]
+    pub fn steps_per_epoch(&self, total_steps: u64) -> u64 {
+        let of_whole_epochs = total_steps / u64::from(self.epochs.max(1));
+        self.evaluate_every_steps.map_or(of_whole_epochs, u64::from)
+    }
+
     /// See [`TrainingSpec::image_cache_mb`]; `memory_bytes` is the worker's memory, if it is known.
     #[must_use]
     pub fn image_cache_bytes(&self, memory_bytes: Option<u64>) -> u64 {

@@ -211,6 +211,7 @@ impl Job {
     pub fn min_members(&self) -> u32 {
         let min = self.spec.bounds().min_workers;
         min.clamp(1, self.max_workers.max(1))
+            .max(self.min_workers_for_memory())
     }
 
     #[must_use]

@@ -152,6 +152,18 @@ impl Job {
         self.numerics.as_ref().is_some_and(NumericsClass::is_script)
     }
 
+    /// The fewest workers whose memory holds the ranks of the job's script, as measured by its
+    /// first workers. Never more than the job may have, since the measure is an estimate.
+    #[must_use]
+    pub fn min_workers_for_memory(&self) -> u32 {
+        let script = self.numerics.iter().flat_map(|class| &class.script).next();
+        let Some(max_shards) = script.and_then(|script| script.max_shards) else {
+            return 1;
+        };
+        let workers = self.spec.bounds().data_shards.div_ceil(max_shards.get());
+        workers.min(self.max_workers).max(1)
+    }
+
     /// The job's exclusion of this node, if any.
     #[must_use]
     pub fn exclusion(&self, node: &NodeId) -> Option<&NodeExclusion> {

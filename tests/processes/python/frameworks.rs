@@ -83,10 +83,13 @@ if __name__ == '__main__':
 #[ignore = "needs more packages"]
 fn long_lightning_modules_that_would_train_wrongly_are_refused_with_a_cure() {
     let cases = [
-        ("Module.automatic_optimization = False", "manual_backward()"),
+        (
+            "Module.automatic_optimization = False",
+            "set python.form = \"step\"",
+        ),
         (
             "Module.configure_optimizers = lambda self: [torch.optim.SGD([p]) for p in self.parameters()]",
-            "a parameter group for each part",
+            "automatic_optimization = False",
         ),
         (
             "Module.validation_step = lambda self, batch: setattr(self, 'seen', getattr(self, 'seen', 0) + 1)",

@@ -71,11 +71,7 @@ dataset = lambda: Points(90, 0.1)";
     let Some(job) = ScriptJob::tiny(code) else {
         return;
     };
-    let cure = "torch.utils.data.Subset(data, range(80))";
+    let cure = "training.drop_last = true";
     job.expect("run train.toml --workers 1", 1, &["3 or 4 samples", cure]);
-    job.append(
-        "train.py",
-        &format!("data = dataset()\ndataset = lambda: {cure}\n"),
-    );
-    job.train("--workers 1");
+    job.train("--workers 1 --set training.drop_last=true");
 }

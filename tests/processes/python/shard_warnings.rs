@@ -57,7 +57,8 @@ fn long_new_warns_of_collectives_and_queues_unless_there_is_one_shard() {
         return;
     };
     let command = "new train.py --out new.toml --set training.patience=2 \
-                   --set training.best_by=val_loss --set training.epochs=4";
+                   --set training.best_by=val_loss --set training.epochs=4 \
+                   --set python.ranks=false";
     let text = job.expect(command, 0, &EARLY_WARNINGS);
     assert!(!text.contains("model.counter"), "{text}");
     let command = "run new.toml --workers 1 --set training.data_shards=1";
@@ -99,43 +100,6 @@ def loss(model, batch, progress):
     return plain_loss(model, batch, progress) * total(torch.ones(()))";
     if let Some(job) = ScriptJob::tiny(code) {
         job.expect("run train.toml --workers 1", 0, &EARLY_WARNINGS[..1]);
-    }
-}
-
-#[test]
-#[ignore = "starts PyTorch seven times"]
-fn long_queue_of_the_manual_holds_whole_keys_and_is_unchanged_by_faults() {
-    let page = include_str!("../../../docs/reference/python.md");
-    let (_, section) = page.split_once("### A queue").unwrap();
-    let queue = section.split("```").nth(1).unwrap();
-    let script = format!(
-        "
-import torch
-from torch import nn
-from torch.nn.functional import normalize
-from torch.utils.data import default_collate
-
-transform = None
-def ImageFolder(folder, transform):
-    assert folder == 'other'
-    return torch.utils.data.TensorDataset(torch.randn(80, 8), torch.zeros(80))
-def model():
-    net = nn.ModuleDict({{'query': nn.Linear(8, 4), 'key': nn.Linear(8, 4)}})
-    net.register_buffer('queue', torch.zeros(64, 4))
-    return net
-def optimizer(model, steps):
-    return torch.optim.SGD(model.query.parameters(), 0.1)
-def loss(model, batch, progress):
-    lengths = model.queue.norm(dim=1)
-    assert torch.allclose(lengths, lengths.round())
-    assert lengths.sum().round() >= min(64, 16 * progress.step)
-    return (model.query(batch[0]) @ model.queue.T).logsumexp(1).mean()
-{}",
-        queue.trim_start_matches("python")
-    );
-    if let Some(job) = ScriptJob::new(&script) {
-        job.assert_faults_change_nothing("--set python.parameters.folder=other");
-        assert!(!job.logs().contains("script warning"), "{}", job.logs());
     }
 }
 

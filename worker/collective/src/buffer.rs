@@ -28,7 +28,7 @@ pub trait SharedBuffer: Send + Sync {
     /// How many elements it has; the same for all ranks.
     fn len(&self) -> usize;
 
-    /// Where the elements are stored. This must not change during the buffer's lifetime.
+    /// Where the elements are stored. This must not change while the buffer is submitted.
     fn location(&self) -> MemoryLocation {
         MemoryLocation::Host
     }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::order::{SampleOrder, sample_hash};
 use convoy_common::partition::EpochPlan;
+use convoy_common::sample_plan::SamplePlan;
 use serde::{Deserialize, Serialize};
 
 use crate::aligned::AlignedFloats;
@@ -41,7 +42,7 @@ pub enum Split {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchRequest {
     pub split: Split,
-    /// Selects the sample order.
+    /// The pass over the data, which selects the sample order.
     pub epoch: EpochIndex,
     /// The job's step, counted over all epochs.
     pub step: StepIndex,
@@ -84,7 +85,7 @@ pub struct Batch {
     /// Each sample's index in the split. Empty for synthetic images.
     pub samples: Vec<u64>,
     /// Wrapping sum of [`sample_hash`] over the batch's epoch entries (sample indexes, unless
-    /// classes are balanced). Used for sample accounting.
+    /// classes are balanced or the plan counts draws). Used for sample accounting.
     pub sample_hash_sum: u64,
     /// Number of broken samples that were replaced by blank ones.
     pub skipped: u64,
@@ -147,6 +148,7 @@ pub struct BatchMaker {
     balanced: Option<Arc<BalancedEpochs>>,
     pin: Option<PinBatch>,
     windows: Option<WindowOrder>,
+    plan: Option<SamplePlan>,
 }
 
 impl BatchMaker {
@@ -172,6 +174,7 @@ impl BatchMaker {
             balanced: None,
             pin: None,
             windows: None,
+            plan: None,
         })
     }
 
@@ -200,6 +203,15 @@ impl BatchMaker {
             .and_then(|dataset| dataset.blocks().cloned());
         let windows = blocks.map(|blocks| WindowOrder::new(blocks, plan, seed));
         Self { windows, ..self }
+    }
+
+    /// Orders and counts training samples by the `plan` that requests follow.
+    #[must_use]
+    pub fn with_plan(self, plan: SamplePlan) -> Self {
+        Self {
+            plan: Some(plan),
+            ..self.with_windows(plan.pass)
+        }
     }
 
     /// For a streamed dataset: its source, and about how many steps a window lasts.
@@ -284,6 +296,8 @@ impl BatchMaker {
             append_fields(&mut fields, &sample.fields);
             samples.push(index);
             skipped += u64::from(sample.issues.is_skipped);
+            let plan = self.plan.as_ref();
+            let entry = plan.map_or(entry, |plan| plan.audited_entry(step, position, entry));
             sample_hash_sum = sample_hash_sum.wrapping_add(sample_hash(entry));
         }
         Ok(Batch {

@@ -9,8 +9,23 @@ use std::sync::Arc;
 
 use convoy_common::ids::{EpochIndex, Phase, ShardIndex, StepIndex};
 use convoy_common::partition::{EpochPlan, part};
+use convoy_common::sample_plan::SamplePlan;
 
 use crate::batch::{BatchRequest, Split};
+
+impl BatchRequest {
+    /// The batch of one data shard in `step`.
+    #[must_use]
+    pub fn training(plan: &SamplePlan, step: StepIndex, shard: ShardIndex) -> Self {
+        Self {
+            split: Split::Train,
+            epoch: plan.pass_of(step),
+            step,
+            shard,
+            positions: plan.positions(step, shard),
+        }
+    }
+}
 
 /// The training requests for the `owned` shards, from global step `start` to the end of `epochs`.
 /// Within a step, shards are in ascending order. Steps before `epochs` are skipped.
@@ -20,25 +35,21 @@ pub fn training_requests(
     owned: &[ShardIndex],
     start: StepIndex,
 ) -> impl Iterator<Item = BatchRequest> + Send + use<> {
-    let plan = *plan;
-    let steps_per_epoch = plan.steps();
-    let first = start.0.max(u64::from(epochs.start.0) * steps_per_epoch);
-    let end = u64::from(epochs.end.0) * steps_per_epoch;
+    let plan = SamplePlan::from_passes(*plan, epochs.end.0);
+    let first = start.0.max(plan.epoch_steps(epochs.start).start);
+    step_requests(plan, first..plan.total_steps(), owned)
+}
+
+fn step_requests(
+    plan: SamplePlan,
+    steps: Range<u64>,
+    owned: &[ShardIndex],
+) -> impl Iterator<Item = BatchRequest> + Send + use<> {
     // Shared, so that a step's requests allocate nothing.
     let shards: Arc<[ShardIndex]> = sorted_unique(owned).into();
-    (first..end).flat_map(move |step| {
-        // Less than `epochs.end`, so it fits in a u32.
-        let epoch = EpochIndex((step / steps_per_epoch) as u32);
-        let step_of_epoch = step % steps_per_epoch;
+    steps.map(StepIndex).flat_map(move |step| {
         let shards = Arc::clone(&shards);
-        let shards = (0..shards.len()).map(move |index| shards[index]);
-        shards.map(move |shard| BatchRequest {
-            split: Split::Train,
-            epoch,
-            step: StepIndex(step),
-            shard,
-            positions: plan.shard(step_of_epoch, shard),
-        })
+        (0..shards.len()).map(move |index| BatchRequest::training(&plan, step, shards[index]))
     })
 }
 
@@ -116,8 +127,8 @@ impl EvaluationSizes {
 }
 
 /// All requests for the `owned` shards after `start` completed steps: the rest of the current
-/// epoch, its evaluation, and so on to the end of `epochs`. Evaluation requests carry the epoch
-/// that just ended and the number of steps completed.
+/// epoch, its evaluation, and so on to the end of the job. Evaluation requests carry the pass of
+/// the latest step and the number of steps completed.
 ///
 /// With [`Phase::Evaluate`], the epoch that ended at `start` is evaluated first. With
 /// [`Phase::Finish`], there are no requests.
@@ -125,8 +136,7 @@ impl EvaluationSizes {
 /// # Panics
 /// As [`evaluation_requests`].
 pub fn job_requests(
-    plan: &EpochPlan,
-    epochs: Range<EpochIndex>,
+    plan: &SamplePlan,
     owned: &[ShardIndex],
     start: StepIndex,
     phase: Phase,
@@ -134,25 +144,24 @@ pub fn job_requests(
 ) -> impl Iterator<Item = BatchRequest> + Send + use<> {
     let plan = *plan;
     let owned = owned.to_vec();
-    let current_epoch = match phase {
+    let epochs = plan.complete_epochs(StepIndex(plan.total_steps()));
+    let first = match phase {
         // Looking for a spare's first request would take a pass over all steps of the job.
-        _ if owned.is_empty() => u64::MAX,
-        Phase::Train => start.0 / plan.steps(),
+        _ if owned.is_empty() => epochs,
+        Phase::Train => plan.complete_epochs(start),
         // The previous epoch still has to be evaluated.
-        Phase::Evaluate => (start.0 / plan.steps()).saturating_sub(1),
-        Phase::Finish => u64::MAX,
+        Phase::Evaluate => start.0.saturating_sub(1) / plan.steps_per_epoch(),
+        Phase::Finish => epochs,
     };
-    let first = current_epoch.max(u64::from(epochs.start.0));
-    // Each epoch is less than `epochs.end`, so it fits in a u32.
-    let remaining = (first..u64::from(epochs.end.0)).map(|epoch| EpochIndex(epoch as u32));
-    remaining.flat_map(move |epoch| {
-        let end = StepIndex(u64::from(epoch.next().0) * plan.steps());
-        let training = training_requests(&plan, epoch..epoch.next(), &owned, start);
+    (first..epochs).flat_map(move |epoch| {
+        // The number of epochs is a u32.
+        let steps = plan.epoch_steps(EpochIndex(epoch as u32));
+        let training = step_requests(plan, steps.start.max(start.0)..steps.end, &owned);
         let evaluating = evaluation
-            .requests(&plan, &owned)
+            .requests(&plan.pass, &owned)
             .map(move |request| BatchRequest {
-                epoch,
-                step: end,
+                epoch: plan.pass_of(StepIndex(steps.end - 1)),
+                step: StepIndex(steps.end),
                 ..request
             });
         training.chain(evaluating)

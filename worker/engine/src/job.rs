@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroU64};
 
-use convoy_common::ids::{EpochIndex, Position, ShardIndex, StepIndex};
-use convoy_common::partition::EpochPlan;
+use convoy_common::ids::{Position, ShardIndex, StepIndex};
+use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::JobSpec;
 use convoy_common::timeline::JobTimeline;
-use convoy_data::{BatchRequest, EvaluationSizes, Fingerprint, Split, job_requests};
+use convoy_data::{BatchRequest, EvaluationSizes, Fingerprint, job_requests};
 
 use crate::{EngineError, NewAllreduceTimer};
 
@@ -28,7 +28,7 @@ pub struct JobDescription {
 /// How a job's samples are divided into steps, shards and evaluation batches.
 #[derive(Clone, Copy, Debug)]
 pub struct JobPlan {
-    pub epoch: EpochPlan,
+    pub samples: SamplePlan,
     pub timeline: JobTimeline,
     /// No batch is larger than a data shard of a step, so evaluation fits into the memory in which
     /// training does. The size follows from the spec alone, never from the number of workers.
@@ -45,15 +45,15 @@ impl JobPlan {
         dataset: &Fingerprint,
         validation_samples: u64,
     ) -> Result<Self, EngineError> {
-        let (samples, batch) = (dataset.train_samples, spec.training.global_batch.into());
-        let epoch =
-            EpochPlan::new(samples, batch, spec.data_shards()).map_err(EngineError::fatal)?;
-        let steps_per_epoch = epoch.steps();
-        spec.check_fork(samples, steps_per_epoch)
+        let samples =
+            SamplePlan::from_spec(spec, dataset.train_samples).map_err(EngineError::fatal)?;
+        let steps_per_epoch = samples.steps_per_epoch();
+        spec.check_fork(dataset.train_samples, steps_per_epoch)
             .map_err(EngineError::fatal)?;
         let timeline = JobTimeline {
             steps_per_epoch,
             epochs: spec.training.epochs,
+            max_steps: spec.training.steps.map(u64::from),
             checkpoint_every_epochs: spec.checkpoints.every_epochs,
             checkpoint_every_steps: spec
                 .checkpoints
@@ -64,10 +64,10 @@ impl JobPlan {
         let evaluation = EvaluationSizes {
             samples: dataset.test_samples,
             validation_samples,
-            micro_batch: epoch.largest_shard(),
+            micro_batch: samples.pass.largest_shard(),
         };
         Ok(Self {
-            epoch,
+            samples,
             timeline,
             evaluation,
         })
@@ -75,20 +75,12 @@ impl JobPlan {
 
     /// The samples of `step`, over all shards.
     pub fn batch_samples(&self, step: StepIndex) -> u64 {
-        let positions = self.epoch.batch(step.0 % self.epoch.steps());
-        positions.end - positions.start
+        self.samples.samples_before(step.next()) - self.samples.samples_before(step)
     }
 
     /// The batch of one data shard in `step`.
     pub fn request(&self, step: StepIndex, shard: ShardIndex) -> BatchRequest {
-        let steps = self.epoch.steps();
-        BatchRequest {
-            split: Split::Train,
-            epoch: EpochIndex((step.0 / steps) as u32),
-            step,
-            shard,
-            positions: self.epoch.shard(step.0 % steps, shard),
-        }
+        BatchRequest::training(&self.samples, step, shard)
     }
 
     /// The batches of `shards` from `start` to the end of the job: each epoch, then its evaluation.
@@ -97,10 +89,8 @@ impl JobPlan {
         shards: &[ShardIndex],
         start: Position,
     ) -> impl Iterator<Item = BatchRequest> + Send + use<> {
-        let epochs = EpochIndex(0)..EpochIndex(self.timeline.epochs);
         job_requests(
-            &self.epoch,
-            epochs,
+            &self.samples,
             shards,
             start.step,
             start.phase,

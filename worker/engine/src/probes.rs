@@ -87,7 +87,7 @@ impl<T> ProbesAhead<T> {
         if self.recompute_every_steps == 0 || step.0 >= timeline.total_steps() {
             return Vec::new();
         }
-        let shards = self.plan.epoch.data_shards().into();
+        let shards = self.plan.samples.pass.data_shards().into();
         let recomputed = recomputed_shard(step, self.recompute_every_steps, shards);
         let saved_step = step.next();
         let is_saved =

@@ -134,7 +134,7 @@ impl Readers {
         let train = self.maker(&splits.train, training, SampleOrdering::Shuffled { seed })?;
         let train = train
             .with_balancing(self.balanced.clone())
-            .with_windows(plan.epoch);
+            .with_plan(plan.samples);
         let in_order = |split| self.maker(split, evaluation.clone(), SampleOrdering::Sequential);
         let test = in_order(&splits.test)?;
         let validation = splits.validation.as_ref().map(in_order).transpose()?;

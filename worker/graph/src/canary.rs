@@ -86,7 +86,7 @@ fn compute_canary(
     engine: &mut GraphEngine,
     gpu_model: Option<&str>,
 ) -> Result<(StateDigest, bool), TrainingError> {
-    let samples = usize::try_from(engine.plan.epoch.largest_shard()).unwrap_or(usize::MAX);
+    let samples = usize::try_from(engine.plan.samples.pass.largest_shard()).unwrap_or(usize::MAX);
     let trainer = &mut engine.trainer;
     match (engine.spec.training.reproducibility, gpu_model) {
         (Reproducibility::Bitwise, _) => {

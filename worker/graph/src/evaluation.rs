@@ -26,7 +26,9 @@ impl GraphEngine {
         group: &Group<'_>,
     ) -> Result<EvaluationCounts, EngineError> {
         let plan = self.plan;
-        let batch_count = plan.evaluation.batches(&plan.epoch, group.shards, split);
+        let batch_count = plan
+            .evaluation
+            .batches(&plan.samples.pass, group.shards, split);
         let (trainer, batches) = self.trainer_and_batches();
         let mut counts = trainer
             .evaluate(tag, batch_count, batches)

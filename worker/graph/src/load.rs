@@ -71,7 +71,7 @@ impl GraphEngine {
         let readers = open_readers(&spec, files, device_type)?;
         let mut plan = readers.plan(&spec)?;
         let mut trainer = build_trainer(&spec, &readers, plan.timeline, device_type)?;
-        let shard_samples = plan.epoch.largest_shard();
+        let shard_samples = plan.samples.pass.largest_shard();
         trainer
             .cache_features(usize::try_from(shard_samples).unwrap_or(usize::MAX))
             .map_err(engine_error)?;
@@ -79,7 +79,7 @@ impl GraphEngine {
             plan.evaluation.micro_batch = shard_samples.min(MAX_EVALUATION_BATCH);
         }
         Ok(Self {
-            schedule: Schedule::from_spec(&spec, plan.epoch.steps()),
+            schedule: Schedule::from_spec(&spec, plan.timeline.steps_per_epoch),
             spec,
             readers,
             plan,
@@ -170,8 +170,7 @@ pub fn build_trainer(
     let batch_geometry = BatchGeometry {
         shape: splits.train.shape(),
         steps_per_epoch: timeline.steps_per_epoch,
-        shard_samples: (splits.train.len() as u64)
-            .div_ceil(timeline.steps_per_epoch * u64::from(spec.data_shards())),
+        shard_samples: readers.plan(spec)?.samples.pass.largest_shard(),
     };
     let mut trainer_spec = trainer_spec(spec, model, batch_geometry, device_type)?;
     trainer_spec.class_names = splits.train.class_names().to_vec();

@@ -49,7 +49,7 @@ class BufferCheck:
         if new := [f"model.{name}" for name in list(names) if self.watched.pop(name, None)]:
             self.warn(
                 f"data shards leave different values in the buffer {list_names(new)}, and a step keeps their mean. That suits a running average, "
-                'but blends the entries of a queue or a memory bank: see "A queue" in docs/reference/python.md'
+                "but blends the entries of a queue or a memory bank: set python.ranks = true, which gives each shard its own buffers"
             )
 
 

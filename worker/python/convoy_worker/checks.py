@@ -6,6 +6,7 @@ The basis is a *probe*: digests of one shard's batch and of what the model compu
 
 import hashlib
 import json
+from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from typing import Any
 
@@ -14,58 +15,56 @@ import torch
 from . import packages
 from .attributes import Attributes, Snapshot, container_of, differences
 from .datasets import BatchSource, to_device
-from .encoding import Encoder
 from .errors import DATASET_CURE, RANDOMNESS_CURE, ConvoyError, ScriptError, list_names
+from .inspection import Inspection
 from .kernel_probe import kernel_digest
-from .kernel_settings import may_have_fused_attention, needs_unfused_attention
+from .kernel_settings import needs_unfused_attention
 from .replica import Replica
 from .sources import MAX_VERSIONS, shorten
-from .tensors import digest
 
 Probe = dict[str, str]
 
-MODEL_CURE = "Compute such values from `progress`, or make them state: a buffer, or get_extra_state() and set_extra_state(), changed in after_step()."
 GPU_CURE = 'If an operator has no deterministic GPU kernel, set training.reproducibility = "fast".'
 
 
-class Checks:
+class Checks(ABC):
+    # The script's function that computes a data shard, and what a probe digests of it.
+    function: str
+    result: str
+    model_cure: str
+
     def __init__(self, replica: Replica) -> None:
-        self.replica, self.attributes = replica, replica.attributes
+        self.replica = replica
+        self.attributes = replica.attributes
         self.named: set[str] = set()
+        # Set by each probe.
+        self.may_have_fused_attention = False
+
+    @abstractmethod
+    def probe_batch(self, batch: Any, step: int, shard: int) -> str:
+        """Digests what is computed from the batch. Leaves the state unchanged."""
+
+    @abstractmethod
+    def state_digests(self) -> Snapshot:
+        """A digest of each part of the state."""
+
+    @abstractmethod
+    def inspection(self, source: BatchSource, where: tuple[int, int, int, int]) -> Inspection:
+        """`where` has the fields of `ShardInStep`."""
+
+    @abstractmethod
+    def review_first_batches(self) -> None:
+        """Runs after the probes of two different batches."""
+
+    def attribute_snapshot(self) -> Snapshot:
+        return self.attributes.snapshot()
 
     def probe(self, source: BatchSource, step: int, shard: int) -> Probe:
-        replica = self.replica
         batch = source()
         samples = batch_digest(batch)
-        if replica.device.type != "cpu":
-            batch = to_device(batch, replica.device)
-        with replica.keeping_state():
-            loss = replica.forward(batch, step, shard)
-            if any(parameter.grad is not None for parameter in replica.gradients.parameters):
-                raise ScriptError("loss() calls backward(): only return the loss")
-            self.may_have_fused_attention = replica.kernels.is_strict and may_have_fused_attention(loss)
-            if loss.requires_grad:
-                with replica.kernels.strict_determinism():
-                    loss.backward()
-            gradients = [parameter.grad.to_dense() for parameter in replica.gradients.parameters if parameter.grad is not None]
-            self.had_gradients = bool(gradients)
-            self.buffer_digests = replica.buffer_check.digests()
-            return {"batch": samples, "result": replica.digest([*gradients, *replica.model.buffers()])}
-
-    def backward_with_digests(self, *arguments: Any) -> Snapshot:
-        """Runs `Replica.backward`, and digests what the shard contributes to the step."""
-        replica = self.replica
-        replica.gradients.digests = {}
-        try:
-            replica.backward(*arguments)
-            return {"gradients": hash_of(replica.gradients.digests), "buffers": digest(group.latest for group in replica.buffers.groups)}
-        finally:
-            replica.gradients.digests = None
-
-    def state_digests(self) -> Snapshot:
-        weights, rest = self.replica.state.describe("")
-        entries = {**weights, **{f"model.{name}": value for name, value in {**rest.pop("buffers"), **rest.pop("extra")}.items()}, **rest}
-        return {name: self.replica.digest([value] if isinstance(value, torch.Tensor) else Encoder(value).tensors.values()) for name, value in entries.items()}
+        if self.replica.device.type != "cpu":
+            batch = to_device(batch, self.replica.device)
+        return {"batch": samples, "result": self.probe_batch(batch, step, shard)}
 
     def check_start(self, first: BatchSource, other: BatchSource, again: BatchSource) -> tuple[str, str]:
         """Computes a shard, another batch, and the first again. Returns the versions in use, and a
@@ -75,17 +74,13 @@ class Checks:
         self.choose_attention(first)
         step = 0
         probe = self.probe(first, step, 0)
-        after_first = self.attributes.snapshot()
-        had_gradients = self.had_gradients
-        first_buffers = self.buffer_digests
+        after_first = self.attribute_snapshot()
         self.probe(other, step, 0)
-        self.replica.buffer_check.report(differences(first_buffers, self.buffer_digests))
-        after_other = self.attributes.snapshot()
-        if not (had_gradients or self.had_gradients):
-            raise ScriptError("the loss has no gradient for any parameter of the optimizer: look for detach(), item() and no_grad() in loss()")
+        self.review_first_batches()
+        after_other = self.attribute_snapshot()
         repeated = self.probe(again, step, 0)
-        self.baseline = self.attributes.snapshot()
-        self.require_unchanged(state, "loss()")
+        self.baseline = self.attribute_snapshot()
+        self.require_unchanged(state, self.function)
         counters = differences(after_first, self.baseline)
         # Values such as the latest loss follow from the batch, so they rightly differ between
         # workers.
@@ -94,6 +89,8 @@ class Checks:
         # In "fast", only the state and the order of the samples must be equal on all workers.
         compared = ["batch", "result"] if self.replica.is_bitwise else ["batch"] if probe["batch"] == repeated["batch"] else []
         self.start = {**state, **{f"the first {name}": probe[name] for name in compared}}
+        if self.replica.sampler:
+            self.start["the order of sampler()"] = self.replica.sampler.digest(0)
         self.versions = packages.versions(self.replica.script)
         versions = [f"{name} {version}" for name, version in self.versions.items()]
         if self.replica.device.type == "cpu":
@@ -117,7 +114,7 @@ class Checks:
 
     def reset_baseline(self) -> None:
         """Call after further passes that every worker makes while it loads."""
-        self.baseline = self.attributes.snapshot()
+        self.baseline = self.attribute_snapshot()
 
     def describe_code(self) -> tuple[str, dict[str, str], str, str]:
         """The files as JSON, the versions, the kernels and the results of a `ScriptFingerprint`."""
@@ -148,9 +145,9 @@ class Checks:
 
     def fault(self, when: str, probes: list[Probe], suspects: list[str]) -> ScriptError:
         is_data = not all_equal(probe.get("batch") for probe in probes)
-        subject = "the samples of dataset()" if is_data else "the gradients of loss()" if "result" in probes[0] else "the weights or the optimizer's state"
+        subject = "the samples of dataset()" if is_data else self.result if "result" in probes[0] else "the weights or the optimizer's state"
         related = [path for path in suspects if not path.startswith("model" if is_data else ("dataset", "validation_dataset"))]
-        cure = DATASET_CURE if is_data else MODEL_CURE
+        cure = DATASET_CURE if is_data else self.model_cure
         if self.replica.device.type != "cpu" and not is_data:
             cure += f" {GPU_CURE}"
         if related:
@@ -159,7 +156,7 @@ class Checks:
 
     def drift(self) -> Snapshot:
         """The attributes that have changed since the start."""
-        now = self.attributes.snapshot()
+        now = self.attribute_snapshot()
         return {path: now.get(path, "") for path in differences(self.baseline, now) if path not in self.recorded}
 
     def drift_digest(self) -> Snapshot:

@@ -1,5 +1,5 @@
-"""Lets code that was written for DDP call `torch.distributed`, and warns where that changes its
-meaning. Each data shard counts as the whole world, whatever the number of workers.
+"""Lets a script without ranks call `torch.distributed`, and warns where that changes its meaning.
+Each data shard counts as the whole world, whatever the number of workers.
 """
 
 import contextlib
@@ -15,6 +15,7 @@ from typing import Any
 import torch
 
 from .importing import is_job_code
+from .needed_keys import need
 
 COLLECTIVES = (
     "all_gather",
@@ -97,6 +98,7 @@ class CollectiveCheck:
         if own and own is not callers[0]:
             caller += f" (through {package_of(callers[0])})"
         if (warning := self.describe(name, caller)) not in self.warned:
+            need("python.ranks", True)
             self.warned.add(warning)
             self.warn(warning)
 
@@ -104,7 +106,7 @@ class CollectiveCheck:
         effect = "returns 1, so code that it guards or scales sees" if name == WORLD_SIZE else "sees"
         return (
             f"{name}() in {caller} {effect} one of the {self.data_shards} data shards, not the whole batch. "
-            "If the result needs the whole batch, set training.data_shards = 1, which allows one worker"
+            "If the result needs the whole batch, set python.ranks = true"
         )
 
 

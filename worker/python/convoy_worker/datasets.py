@@ -60,13 +60,14 @@ class Datasets:
         self.seeder.find_again()
 
     def load(self, request: Request) -> Any:
-        is_training, epoch, indexes, rows, variant = request
+        is_training, epoch, indexes, rows, variant, position, keys = request
         dataset = self.training if is_training else self.validation
         # Also for validation, whose samples may come from the same object.
         self.set_epoch(epoch)
-        # No other batch of the epoch has this sample. Validation batches are alike in all epochs.
-        self.seeder.seed(f"variant {variant}" if variant else "batch", epoch if is_training else None, indexes[0])
-        samples = dataset.__getitems__(indexes) if getattr(dataset, "__getitems__", None) else read_samples(dataset, request)
+        # No other batch of the epoch has this number. Validation batches are alike in all epochs.
+        number = indexes[0] if position is None else position
+        self.seeder.seed(f"variant {variant}" if variant else "batch", epoch if is_training else None, number)
+        samples = dataset.__getitems__(keys or indexes) if getattr(dataset, "__getitems__", None) else read_samples(dataset, request)
         if rows is not None:
             # All are read first, so that each gets its usual random numbers.
             samples = [copy.deepcopy(samples[row]) for row in rows]
@@ -92,9 +93,9 @@ def read_samples(dataset: Any, request: Request) -> list[Any]:
     samples = []
     previous = convoy_native.set_activity("")
     try:
-        for index in request.indexes:
-            convoy_native.set_activity(f"reading {split} sample {index}")
-            samples.append(dataset[index])
+        for key in request.keys or request.indexes:
+            convoy_native.set_activity(f"reading {split} sample {key}")
+            samples.append(dataset[key])
     finally:
         convoy_native.set_activity(previous)
     return samples

@@ -1,55 +1,37 @@
-"""Adds up the gradients of a worker's data shards in one flat tensor, whose buckets are all-reduced
-during the last backward pass.
+"""Adds up the gradients of a worker's data shards for a script without ranks. Their buckets are
+all-reduced during the last backward pass.
 """
 
 import functools
 import math
 from typing import Any
 
-import convoy_native
 import torch
 from torch import Tensor
 
 from .autograd_graph import used_leaves
+from .bucket_sums import ABSENT, BucketSums, Rounding, add_gradient_hook
 from .errors import ScriptError
 from .gpu_tensors import digest_on
 from .tensors import Tensors
 
-# The magnitude of a gradient that is None. It stays None only if it is so in all shards of all
-# workers.
-ABSENT = -1.0
 
-
-class GradientSums:
-    """Parameters are known by their index. In "bitwise" the sums are integers, and Rust chooses
-    their `scales`.
-    """
+class GradientSums(BucketSums):
+    """In "bitwise" the sums are integers, and Rust chooses their `scales`."""
 
     def __init__(self, parameters: Tensors, device: torch.device, is_bitwise: bool) -> None:
-        self.names, self.parameters = list(parameters), list(parameters.values())
-        self.on_gpu, self.is_bitwise = device.type != "cpu", is_bitwise
-        sizes = [parameter.numel() for parameter in self.parameters]
-        is_trained = [parameter.requires_grad for parameter in self.parameters]
-        offsets, self.bucket_of, lengths = convoy_native.bucket_layout(sizes, is_trained, self.on_gpu)
-        self.sums = torch.zeros(sum(lengths), dtype=torch.int32 if is_bitwise else torch.float32, device=device)
-        # A CPU converts the sums in place.
-        self.floats = torch.zeros_like(self.sums, dtype=torch.float32) if self.on_gpu and is_bitwise else self.sums.view(torch.float32)
-        self.buckets, self.float_buckets = self.sums.split(lengths), self.floats.split(lengths)
-        self.members: list[list[int]] = [[] for _ in lengths]
-        # For each parameter: its part of `sums` as a vector, and of `floats` in its own shape.
-        self.parts: list[Tensor] = []
-        self.views: list[Tensor] = []
+        self.names = list(parameters)
+        self.parameters = list(parameters.values())
+        # On a GPU, frozen parameters get buckets of their own, which need no reduction.
+        groups = [int(parameter.requires_grad and device.type != "cpu") for parameter in self.parameters]
+        super().__init__(self.parameters, groups, device, is_bitwise)
         # Autograd ties each of these nodes to the stream on which it was made, and runs the hook
         # there. New ones would be made on any stream that a forward pass uses.
         self.accumulators: list[Any] = []
-        for index, (parameter, offset) in enumerate(zip(self.parameters, offsets, strict=True)):
-            self.members[self.bucket_of[index]].append(index)
-            self.parts.append(self.sums[offset : offset + parameter.numel()])
-            self.views.append(self.floats.as_strided(parameter.shape, torch.empty_like(parameter).stride(), offset))
-            # A frozen parameter may be unfrozen later, but takes no hook.
+        for index, parameter in enumerate(self.parameters):
+            add_gradient_hook(parameter, functools.partial(self.on_gradient, index))
             requires_grad = parameter.requires_grad
-            parameter.requires_grad_().register_post_accumulate_grad_hook(functools.partial(self.on_gradient, index))
-            self.accumulators.append(torch.autograd.graph.get_gradient_edge(parameter).node)
+            self.accumulators.append(torch.autograd.graph.get_gradient_edge(parameter.requires_grad_()).node)
             parameter.requires_grad_(requires_grad)
         # Set during a backward pass whose gradients are summed.
         self.link: Any = None
@@ -119,32 +101,24 @@ class GradientSums:
             self.link.submit(bucket)
 
     def take_gradient(self, index: int) -> Tensor:
-        parameter, view = self.parameters[index], self.views[index]
-        gradient, parameter.grad = parameter.grad, None
-        if gradient.is_sparse or gradient.dtype != view.dtype or gradient.stride() != view.stride():
-            return torch.empty_like(view).copy_(gradient.to_dense())
+        parameter = self.parameters[index]
+        gradient = self.in_layout(index, parameter.grad)
+        parameter.grad = None
         return gradient
 
     def add_on_cpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:
+        rounding = Rounding(self.scales, self.limit)
         for index in self.members[bucket]:
-            part, is_first = self.parts[index], self.magnitudes[index] == ABSENT
+            is_first = self.magnitudes[index] == ABSENT
             if index in gradients:
-                rounding = (self.scales[index], self.limit) if self.is_bitwise else None
-                self.record(index, convoy_native.add_gradient(gradients[index].as_strided(part.shape, (1,)), part, rounding, is_first))
+                self.record(index, self.add_one_on_cpu(index, gradients[index], rounding, is_first))
             elif is_first and self.is_last:
-                part.zero_()
+                self.parts[index].zero_()
 
     def add_on_gpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:
         self.written.add(bucket)
-        values, views = list(gradients.values()), [self.views[index] for index in gradients]
-        self.gpu_magnitudes.extend(zip(gradients, torch._foreach_norm(values, math.inf), strict=True))
-        if not self.is_bitwise:
-            torch._foreach_add_(views, values)
-            return
-        floats = self.float_buckets[bucket].zero_()
-        torch._foreach_copy_(views, values)
-        torch._foreach_mul_(views, [self.scales[index] for index in gradients])
-        self.buckets[bucket].add_(floats.clamp_(-self.limit, self.limit).round_().int())
+        self.gpu_magnitudes.extend(zip(gradients, torch._foreach_norm(list(gradients.values()), math.inf), strict=True))
+        self.add_all_on_gpu(bucket, gradients, Rounding(self.scales, self.limit))
 
     def record(self, index: int, magnitude: float) -> None:
         self.magnitudes[index] = math.inf if math.isnan(magnitude) else max(self.magnitudes[index], magnitude)
@@ -162,16 +136,9 @@ class GradientSums:
     def assign(self, is_present: list[bool], loss_scale: float) -> None:
         """Makes the reduced sums the gradients of the parameters."""
         present = [index for index, has_gradient in enumerate(is_present) if has_gradient]
-        views = [self.views[index] for index in present]
-        if self.is_bitwise and self.on_gpu and present:
-            for bucket in {self.bucket_of[index] for index in present}:
-                self.float_buckets[bucket].copy_(self.buckets[bucket])
-            torch._foreach_div_(views, [self.scales[index] for index in present])
-        elif self.is_bitwise:
-            for index in present:
-                convoy_native.to_floats(self.parts[index], 1 / self.scales[index])
+        self.to_floats({index: self.scales[index] for index in present})
         if loss_scale != 1 and present:
-            torch._foreach_div_(views, loss_scale)
+            torch._foreach_div_([self.views[index] for index in present], loss_scale)
         for parameter, view, has_gradient in zip(self.parameters, self.views, is_present, strict=True):
             # Detached, so that an optimizer that assigns to `grad.data` can't move the view.
             parameter.grad = view.detach().to(parameter.dtype) if has_gradient else None

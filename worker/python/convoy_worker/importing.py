@@ -1,6 +1,8 @@
 """Imports a script as `python script.py` would run it, except that `__name__` is not "__main__"."""
 
+import functools
 import importlib.util
+import inspect
 import os
 import sys
 import types
@@ -27,6 +29,20 @@ def code_folder(script: Path) -> Path:
 
 def is_job_code(file: str, script: Path) -> bool:
     return is_code_in(file, code_folder(script))
+
+
+def calling_line(script: Path) -> str:
+    """The innermost line of the job's code on this thread's stack, such as `train.py:12`."""
+    frame = inspect.currentframe()
+    while frame and not short_name(frame.f_code.co_filename, script):
+        frame = frame.f_back
+    return f"{short_name(frame.f_code.co_filename, script)}:{frame.f_lineno}" if frame else script.name
+
+
+@functools.cache
+def short_name(file: str, script: Path) -> str | None:
+    """None unless the file is the job's code."""
+    return os.path.relpath(file, script.parent) if is_job_code(file, script) else None
 
 
 def is_code_in(file: str, folder: Path) -> bool:

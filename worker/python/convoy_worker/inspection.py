@@ -1,18 +1,19 @@
 """Computes a data shard again, whole or in parts, without changing the state."""
 
 import contextlib
+from abc import ABC, abstractmethod
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
 from torch.utils._pytree import tree_map
 
-from .compilation import has_compiled, without_compilation
+from .compilation import has_compiled
 from .datasets import BatchSource
 from .errors import ConvoyError
 from .loading import Batch
-from .observer import Observer, Operation, is_finite, size_of
+from .observer import Observer, Operation, size_of
 from .replica import Replica
 from .samples import Image, find_images, named_tensors
 
@@ -26,37 +27,32 @@ class ObservedPass:
     bad_buffer: str | None
 
 
-class Inspection:
-    def __init__(self, replica: Replica, source: BatchSource, step: int, shard: int, samples: int, step_samples: int) -> None:
-        self.replica, self.source, self.step, self.shard = replica, source, step, shard
-        self.samples, self.step_samples = samples, step_samples
-        self.model = getattr(replica.model, "_orig_mod", replica.model)
+class ShardInStep(NamedTuple):
+    step: int
+    shard: int
+    samples: int
+    # Of all shards.
+    step_samples: int
+
+
+class Inspection(ABC):
+    def __init__(self, replica: Replica, model: Any, source: BatchSource, samples: int) -> None:
+        """`model` has the methods `named_modules` and `named_parameters`."""
+        self.replica = replica
+        self.model = model
+        self.source = source
+        self.samples = samples
 
     def observe(self) -> ObservedPass:
         return self.compute(self.replica.fetch(self.source), self.samples, Observer(self.model, self.replica.script.path))
 
+    @abstractmethod
     def compute(self, batch: Any, samples: int, observer: Observer | None) -> ObservedPass:
-        """The loss is not scaled: a step is skipped only if no smaller scale helps."""
-        replica = self.replica
-        # Some buffers, such as a running minimum, are infinite on purpose.
-        finite_buffers = [name for name, buffer in self.model.named_buffers() if is_finite(buffer)]
-        with replica.keeping_state(), without_compilation():
-            with observer.observing() if observer else contextlib.nullcontext():
-                loss = replica.forward(batch, self.step, self.shard, samples)
-            if observer:
-                observer.watch_backward(loss)
-            if loss.requires_grad:
-                with replica.kernels.strict_determinism():
-                    (loss * (samples / self.step_samples)).backward()
-            bad_buffer = next((name for name in finite_buffers if not is_finite(self.model.get_buffer(name))), None)
-            gradients = [parameter.grad for parameter in replica.gradients.parameters]
-            return ObservedPass(
-                operations=observer.operations if observer else [],
-                results=replica.latest_results.to_lists() if replica.latest_results else ([], [], []),
-                is_finite=not bad_buffer and is_finite([loss, gradients]),
-                bad_loss=observer.writer_of(loss) if observer and not is_finite(loss) else None,
-                bad_buffer=bad_buffer,
-            )
+        """Computes the batch with its gradients."""
+
+    @abstractmethod
+    def run_forward(self, batch: Any, samples: int) -> None:
+        """Computes at least the forward pass of the batch."""
 
     def fails(self, start: int, end: int) -> bool:
         """Whether these rows are not finite as a batch of their own."""

@@ -18,39 +18,30 @@ from torchmetrics import Metric, MetricCollection
 
 from .attributes import differences
 from .errors import ScriptError, list_names
+from .lightning_ranks import rank_trainer
 from .lightning_validation import REDUCTIONS, Records, end_validation, own_attributes, reduce_logged
-from .script import Script
+from .needed_keys import need
+from .script import Script, is_function
 
 BATCH_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
 SUPPORTED_HOOKS = (*BATCH_HOOKS, "configure_model", "configure_optimizers", "on_validation_epoch_start", "on_validation_epoch_end")
+# Also run with manual optimization.
+TRAINING_HOOKS = ("on_fit_start", "on_train_start", "on_train_epoch_start", "on_train_epoch_end", "on_train_batch_start", "on_train_batch_end")
 HOOK_NAME = re.compile(r"(on|configure|optimizer)_.*|backward|lr_scheduler_step|teardown|test_step|predict_step")
 LOSS_NAME = re.compile(r"val(id|idation)?[_/]loss|loss[_/]val")
 # What takes the place of a hook or of an argument of the Trainer.
 REPLACEMENTS = {
-    "max_epochs|max_steps": "training.epochs",
+    "max_epochs": "training.epochs",
+    "max_steps": "training.steps",
+    "val_check_interval": "training.evaluate_every_steps",
     "precision": "training.precision",
     "accumulate_grad_batches": "training.data_shards",
     "gradient_clip_val|configure_gradient_clipping": "python.clip_norm",
+    "sync_batchnorm": "python.ranks",
     "on_fit_start|on_train_start": "setup()",
     "on_train_(batch|epoch)_(start|end)": "after_step(model, progress)",
 }
 LOADER_PARAMETERS = {"batch_size": "training.global_batch", "num_workers": "training.data_threads"}
-
-
-def adapt(script: Script) -> None:
-    """Adds the functions that `script` lacks. Those that it defines take precedence over hooks."""
-    adapter, functions = Adapter(script), script.functions
-    functions.update(model=adapter.model, loss=adapter.loss)
-    script.skip_loss = adapter.skip_loss
-    functions.setdefault("optimizer", adapter.optimizer)
-    if not script.has_data:
-        functions.update(dataset=lambda: adapter.train_loader.dataset, validation_dataset=adapter.validation_dataset)
-        functions["collate"] = lambda samples: adapter.train_loader.collate_fn(samples)
-        functions.setdefault("validation_collate", lambda samples: adapter.validation_loader.collate_fn(samples))
-    if "evaluate" not in functions:
-        if "metrics" in functions or "summarize" in functions:
-            raise ScriptError("metrics() and summarize() need evaluate(model, batch, metrics): define it, or keep the metrics in the LightningModule")
-        functions.update(evaluate=adapter.evaluate, metrics=adapter.metrics, summarize=adapter.summarize)
 
 
 class Trainer(SimpleNamespace):
@@ -97,12 +88,19 @@ class Adapter:
         # They would stay 0 in a loader process.
         os.register_at_fork(after_in_child=lambda: [vars(self.trainer).pop(name, None) for name in ("current_epoch", "global_step")])
         self.logged: list[Any] = []
+        # Takes the name and the value of what a training step logs.
+        self.log_training: Callable[[str, Any], None] = lambda _name, _value: None
+        self.syncs_batch_norm = False
         for module_type in self.module_types:
             module_type.log = self.log  # On the class, to cover nested and copied modules.
         if script.has_data:
             script.notes.append("the spec's [data] replaces any LightningDataModule, train_dataloader() and val_dataloader()")
         for call in self.calls_of("Trainer"):
-            arguments = [with_replacement(keyword.arg or "", ast.unparse(keyword)) for keyword in call.keywords]
+            if "sync_batchnorm=True" in map(ast.unparse, call.keywords):
+                need("python.ranks", True)
+                self.syncs_batch_norm = script.has_ranks
+            unused = [keyword for keyword in call.keywords if not (self.syncs_batch_norm and keyword.arg == "sync_batchnorm")]
+            arguments = [with_replacement(keyword.arg or "", ast.unparse(keyword)) for keyword in unused]
             self.warn(f"the Trainer in line {call.lineno} is not run, so these have no effect", arguments)
         self.warn("these callbacks are not run; use after_step(model, progress)", self.classes_from("Callback"))
         self.warn("these command lines and their configuration are not used; set [python.parameters]", self.classes_from("LightningCLI"))
@@ -132,8 +130,9 @@ class Adapter:
         """The script's `function`, else its only subclass of `bases`, else a function that returns
         None.
         """
-        if function in self.script.functions:
-            return self.script.bind(self.script.functions[function])
+        builder: Any = vars(self.script.module).get(function)
+        if is_function(builder):
+            return self.script.bind(builder)
         found = {value for value in vars(self.script.module).values() if isinstance(value, type) and set(bases) & set(value.__mro__[1:])}
         leaves = [value for value in found if not found & set(value.__mro__[1:])]
         if not leaves:
@@ -151,7 +150,8 @@ class Adapter:
 
     def set_up(self, owner: Any) -> None:
         name = type(owner).__name__
-        hooks = [hook for hook in dir(type(owner)) if HOOK_NAME.fullmatch(hook) and hook not in SUPPORTED_HOOKS and self.overrides(owner, hook)]
+        supported = SUPPORTED_HOOKS + TRAINING_HOOKS * (self.script.form == "step")
+        hooks = [hook for hook in dir(type(owner)) if HOOK_NAME.fullmatch(hook) and hook not in supported and self.overrides(owner, hook)]
         self.warn(f"these hooks of {name} are not run", [with_replacement(hook, hook) for hook in hooks])
         self.trainer.max_epochs = self.script.provided["epochs"]
         owner.trainer = self.trainer
@@ -187,14 +187,36 @@ class Adapter:
         self.trainer.model = self.trainer.lightning_module = module
         self.set_up(module)
         module.configure_model()
-        if not module.automatic_optimization or not self.overrides(module, "training_step") or takes(module.training_step, "dataloader_iter"):
-            raise ScriptError(
-                f"{type(module).__name__} needs a training_step(batch, batch_idx) that returns the loss. Manual optimization is not supported, since Convoy "
-                "sums the gradients and steps: remove `automatic_optimization = False`, manual_backward() and the optimizer's step()"
-            )
+        self.check_training_step(module)
         if self.overrides(module, "configure_callbacks"):
             self.warn("these callbacks are not run", [type(callback).__name__ for callback in as_list(module.configure_callbacks())])
         return module
+
+    def check_training_step(self, module: Any) -> None:
+        name = type(module).__name__
+        if not self.overrides(module, "training_step") or takes(module.training_step, "dataloader_iter"):
+            raise ScriptError(f"{name} needs a training_step(batch, batch_idx)")
+        form = "loss" if module.automatic_optimization else "step"
+        if form != self.script.form:
+            need("python.form", form)
+            kind = "automatic" if module.automatic_optimization else "manual"
+            raise ScriptError(f'{name} uses {kind} optimization: set python.form = "{form}"')
+
+    def module_for_rank(self) -> Any:
+        """A new module for the current rank. `self.module` only supplies the data and the metrics.
+        """
+        # Only the first call builds them, and its random numbers must not differ for that.
+        with self.utilities.seed.isolate_rng():
+            metrics = self.module_metrics
+        module = self.build_module()
+        module.trainer = rank_trainer(self.trainer, module)
+        module.setup("fit")
+        module.configure_model()
+        # Convoy merges one set of metrics for each worker.
+        for path, metric in metrics.items():
+            parent, _, name = path.rpartition(".")
+            module.get_submodule(parent)._modules[name] = metric
+        return torch.nn.SyncBatchNorm.convert_sync_batchnorm(module) if self.syncs_batch_norm else module
 
     def loader(self, source: Any, hook: str) -> Any:
         """The DataLoader of `source`, or of the data module's or module's `hook`; None if there is
@@ -215,13 +237,21 @@ class Adapter:
             raise ScriptError(f"{hook}() has batch_size=None, but Convoy forms the batches: let the data set return single samples, and set a batch_size")
         if hook == "train_dataloader":
             self.script.loader_batch_size = source.batch_size
-        sampler = source.batch_sampler.sampler if type(source.batch_sampler) is data.BatchSampler else source.batch_sampler
+        sampler = sampler_of(source)
         if isinstance(sampler, data.SubsetRandomSampler):
             # Ignoring a split by samplers would train on the validation samples.
             return SimpleNamespace(dataset=data.Subset(source.dataset, sampler.indices), collate_fn=source.collate_fn)
-        is_plain = type(sampler) in (data.SequentialSampler, data.RandomSampler, data.DistributedSampler) and len(sampler) == len(source.dataset)
-        unused = [] if is_plain and not getattr(sampler, "replacement", False) else [f"{type(sampler).__name__} (select or repeat samples with Subset)"]
-        self.warn(f"Convoy takes every sample of {hook}() once an epoch, and does not run", unused + ["worker_init_fn"] * bool(source.worker_init_fn))
+        is_training = hook == "train_dataloader"
+        unused = ["worker_init_fn"] * bool(source.worker_init_fn)
+        if is_training and self.script.has_sampler:
+            self.warn(f"not run by the loaders of {hook}()", unused)
+            return source
+        if not takes_each_sample_once(sampler, source.dataset):
+            if is_training:
+                need("python.sampler", True)
+            cure = "set python.sampler = true" if is_training else "select or repeat samples with Subset"
+            unused.insert(0, f"{type(sampler).__name__} ({cure})")
+        self.warn(f"Convoy takes every sample of {hook}() once an epoch, and does not run", unused)
         self.script.notes.append(f"{hook}(): only dataset and collate_fn are used; training.global_batch replaces batch_size={source.batch_size}")
         return source
 
@@ -236,23 +266,31 @@ class Adapter:
     def validation_loader(self) -> Any:
         return self.loader(self.build_validation(), "val_dataloader")
 
+    def sampler(self, dataset: Any) -> Any:
+        sampler = sampler_of(self.train_loader) if isinstance(self.train_loader, data.DataLoader) else None
+        if sampler is None or takes_each_sample_once(sampler, dataset):
+            return data.RandomSampler(dataset)
+        if getattr(getattr(sampler, "sampler", sampler), "num_replicas", 1) > 1:
+            raise ScriptError(f"the {type(sampler).__name__} of train_dataloader() has only the samples of one rank: build it in a function sampler(dataset)")
+        return sampler
+
     def validation_dataset(self) -> Any:
         return None if self.validation_loader is None else self.validation_loader.dataset
 
-    def model(self, steps_per_epoch: int, epochs: int) -> Any:
+    def model(self, steps_per_epoch: int) -> Any:
         self.trainer.num_training_batches = steps_per_epoch
-        self.trainer.max_steps = self.trainer.estimated_stepping_batches = steps_per_epoch * epochs
+        self.trainer.max_steps = self.trainer.estimated_stepping_batches = self.script.steps
         if self.has_evaluate or (not self.script.has_data and self.validation_loader is None):
             reason = "the script defines evaluate()" if self.has_evaluate else "there is no val_dataloader() or validation_dataset()"
             self.warn(f"not run, since {reason}", [hook for hook in ("validation_step", "on_validation_epoch_end") if self.overrides(self.module, hook)])
-        return self.module
+        return self.module_for_rank() if self.script.has_ranks else self.module
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
         entries = as_list(model.configure_optimizers())
         if len(entries) == 2 and isinstance(entries[0], list | tuple):
             entries = [{"optimizer": optimizer, "lr_scheduler": entries[1]} for optimizer in entries[0]]
         if len(entries) != 1:
-            raise ScriptError(f"configure_optimizers() returns {len(entries)} optimizers, but a job has one: return one, with a parameter group for each part")
+            raise ScriptError(f"configure_optimizers() returns {len(entries)} optimizers, which needs `self.automatic_optimization = False`")
         entry = entries[0] if isinstance(entries[0], dict) else {"optimizer": entries[0]}
         self.warn("these keys of configure_optimizers() have no effect", sorted(entry.keys() - {"optimizer", "lr_scheduler", "monitor"}))
         schedulers = []
@@ -261,8 +299,8 @@ class Adapter:
             options = defaults | (given if isinstance(given, dict) else {})
             self.warn("these keys of lr_scheduler have no effect", sorted(options.keys() - defaults.keys()))
             schedulers.append({key: options[key] for key in defaults} | {"monitor": metric_name(options["monitor"] or "loss")})
-        self.trainer.optimizers = self.trainer.strategy._lightning_optimizers = [entry["optimizer"]]
-        self.trainer.lr_scheduler_configs = [SimpleNamespace(**options) for options in schedulers]
+        model.trainer.optimizers = model.trainer.strategy._lightning_optimizers = [entry["optimizer"]]
+        model.trainer.lr_scheduler_configs = [SimpleNamespace(**options) for options in schedulers]
         return entry["optimizer"], schedulers
 
     @cached_property
@@ -277,24 +315,31 @@ class Adapter:
     def metrics(self) -> dict[str, Any]:
         return {"self.log": self.records, **self.module_metrics}
 
-    def enter(self, progress: Any, training: bool) -> None:
-        vars(self.trainer).update(current_epoch=progress.epoch, global_step=progress.step + (not training), is_last_batch=progress.ends_epoch)
-        self.trainer.training, self.trainer.validating, self.logged = training, not training, []
+    def enter(self, model: Any, progress: Any, training: bool) -> None:
+        # With ranks, the module has a trainer of its own.
+        for trainer in (self.trainer, model.trainer):
+            vars(trainer).update(current_epoch=progress.epoch, global_step=progress.step + (not training), is_last_batch=progress.ends_epoch)
+            trainer.training = training
+            trainer.validating = not training
+        self.logged = []
 
-    def run_step(self, step: Callable[..., Any], batch: Any, index: int) -> Any:
-        owners = [self.source if self.overrides(self.source, hook) else self.module for hook in BATCH_HOOKS]
+    def transfer(self, model: Any, batch: Any) -> Any:
+        owners = [self.source if self.overrides(self.source, hook) else model for hook in BATCH_HOOKS]
         if self.overrides(owners[0], BATCH_HOOKS[0]):
             batch = owners[0].on_before_batch_transfer(self.utilities.move_data_to_device(batch, "cpu"), 0)
-        batch = owners[2].on_after_batch_transfer(owners[1].transfer_batch_to_device(batch, self.module.device, 0), 0)
-        return step(batch) if len(inspect.signature(step).parameters) == 1 and not takes(step, "args") else step(batch, index)
+        return owners[2].on_after_batch_transfer(owners[1].transfer_batch_to_device(batch, model.device, 0), 0)
 
-    def loss(self, model: Any, batch: Any, progress: Any) -> Any:
-        self.enter(progress, training=True)
-        output = self.run_step(model.training_step, batch, progress.step % progress.steps_per_epoch)
-        self.trainer.global_step += 1  # As Lightning's schedulers see it.
+    def reset_training_metrics(self) -> None:
+        """They would keep growing, with the shards of this worker only."""
         for metric in self.module_metrics.values():
             if metric.update_called:
-                metric.reset()  # It would keep growing, with the shards of this worker only.
+                metric.reset()
+
+    def loss(self, model: Any, batch: Any, progress: Any) -> Any:
+        self.enter(model, progress, training=True)
+        output = call_step(model.training_step, self.transfer(model, batch), progress.step % progress.steps_per_epoch)
+        model.trainer.global_step += 1  # As Lightning's schedulers see it.
+        self.reset_training_metrics()
         loss = output.get("loss") if isinstance(output, dict) else output
         if loss is None:
             raise ScriptError('training_step returned no loss: return a tensor or {"loss": tensor}; to skip a batch, multiply it by 0')
@@ -302,11 +347,12 @@ class Adapter:
 
     def skip_loss(self, progress: Any) -> None:
         """Leaves the trainer as `loss` would."""
-        self.enter(progress, training=True)
+        self.enter(self.module, progress, training=True)
         self.trainer.global_step += 1
 
     def log(self, name: str, value: Any, *_: Any, reduce_fx: Any = "mean", batch_size: int | None = None, **_options: Any) -> None:
         if self.trainer.training:
+            self.log_training(name, value)
             return
         reduction = getattr(reduce_fx, "__name__", reduce_fx)
         if isinstance(value, Metric):
@@ -320,13 +366,13 @@ class Adapter:
             raise ScriptError(f"{name!r} is logged with reduce_fx={reduction}: use mean, {', '.join(REDUCTIONS)}, or a torchmetrics Metric")
 
     def evaluate(self, model: Any, batch: Any, progress: Any) -> None:
-        self.enter(progress, training=False)
+        self.enter(model, progress, training=False)
         starts_shard = not self.records.batches
         if starts_shard:
             model.on_validation_epoch_start()
         before = own_attributes(model) if starts_shard and self.overrides(model, "on_validation_epoch_end") else None
         lists = [name for name, value in vars(model).items() if isinstance(value, list) and not value]
-        self.run_step(model.validation_step, batch, 0)
+        call_step(model.validation_step, self.transfer(model, batch), 0)
         size = self.utilities.data.extract_batch_size
         logged = [(name, reduction, value, weight or size(batch)) for name, reduction, value, weight in self.logged]
         self.records.update(logged, {name: getattr(model, name) for name in lists})
@@ -338,13 +384,30 @@ class Adapter:
             )
 
     def summarize(self, metrics: Any, progress: Any) -> dict[str, Any]:
-        self.enter(progress, training=False)
+        has_hook = self.overrides(self.module, "on_validation_epoch_end")
+        module = self.script.state_of_rank_zero()["model"] if has_hook and self.script.has_ranks else self.module
+        self.enter(module, progress, training=False)
         results = reduce_logged([entry for logged, _ in self.records.batches for entry in logged], self.module_metrics)
-        if self.overrides(self.module, "on_validation_epoch_end"):
-            self.trainer.callback_metrics = {name: torch.as_tensor(value) for name, value in results.items()}
-            changed = end_validation(self.module, self.records, self.module_metrics)
+        if has_hook:
+            module.trainer.callback_metrics = {name: torch.as_tensor(value) for name, value in results.items()}
+            changed = end_validation(module, self.records, self.module_metrics)
             self.warn("on_validation_epoch_end must not rely on these to last until the next epoch (training.best_by tracks the best one)", changed)
         return {metric_name(name): value for name, value in (results | reduce_logged(self.logged, self.module_metrics)).items()}
+
+
+def call_step(step: Callable[..., Any], batch: Any, index: int) -> Any:
+    return step(batch) if len(inspect.signature(step).parameters) == 1 and not takes(step, "args") else step(batch, index)
+
+
+def sampler_of(loader: Any) -> Any:
+    """`training.global_batch` replaces a plain batch sampler."""
+    return loader.batch_sampler.sampler if type(loader.batch_sampler) is data.BatchSampler else loader.batch_sampler
+
+
+def takes_each_sample_once(sampler: Any, dataset: Any) -> bool:
+    if type(sampler) is data.DistributedSampler and sampler.num_replicas == torch.distributed.group.WORLD.size():
+        return True
+    return type(sampler) in (data.SequentialSampler, data.RandomSampler) and len(sampler) == len(dataset) and not getattr(sampler, "replacement", False)
 
 
 def takes(function: Callable[..., Any], argument: str) -> bool:

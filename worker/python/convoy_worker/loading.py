@@ -38,6 +38,10 @@ class Request(NamedTuple):
     rows: list[int] | None = None
     # Unless it is 0, the batch gets other random numbers than in training.
     variant: int = 0
+    # Where a sampler drew the batch, so that a repeated sample gets other random numbers.
+    position: int | None = None
+    # What the dataset gets instead of `indexes`, if a sampler's keys are no integers.
+    keys: list[Any] | None = None
 
 
 class Batch:

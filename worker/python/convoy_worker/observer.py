@@ -65,11 +65,13 @@ def is_finite(values: Any) -> bool:
 
 
 class Observer(TorchDispatchMode):
-    def __init__(self, model: nn.Module, script: Path) -> None:
+    def __init__(self, model: Any, script: Path) -> None:
+        """`model` has the method `named_modules`."""
         super().__init__()
         self.names = {id(module): name or "model" for name, module in model.named_modules()}
         self.script = script
         self.operations: list[Operation] = []
+        self.is_paused = False
         self.modules: list[str] = []
         self.latest_module: str | None = None
         # The latest operation that wrote each storage, and the first of each node of autograd.
@@ -99,6 +101,8 @@ class Observer(TorchDispatchMode):
         return self.modules[-1], False
 
     def __torch_dispatch__(self, function: Any, types: Any, arguments: tuple[Any, ...] = (), options: dict[str, Any] | None = None) -> Any:
+        if self.is_paused:
+            return function(*arguments, **(options or {}))
         index = len(self.operations)
         # Autograd has made the call's node, if any, before it gets here.
         self.by_node.setdefault(torch.autograd._get_sequence_nr() - 1, index)

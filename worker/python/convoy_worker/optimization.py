@@ -15,6 +15,7 @@ from .script import Script
 # Scripts usually step these once in an epoch.
 EPOCH_SCHEDULERS = (lr_scheduler.StepLR, lr_scheduler.MultiStepLR, lr_scheduler.ExponentialLR)
 SCHEDULER_FORM = '{"scheduler": scheduler, "interval": "step" or "epoch", "frequency": 1, "monitor": "loss"}'
+STEP_FORM_CURE = "define setup() and step() instead"
 
 
 @dataclass
@@ -44,7 +45,7 @@ class Optimization:
             raise ScriptError(f"optimizer() must return an optimizer, or an optimizer and a scheduler, not {type(self.optimizer).__name__}")
         closure = inspect.signature(type(self.optimizer).step).parameters.get("closure")
         if closure and closure.default is closure.empty:
-            raise ScriptError(f"{type(self.optimizer).__name__} needs a closure, but Convoy computes the loss once for each step: use another optimizer")
+            raise ScriptError(f"{type(self.optimizer).__name__} needs a closure, but Convoy computes the loss once for each step: {STEP_FORM_CURE}")
         entries = schedulers if isinstance(schedulers, tuple | list) else [schedulers]
         self.schedules = [parse_schedule(entry, steps, script) for entry in entries if entry is not None]
         self.clip_norm = clip_norm
@@ -59,12 +60,20 @@ class Optimization:
         warnings.filterwarnings("ignore", "Detected call of `lr_scheduler.step")
 
     def parameters(self) -> list[torch.Tensor]:
-        return [parameter for group in self.optimizer.param_groups for parameter in group["params"]]
+        return parameters_of(self.optimizer)
+
+    def monitors(self) -> list[str]:
+        """The metrics that schedulers follow."""
+        return [schedule.monitor for schedule in self.schedules if schedule.monitor]
 
     def learning_rate(self) -> float:
         return float(self.optimizer.param_groups[0].get("lr") or 0)
 
     def update(self) -> None:
+        self.prepare_gradients()
+        self.optimizer.step()
+
+    def prepare_gradients(self) -> None:
         if len(self.parameters()) != len(self.order):
             raise ScriptError("parameters were added to the optimizer during training: give it all from the start, and switch their requires_grad instead")
         if self.clip_norm is not None:
@@ -72,7 +81,6 @@ class Optimization:
         if isinstance(self.optimizer, torch.optim.SparseAdam):
             for parameter in self.trained.values():
                 parameter.grad = None if parameter.grad is None else parameter.grad.to_sparse(1)
-        self.optimizer.step()
 
     def advance(self, interval: str, completed: int, metrics: dict[str, float]) -> None:
         """Steps the schedulers of this interval, of which `completed` have passed."""
@@ -84,7 +92,7 @@ class Optimization:
         return {"optimizer": self.optimizer.state_dict(), "schedulers": schedulers}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
-        self.load_optimizer(state["optimizer"])
+        load_optimizer(self.optimizer, state["optimizer"])
         for schedule, scheduler_state in zip(self.schedules, state["schedulers"], strict=True):
             schedule.scheduler.load_state_dict(scheduler_state)
 
@@ -92,7 +100,7 @@ class Optimization:
         """For a fork: takes the moments from `state`, and runs this job's schedule through the
         completed `steps` and `epochs`.
         """
-        self.load_optimizer({**state["optimizer"], "param_groups": self.optimizer.state_dict()["param_groups"]})
+        load_optimizer(self.optimizer, {**state["optimizer"], "param_groups": self.optimizer.state_dict()["param_groups"]})
         schedules = [schedule for schedule in self.schedules if not schedule.monitor]
         for step in range(1, steps + 1):
             epoch, within = divmod(step, steps_per_epoch)
@@ -101,13 +109,18 @@ class Optimization:
             for schedule in schedules if not within and epoch <= epochs else ():
                 schedule.advance("epoch", epoch, {})
 
-    def load_optimizer(self, state: dict[str, Any]) -> None:
-        self.optimizer.load_state_dict(state)
-        if type(self.optimizer).load_state_dict is torch.optim.Optimizer.load_state_dict:
-            # It casts every tensor to the type and device of its parameter, which can change bits.
-            for index, parameter in enumerate(self.parameters()):
-                if index in state["state"]:
-                    self.optimizer.state[parameter] = state["state"][index]
+
+def load_optimizer(optimizer: Any, state: dict[str, Any]) -> None:
+    optimizer.load_state_dict(state)
+    if type(optimizer).load_state_dict is torch.optim.Optimizer.load_state_dict:
+        # It casts every tensor to the type and device of its parameter, which can change bits.
+        for index, parameter in enumerate(parameters_of(optimizer)):
+            if index in state["state"]:
+                optimizer.state[parameter] = state["state"][index]
+
+
+def parameters_of(optimizer: Any) -> list[torch.Tensor]:
+    return [parameter for group in optimizer.param_groups for parameter in group["params"]]
 
 
 def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
@@ -115,7 +128,7 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
     scheduler = options.get("scheduler")
     name = type(scheduler).__name__
     if hasattr(scheduler, "param_groups"):
-        raise ScriptError("optimizer() returns two optimizers, but a job has one: use parameter groups")
+        raise ScriptError(f"optimizer() returns two optimizers, but may have one: use parameter groups, or {STEP_FORM_CURE}")
     is_valid = options.keys() <= Schedule.__annotations__.keys() and options.get("interval", "step") in ("step", "epoch") and options.get("frequency", 1) > 0
     if not (is_valid and hasattr(scheduler, "step") and hasattr(scheduler, "load_state_dict")):
         raise ScriptError(f"the scheduler from optimizer() needs step(), state_dict() and load_state_dict(), and is returned as it is or as {SCHEDULER_FORM}")

@@ -6,7 +6,7 @@ import inspect
 import json
 import sys
 import types
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
@@ -14,8 +14,9 @@ from torch import nn
 
 from .errors import ScriptError
 from .importing import import_script, is_job_code
+from .needed_keys import need
 
-# The functions of the contract, with their positional arguments.
+# The functions of the form "loss", with their positional arguments.
 CONTRACT = {
     "model": (),
     "dataset": (),
@@ -29,13 +30,30 @@ CONTRACT = {
     "metrics": (),
     "summarize": ("metrics",),
 }
+# The form "step" has these instead of the functions that take or build the model.
+STEP_FUNCTIONS = {"setup": (), "step": ("state", "batch", "progress"), "evaluate": ("state", "batch")}
+MODEL_FUNCTIONS = ("model", "loss", "optimizer", "after_step", "evaluate")
+SAMPLER_FUNCTION = {"sampler": ("dataset",)}
+# What a script of each form must define, apart from its data.
+TRAINING_FUNCTIONS = {"loss": ("model", "loss", "optimizer"), "step": ("setup", "step")}
 # Arguments that Convoy fills in. All others are parameters.
 PROVIDED = ("epochs", "global_batch", "device", "steps_per_epoch", "progress", "metrics")
 
 
 class Script:
-    def __init__(self, path: Path, parameters: dict[str, Any], provided: dict[str, Any], warnings: list[str]) -> None:
-        self.path, self.parameters, self.provided = path, parameters, provided
+    def __init__(self, path: Path, python: dict[str, Any], provided: dict[str, Any], warnings: list[str]) -> None:
+        """`python` is that table of the job spec."""
+        self.path = path
+        self.parameters: dict[str, Any] = python.get("parameters", {})
+        self.provided = provided
+        self.form: str = python.get("form", "loss")
+        self.has_ranks: bool = self.form == "step" or python.get("ranks", False)
+        self.has_sampler: bool = python.get("sampler", False)
+        self.contract: dict[str, tuple[str, ...]] = dict(CONTRACT)
+        if self.form == "step":
+            self.contract = {name: arguments for name, arguments in CONTRACT.items() if name not in MODEL_FUNCTIONS} | STEP_FUNCTIONS
+        if self.has_sampler:
+            self.contract.update(SAMPLER_FUNCTION)
         # Only the spec's [data] tell the number of classes.
         self.has_data = "classes" in provided
         self.defaults: dict[str, Any] = {}
@@ -45,17 +63,39 @@ class Script:
         self.skip_loss: Callable[[Any], None] = lambda _progress: None
         # Takes the name of a collective that an adapter has replaced.
         self.note_collective: Callable[[str], None] = lambda _name: None
+        # The steps of the whole job, once the data are open.
+        self.steps = 0
         # Set by an adapter that has found a DataLoader for training.
         self.loader_batch_size: int | None = None
+        # Takes a rank's state, and returns the first argument of `evaluate`.
+        self.select_evaluated: Callable[[dict[str, Any]], Any] = (lambda state: state) if self.form == "step" else (lambda state: state["model"])
+        # Set for a script with ranks. Any worker can build that rank.
+        self.state_of_rank_zero: Callable[[], dict[str, Any]] = dict
         self.module = import_script(path)
-        self.functions: dict[str, Callable[..., Any]] = {name: value for name, value in vars(self.module).items() if name in CONTRACT and is_function(value)}
-        if "loss" not in self.functions and {"lightning", "pytorch_lightning"} & set(sys.modules):
-            from .lightning import adapt
+        members = vars(self.module).items()
+        self.functions: dict[str, Callable[..., Any]] = {name: value for name, value in members if name in self.contract and is_function(value)}
+        self.note_unused_functions()
+        # Each form has the name of its main function.
+        if self.form not in self.functions and {"lightning", "pytorch_lightning"} & set(sys.modules):
+            from .lightning_forms import adapt
 
             adapt(self)
         self.check_functions()
-        self.bound = {name: self.bind(function, len(CONTRACT[name])) for name, function in self.functions.items()}
+        self.bound = {name: self.bind(function, len(self.contract[name])) for name, function in self.functions.items()}
         self.check_parameters()
+
+    def defines(self, names: Iterable[str]) -> bool:
+        """Whether the script has all these functions, whatever its spec says."""
+        known: dict[str, tuple[str, ...]] = {**CONTRACT, **STEP_FUNCTIONS, **SAMPLER_FUNCTION}
+        return all(accepts(vars(self.module).get(name), known[name]) for name in names)
+
+    def note_unused_functions(self) -> None:
+        """Scripts that are older than these functions may use their names for something else."""
+        if self.form == "loss" and self.defines(TRAINING_FUNCTIONS["step"]) and not self.defines(TRAINING_FUNCTIONS["loss"]):
+            need("python.form", "step")
+        if not self.has_sampler and not self.has_data and self.defines(SAMPLER_FUNCTION):
+            need("python.sampler", True)
+            self.warnings.append("Convoy does not call sampler(); if it should, set python.sampler = true")
 
     def call(self, name: str, *arguments: Any) -> Any:
         """Calls a function of the contract. One that the script lacks returns None."""
@@ -95,19 +135,21 @@ class Script:
         raise ScriptError(f"{subject}: give the argument a default, or pass `--set python.parameters.{name}=VALUE`")
 
     def check_functions(self) -> None:
-        required = ["model", "loss", "optimizer"] if self.has_data else ["model", "dataset", "loss", "optimizer"]
-        if missing := [f"{name}({', '.join(CONTRACT[name])})" for name in required if name not in self.functions]:
-            raise ScriptError(f"{self.path.name} must define {', '.join(missing)}; see docs/reference/python.md")
+        required = [name for name in ("model", "setup", "dataset", "loss", "step", "optimizer", "sampler") if name in self.contract]
+        if self.has_data:
+            required.remove("dataset")
+        if missing := [f"{name}({', '.join(self.contract[name])})" for name in required if name not in self.functions]:
+            other_form = next((form for form, functions in TRAINING_FUNCTIONS.items() if form != self.form and self.defines(functions)), None)
+            cure = f'for the functions that it has, set python.form = "{other_form}"' if other_form else "see docs/reference/python.md"
+            raise ScriptError(f"{self.path.name} must define {', '.join(missing)}; {cure}")
         if self.has_data and (unused := [name for name in self.functions if name.endswith(("dataset", "collate"))]):
             raise ScriptError(f"{self.path.name} defines {unused[0]}(), but the job spec has [data]: remove one of them")
         for name, function in self.functions.items():
-            try:
-                inspect.signature(function).bind_partial(*CONTRACT[name])
-            except TypeError:
-                raise ScriptError(f"{self.path.name}: {name}() must take the arguments ({', '.join(CONTRACT[name])})") from None
+            if not accepts(function, self.contract[name]):
+                raise ScriptError(f"{self.path.name}: {name}() must take the arguments ({', '.join(self.contract[name])})")
         for name, value in vars(self.module).items():
-            similar = difflib.get_close_matches(name, [known for known in CONTRACT if known not in self.functions], n=1, cutoff=0.75)
-            if similar and name not in CONTRACT and inspect.isfunction(value) and value.__module__ == self.module.__name__:
+            similar = difflib.get_close_matches(name, [known for known in self.contract if known not in self.functions], n=1, cutoff=0.75)
+            if similar and name not in self.contract and inspect.isfunction(value) and value.__module__ == self.module.__name__:
                 self.warnings.append(f"Convoy does not call {name}(); if it should, name it {similar[0]}()")
 
     def check_parameters(self) -> None:
@@ -125,6 +167,17 @@ class Script:
 def is_function(value: object) -> bool:
     """A global such as `model = Net()` is callable too, but no function of the contract."""
     return callable(value) and not isinstance(value, nn.Module)
+
+
+def accepts(value: Any, arguments: tuple[str, ...]) -> bool:
+    """Whether `value` is a function that takes this many positional arguments."""
+    if not is_function(value):
+        return False
+    try:
+        inspect.signature(value).bind_partial(*arguments)
+    except (TypeError, ValueError):
+        return False
+    return True
 
 
 def as_json(value: object) -> Any:

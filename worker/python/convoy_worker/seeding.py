@@ -2,9 +2,12 @@
 depends on the worker.
 """
 
+import contextlib
+import functools
 import hashlib
 import random
 import sys
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import torch
@@ -54,3 +57,25 @@ class Seeder:
                 generator.bit_generator.state = type(generator.bit_generator)(derive(path)).state
             else:
                 generator.seed(derive(path) % 2**32)
+
+    @contextlib.contextmanager
+    def keeping_generators(self) -> Iterator[None]:
+        """Lets other code draw from the generators meanwhile. OpenCV's can't be read."""
+        generators = [torch.default_generator, random, *self.found.values()]
+        if numpy_random:
+            generators.append(numpy_random)
+        if torch.cuda.is_initialized():
+            generators.append(torch.cuda.default_generators[0])
+        restorers = [save_generator(generator) for generator in generators]
+        yield
+        for restore in restorers:
+            restore()
+
+
+def save_generator(generator: Any) -> Callable[[], None]:
+    """Returns a function that takes the generator back to its present state."""
+    if hasattr(generator, "bit_generator") and not hasattr(generator, "get_state"):
+        return functools.partial(setattr, generator.bit_generator, "state", generator.bit_generator.state)
+    if hasattr(generator, "getstate"):
+        return functools.partial(generator.setstate, generator.getstate())
+    return functools.partial(generator.set_state, generator.get_state())

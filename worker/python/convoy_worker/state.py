@@ -2,7 +2,7 @@
 and all else as `state.*`.
 """
 
-from collections.abc import Iterable
+import json
 from typing import Any
 
 import torch
@@ -10,47 +10,28 @@ from torch import Tensor, nn
 
 from .encoding import JSON_NAME, Decoder, Encoder
 from .errors import ScriptError, StateMismatch, list_names
+from .flags import Flags
 from .optimization import Optimization
-from .tensors import DTYPE_NAMES, Tensors, digest
+from .tensors import DTYPE_NAMES, Tensors, digest, to_text
 
 # Raised when the content of `State.describe` changes; stored checkpoints must stay readable.
 VERSION = 1
+# That of a script with ranks; see `snapshot`.
+RANKS_VERSION = 2
 MODEL_PREFIX = "model."
 
 
 class State:
     def __init__(self, model: nn.Module, optimization: Optimization, device: torch.device, steps_per_epoch: int, settings: object) -> None:
         self.model, self.optimization, self.device, self.steps_per_epoch = model, optimization, device, steps_per_epoch
-        self.modules, self.parameters = list(model.modules()), list(model.parameters())
+        self.flags = Flags(model)
         self.steps = self.epochs = 0
-        self.save_flags()
         # Tells whether a fork has another schedule than its parent. A lambda may depend on any of
         # the `settings`, but a scheduler that follows a metric can't be run again, so it starts
         # anew only if it has changed itself.
-        follows_metric = any(schedule.monitor for schedule in optimization.schedules)
+        follows_metric = bool(optimization.monitors())
         recipe = Encoder([optimization.state_dict(), None if follows_metric else settings])
         self.recipe = digest([recipe.tensors[JSON_NAME]])
-        self.initial_flags = self.flags
-
-    def save_flags(self) -> None:
-        """Makes the modes of the modules and `requires_grad` part of the state, as a step has left
-        them.
-        """
-        self.flags = self.current_flags()
-
-    def current_flags(self) -> bytes:
-        return bytes([module.training for module in self.modules] + [parameter.requires_grad for parameter in self.parameters])
-
-    def set_flags(self, flags: Iterable[int]) -> None:
-        self.flags = bytes(flags)
-        self.restore_flags()
-
-    def restore_flags(self) -> None:
-        for module, flag in zip(self.modules, self.flags, strict=False):
-            if module.training != flag:
-                module.training = bool(flag)
-        for parameter, flag in zip(self.parameters, self.flags[len(self.modules) :], strict=True):
-            parameter.requires_grad = bool(flag)
 
     def describe(self, engine: str) -> tuple[Tensors, dict[str, Any]]:
         """The tensors of the model, and the rest. `engine` is the part of the state that Rust
@@ -58,16 +39,13 @@ class State:
         """
         entries = self.model.state_dict()
         weights = {MODEL_PREFIX + name: value for name, value in entries.items() if isinstance(value, Tensor)}
-        for name, tensor in weights.items():
-            if tensor.dtype not in DTYPE_NAMES:
-                raise ScriptError(f"{name} is {tensor.dtype}, which checkpoints can't hold: use one of {', '.join(map(str, DTYPE_NAMES))}")
+        check_dtypes(weights)
         return weights, {
             "version": VERSION,
             "engine": engine,
             "steps": self.steps,
             "epochs": self.epochs,
-            # Relative to the start, so that a fork may begin with other layers frozen.
-            "changed_flags": {index: flag for index, flag in enumerate(self.flags) if flag != self.initial_flags[index]},
+            "changed_flags": self.flags.changes(),
             "recipe": self.recipe,
             "order": [type(self.optimization.optimizer).__name__, *self.optimization.order],
             "extra": {name: value for name, value in entries.items() if not isinstance(value, Tensor)},
@@ -84,26 +62,17 @@ class State:
         """Takes the state, and returns Rust's part of it. After a `StateMismatch`, nothing has
         changed.
         """
-        if JSON_NAME not in tensors:
-            raise StateMismatch("the state to restore is not that of a Python script")
+        check_version(tensors, VERSION)
         weights, own = self.describe("")
         decoder = Decoder(tensors, self.device, Encoder(own).objects)
         stored = decoder.value
-        if stored["version"] != VERSION:
-            raise StateMismatch(f"the state to restore has version {stored['version']}, but this worker reads {VERSION}: upgrade Convoy")
         check_shapes({**weights, **own["buffers"]}, {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)} | stored["buffers"])
         check_order(own["order"], stored["order"])
-        # A state_dict also carries the versions of its modules.
-        entries = self.model.state_dict()
-        for name, value in entries.items():
-            entries[name] = tensors[MODEL_PREFIX + name] if isinstance(value, Tensor) else stored["extra"][name]
-            if isinstance(value, Tensor) and name.endswith("_extra_state"):
-                entries[name] = entries[name].to(value.device, copy=True)
-        self.model.load_state_dict(entries)
+        load_entries(self.model, "", tensors, stored["extra"])
         for name, buffer in own["buffers"].items():
             buffer.copy_(stored["buffers"][name])
         self.steps, self.epochs = stored["steps"], stored["epochs"]
-        self.set_flags(stored["changed_flags"].get(index, flag) for index, flag in enumerate(self.initial_flags))
+        self.flags.load_changes(stored["changed_flags"])
         if is_fork and stored["recipe"] != self.recipe:
             self.optimization.load_with_own_schedule(stored, self.steps, self.epochs, self.steps_per_epoch)
         else:
@@ -113,9 +82,37 @@ class State:
         return stored["engine"]
 
 
-def check_shapes(own: Tensors, stored: Tensors) -> None:
+def load_entries(model: nn.Module, prefix: str, tensors: Tensors, extra: dict[str, Any]) -> None:
+    """Loads the model's `state_dict`, whose names have `prefix` in `tensors` and in `extra`."""
+    # A state_dict also carries the versions of its modules.
+    entries = model.state_dict()
+    for name, value in entries.items():
+        entries[name] = tensors[MODEL_PREFIX + prefix + name] if isinstance(value, Tensor) else extra[prefix + name]
+        if isinstance(value, Tensor) and name.endswith("_extra_state"):
+            entries[name] = entries[name].to(value.device, copy=True)
+    model.load_state_dict(entries)
+
+
+def check_version(tensors: Tensors, version: int) -> None:
+    if JSON_NAME not in tensors:
+        raise StateMismatch("the state to restore is not that of a Python script")
+    _, entries = json.loads(to_text(tensors[JSON_NAME]))
+    stored = dict(entries)["version"]
+    if stored > RANKS_VERSION:
+        raise StateMismatch(f"the state to restore has version {stored}, but this worker reads up to {RANKS_VERSION}: upgrade Convoy")
+    if stored != version:
+        raise StateMismatch("only one of the stored state and this job has ranks: keep python.form and python.ranks")
+
+
+def check_dtypes(weights: Tensors) -> None:
+    for name, tensor in weights.items():
+        if tensor.dtype not in DTYPE_NAMES:
+            raise ScriptError(f"{name} is {tensor.dtype}, which checkpoints can't hold: use one of {', '.join(map(str, DTYPE_NAMES))}")
+
+
+def check_shapes(own: Tensors, stored: Tensors, function: str = "model()") -> None:
     if names := sorted(own.keys() ^ stored.keys()):
-        raise StateMismatch(f"only one of the stored state and the script's model has {list_names(names)}: create all parameters and buffers in model()")
+        raise StateMismatch(f"only one of the stored state and the script's model has {list_names(names)}: create all parameters and buffers in {function}")
     for name, tensor in own.items():
         if tensor.shape != stored[name].shape and not name.endswith("_extra_state"):
             raise StateMismatch(f"{name} has the shape {list(stored[name].shape)} in the stored state, but {list(tensor.shape)} in the script's model")

@@ -95,3 +95,13 @@ def zero_words(count: int) -> Tensor:
 
 def words_for(byte_count: int) -> int:
     return -(-byte_count // WORD_BYTES)
+
+
+def pack_text(text: str) -> Tensor:
+    """The text as words. It must not end with NUL."""
+    data = text.encode(errors="replace")
+    return from_bytes(bytearray(data.ljust(words_for(len(data)) * WORD_BYTES, b"\0")), "I64", [words_for(len(data))])
+
+
+def unpack_text(words: Tensor) -> str:
+    return to_text(words.view(torch.uint8)).rstrip("\0") if len(words) else ""

@@ -10,14 +10,14 @@ import warnings
 from typing import Any, NoReturn
 
 from .attributes import container_of, differences
-from .batch_advice import bytes_per_sample, stated_batch, weight_bytes
+from .batch_advice import bytes_per_sample
 from .batch_file import read_batch, write_batch
 from .checks import Checks, Probe, batch_digest
 from .datasets import BatchSource
 from .errors import RANDOMNESS_CURE, ScriptError, list_names
-from .inspection import Inspection
 from .loading import Request
 from .process import START_ENVIRONMENT, START_FOLDER
+from .stated_batch import stated_batch
 from .tensors import pack, unpack
 
 WHEN = "in a fresh process that continues from the same state"
@@ -32,18 +32,17 @@ class Trial:
     def __init__(self, checks: Checks) -> None:
         self.checks = checks
         self.replica = checks.replica
-        # Its steps have only one of the shards, so their mean says nothing.
-        self.replica.buffer_check.watched.clear()
+        self.replica.train_without_peers()
         # The hooks are those of the check.
         warnings.filterwarnings("ignore", ".*when there are global hooks on modules")
 
     def save_state(self, engine: str) -> None:
-        self.packed = pack(self.replica.state.tensors(engine))
+        self.packed = pack(self.replica.state_tensors(engine))
         self.saved = self.checks.state_digests()
 
     def observe(self, probe: Probe) -> dict[str, Any]:
         checks = self.checks
-        return {"start": checks.start, "probe": probe, "state": checks.state_digests(), "attributes": checks.attributes.snapshot(), "drift": checks.drift()}
+        return {"start": checks.start, "probe": probe, "state": checks.state_digests(), "attributes": checks.attribute_snapshot(), "drift": checks.drift()}
 
     def start_fresh_process(self, probe: Probe) -> NoReturn:
         """Replaces this process, which also frees its memory."""
@@ -55,7 +54,7 @@ class Trial:
     def load_state(self, file: int) -> str:
         """Takes the earlier process's state, and returns Rust's part of it."""
         packed, saved, self.earlier = read_batch(file)
-        engine = self.replica.state.load(unpack(packed), is_fork=False)
+        engine = self.replica.load_state(unpack(packed), is_fork=False)
         if lost := differences(saved, self.checks.state_digests()):
             raise ScriptError(f"load_state_dict() does not restore what state_dict() returned for {list_names(lost)}: make the two match")
         return engine
@@ -82,16 +81,17 @@ class Trial:
         epochs = range(self.replica.training["epochs"])
         if not datasets.epoch_aware:
             return
-        request = Request(True, 0, list(range(min(datasets.samples, CHECKED_SAMPLES))))
+        sampler = self.replica.sampler
+        request = sampler.request(0, 0) if sampler else Request(True, 0, list(range(min(datasets.samples, CHECKED_SAMPLES))))
         before = batch_digest(datasets.load(request))
-        attributes = self.checks.attributes.snapshot()
+        attributes = self.checks.attribute_snapshot()
         for epoch in sorted({*epochs[:CHECKED_EPOCHS], *epochs[-CHECKED_EPOCHS:]}):
             datasets.set_epoch(epoch)
             # Training never asks for this batch, so its errors don't count.
             with contextlib.suppress(Exception):
-                datasets.load(Request(True, epoch, request.indexes[:SAMPLES_IN_EACH_EPOCH]))
+                datasets.load(request._replace(epoch=epoch, indexes=request.indexes[:SAMPLES_IN_EACH_EPOCH]))
         probes = [{"batch": before}, {"batch": batch_digest(datasets.load(request))}]
-        self.checks.judge("when set_epoch() returns to epoch 0 from later ones", probes, differences(attributes, self.checks.attributes.snapshot()))
+        self.checks.judge("when set_epoch() returns to epoch 0 from later ones", probes, differences(attributes, self.checks.attribute_snapshot()))
 
     def is_validation_random(self) -> bool:
         datasets, digests = self.replica.datasets, set()
@@ -102,8 +102,8 @@ class Trial:
 
     def batch_advice(self, source: BatchSource, step: int, samples: int) -> tuple[int | None, int | None, int]:
         """The batch size that the script states, and the memory of a sample and of the weights."""
-        inspection = Inspection(self.replica, source, step, 0, samples, samples)
-        return stated_batch(self.replica.script, self.replica.data_shards), bytes_per_sample(inspection), weight_bytes(self.replica.model)
+        inspection = self.checks.inspection(source, (step, 0, samples, samples))
+        return stated_batch(self.replica.script, self.replica.data_shards), bytes_per_sample(inspection), self.replica.weight_bytes()
 
     def report(self) -> tuple[str, list[str], list[str]]:
         """The script's parameters as JSON, notes and warnings."""
@@ -114,6 +114,6 @@ class Trial:
             script.notes.append(f"imported from outside the job's code, and so compared but not pinned or uploaded: {list_names(outside)}; see python.project")
         if self.is_validation_random():
             script.warnings.append("validation batches are augmented at random: check their transforms, and define validation_collate() if collate() mixes")
-        if extra := self.replica.state.describe("")[1]["extra"]:
+        if extra := self.replica.extra_state_names():
             script.warnings.append(f"`convoy fetch` leaves out {list_names(extra)}: return a tensor from get_extra_state(), or load with strict=False")
-        return json.dumps(script.defaults), script.notes, script.warnings
+        return json.dumps(script.defaults), list(dict.fromkeys(script.notes)), list(dict.fromkeys(script.warnings))

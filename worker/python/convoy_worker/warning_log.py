@@ -21,8 +21,10 @@ class WarningLog:
 
     def new_lines(self) -> list[str]:
         """What the worker has not logged yet."""
-        new = self.warnings[self.logged :]
-        self.logged = len(self.warnings)
+        # A script with ranks gives the same warnings for each of them.
+        distinct = list(dict.fromkeys(self.warnings))
+        new = distinct[self.logged :]
+        self.logged = len(distinct)
         return [log_line(warning) for warning in new]
 
 

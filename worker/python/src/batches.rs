@@ -1,5 +1,6 @@
 //! Supplies batches in the order in which a worker needs them, and implements that for the script's
-//! own datasets. The order of the samples and their accounting stay in Rust.
+//! own datasets. Their accounting stays in Rust, and so does their order unless a sampler chooses
+//! it.
 
 use std::collections::VecDeque;
 use std::iter::Peekable;
@@ -10,6 +11,7 @@ use convoy_data::{BatchRequest, Split};
 use convoy_engine::{BATCHES_AHEAD_PER_SHARD, EngineError, JobPlan, ProbesAhead};
 use convoy_replay::inspection::SampleDescription;
 use convoy_step::activity;
+use convoy_step::counts::Counts;
 
 use crate::inspection::Image;
 use crate::interpreter::{Object, call, invoke};
@@ -33,6 +35,14 @@ pub(crate) struct Batch {
 impl Batch {
     pub(crate) fn samples(&self) -> u64 {
         self.request.samples()
+    }
+
+    /// Counts the batch as trained on, with this mean loss.
+    pub(crate) fn add_to(&self, counts: &mut Counts, loss: f64) {
+        counts.samples += self.samples();
+        counts.hash_sum = counts.hash_sum.wrapping_add(self.hash_sum);
+        counts.skipped_samples += self.skipped;
+        counts.add_loss(loss * self.samples() as f64);
     }
 
     /// The activity that `convoy stack` shows.
@@ -92,9 +102,11 @@ pub(crate) struct ScriptBatches {
     pub(crate) replica: Object,
     pub(crate) plan: JobPlan,
     pub(crate) seed: u64,
+    /// The samples of the dataset; `None` if a sampler chooses among them.
+    pub(crate) shuffled_samples: Option<u64>,
     pub(crate) processes: usize,
     pub(crate) requests: Requests,
-    /// Later epochs are not loaded ahead. A checkpoint needs a batch too, and a loader that hangs
+    /// Later passes are not loaded ahead. A checkpoint needs a batch too, and a loader that hangs
     /// in the next epoch must not cost the work of this one.
     pub(crate) open_epoch: EpochIndex,
     pub(crate) ahead: VecDeque<Batch>,
@@ -142,27 +154,45 @@ impl ScriptBatches {
     }
 
     fn submit(&self, request: BatchRequest) -> Result<Batch, EngineError> {
-        let is_training = request.split == Split::Train;
-        let order = SampleOrder::new(self.seed, request.epoch, self.plan.epoch.samples());
-        let indexes = Vec::from_iter(request.positions.clone().map(|position| match is_training {
-            true => order.sample_at(position),
-            false => position,
-        }));
+        let (source, indexes) = self.start_loading(&request)?;
+        let hash = |(position, index): (u64, &u64)| {
+            sample_hash(
+                self.plan
+                    .samples
+                    .audited_entry(request.step, position, *index),
+            )
+        };
+        // A sampler's batch may have fewer samples than positions; its plan counts only these.
+        let entries = request.positions.clone().zip(indexes.iter().cycle());
         Ok(Batch {
-            hash_sum: indexes
-                .iter()
-                .copied()
-                .map(sample_hash)
-                .fold(0, u64::wrapping_add),
+            hash_sum: entries.map(hash).fold(0, u64::wrapping_add),
             skipped: 0,
-            source: call(
-                &self.replica,
-                "request_batch",
-                (is_training, request.epoch.0, &indexes),
-            )?,
+            source,
             indexes,
             request,
         })
+    }
+
+    /// Returns the source of the batch, and its samples.
+    fn start_loading(&self, request: &BatchRequest) -> Result<(Object, Vec<u64>), EngineError> {
+        let is_training = request.split == Split::Train;
+        let positions = request.positions.clone();
+        let indexes = match self.shuffled_samples {
+            _ if !is_training => Vec::from_iter(positions),
+            Some(samples) => {
+                let order = SampleOrder::new(self.seed, request.epoch, samples);
+                Vec::from_iter(positions.map(|position| order.sample_at(position)))
+            }
+            None => {
+                return call(
+                    &self.replica,
+                    "request_draws",
+                    (request.epoch.0, positions.start),
+                );
+            }
+        };
+        let arguments = (is_training, request.epoch.0, &indexes);
+        Ok((call(&self.replica, "request_batch", arguments)?, indexes))
     }
 }
 
@@ -173,7 +203,7 @@ impl Batches for ScriptBatches {
         // An evaluation belongs to the epoch of the step before it.
         let earlier_steps = u64::from(start.phase == Phase::Evaluate);
         let step = StepIndex(start.step.0.saturating_sub(earlier_steps));
-        self.open_epoch = self.plan.timeline.epochs_after(step);
+        self.open_epoch = self.plan.samples.pass_of(step);
         self.shards = shards.len();
         // Only the first step's batches, so that loading more does not delay a recovery.
         (0..self.shards.min(MAX_BATCHES_AHEAD)).try_for_each(|_| self.request_next())

@@ -2,6 +2,7 @@
 //! `convoy_worker.checks` judges the differences.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use convoy_common::digest::NUMERICS_VERSION;
 use convoy_common::ids::{ShardIndex, StepIndex};
@@ -12,7 +13,7 @@ use convoy_engine::{Engine, EngineError, Group};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::ScriptEngine;
-use crate::interpreter::{call, invoke};
+use crate::interpreter::{Object, call, invoke};
 use crate::spares::PendingChecks;
 use crate::state::digest_of_text;
 
@@ -40,8 +41,8 @@ impl ScriptEngine {
         step: StepIndex,
         shard: ShardIndex,
     ) -> Result<Snapshot, EngineError> {
-        let batch = self.batches.load(self.plan.request(step, shard))?;
-        call(&self.checks, "probe", (batch.source, step.0, shard.0))
+        let source = self.load_source(step, shard)?;
+        call(&self.checks, "probe", (source, step.0, shard.0))
     }
 
     /// A batch of the last of the completed `steps`: the script must not see a step too early.
@@ -57,15 +58,15 @@ impl ScriptEngine {
 
     /// Computes the canary from the job's first shard, twice.
     pub(crate) fn check_start(&mut self) -> Result<NumericsClass, EngineError> {
-        let load = |step| {
-            Ok::<_, EngineError>(
-                self.batches
-                    .load(self.plan.request(StepIndex(step), ShardIndex(0)))?
-                    .source,
-            )
-        };
+        let load = |step| self.load_source(StepIndex(step), ShardIndex(0));
         let (versions, results): (String, String) =
             call(&self.checks, "check_start", (load(0)?, load(1)?, load(0)?))?;
+        let mut max_shards = None;
+        if self.spec.has_ranks() {
+            max_shards = call(&self.checks, "plan_memory", (load(0)?,))?;
+            self.check_ranks(StepIndex(0))?;
+            invoke(&self.checks, "reset_baseline", ())?;
+        }
         self.compile_for_all_sizes()?;
         let mut description = format!("{versions}, Convoy's numerics {NUMERICS_VERSION}");
         let gpu = self.on_gpu.then(convoy_collective::describe_gpu);
@@ -86,11 +87,29 @@ impl ScriptEngine {
             description,
             canary,
             on_gpu: self.on_gpu,
-            script: Some(self.fingerprint(&gpu.unwrap_or_default())?),
+            script: Some(self.fingerprint(&gpu.unwrap_or_default(), max_shards)?),
         })
     }
 
-    fn fingerprint(&self, gpu: &str) -> Result<ScriptFingerprint, EngineError> {
+    fn load_source(&self, step: StepIndex, shard: ShardIndex) -> Result<Object, EngineError> {
+        Ok(self.batches.load(self.plan.request(step, shard))?.source)
+    }
+
+    /// Fails if the first two ranks end `step` with different weights, or if their results depend
+    /// on whether they share a worker.
+    fn check_ranks(&self, step: StepIndex) -> Result<(), EngineError> {
+        if self.spec.data_shards() < 2 {
+            return Ok(());
+        }
+        let load = |shard| self.load_source(step, ShardIndex(shard));
+        invoke(&self.checks, "check_ranks", (step.0, [load(0)?, load(1)?]))
+    }
+
+    fn fingerprint(
+        &self,
+        gpu: &str,
+        max_shards: Option<NonZeroU32>,
+    ) -> Result<ScriptFingerprint, EngineError> {
         let (files, versions, kernels, results): (String, Snapshot, String, String) =
             call(&self.checks, "describe_code", ())?;
         let kernels = format!("{kernels} {NUMERICS_VERSION} {gpu}");
@@ -100,6 +119,7 @@ impl ScriptEngine {
             cpu_model: short_digest(&cpu_model()),
             versions,
             results: short_digest(&results),
+            max_shards,
         })
     }
 
@@ -108,17 +128,43 @@ impl ScriptEngine {
         step: StepIndex,
         group: &Group<'_>,
     ) -> Result<(), EngineError> {
+        if self.spec.has_ranks() {
+            invoke(&self.checks, "compare_own_ranks", ())?;
+        }
+        if group.world == 1 {
+            return Ok(());
+        }
+        self.compare_draws(step, group)?;
         let own = Snapshot::from([("state".to_owned(), self.state_digest()?.to_string())]);
         let states = gather(group, &own)?;
         if states.iter().all(|state| *state == own) {
             return Ok(());
         }
         let drifts = self.gather_drift(group)?;
-        if group.shards.is_empty() {
+        if self.spec.has_ranks() {
+            // It may be the script's ranks that differ.
+            self.check_ranks(self.latest_request(step).step)?;
+        } else if group.shards.is_empty() {
             // A spare misses what `loss` does to the state, which is no fault of its node.
             self.require_loss_keeps_state(step)?;
         }
         invoke(&self.checks, "blame_state", (step.0, states, drifts))
+    }
+
+    /// Fails if the members' samplers have listed the current pass differently.
+    fn compare_draws(&self, steps: StepIndex, group: &Group<'_>) -> Result<(), EngineError> {
+        if !self.spec.has_sampler() {
+            return Ok(());
+        }
+        let pass = self.latest_request(steps).epoch;
+        let digest = call(&self.replica, "sampler.digest", (pass.0,))?;
+        let own = Snapshot::from([("draws".to_owned(), digest)]);
+        if gather(group, &own)?.iter().all(|other| *other == own) {
+            return Ok(());
+        }
+        Err(EngineError::Script(format!(
+            "sampler() draws different samples on different workers in epoch {pass}: let it depend only on set_epoch() and seeded generators, not on earlier epochs or the model"
+        )))
     }
 
     /// Fails if `loss` changes the state. That shows only on a member that hasn't called it for
@@ -198,6 +244,10 @@ impl ScriptEngine {
         let Some(canary) = self.canary.filter(|_| is_due) else {
             return Ok(None);
         };
+        if self.spec.has_ranks() {
+            // Other members would have to build rank 0 for a probe, so its owner checks alone.
+            return self.check_drift(step).map(|()| None);
+        }
         let stored = StoredProbe {
             canary: canary.to_string(),
             step: step.0,
@@ -206,6 +256,16 @@ impl ScriptEngine {
         serde_json::to_string(&stored)
             .map(Some)
             .map_err(EngineError::fatal)
+    }
+
+    /// Fails if attributes outside the state have changed, and a new replica gives other results.
+    fn check_drift(&self, steps: StepIndex) -> Result<(), EngineError> {
+        if !call::<bool>(&self.checks, "has_new_drift", ())? {
+            return Ok(());
+        }
+        let request = self.latest_request(steps);
+        let source = self.load_source(request.step, request.shard)?;
+        invoke(&self.checks, "check_drift", (source, request.step.0))
     }
 
     pub(crate) fn compare_after_restore(&self, json: &[u8]) -> Result<(), EngineError> {

@@ -17,7 +17,9 @@ impl ScriptEngine {
             return Ok(());
         }
         let first_size = self.plan.request(StepIndex(0), ShardIndex(0)).samples();
-        if let Some(request) = self.other_size(Phase::Train, first_size) {
+        // With equal shards, the search would go through a whole epoch in vain.
+        let has_sizes = !self.spec.has_equal_shards();
+        if has_sizes && let Some(request) = self.other_size(Phase::Train, first_size) {
             let source = self.batches.load(request)?.source;
             invoke(&self.checks, "probe", (source, 0, 0))?;
         }
@@ -34,19 +36,19 @@ impl ScriptEngine {
     /// gets a graph of its own.
     fn other_size(&self, phase: Phase, known: u64) -> Option<BatchRequest> {
         let is_training = phase == Phase::Train;
+        let timeline = self.plan.timeline;
+        let epoch_end = StepIndex(timeline.steps_per_epoch.min(timeline.total_steps()));
         let start = Position {
             generation: Generation(0),
-            step: StepIndex(if is_training {
-                0
-            } else {
-                self.plan.epoch.steps()
-            }),
+            step: if is_training { StepIndex(0) } else { epoch_end },
             phase,
         };
         let shards = Vec::from_iter((0..self.spec.data_shards()).map(ShardIndex));
         let requests = self.plan.requests(&shards, start);
         let mut in_phase = requests.take_while(|request| {
-            request.epoch.0 == 0 && (request.split == Split::Train) == is_training
+            let is_in_first_epoch =
+                request.step < epoch_end || !is_training && request.step == epoch_end;
+            is_in_first_epoch && (request.split == Split::Train) == is_training
         });
         in_phase.find(|request| request.samples() != known && request.samples() > 1)
     }

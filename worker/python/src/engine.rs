@@ -24,8 +24,10 @@ use convoy_step::state::{Accounting, StateCounts};
 use convoy_step::times::StepTimes;
 
 use crate::batches::Batches;
+use crate::exchange::Slots;
 use crate::idle_buckets::IdleBuckets;
 use crate::interpreter::{Object, invoke};
+use crate::rank_step::computed_shards;
 use crate::spares::PendingChecks;
 use crate::state::{EngineState, digest_of_text};
 use crate::tensor::TensorBuffer;
@@ -51,8 +53,12 @@ pub(crate) struct ScriptEngine {
     /// The next reduction: each gradient's [`magnitude`](convoy_step::scales::magnitude). In a
     /// group with spares the model's flags follow, because `loss` may change them.
     pub(crate) measured: Arc<HostBuffer<i32>>,
-    /// The last reduction: the [`Counts`](convoy_step::counts::Counts).
+    /// The last reduction of a step: the [`Counts`](convoy_step::counts::Counts).
     pub(crate) control: Arc<HostBuffer<i64>>,
+    /// With ranks, these take the place of `sums` and `measured`.
+    pub(crate) slots: Slots,
+    /// The shards whose batches are being loaded.
+    pub(crate) loaded_shards: Vec<ShardIndex>,
     pub(crate) reducer: Arc<dyn Reducer>,
     pub(crate) state: EngineState,
     /// Set by [`Engine::numerics_class`].
@@ -89,7 +95,8 @@ impl Engine for ScriptEngine {
             .map(|sum| (Arc::clone(sum) as _, ReduceOp::Sum));
         let measured = (Arc::clone(&self.measured) as _, ReduceOp::Max);
         let control = (Arc::clone(&self.control) as _, ReduceOp::Sum);
-        sums.chain([measured, control]).collect()
+        let reductions = sums.chain([measured, control]);
+        reductions.chain(self.slots.reductions()).collect()
     }
 
     fn connect(&mut self, reducer: Arc<dyn Reducer>, _: GroupVersion) {
@@ -105,11 +112,20 @@ impl Engine for ScriptEngine {
     }
 
     fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError> {
-        self.batches.prefetch(shards, start)
+        self.loaded_shards = if self.spec.has_ranks() {
+            computed_shards(shards).to_vec()
+        } else {
+            shards.to_vec()
+        };
+        self.batches.prefetch(&self.loaded_shards, start)
     }
 
     fn step(&mut self, request: StepRequest) -> Result<StepReport, EngineError> {
-        self.train_step(request)
+        if self.spec.has_ranks() {
+            self.train_ranks(request)
+        } else {
+            self.train_step(request)
+        }
     }
 
     fn times(&self) -> StepTimes {
@@ -192,8 +208,8 @@ impl Engine for ScriptEngine {
             Comparison::NewGroup => self.compare_new_members(step, group),
             Comparison::NewOwners => self.compare_new_owners(step, group),
             Comparison::Step => self.compare_new_spares(step, group),
-            _ if group.world == 1 => Ok(()),
             Comparison::State => self.compare_states(step, group),
+            _ if group.world == 1 => Ok(()),
             Comparison::Handover => self.compare_after_handover(step, group),
             Comparison::DisputedShard(shard) => self.compare_disputed(step, shard, group),
         }

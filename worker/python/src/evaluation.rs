@@ -101,9 +101,16 @@ impl ScriptEngine {
     ) -> Result<EvaluationCounts, EngineError> {
         invoke(&self.replica, "begin_evaluation", (tag.step.0,))?;
         let (plan, mut counts) = (self.plan, Counts::default());
-        for _ in 0..plan.evaluation.batches(&plan.epoch, group.shards, split) {
+        let batch_count = plan
+            .evaluation
+            .batches(&plan.samples.pass, &self.loaded_shards, split);
+        for _ in 0..batch_count {
             self.reducer.check()?;
             let batch = self.batches.next()?;
+            // A shadow gets the batches of its rank, but evaluates none.
+            if group.shards.is_empty() {
+                continue;
+            }
             activity::during(batch.describe(), || self.evaluate_batch(&batch))?;
             counts.samples += batch.samples();
             counts.skipped_samples += batch.skipped;

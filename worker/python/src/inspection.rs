@@ -12,7 +12,7 @@ use pyo3::FromPyObject;
 
 use crate::batches::Batch;
 use crate::engine::ScriptEngine;
-use crate::interpreter::{Object, call, module};
+use crate::interpreter::{Object, call};
 
 /// The shape and the planar values of an image.
 #[derive(FromPyObject)]
@@ -89,16 +89,9 @@ impl ScriptEngine {
     ) -> Result<ShardInspection, EngineError> {
         let (step, shard) = (request.step, request.shard);
         let batch = self.batches.load(self.plan.request(step, shard))?;
-        let (samples, step_samples) = (batch.samples(), self.plan.batch_samples(step));
-        let arguments = (
-            &self.replica,
-            &batch.source,
-            step.0,
-            shard.0,
-            samples,
-            step_samples,
-        );
-        let inspection: Object = call(&module("inspection")?, "Inspection", arguments)?;
+        let samples = batch.indexes.len();
+        let shard_in_step = (step.0, shard.0, samples, self.plan.batch_samples(step));
+        let inspection: Object = call(&self.checks, "inspection", (&batch.source, shard_in_step))?;
         let pass: ObservedPass = call(&inspection, "observe", ())?;
         (request.on_progress)();
 

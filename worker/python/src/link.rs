@@ -24,7 +24,7 @@ pub(crate) struct Link {
 
 #[pymethods]
 impl Link {
-    fn check(&self) -> PyResult<()> {
+    pub(crate) fn check(&self) -> PyResult<()> {
         self.reducer.check().map_err(group_broken)
     }
 
@@ -59,11 +59,16 @@ impl Link {
         outcome
     }
 
+    /// See [`Reducer::needs_confirmation`].
+    pub(crate) fn needs_confirmation(&self) -> bool {
+        self.reducer.needs_confirmation()
+    }
+
     fn pending(&self) -> MutexGuard<'_, Vec<usize>> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn group_broken(error: ReduceError) -> PyErr {
+pub(crate) fn group_broken(error: ReduceError) -> PyErr {
     GroupBroken::new_err(error.0)
 }

@@ -19,6 +19,7 @@ use convoy_step::reduce::noop_reducer;
 
 use crate::batches::{Batches, ScriptBatches, requests};
 use crate::engine::{LatestStep, ScriptEngine};
+use crate::exchange::Slots;
 use crate::idle_buckets::IdleBuckets;
 use crate::interpreter::{Object, call, invoke, module, with_python};
 use crate::reader_batches::ReaderBatches;
@@ -83,6 +84,33 @@ impl EngineLoader for ScriptLoader {
     }
 }
 
+/// The Python classes for a script with or without ranks.
+struct Classes {
+    replica_module: &'static str,
+    replica: &'static str,
+    checks_module: &'static str,
+    checks: &'static str,
+}
+
+impl Classes {
+    fn from_spec(spec: &JobSpec) -> Self {
+        if spec.has_ranks() {
+            return Self {
+                replica_module: "rank_replica",
+                replica: "RankReplica",
+                checks_module: "rank_checks",
+                checks: "RankChecks",
+            };
+        }
+        Self {
+            replica_module: "loss_replica",
+            replica: "LossReplica",
+            checks_module: "loss_checks",
+            checks: "LossChecks",
+        }
+    }
+}
+
 /// A script that is imported, and its data.
 struct OpenedScript {
     replica: Object,
@@ -107,19 +135,28 @@ impl ScriptEngine {
         };
         let replica = opened.replica;
         let plan = opened.plan;
-        let size_hint = shard_sizes::hint(&spec, &plan.epoch);
-        let arguments = (plan.epoch.steps(), processes, size_hint);
+        let size_hint = shard_sizes::hint(&spec, &plan.samples.pass);
+        let steps = plan.samples.total_steps();
+        let arguments = (plan.samples.steps_per_epoch(), steps, processes, size_hint);
         let sums: Vec<TensorBuffer> = call(&replica, "build", arguments)?;
         let sizes: Vec<u64> = call(&replica, "trained_sizes", ())?;
+        let classes = Classes::from_spec(&spec);
+        // With ranks, Python scales, clips and skips by itself.
+        let makes_update = !spec.has_ranks();
+        let scaled_parameters = if makes_update { sizes.len() } else { 0 };
+        let mut flags: Vec<u8> = Vec::new();
+        if makes_update {
+            flags = call(&replica, "state.flags.current", ())?;
+        }
         let mut bucket_members = Vec::new();
         // On CPUs, a group may have workers of a release that reduces all buckets.
-        if on_gpu {
+        if on_gpu && makes_update {
             bucket_members = call(&replica, "bucket_members", ())?;
         }
-        let loss_scale = LossScale::new(spec.training.precision == Precision::F16);
+        let loss_scale = LossScale::new(makes_update && spec.training.precision == Precision::F16);
         let mut engine = Self {
-            flag_count: call::<Vec<u8>>(&replica, "state.current_flags", ())?.len(),
-            checks: call(&module("checks")?, "Checks", (&replica,))?,
+            flag_count: flags.len(),
+            checks: call(&module(classes.checks_module)?, classes.checks, (&replica,))?,
             spec,
             on_gpu,
             plan,
@@ -130,10 +167,12 @@ impl ScriptEngine {
             metric_names: Vec::new(),
             sums: sums.into_iter().map(Arc::new).collect(),
             idle_buckets: IdleBuckets::new(bucket_members),
-            measured: Arc::new(HostBuffer::new(vec![0; sizes.len()])),
+            measured: Arc::new(HostBuffer::new(vec![0; scaled_parameters])),
             control: Arc::new(HostBuffer::new(vec![0; CONTROL_ELEMENTS])),
+            slots: Slots::new(),
+            loaded_shards: Vec::new(),
             reducer: noop_reducer(),
-            state: EngineState::new(sizes.len(), loss_scale),
+            state: EngineState::new(scaled_parameters, loss_scale),
             canary: None,
             pending: PendingChecks::default(),
             latest: LatestStep::default(),
@@ -150,7 +189,8 @@ fn import_script(
 ) -> Result<Object, EngineError> {
     let json = spec.to_json().map_err(EngineError::fatal)?;
     let arguments = (json, on_gpu, classes, spec.data_shards());
-    call(&module("replica")?, "Replica", arguments)
+    let names = Classes::from_spec(spec);
+    call(&module(names.replica_module)?, names.replica, arguments)
 }
 
 fn open_with_datasets(
@@ -172,6 +212,7 @@ fn open_with_datasets(
         replica: with_python(|py| Ok(replica.clone_ref(py)))?,
         plan,
         seed: spec.training.seed,
+        shuffled_samples: (!spec.has_sampler()).then_some(train_samples),
         processes,
         requests: requests(std::iter::empty()),
         open_epoch: EpochIndex(0),

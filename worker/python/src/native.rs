@@ -41,20 +41,20 @@ fn to_floats(mut sums: TensorMemory, factor: f32) {
     kernels::to_floats(sums.values_mut(), factor);
 }
 
-/// The offset and the bucket of each parameter, and the length of each bucket. On a GPU, frozen
-/// parameters get buckets of their own, which need no reduction.
+/// The offset and the bucket of each parameter, and the length of each bucket. Parameters with
+/// different `groups`, which count from 0, share no bucket.
 #[pyfunction]
 fn bucket_layout(
     sizes: Vec<usize>,
-    is_trained: Vec<bool>,
+    groups: Vec<usize>,
     on_gpu: bool,
 ) -> (Vec<usize>, Vec<usize>, Vec<usize>) {
-    let layout = if on_gpu {
-        let stages = Vec::from_iter(is_trained.into_iter().map(usize::from));
-        BucketLayout::new(&sizes, &stages, GPU_BUCKET_ELEMENTS)
+    let bucket_elements = if on_gpu {
+        GPU_BUCKET_ELEMENTS
     } else {
-        BucketLayout::new(&sizes, &vec![0; sizes.len()], RING_BUCKET_ELEMENTS)
+        RING_BUCKET_ELEMENTS
     };
+    let layout = BucketLayout::new(&sizes, &groups, bucket_elements);
     let lengths = layout.buckets.iter().map(|bucket| bucket.len()).collect();
     (layout.offsets, layout.bucket_of, lengths)
 }

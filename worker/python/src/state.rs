@@ -105,7 +105,7 @@ impl EngineState {
 impl ScriptEngine {
     /// A dict of the live tensors.
     pub(crate) fn state_tensors(&self) -> Result<Object, EngineError> {
-        call(&self.replica, "state.tensors", (self.state.to_json()?,))
+        call(&self.replica, "state_tensors", (self.state.to_json()?,))
     }
 
     /// Digests the values of a dict.
@@ -116,7 +116,7 @@ impl ScriptEngine {
     }
 
     fn load_tensors(&mut self, tensors: &Object, is_fork: bool) -> Result<(), EngineError> {
-        let json: String = call(&self.replica, "state.load", (tensors, is_fork))?;
+        let json: String = call(&self.replica, "load_state", (tensors, is_fork))?;
         self.state.load_json(&json)
     }
 

@@ -1,4 +1,5 @@
-//! The training step of a script. It follows the rules of `convoy_step`, like that of a graph.
+//! The training step of a script without ranks. It follows the rules of `convoy_step`, like that of
+//! a graph.
 //!
 //! **Invariant:** the state changes only after all reductions of the step are complete.
 
@@ -130,10 +131,7 @@ impl ScriptEngine {
         counts.comparison = request.comparison;
         counts.not_finite = u64::from(!are_buffers_finite);
         for (batch, loss) in step.batches.iter().zip(losses) {
-            counts.samples += batch.samples();
-            counts.hash_sum = counts.hash_sum.wrapping_add(batch.hash_sum);
-            counts.skipped_samples += batch.skipped;
-            counts.add_loss(loss * batch.samples() as f64);
+            batch.add_to(&mut counts, loss);
         }
         let are_finite = magnitudes.iter().all(|magnitude| magnitude.is_finite());
         self.latest.own_shards = OwnShards::new(&counts, Some(are_finite));
@@ -170,7 +168,7 @@ impl ScriptEngine {
         if request.shards == 0 {
             flags.fill(0);
         } else if !flags.is_empty() {
-            let own: Vec<i32> = call(&self.replica, "state.current_flags", ())?;
+            let own: Vec<i32> = call(&self.replica, "state.flags.current", ())?;
             flags.copy_from_slice(&own);
         }
         Ok(())
@@ -189,7 +187,7 @@ impl ScriptEngine {
         let loss: Object = call(
             &self.replica,
             "forward",
-            (inputs, number.0, batch.request.shard.0, batch.samples()),
+            (inputs, number.0, batch.request.shard.0, batch.indexes.len()),
         )?;
         step.stopwatch.lap(|times| &mut times.forward);
         self.reducer.check()?;
@@ -205,13 +203,18 @@ impl ScriptEngine {
         Ok(())
     }
 
+    /// The reducer's index for [`ScriptEngine::control`].
+    pub(crate) fn control_index(&self) -> usize {
+        self.sums.len() + 1
+    }
+
     /// Adds up `counts` over the group, and waits for all reductions of `link`.
     pub(crate) fn reduce_counts(&self, counts: Counts, link: &Link) -> Result<Counts, ReduceError> {
         if self.reducer.needs_confirmation() {
             link.finish()?;
         }
         self.control.values().copy_from_slice(&counts.to_control());
-        let submitted = link.submit(self.sums.len() + 1);
+        let submitted = link.submit(self.control_index());
         link.finish().and(submitted)?;
         Ok(Counts::from_control(&self.control.values()))
     }
@@ -220,7 +223,7 @@ impl ScriptEngine {
         let (values, state) = (self.measured.values(), &mut self.state);
         let (measured, flags) = values.split_at(state.magnitudes.len());
         if request.shards == 0 {
-            invoke(&self.replica, "state.set_flags", (flags,))?;
+            invoke(&self.replica, "state.flags.set", (flags,))?;
         }
         let loss_scale = outcome.scale.factor();
         let has_gradient =

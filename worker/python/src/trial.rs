@@ -1,6 +1,7 @@
 //! The check of `convoy new` and `convoy validate`. It trains the last step of the first epoch and
 //! the step after it, then repeats the second in a fresh process; see `convoy_worker.trial`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -28,6 +29,9 @@ pub(crate) struct TrialArguments {
     /// Compute on a GPU.
     #[arg(long)]
     gpu: bool,
+    /// End early if the script needs a value for this key of the spec. May be repeated.
+    #[arg(long, value_name = "KEY")]
+    choose: Vec<String>,
     /// Exit when the process with this pid dies.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,
@@ -41,8 +45,39 @@ pub(crate) fn run(arguments: &TrialArguments) -> anyhow::Result<()> {
     let spec = Arc::new(convoy_runtime::read_spec(&arguments.spec_file)?);
     let files = activity::during(OPENING_DATA, || Files::default().for_checking(&spec))?;
     // Without loader processes, changes of the dataset's attributes can be seen.
-    let mut engine = ScriptEngine::load(spec, &files, arguments.gpu, 0)?;
-    let environment = engine.numerics_class()?.description;
+    let loaded = ScriptEngine::load(spec, &files, arguments.gpu, 0);
+    let started = loaded.and_then(|mut engine| Ok((engine.numerics_class()?.description, engine)));
+    // A wrong key may also be why the start has failed.
+    let needed_keys = needed_keys(&arguments.choose)?;
+    if !needed_keys.is_empty() {
+        let report = ScriptReport {
+            needed_keys,
+            ..ScriptReport::default()
+        };
+        return write_report(arguments, &report);
+    }
+    let (environment, engine) = started?;
+    write_report(arguments, &try_steps(engine, arguments, environment)?)
+}
+
+/// The values that the script has asked for, for those of `keys` that it has.
+fn needed_keys(keys: &[String]) -> Result<BTreeMap<String, String>, EngineError> {
+    let mut needed: BTreeMap<String, String> = call(&module("needed_keys")?, "needed_keys", ())?;
+    needed.retain(|key, _| keys.contains(key));
+    Ok(needed)
+}
+
+fn write_report(arguments: &TrialArguments, report: &ScriptReport) -> anyhow::Result<()> {
+    std::fs::write(&arguments.report, serde_json::to_vec(report)?)
+        .with_context(|| format!("cannot write {}", arguments.report.display()))
+}
+
+/// Returns only in the fresh process.
+fn try_steps(
+    mut engine: ScriptEngine,
+    arguments: &TrialArguments,
+    environment: String,
+) -> anyhow::Result<ScriptReport> {
     let trial: Object = call(&module("trial")?, "Trial", (&engine.checks,))?;
     let timeline = engine.plan.timeline;
     // A job of one epoch has no step after it.
@@ -72,9 +107,9 @@ pub(crate) fn run(arguments: &TrialArguments) -> anyhow::Result<()> {
     let batch = engine
         .batches
         .load(engine.plan.request(second, ShardIndex(0)))?;
-    let shard = (&batch.source, second.0, batch.samples());
+    let shard = (&batch.source, second.0, batch.indexes.len());
     let (stated_batch, bytes_per_sample, weight_bytes) = call(&trial, "batch_advice", shard)?;
-    let report = ScriptReport {
+    Ok(ScriptReport {
         stated_batch,
         bytes_per_sample,
         weight_bytes,
@@ -84,11 +119,10 @@ pub(crate) fn run(arguments: &TrialArguments) -> anyhow::Result<()> {
         parameters: serde_json::from_str(&parameters)?,
         metrics: engine.metric_names,
         environment,
+        needed_keys: BTreeMap::new(),
         notes,
         warnings,
-    };
-    std::fs::write(&arguments.report, serde_json::to_vec(&report)?)
-        .with_context(|| format!("cannot write {}", arguments.report.display()))
+    })
 }
 
 /// Trains the step before `step`, and ends the epoch if that does.
@@ -96,7 +130,7 @@ fn train_up_to(engine: &mut ScriptEngine, step: StepIndex) -> Result<(), EngineE
     if let Some(before) = step.0.checked_sub(1) {
         train_one_shard(engine, StepIndex(before))?;
     }
-    if step.0 < engine.plan.epoch.steps() {
+    if step.0 < engine.plan.timeline.steps_per_epoch {
         return Ok(());
     }
     let metric = |name: &String| Metric {

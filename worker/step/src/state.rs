@@ -1,6 +1,7 @@
 //! The counters of the state that is replicated on all members.
 
 use convoy_common::ids::EpochIndex;
+use convoy_common::sample_plan::SamplePlan;
 use convoy_common::timeline::BestEvaluation;
 
 /// The scalar part of the replicated state.
@@ -25,6 +26,14 @@ pub struct Accounting {
 }
 
 impl Accounting {
+    /// The sums of a complete epoch.
+    pub fn planned(plan: &SamplePlan, epoch: EpochIndex) -> Self {
+        Self {
+            samples: plan.epoch_samples(epoch),
+            hash_sum: plan.epoch_hash_sum(epoch),
+        }
+    }
+
     pub fn add(&mut self, samples: u64, hash_sum: u64) {
         self.samples += samples;
         self.hash_sum = self.hash_sum.wrapping_add(hash_sum);

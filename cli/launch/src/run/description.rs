@@ -23,7 +23,7 @@ pub(super) fn job(
     let steps = match workload {
         Some(workload) => format!(
             "{} of {batch} images",
-            count(workload.plan.steps() * epochs, "step")
+            count(workload.plan.total_steps(), "step")
         ),
         None => format!("steps of {batch} samples"),
     };

@@ -2,20 +2,26 @@
 //! state, which must remain valid.
 
 use convoy_cli::failure::UsageError;
+use convoy_common::ledger::Audit;
 use convoy_common::spec::{JobSpec, Precision};
 
 use crate::spec_diff::{differing_keys, flatten_spec};
 
 /// Prefixes of the keys that the training state or the sample order depends on.
-const IMMUTABLE_KEYS: [&str; 10] = [
+const IMMUTABLE_KEYS: [&str; 15] = [
     "python.script",
     "python.project",
+    "python.form",
+    "python.ranks",
+    "python.sampler",
     "model.",
     "data.",
     "fork.",
     "optimizer.name",
     "training.seed",
     "training.global_batch",
+    "training.drop_last",
+    "training.evaluate_every_steps",
     "training.balance_classes",
     "training.reproducibility",
 ];
@@ -35,9 +41,15 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
     // With early stopping, the best evaluation score is part of the state.
     let is_ranking =
         |key: &str| parent.training.patience.is_some() && key.starts_with("training.best_");
+    // Each rank has a state of its own.
+    let is_world_size = |key: &str| {
+        let may_set_shards = ["training.data_shards", "elastic.max_workers"].contains(&key);
+        may_set_shards && parent.has_ranks() && parent.data_shards() != fork.data_shards()
+    };
     let mut changed = differing_keys(&[&before, &after]).into_iter();
     let immutable_key = changed.find(|key| {
-        (has_prefix(&IMMUTABLE_KEYS, key) && !has_prefix(&MUTABLE_KEYS, key)) || is_ranking(key)
+        let is_listed = has_prefix(&IMMUTABLE_KEYS, key) && !has_prefix(&MUTABLE_KEYS, key);
+        is_listed || is_ranking(key) || is_world_size(key)
     });
     let mut pairs = optional_state(parent).into_iter().zip(optional_state(fork));
     let toggled_key = pairs
@@ -59,6 +71,35 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         "a fork can't {change}, since it continues with its parent's state: to start a new job from the weights alone, {hint}"
     ))
     .into())
+}
+
+/// A parent with early stopping that has finished after `step` steps can continue only if the fork
+/// has steps left and, if the parent stopped early, more patience.
+pub(super) fn check_after_early_stopping(
+    parent: &JobSpec,
+    fork: &JobSpec,
+    step: u64,
+    audit: &Audit,
+) -> Result<(), String> {
+    let has_patience = parent.training.patience.is_some();
+    if !step.is_multiple_of(audit.steps_per_epoch) && (has_patience || parent.has_ranks()) {
+        // Its last evaluation has counted towards the patience, or its script has ended the epoch.
+        return Err("ends within an epoch: fork an earlier checkpoint with --step".to_owned());
+    }
+    if !has_patience {
+        return Ok(());
+    }
+    let ended_early = step < audit.total_steps;
+    let has_steps_left = step < fork.training.total_steps(audit.steps_per_epoch);
+    if has_steps_left && (!ended_early || fork.training.patience > parent.training.patience) {
+        return Ok(());
+    }
+    let key = if ended_early {
+        "training.patience"
+    } else {
+        fork.training.length_key()
+    };
+    Err(format!("has nothing left to train: raise {key} with --set"))
 }
 
 /// Allows a change of `model.freeze_epochs` only if neither the old nor the new value is before the

@@ -6,11 +6,11 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use convoy_cli::failure::UsageError;
-use convoy_cli::formatting::{count, printable};
-use convoy_cli::settings::{edited_text, parse_spec};
+use convoy_cli::formatting::printable;
+use convoy_cli::settings::{Setting, edited_text, parse_spec};
 use convoy_cli::{spec_file, starting_weights};
 use convoy_common::limits::MAX_DATA_SHARDS;
-use convoy_common::partition::EpochPlan;
+use convoy_common::sample_plan::SamplePlan;
 use convoy_common::script::ScriptReport;
 use convoy_common::spec::{ElasticSpec, JobSpec};
 use convoy_output::{eprint_line, print_line};
@@ -23,11 +23,16 @@ use super::{
     print_dataset_summary, quote_path, write_new,
 };
 use crate::arguments::NewArguments;
+use crate::commands::spec::describe_length;
 use crate::shards::{TargetWorkers, script_batch, stated_batch_warning};
 use crate::{ranking, script_check};
 
 /// For a machine without GPUs: that of a T4, the smallest that clouds offer.
 const ASSUMED_GPU_BYTES: u64 = 16 << 30;
+
+/// The keys whose values the check finds out from the script, unless `--set` gives them.
+const CHOSEN_KEYS: [&str; 4] = ["python.form", "python.ranks", "python.sampler", BATCH_KEY];
+const BATCH_KEY: &str = "training.global_batch";
 
 /// The parts of the spec that are known before the check.
 struct Template {
@@ -42,6 +47,8 @@ struct Template {
     gpu_bytes: Option<u64>,
     /// The lines for `best_by` and `best_is`, which the check fills in.
     ranking: String,
+    /// The TOML values of those [`CHOSEN_KEYS`] that the script needs.
+    chosen: BTreeMap<String, String>,
 }
 
 /// Whether the argument of `convoy new` is a script. Fails if a flag is for the other kind.
@@ -92,18 +99,20 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
             .gpus
             .then(|| script_check::gpu_memory_bytes().unwrap_or(ASSUMED_GPU_BYTES)),
         ranking: String::new(),
+        chosen: BTreeMap::new(),
     };
     let mut estimate = None;
     if let Some(data) = &arguments.data {
         let workload = template.add_data(&path_in_spec(data, &out)?, arguments, &out)?;
         estimate = workload.is_sampled.then_some(workload);
     }
-    let draft = template.draft(arguments, &out)?;
-    draft.check_workers(workers.count)?;
-    let mut report = script_check::check(&draft, arguments.python.as_deref(), arguments.gpus)?;
+    template
+        .draft(arguments, &out)?
+        .check_workers(workers.count)?;
+    let (draft, mut report) = template.check(arguments, &out)?;
     script_check::print_report(&report);
     if let Some(estimate) = &estimate {
-        report.train_samples = estimate.plan.samples();
+        report.train_samples = estimate.train_samples;
     }
     // Those that `--set` writes need no comment with their default.
     for name in draft
@@ -123,15 +132,14 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         .iter()
         .for_each(eprint_line);
     let batch = spec.training.global_batch;
-    let plan = EpochPlan::new(report.train_samples, batch.into(), spec.data_shards())?;
+    let plan = SamplePlan::from_spec(&spec, report.train_samples)?;
     write_new(&out, &text)?;
     print_line(format_args!(
-        "{} has {} samples, for {} of {} with a global batch of {batch}",
+        "{} has {} samples, for {} with a global batch of {batch}",
         out.display(),
         estimate.map_or(script_check::describe_splits(&spec, &report), |data| data
             .describe_splits()),
-        count(spec.training.epochs.into(), "epoch"),
-        count(plan.steps(), "step"),
+        describe_length(&spec, &plan),
     ));
     print_line(next_steps(&out, &spec, Some(workers), arguments));
     Ok(ExitCode::SUCCESS)
@@ -178,6 +186,39 @@ impl Template {
         starting_weights::check(&draft, &workload).map(|_| workload)
     }
 
+    /// Checks the script, and again with each set of keys that it turns out to need. Returns the
+    /// spec that passed.
+    fn check(
+        &mut self,
+        arguments: &NewArguments,
+        out: &Path,
+    ) -> anyhow::Result<(JobSpec, ScriptReport)> {
+        let given = Vec::from_iter(arguments.settings.iter().map(Setting::key));
+        loop {
+            let is_open = |key: &&str| {
+                !self.chosen.contains_key(*key) && !given.iter().any(|given| given == key)
+            };
+            let open_keys = Vec::from_iter(CHOSEN_KEYS.into_iter().filter(is_open));
+            let draft = self.draft(arguments, out)?;
+            let python = arguments.python.as_deref();
+            let mut report =
+                script_check::check_or_choose(&draft, python, arguments.gpus, &open_keys)?;
+            // The check ends with fewer open keys each time, whatever the script has reported.
+            report
+                .needed_keys
+                .retain(|key, _| open_keys.contains(&key.as_str()));
+            if report.needed_keys.is_empty() {
+                return Ok((draft, report));
+            }
+            for (key, value) in report.needed_keys {
+                eprint_line(printable(&format!(
+                    "note: the script needs {key} = {value}"
+                )));
+                self.chosen.insert(key, value);
+            }
+        }
+    }
+
     /// The spec for the check, with absolute paths. The number of samples is not known yet, so its
     /// data shards are as small as possible.
     fn draft(&self, arguments: &NewArguments, out: &Path) -> anyhow::Result<JobSpec> {
@@ -197,38 +238,64 @@ impl Template {
             ..
         } = self;
         let parameters = commented_parameters(&report.parameters);
-        let batch = script_batch(report, *data_shards, self.gpu_bytes);
-        let batch_source = match (report.stated_batch, self.gpu_bytes) {
-            (Some(_), _) => "; from the script's batch size".to_owned(),
-            (None, Some(bytes)) if report.bytes_per_sample.is_some() => {
+        let chosen_batch = self.chosen.get(BATCH_KEY);
+        let batch = chosen_batch
+            .cloned()
+            .unwrap_or_else(|| script_batch(report, *data_shards, self.gpu_bytes).to_string());
+        let is_stated = chosen_batch.is_some() || report.stated_batch.is_some();
+        let batch_source = match (is_stated, self.gpu_bytes) {
+            (true, _) => "; from the script's batch size".to_owned(),
+            (false, Some(bytes)) if report.bytes_per_sample.is_some() => {
                 format!("; for GPUs with {} GiB", bytes.div_ceil(1 << 30))
             }
-            (None, _) => String::new(),
+            (false, _) => String::new(),
         };
         let keep_best = match report.validation_samples {
             0 => "",
             _ => "keep_best = 1   # the best epoch stays, beside the newest ones\n",
         };
         let elastic = self.elastic_table();
+        let python_keys = self.python_keys();
         format!(
             r#"name = "{name}"
 
 [python]
 script = {script}
-# clip_norm = 1.0
-
+{python_keys}
 [python.parameters]   # override the default arguments of the script's functions
 {parameters}{data_tables}
 [training]
 epochs = {EPOCHS}
 global_batch = {batch}   # samples in a step, over all workers{batch_source}
-data_shards = {data_shards}   # the most workers that the job can have; loss() gets one shard
+data_shards = {data_shards}   # the most workers that the job can have; each call of the script gets one
 precision = "pytorch"   # as PyTorch and the script choose; or "bf16"
 {ranking}{elastic}
 [checkpoints]
 folder = "checkpoints"
 {keep_best}"#
         )
+    }
+
+    /// The lines of `[python]` after the script.
+    fn python_keys(&self) -> String {
+        let comments = [
+            (
+                "form",
+                "trains with setup() and step(); each data shard is a rank",
+            ),
+            ("ranks", "each data shard is a rank of torch.distributed"),
+            ("sampler", "the script's sampler chooses the samples"),
+        ];
+        let mut lines = String::new();
+        for (key, comment) in comments {
+            if let Some(value) = self.chosen.get(&format!("python.{key}")) {
+                lines += &format!("{key} = {value}   # {comment}\n");
+            }
+        }
+        if !self.chosen.contains_key("python.form") {
+            lines += "# clip_norm = 1.0\n";
+        }
+        lines
     }
 
     /// Empty if the defaults fit.

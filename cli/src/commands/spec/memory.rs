@@ -63,7 +63,7 @@ fn request_estimate(
         spec_json: spec.to_json()?,
         model: workload.model.clone(),
         images: [images.channels, images.height, images.width],
-        shard_samples: workload.plan.largest_shard(),
+        shard_samples: workload.plan.pass.largest_shard(),
         on_gpus: arguments.gpus || spec.training.gpus_per_worker() > 1,
         device_bytes: arguments.device_memory,
         uses_local_gpu: arguments.gpus,

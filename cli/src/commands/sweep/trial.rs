@@ -89,8 +89,8 @@ impl Trial {
     /// The step at which the current round ends. `None` until the job knows its number of steps.
     fn round_end_step(&self) -> Option<u64> {
         let steps = self.job.as_ref()?.progress.as_ref()?.steps;
-        Some(steps / u64::from(self.spec.training.epochs) * u64::from(self.epochs))
-            .filter(|step| *step > 0)
+        let end = self.spec.training.steps_per_epoch(steps) * u64::from(self.epochs);
+        Some(end.min(steps)).filter(|step| *step > 0)
     }
 
     /// The evaluation at the end of the trial's latest round, even if the job trained further. With

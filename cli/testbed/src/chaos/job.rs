@@ -69,6 +69,9 @@ fn build_spec(scenario: &Scenario, local: Option<&LocalCluster>) -> anyhow::Resu
     };
     if let Some(epochs) = job.epochs {
         spec.training.epochs = epochs;
+        // A job that trains by steps keeps the length of its epochs.
+        let interval = spec.training.evaluate_every_steps;
+        spec.training.steps = interval.map(|steps| steps.saturating_mul(epochs));
     }
     spec.check_workers(job.workers)?;
     Ok(spec)

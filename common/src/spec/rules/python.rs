@@ -2,7 +2,7 @@
 
 use super::path;
 use crate::document::Finding;
-use crate::spec::{JobSpec, is_default};
+use crate::spec::{JobSpec, Precision, ScriptForm, is_default};
 
 const IN_MODEL: &str = "remove it: the script's model() builds the network";
 const IN_LOSS: &str = "remove it, and do this in the script's loss()";
@@ -23,7 +23,36 @@ type IgnoredKey = (&'static str, bool, &'static str);
 pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
     let keys = [model_keys(spec), training_keys(spec), data_keys(spec)];
     let set_keys = keys.into_iter().flatten().filter(|(_, is_set, _)| *is_set);
-    set_keys.map(|(key, _, hint)| ignored(key, hint)).collect()
+    let mut findings = Vec::from_iter(set_keys.map(|(key, _, hint)| ignored(key, hint)));
+    findings.extend(check_step_form(spec));
+    findings.extend(check_sampler(spec));
+    findings
+}
+
+/// Convoy makes no update for such a script, so it can neither clip nor scale gradients.
+fn check_step_form(spec: &JobSpec) -> Vec<Finding> {
+    let python = spec.python.as_ref();
+    let Some(python) = python.filter(|python| python.form == ScriptForm::Step) else {
+        return Vec::new();
+    };
+    let reason = "has no effect with python.form = \"step\"";
+    let mut findings = Vec::new();
+    if python.clip_norm.is_some() {
+        let note = "remove it, and call clip_grad_norm_() in the script's step()";
+        findings.push(Finding::key(path("python.clip_norm"), reason).note(note));
+    }
+    if spec.training.precision == Precision::F16 {
+        let note = "set it to \"pytorch\", and use torch.autocast and a GradScaler in step()";
+        findings.push(Finding::value(path("training.precision"), reason).note(note));
+    }
+    findings
+}
+
+fn check_sampler(spec: &JobSpec) -> Option<Finding> {
+    (spec.has_sampler() && spec.data.is_some()).then(|| {
+        Finding::key(path("python.sampler"), "needs the script's own dataset()")
+            .note("remove this key, or the table [data]")
+    })
 }
 
 pub(in crate::spec) fn ignored(key: &str, hint: &str) -> Finding {

@@ -1,5 +1,6 @@
 //! Cross-field validation of a job spec's `[training]`.
 
+use super::super::training::MAX_EPOCHS;
 use super::super::{Balance, BestIs, Freeze, JobSpec, LossName, Precision, TrainingSpec};
 use super::path;
 use crate::document::Finding;
@@ -8,6 +9,7 @@ use crate::metrics::ACCURACY;
 pub(super) fn check(job: &JobSpec) -> Vec<Finding> {
     let spec = &job.training;
     let findings = [
+        check_evaluation_interval(spec),
         check_best_is(spec),
         check_adversarial_training(job),
         check_class_balancing(spec),
@@ -32,6 +34,20 @@ pub(super) fn check(job: &JobSpec) -> Vec<Finding> {
         ),
     ];
     findings.into_iter().flatten().collect()
+}
+
+fn check_evaluation_interval(spec: &TrainingSpec) -> Option<Finding> {
+    let interval = spec.evaluate_every_steps?;
+    let key_path = path("training.evaluate_every_steps");
+    let Some(steps) = spec.steps else {
+        let note = "set training.steps, or remove the key to evaluate after each epoch";
+        return Some(Finding::key(key_path, "is for jobs that train by steps").note(note));
+    };
+    let min_interval = steps.div_ceil(MAX_EPOCHS);
+    (1..min_interval).contains(&interval).then(|| {
+        let reason = format!("a job has at most {MAX_EPOCHS} evaluations");
+        Finding::value(key_path, reason).note(format!("set it to {min_interval} or more"))
+    })
 }
 
 fn check_best_is(spec: &TrainingSpec) -> Option<Finding> {

@@ -81,3 +81,28 @@ fn parameters_that_json_would_change_are_refused() {
         assert_eq!(refused_keys(result), ["python.parameters.a"]);
     }
 }
+
+#[test]
+fn step_form_refuses_the_keys_that_need_convoys_update() {
+    for (key, value) in [("python.clip_norm", "1.0"), ("training.precision", "'f16'")] {
+        let keys = format!("python.form = 'step'\n{key} = {value}");
+        assert_eq!(refused_keys(parse(&keys)), [key]);
+    }
+}
+
+#[test]
+fn ranks_need_equal_shards_which_may_have_one_sample() {
+    let with_shards = |shards| {
+        parse(&format!(
+            "python.ranks = true\ntraining.data_shards = {shards}"
+        ))
+    };
+    assert_eq!(with_shards(8).unwrap().data_shards(), 8);
+    assert_eq!(refused_keys(with_shards(3)), ["training.global_batch"]);
+}
+
+#[test]
+fn sampler_needs_the_scripts_own_dataset() {
+    let keys = format!("{IMAGES}\npython.sampler = true");
+    assert_eq!(refused_keys(parse(&keys)), ["python.sampler"]);
+}

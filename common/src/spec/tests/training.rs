@@ -47,3 +47,19 @@ fn best_by_selects_a_metric_or_lists_the_valid_ones() {
     let expected = "no metric \"f1\"; set one of [\"accuracy\", \"loss\", \"top5\", \"error\"]";
     assert!(error.contains(expected), "{error}");
 }
+
+#[test]
+fn steps_replace_epochs_and_are_evaluated_ten_times_by_default() {
+    let spec = parse(&replaced("epochs = 5", "steps = 95")).unwrap();
+    assert_eq!(spec.training.evaluate_every_steps, Some(10));
+    assert_eq!(spec.training.epochs, 10);
+    assert_eq!(JobSpec::from_json(&spec.to_json().unwrap()).unwrap(), spec);
+}
+
+#[test]
+fn evaluation_interval_needs_steps() {
+    check(
+        &replaced("epochs = 5", "epochs = 5\nevaluate_every_steps = 3"),
+        &["19:1 training.evaluate_every_steps: is for jobs that train by steps"],
+    );
+}

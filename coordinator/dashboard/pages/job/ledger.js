@@ -57,9 +57,10 @@ function origin({ parent, restored, reached_step: reached, start_step: start }) 
 function epochs({ epochs: complete, forgotten_epochs: forgotten, train_samples: samples }, job) {
   const amount = complete.length + forgotten;
   if (amount === 0) return h('p', { class: 'soft' }, 'No complete epoch yet.');
-  const odd = complete.filter((epoch) => epoch.samples !== samples);
-  const words = odd.length === 0
+  const audit = h('code', null, `convoy audit ${job}`);
+  // Workers end a job whose epoch differs from its plan, so another number means full batches.
+  const words = complete.every((epoch) => epoch.samples === samples)
     ? `${count(amount, 'complete epoch')}, each with all ${count(samples, 'sample')}.`
-    : `Epoch ${odd[0].epoch + 1} has ${number(odd[0].samples)} of ${count(samples, 'sample')}.`;
-  return h('p', { class: 'soft' }, swatch(odd.length === 0 ? 'steps' : 'recovery'), words, ' ', h('code', null, `convoy audit ${job}`), ' proves that each counted exactly once.');
+    : `${count(amount, 'complete epoch')} of up to ${count(complete[0].samples, 'planned draw')}.`;
+  return h('p', { class: 'soft' }, swatch('steps'), words, ' ', audit, ' proves that each counted exactly once.');
 }

@@ -68,6 +68,7 @@ fn script_fingerprint(wire: v1::ScriptFingerprint) -> Result<ScriptFingerprint, 
         cpu_model: wire.cpu_model,
         versions: wire.versions.into_iter().collect(),
         results: wire.results,
+        max_shards: std::num::NonZeroU32::new(wire.max_shards),
     })
 }
 

@@ -187,7 +187,7 @@ async fn learning_rate_schedule(
         .await?;
     let spec_and_progress = JobSpec::from_json(&submitted.json).ok().zip(progress);
     Ok(spec_and_progress.map(|(spec, progress)| {
-        Schedule::from_spec(&spec, progress.steps / u64::from(spec.training.epochs))
+        Schedule::from_spec(&spec, spec.training.steps_per_epoch(progress.steps))
     }))
 }
 

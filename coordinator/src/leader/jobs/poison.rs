@@ -1,8 +1,8 @@
 //! Detects poison data: a step whose samples crash every worker that computes them.
 
-use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
+use convoy_common::ids::{ShardIndex, StepIndex};
 use convoy_common::order::SampleOrder;
-use convoy_common::partition::EpochPlan;
+use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::{Balance, JobSpec};
 use convoy_state_machine::job::{Crashes, Job, WorkerProcess};
 use convoy_state_machine::limits::MAX_CRASHES;
@@ -58,17 +58,12 @@ pub(super) fn poison_failure(job: &Job) -> Option<String> {
 fn suspected_samples(job: &Job, crashes: &Crashes) -> Option<String> {
     let spec = JobSpec::from_json(job.spec.json()).ok()?;
     let StepIndex(step) = crashes.start;
-    if step > 0 && step.is_multiple_of(epoch_plan(job, &spec)?.steps()) {
+    let plan = SamplePlan::from_spec(&spec, job.dataset.as_ref()?.train_samples).ok()?;
+    if step > 0 && step.is_multiple_of(plan.steps_per_epoch()) {
         // The crash may have been in the previous epoch's evaluation instead.
         return None;
     }
     describe_samples(job, &spec, crashes.start, &crashes.shards)
-}
-
-fn epoch_plan(job: &Job, spec: &JobSpec) -> Option<EpochPlan> {
-    let samples = job.dataset.as_ref()?.train_samples;
-    let global_batch = spec.training.global_batch.into();
-    EpochPlan::new(samples, global_batch, spec.data_shards()).ok()
 }
 
 /// Lists the samples that `shards` have in the step after `completed`, as a suffix for a message.
@@ -78,16 +73,16 @@ pub(super) fn describe_samples(
     completed: StepIndex,
     shards: &[ShardIndex],
 ) -> Option<String> {
-    if spec.streaming().is_some() || spec.training.balance_classes == Balance::Sampling {
-        // The order depends on the data's blocks or labels, which only workers know.
+    let is_balanced = spec.training.balance_classes == Balance::Sampling;
+    if spec.streaming().is_some() || is_balanced || spec.has_sampler() {
+        // The order depends on the data's blocks or labels or on a script, which only workers know.
         return None;
     }
-    let plan = epoch_plan(job, spec)?;
-    let step = completed.0;
-    let epoch = EpochIndex(u32::try_from(step / plan.steps()).ok()?);
-    let order = SampleOrder::new(spec.training.seed, epoch, plan.samples());
+    let samples = job.dataset.as_ref()?.train_samples;
+    let plan = SamplePlan::from_spec(spec, samples).ok()?;
+    let order = SampleOrder::new(spec.training.seed, plan.pass_of(completed), samples);
     let shards = shards.iter();
-    let positions = shards.flat_map(|shard| plan.shard(step % plan.steps(), *shard));
+    let positions = shards.flat_map(|shard| plan.positions(completed, *shard));
     let listed: Vec<String> = positions
         .clone()
         .take(MAX_LISTED_SAMPLES)

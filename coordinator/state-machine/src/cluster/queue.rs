@@ -79,7 +79,7 @@ impl Cluster {
         priority: Option<Priority>,
     ) -> CommandResult {
         let job = self.open_job(id)?;
-        let (old_workers, old_priority) = (job.worker_range(), job.request.priority);
+        let (old_workers, old_priority) = (job.requested_range(), job.request.priority);
         let workers = workers.unwrap_or(old_workers);
         let priority = priority.unwrap_or(old_priority);
         check_range(&job.spec, workers)?;

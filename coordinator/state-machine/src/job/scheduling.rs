@@ -41,9 +41,20 @@ impl AssignedWorker {
 }
 
 impl Job {
-    /// The requested worker range, as submitted or last scaled.
+    /// [`Self::requested_range`] without the sizes that lack memory.
     #[must_use]
     pub fn worker_range(&self) -> WorkerRange {
+        let requested = self.requested_range();
+        WorkerRange {
+            min: requested
+                .min
+                .map(|min| min.max(self.min_workers_for_memory())),
+            ..requested
+        }
+    }
+
+    /// The worker range as submitted or last scaled.
+    pub(crate) fn requested_range(&self) -> WorkerRange {
         WorkerRange {
             min: self.request.min_workers,
             max: self.max_workers,

@@ -269,7 +269,10 @@ fn progress(job: &Job, live: LiveState<'_>) -> Option<Progress> {
     // steps later. Estimate the epoch and samples at the current step.
     let has_stopped = job.is_queued() || !is_training;
     if is_rolled_back || (has_stopped && step < reached) {
-        let steps_per_epoch = (progress.steps / u64::from(progress.epochs.max(1))).max(1);
+        let steps_per_epoch = progress
+            .steps
+            .div_ceil(progress.epochs.max(1).into())
+            .max(1);
         let epoch = reached.0.saturating_sub(1) / steps_per_epoch;
         progress.epoch = EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX));
         progress.samples = (progress.samples / step.0.max(1)).saturating_mul(reached.0);

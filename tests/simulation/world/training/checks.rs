@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{Generation, Phase, Position, StepIndex, WorkerRef};
 use convoy_common::ledger::Ledger;
+use convoy_common::sample_plan::Batching;
 use convoy_common::timeline::BestEvaluation;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::{Checkpoint, GenerationRecord};
@@ -283,6 +284,7 @@ impl JobChecker {
             global_batch: plan.global_batch,
             data_shards: plan.data_shards,
             epochs: plan.epochs,
+            batching: Batching::EverySample,
             generations: recorded.generations,
             forgotten_epochs: recorded.forgotten_epochs,
             ends: recorded.ends,

@@ -78,6 +78,7 @@ impl ToyJob {
             course: JobTimeline {
                 steps_per_epoch: epoch_plan.steps(),
                 epochs: plan.epochs,
+                max_steps: None,
                 checkpoint_every_epochs: plan.checkpoint_every_epochs,
                 checkpoint_every_steps: every_steps.and_then(NonZeroU64::new),
                 patience: plan.patience.and_then(NonZeroU32::new),

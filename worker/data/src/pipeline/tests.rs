@@ -453,11 +453,9 @@ fn start_job(start: u64, threads: usize) -> Pipeline {
         validation_samples: 0,
         micro_batch: 3,
     };
-    let epochs = EpochIndex(0)..EpochIndex(2);
     let shards = [0, 1, 2].map(ShardIndex);
     let requests = job_requests(
-        &plan,
-        epochs,
+        &convoy_common::sample_plan::SamplePlan::from_passes(plan, 2),
         &shards,
         StepIndex(start),
         Phase::Train,

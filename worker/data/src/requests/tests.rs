@@ -105,7 +105,7 @@ proptest! {
         } else {
             (StepIndex(start), Phase::Train)
         };
-        let job: Vec<_> = job_requests(&plan, epochs.clone(), &owned, start, phase, evaluation).collect();
+        let job: Vec<_> = job_requests(&SamplePlan::from_passes(plan, 3), &owned, start, phase, evaluation).collect();
         let in_split = |split| job.iter().filter(move |request| request.split == split).cloned();
         let training: Vec<_> = training_requests(&plan, epochs, &owned, start).collect();
         prop_assert_eq!(in_split(Split::Train).collect::<Vec<_>>(), training);
@@ -170,9 +170,9 @@ fn a_job_that_only_has_to_finish_computes_nothing() {
         validation_samples: 0,
         micro_batch: 4,
     };
-    let epochs = EpochIndex(0)..EpochIndex(2);
+    let plan = SamplePlan::from_passes(plan, 2);
     let (owned, end) = ([ShardIndex(0)], StepIndex(4));
-    let mut remaining = job_requests(&plan, epochs, &owned, end, Phase::Finish, evaluation);
+    let mut remaining = job_requests(&plan, &owned, end, Phase::Finish, evaluation);
     assert_eq!(remaining.next(), None);
 }
 
@@ -184,7 +184,34 @@ fn spare_has_no_requests_however_long_the_job_is() {
         validation_samples: 10,
         micro_batch: 4,
     };
-    let epochs = EpochIndex(0)..EpochIndex(u32::MAX);
-    let mut requests = job_requests(&plan, epochs, &[], StepIndex(0), Phase::Train, sizes);
+    let plan = SamplePlan::from_passes(plan, u32::MAX);
+    let mut requests = job_requests(&plan, &[], StepIndex(0), Phase::Train, sizes);
     assert_eq!(requests.next(), None);
+}
+
+#[test]
+fn job_by_steps_is_evaluated_within_passes_and_after_its_last_step() {
+    let batching = convoy_common::sample_plan::Batching::BySteps {
+        steps: 5,
+        steps_per_epoch: 3,
+    };
+    let plan = SamplePlan::new(9, 4, 1, 0, batching).unwrap();
+    let sizes = EvaluationSizes {
+        samples: 1,
+        validation_samples: 0,
+        micro_batch: 4,
+    };
+    let listed = |start, phase| {
+        let requests = job_requests(&plan, &[ShardIndex(0)], StepIndex(start), phase, sizes);
+        let describe = |request: BatchRequest| match request.split {
+            Split::Train => format!("pass {} {:?}", request.epoch, request.positions),
+            Split::Test | Split::Validation => format!("evaluation after {}", request.step),
+        };
+        Vec::from_iter(requests.map(describe)).join(", ")
+    };
+    assert_eq!(
+        listed(1, Phase::Train),
+        "pass 0 4..8, pass 1 0..4, evaluation after 3, pass 1 4..8, pass 2 0..4, evaluation after 5"
+    );
+    assert_eq!(listed(5, Phase::Evaluate), "evaluation after 5");
 }

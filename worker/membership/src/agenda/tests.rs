@@ -5,6 +5,7 @@ use super::*;
 const TIMELINE: JobTimeline = JobTimeline {
     steps_per_epoch: 10,
     epochs: 3,
+    max_steps: None,
     checkpoint_every_epochs: 2,
     checkpoint_every_steps: None,
     patience: None,

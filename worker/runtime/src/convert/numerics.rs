@@ -34,6 +34,7 @@ fn script_fingerprint(script: ScriptFingerprint) -> v1::ScriptFingerprint {
         cpu_model: script.cpu_model,
         versions: script.versions.into_iter().collect(),
         results: script.results,
+        max_shards: script.max_shards.map_or(0, u32::from),
     }
 }
 

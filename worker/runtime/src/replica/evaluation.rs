@@ -28,7 +28,7 @@ impl Training {
             validation_skipped = self.loaded.engine.skipped_samples();
         }
         let counts = self.evaluate_split(Split::Test, group)?;
-        let skipped = self.skipped_samples(validation_skipped);
+        let skipped = self.skipped_samples(epoch, validation_skipped);
         let classes = self.with_group(group, |engine, group| engine.class_results(group))?;
         self.record_time(Activity::Evaluation);
         // The group is not needed from here on, so the sample accounting is reset together with the
@@ -63,17 +63,22 @@ impl Training {
 
     /// The epoch's skipped samples. Call right after the test evaluation, with the validation
     /// split's count.
-    fn skipped_samples(&self, validation: Option<u64>) -> Option<SkippedSamples> {
-        let (plan, sizes) = (self.loaded.job.plan.epoch, self.loaded.job.plan.evaluation);
-        let epoch = self.progress.epoch_skips;
+    fn skipped_samples(
+        &self,
+        epoch: EpochIndex,
+        validation: Option<u64>,
+    ) -> Option<SkippedSamples> {
+        let train_samples = self.loaded.job.plan.samples.epoch_samples(epoch);
+        let sizes = self.loaded.job.plan.evaluation;
+        let skips = self.progress.epoch_skips;
         let skipped = SkippedSamples {
-            train: epoch.skipped,
-            train_samples: plan.samples(),
+            train: skips.skipped,
+            train_samples,
             test: self.loaded.engine.skipped_samples()?,
             test_samples: sizes.samples,
             validation: validation.unwrap_or(0),
             validation_samples: sizes.validation_samples,
-            is_lower_bound: epoch.samples < plan.samples(),
+            is_lower_bound: skips.samples < train_samples,
         };
         skipped.any().then_some(skipped)
     }

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use convoy_common::best::RankingMetric;
-use convoy_common::ids::{Generation, StepIndex, WorkerRef};
+use convoy_common::ids::{EpochIndex, Generation, StepIndex, WorkerRef};
 use convoy_common::metrics::{LOSS, Metric};
-use convoy_common::order::dataset_hash_sum;
 use convoy_common::spec::JobSpec;
 use convoy_data::Files;
 use convoy_engine::numerics::NumericsClass;
@@ -23,8 +22,8 @@ pub(crate) struct LoadedJob {
     pub(crate) job: JobDescription,
     /// The metric that selects the best epoch.
     pub(crate) ranking: RankingMetric,
-    /// The expected sample count and hash sum of a complete epoch.
-    pub(crate) full_epoch: Accounting,
+    /// The expected sample count and hash sum of the first epoch.
+    first_epoch: Accounting,
     pub(crate) numerics: NumericsClass,
     pub(crate) engine: Box<dyn Engine>,
 }
@@ -49,7 +48,7 @@ impl LoadedJob {
         let samples = job.dataset.train_samples;
         tracing::info!(
             samples,
-            steps_per_epoch = job.plan.epoch.steps(),
+            steps_per_epoch = job.plan.timeline.steps_per_epoch,
             threads = spec.training.threads_per_worker,
             "data and model are loaded"
         );
@@ -60,10 +59,7 @@ impl LoadedJob {
         };
         Ok(Self {
             ranking: ranking.map_err(EngineError::fatal)?,
-            full_epoch: Accounting {
-                samples,
-                hash_sum: dataset_hash_sum(samples),
-            },
+            first_epoch: Accounting::planned(&job.plan.samples, EpochIndex(0)),
             numerics: engine.numerics_class()?,
             files: files.clone(),
             spec,
@@ -71,6 +67,15 @@ impl LoadedJob {
             job,
             engine,
         })
+    }
+
+    /// What the samples of `epoch` must add up to.
+    pub(super) fn planned_sums(&self, epoch: EpochIndex) -> Accounting {
+        let plan = &self.job.plan.samples;
+        if plan.epoch_samples(epoch) == self.first_epoch.samples {
+            return self.first_epoch;
+        }
+        Accounting::planned(plan, epoch)
     }
 
     /// Ranks an epoch's evaluation, and records it in the state. Returns its metrics.

@@ -7,6 +7,7 @@ use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{EpochIndex, Position};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
 use convoy_common::metrics::{NO_ACCURACY, NO_LOSS};
+use convoy_common::timeline::JobTimeline;
 use convoy_step::report::StepReport;
 
 use super::epoch_end::{EpochEnd, EpochSkips};
@@ -30,6 +31,7 @@ pub(crate) struct Progress {
     pub(crate) epoch: EpochIndex,
     pub(crate) epochs: u32,
     pub(crate) total_steps: u64,
+    steps_per_epoch: u64,
     /// Mean loss and accuracy of the latest step, measured here or received in a handover.
     pub(crate) loss: f64,
     pub(crate) accuracy: f64,
@@ -54,10 +56,19 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
+    pub(crate) fn from_timeline(timeline: JobTimeline) -> Self {
+        Self {
+            steps_per_epoch: timeline.steps_per_epoch,
+            ..Self::new(timeline.epochs, timeline.total_steps())
+        }
+    }
+
+    /// For epochs of equal length.
     pub(crate) fn new(epochs: u32, total_steps: u64) -> Self {
         Self {
             epochs,
             total_steps,
+            steps_per_epoch: total_steps / u64::from(epochs.max(1)),
             loss: NO_LOSS,
             accuracy: NO_ACCURACY,
             ..Self::default()
@@ -75,8 +86,7 @@ impl Progress {
         self.set_completed(completed);
         let step = completed.position.step.0;
         // Derive the epoch from the step, since after a restore there is no other source.
-        let steps_per_epoch = self.total_steps / u64::from(self.epochs.max(1));
-        let epoch = step.saturating_sub(1) / steps_per_epoch.max(1);
+        let epoch = step.saturating_sub(1) / self.steps_per_epoch.max(1);
         self.epoch = EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX));
         // Forget the skipped steps that a rollback has undone.
         if self.first_skipped.iter().any(|skipped| *skipped >= step) {

@@ -55,7 +55,7 @@ impl Replay {
             train_samples: job.dataset.train_samples,
             test_samples: job.dataset.test_samples,
             index_hash: job.dataset.index_hash,
-            steps_per_epoch: job.plan.epoch.steps(),
+            steps_per_epoch: job.plan.timeline.steps_per_epoch,
             numerics: numerics.description.clone(),
             canary: numerics.canary.0,
             class_names: job.class_names.clone(),
@@ -88,8 +88,9 @@ impl Replay {
                 with_pictures,
             } => {
                 let count = self.loaded.job.dataset.train_samples;
+                // With a sampler, `count` is the number of draws.
                 ensure!(
-                    samples.iter().all(|index| *index < count),
+                    self.loaded.spec.has_sampler() || samples.iter().all(|index| *index < count),
                     "the job has more training samples than the {count} that are here"
                 );
                 let describe = |index| self.loaded.engine.describe_sample(index, with_pictures);

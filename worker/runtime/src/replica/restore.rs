@@ -46,7 +46,13 @@ pub(super) fn restore_fork(
     let counts = engine.state_counts();
     let (samples, best) = (counts.accounting.samples, counts.best);
     if timeline.phase_after_restore(StepIndex(fork.step), samples, best) == Phase::Finish {
-        let reason = "nothing is left to train: raise training.epochs or training.patience";
+        let key = spec.training.length_key();
+        let reason = format!("nothing is left to train: raise {key} or training.patience");
+        return Err(fork.mismatch(reason));
+    }
+    if samples == 0 && !fork.step.is_multiple_of(timeline.steps_per_epoch) {
+        // The checkpoint was written after the evaluation of a short last epoch.
+        let reason = "its epoch has been ended early: fork an earlier checkpoint with --step";
         return Err(fork.mismatch(reason.to_owned()));
     }
     Ok(())

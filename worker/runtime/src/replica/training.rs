@@ -100,8 +100,7 @@ impl Training {
         let curves = CurveWriter::new(&loaded);
         let loss_file = LossFile::new(&loaded);
         let agenda = loaded.agenda();
-        let timeline = loaded.job.plan.timeline;
-        let progress = Progress::new(timeline.epochs, timeline.total_steps());
+        let progress = Progress::from_timeline(loaded.job.plan.timeline);
         Self {
             loaded,
             builder,
@@ -286,7 +285,7 @@ impl Training {
         self.digest = None;
         self.agenda.on_step_completed(writers);
         if self.agenda.position().phase == Phase::Evaluate {
-            let expected = self.loaded.full_epoch;
+            let expected = self.loaded.planned_sums(epoch);
             let found = self.loaded.engine.state_counts().accounting;
             found.check(epoch, expected).map_err(EngineError::fatal)?;
         }
@@ -334,13 +333,10 @@ impl Training {
 
     /// The job's totals, derived from the position and the state.
     pub(super) fn completed(&self) -> CompletedWork {
-        let plan = self.loaded.job.plan.epoch;
         let position = self.agenda.position();
-        let step = position.step.0;
-        let (epochs, step_in_epoch) = (step / plan.steps(), step % plan.steps());
         CompletedWork {
             position,
-            samples: epochs * plan.samples() + plan.batch(step_in_epoch).start,
+            samples: self.loaded.job.plan.samples.samples_before(position.step),
             updates: self.loaded.engine.state_counts().updates,
         }
     }

@@ -211,7 +211,7 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<
             Some(shortage) => shortage.to_string(),
             None => format!(
                 "waits for {}: {present} there, {loading} loading data and model",
-                pluralize(min_members, "worker")
+                describe_min_members(job)
             ),
         }
     } else if !worker_set.loading.is_empty() {
@@ -223,6 +223,14 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<
         "is about to continue".to_owned()
     };
     Some(format!("{cause}; {wait_message}"))
+}
+
+fn describe_min_members(job: &Job) -> String {
+    let workers = pluralize(job.min_members(), "worker");
+    if job.min_workers_for_memory() > job.spec.bounds().min_workers {
+        return format!("{workers}, since fewer lack the memory for its ranks");
+    }
+    workers
 }
 
 /// The status of a job whose workers all left gracefully.

@@ -83,6 +83,7 @@ pub(super) fn accepted_code() -> Command {
         cpu_model: 3,
         versions: [("torch".to_owned(), "2.11.0".to_owned())].into(),
         results: 4,
+        max_shards: None,
     };
     Command::AcceptCode {
         job: job("digits-1"),

@@ -1,0 +1,227 @@
+//! Says which samples each step of a job takes, where its epochs end, and what each epoch must add
+//! up to.
+//!
+//! A *pass* goes through the training split once, in an order of its own. An *epoch* is the steps
+//! between two evaluations. The two are the same unless the job trains by steps. A *draw* is one
+//! position of one step.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{EpochIndex, ShardIndex, StepIndex};
+use crate::order::dataset_hash_sum;
+use crate::partition::{EpochPlan, PlanError};
+use crate::spec::JobSpec;
+
+/// How a job cuts its passes into batches, and its steps into epochs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Batching {
+    /// An epoch has each sample once, in batches of nearly equal size.
+    #[default]
+    EverySample,
+    /// An epoch is one pass in full batches.
+    FullBatches,
+    /// Full batches, with epochs that ignore the ends of passes. The last epoch may be shorter.
+    BySteps { steps: u64, steps_per_epoch: u64 },
+}
+
+/// The plan of a whole job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SamplePlan {
+    /// The batches of one pass.
+    pub pass: EpochPlan,
+    steps_per_epoch: u64,
+    total_steps: u64,
+    counts_draws: bool,
+}
+
+impl SamplePlan {
+    /// `epochs` is ignored if the job trains by steps.
+    ///
+    /// # Errors
+    /// If there are too few samples.
+    pub fn new(
+        samples: u64,
+        global_batch: u64,
+        data_shards: u32,
+        epochs: u32,
+        batching: Batching,
+    ) -> Result<Self, PlanError> {
+        let full_batches = || EpochPlan::with_full_batches(samples, global_batch, data_shards);
+        Ok(match batching {
+            Batching::EverySample => {
+                Self::from_passes(EpochPlan::new(samples, global_batch, data_shards)?, epochs)
+            }
+            Batching::FullBatches => Self {
+                counts_draws: true,
+                ..Self::from_passes(full_batches()?, epochs)
+            },
+            Batching::BySteps {
+                steps,
+                steps_per_epoch,
+            } => Self {
+                pass: full_batches()?,
+                steps_per_epoch: steps_per_epoch.max(1),
+                total_steps: steps,
+                counts_draws: true,
+            },
+        })
+    }
+
+    /// The plan of a job whose training split has `samples` samples.
+    ///
+    /// # Errors
+    /// If these are too few.
+    pub fn from_spec(spec: &JobSpec, samples: u64) -> Result<Self, PlanError> {
+        let training = &spec.training;
+        let batch = training.global_batch.into();
+        let shards = spec.data_shards();
+        Self::new(samples, batch, shards, training.epochs, spec.batching())
+    }
+
+    /// Epochs that each take every sample once.
+    #[must_use]
+    pub fn from_passes(pass: EpochPlan, epochs: u32) -> Self {
+        Self {
+            pass,
+            steps_per_epoch: pass.steps(),
+            total_steps: pass.steps().saturating_mul(epochs.into()),
+            counts_draws: false,
+        }
+    }
+
+    /// The steps of each epoch but perhaps the last.
+    #[must_use]
+    pub fn steps_per_epoch(&self) -> u64 {
+        self.steps_per_epoch
+    }
+
+    #[must_use]
+    pub fn total_steps(&self) -> u64 {
+        self.total_steps
+    }
+
+    /// The pass that `step` belongs to, which selects the order of the samples.
+    #[must_use]
+    pub fn pass_of(&self, step: StepIndex) -> EpochIndex {
+        EpochIndex(u32::try_from(step.0 / self.pass.steps()).unwrap_or(u32::MAX))
+    }
+
+    /// The positions in its pass that a data shard takes in `step`.
+    #[must_use]
+    pub fn positions(&self, step: StepIndex, shard: ShardIndex) -> Range<u64> {
+        self.pass.shard(step.0 % self.pass.steps(), shard)
+    }
+
+    /// The samples of all steps before `step`.
+    #[must_use]
+    pub fn samples_before(&self, step: StepIndex) -> u64 {
+        let passes = step.0 / self.pass.steps();
+        passes * self.pass.samples() + self.pass.batch(step.0 % self.pass.steps()).start
+    }
+
+    #[must_use]
+    pub fn epoch_steps(&self, epoch: EpochIndex) -> Range<u64> {
+        let start_of = |epoch: u64| (epoch * self.steps_per_epoch).min(self.total_steps);
+        start_of(epoch.0.into())..start_of(u64::from(epoch.0) + 1)
+    }
+
+    /// The epochs that have ended after `step` steps.
+    #[must_use]
+    pub fn complete_epochs(&self, step: StepIndex) -> u64 {
+        if step.0 >= self.total_steps {
+            return self.total_steps.div_ceil(self.steps_per_epoch);
+        }
+        step.0 / self.steps_per_epoch
+    }
+
+    #[must_use]
+    pub fn epoch_samples(&self, epoch: EpochIndex) -> u64 {
+        let Range { start, end } = self.epoch_steps(epoch);
+        self.samples_before(StepIndex(end)) - self.samples_before(StepIndex(start))
+    }
+
+    /// The sum of the hashes of what [`Self::audited_entry`] returns in `epoch`. Takes time in
+    /// proportion to its samples.
+    #[must_use]
+    pub fn epoch_hash_sum(&self, epoch: EpochIndex) -> u64 {
+        dataset_hash_sum(self.epoch_samples(epoch))
+    }
+
+    /// The number under which the audit counts the `sample` at a position of `step`. If an epoch
+    /// does not have each sample once, that is the number of the draw within the epoch.
+    #[must_use]
+    pub fn audited_entry(&self, step: StepIndex, position: u64, sample: u64) -> u64 {
+        if !self.counts_draws {
+            return sample;
+        }
+        let batch = self.pass.samples() / self.pass.steps();
+        step.0 % self.steps_per_epoch * batch + position % batch
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::order::sample_hash;
+
+    fn by_steps(samples: u64, steps: u64, steps_per_epoch: u64) -> SamplePlan {
+        let batching = Batching::BySteps {
+            steps,
+            steps_per_epoch,
+        };
+        SamplePlan::new(samples, 6, 3, 0, batching).unwrap()
+    }
+
+    #[test]
+    fn full_batches_leave_out_the_rest_of_a_pass() {
+        let plan = SamplePlan::new(20, 6, 3, 2, Batching::FullBatches).unwrap();
+        assert_eq!(plan.total_steps(), 6);
+        assert_eq!(plan.epoch_samples(EpochIndex(1)), 18);
+        assert_eq!(plan.positions(StepIndex(5), ShardIndex(2)), 16..18);
+    }
+
+    #[test]
+    fn full_batches_may_have_shards_of_one_sample() {
+        let plan = SamplePlan::new(7, 3, 3, 1, Batching::FullBatches).unwrap();
+        assert_eq!(plan.positions(StepIndex(1), ShardIndex(1)), 4..5);
+    }
+
+    #[test]
+    fn too_few_samples_for_a_full_batch_are_refused() {
+        let error = SamplePlan::new(5, 6, 3, 1, Batching::FullBatches).unwrap_err();
+        assert!(error.to_string().contains("lower training.global_batch"));
+    }
+
+    #[test]
+    fn epochs_of_a_job_by_steps_ignore_passes_and_the_last_is_shorter() {
+        let plan = by_steps(20, 12, 5);
+        assert_eq!(plan.pass_of(StepIndex(7)), EpochIndex(2));
+        assert_eq!(plan.epoch_steps(EpochIndex(2)), 10..12);
+        assert_eq!(plan.complete_epochs(StepIndex(11)), 2);
+        assert_eq!(plan.complete_epochs(StepIndex(12)), 3);
+    }
+
+    proptest! {
+        #[test]
+        fn draws_of_each_epoch_add_up_to_its_hash_sum(
+            samples in 6u64..60, steps in 1u64..40, steps_per_epoch in 1u64..15,
+        ) {
+            let plan = by_steps(samples, steps, steps_per_epoch);
+            for epoch in (0..steps.div_ceil(steps_per_epoch) as u32).map(EpochIndex) {
+                let mut hash_sum = 0u64;
+                for step in plan.epoch_steps(epoch).map(StepIndex) {
+                    for position in (0..3).flat_map(|shard| plan.positions(step, ShardIndex(shard))) {
+                        let entry = plan.audited_entry(step, position, 0);
+                        hash_sum = hash_sum.wrapping_add(sample_hash(entry));
+                    }
+                }
+                prop_assert_eq!(hash_sum, plan.epoch_hash_sum(epoch));
+            }
+        }
+    }
+}

@@ -1,0 +1,104 @@
+"""Holds sums of gradients in one flat tensor, which is cut into buckets for all-reduces."""
+
+import math
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import convoy_native
+import torch
+from torch import Tensor
+
+from .gpu_tensors import read_vectors
+
+# The magnitude of a gradient that is None. It stays None only if it is so in all shards of all
+# workers.
+ABSENT = -1.0
+
+
+class Rounding(NamedTuple):
+    """How gradients become integers in "bitwise"."""
+
+    # By the index of the parameter; powers of two.
+    scales: list[float] | dict[int, float]
+    # The largest integer that one shard may contribute.
+    limit: float
+
+
+class BucketSums:
+    """Parameters are known by their index. It keeps no reference to them."""
+
+    def __init__(self, parameters: list[Tensor], groups: list[int], device: torch.device, is_bitwise: bool) -> None:
+        """Parameters with different `groups` share no bucket."""
+        self.on_gpu: bool = device.type != "cpu"
+        self.is_bitwise = is_bitwise
+        sizes = [parameter.numel() for parameter in parameters]
+        offsets, self.bucket_of, lengths = convoy_native.bucket_layout(sizes, groups, self.on_gpu)
+        self.sums = torch.zeros(sum(lengths), dtype=torch.int32 if is_bitwise else torch.float32, device=device)
+        # A CPU converts the sums in place.
+        self.floats = torch.zeros_like(self.sums, dtype=torch.float32) if self.on_gpu and is_bitwise else self.sums.view(torch.float32)
+        self.buckets = self.sums.split(lengths)
+        self.float_buckets = self.floats.split(lengths)
+        self.members: list[list[int]] = [[] for _ in lengths]
+        # For each parameter: its part of `sums` as a vector, and of `floats` in its own shape.
+        self.parts: list[Tensor] = []
+        self.views: list[Tensor] = []
+        for index, (parameter, offset) in enumerate(zip(parameters, offsets, strict=True)):
+            self.members[self.bucket_of[index]].append(index)
+            self.parts.append(self.sums[offset : offset + parameter.numel()])
+            self.views.append(self.floats.as_strided(parameter.shape, torch.empty_like(parameter).stride(), offset))
+
+    def in_layout(self, index: int, gradient: Tensor) -> Tensor:
+        """The gradient with the type and strides of its sum; itself if it has them."""
+        view = self.views[index]
+        if gradient.is_sparse or gradient.dtype != view.dtype or gradient.stride() != view.stride():
+            return torch.empty_like(view).copy_(gradient.to_dense())
+        return gradient
+
+    def add_one_on_cpu(self, index: int, gradient: Tensor, rounding: Rounding, is_first: bool) -> float:
+        """Replaces the sum if the gradient `is_first`. Returns the gradient's magnitude."""
+        part = self.parts[index]
+        scale_and_limit = (rounding.scales[index], rounding.limit) if self.is_bitwise else None
+        return convoy_native.add_gradient(gradient.as_strided(part.shape, (1,)), part, scale_and_limit, is_first)
+
+    def add_all_on_gpu(self, bucket: int, gradients: dict[int, Tensor], rounding: Rounding) -> None:
+        values = list(gradients.values())
+        views = [self.views[index] for index in gradients]
+        if not self.is_bitwise:
+            torch._foreach_add_(views, values)
+            return
+        floats = self.float_buckets[bucket].zero_()
+        torch._foreach_copy_(views, values)
+        torch._foreach_mul_(views, [rounding.scales[index] for index in gradients])
+        self.buckets[bucket].add_(floats.clamp_(-rounding.limit, rounding.limit).round_().int())
+
+    def to_floats(self, scales: dict[int, float]) -> None:
+        """Fills the `views` of these parameters from their integer sums. Does nothing in "fast"."""
+        if self.is_bitwise and self.on_gpu and scales:
+            for bucket in {self.bucket_of[index] for index in scales}:
+                self.float_buckets[bucket].copy_(self.buckets[bucket])
+            torch._foreach_div_([self.views[index] for index in scales], list(scales.values()))
+        elif self.is_bitwise:
+            for index, scale in scales.items():
+                convoy_native.to_floats(self.parts[index], 1 / scale)
+
+
+def magnitudes_of(tensors: list[Tensor]) -> list[float]:
+    """The largest absolute value of each; infinite for NaN. Waits for a GPU once."""
+    if not tensors:
+        return []
+    if any(tensor.is_cpu for tensor in tensors):
+        # On a CPU, this is several times as fast as the norm.
+        extremes = [torch.aminmax(tensor.detach()) for tensor in tensors]
+        values = [max(-lowest.item(), highest.item()) for lowest, highest in extremes]
+    else:
+        (values,) = read_vectors([torch.stack(torch._foreach_norm([tensor.detach() for tensor in tensors], math.inf))])
+    # `abs` turns -0.0 into 0.0, whose bits sort like its value.
+    return [math.inf if math.isnan(value) else abs(value) for value in values]
+
+
+def add_gradient_hook(parameter: Tensor, hook: Callable[[Tensor], None]) -> Any:
+    """Returns the hook's handle. A frozen parameter may be unfrozen later, but takes no hook."""
+    requires_grad = parameter.requires_grad
+    handle = parameter.requires_grad_().register_post_accumulate_grad_hook(hook)
+    parameter.requires_grad_(requires_grad)
+    return handle

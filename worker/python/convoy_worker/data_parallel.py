@@ -1,0 +1,101 @@
+"""Takes the place of `DistributedDataParallel`, whose buckets and sums depend on its history."""
+
+from typing import Any, NoReturn
+
+import torch
+from torch import Tensor, nn
+from torch.utils._pytree import tree_map_only
+
+from . import gradient_average, sync_batch_norm
+from .gradient_average import GradientAverage
+from .process_group import outside_graphs, refuse
+from .rank import Rank
+
+
+class DistributedDataParallel(nn.parallel.DistributedDataParallel):
+    """Inherits `no_sync` and what other parts of torch ask of the class."""
+
+    def __init__(
+        self,
+        module: nn.Module,
+        device_ids: Any = None,
+        output_device: Any = None,
+        dim: int = 0,
+        broadcast_buffers: bool = True,
+        *_arguments: Any,
+        find_unused_parameters: bool = False,
+        static_graph: bool = False,
+        **_options: Any,
+    ) -> None:
+        nn.Module.__init__(self)
+        self.module = module
+        self.device_ids = device_ids
+        self.device = Rank.world.device
+        self.broadcast_buffers = broadcast_buffers
+        self.find_unused_parameters = find_unused_parameters
+        self.static_graph = static_graph
+        self.require_backward_grad_sync = True
+        self.average = self.new_average()
+        # The weights of all ranks are loaded from the job's state, which begins with rank 0's.
+        if broadcast_buffers:
+            self.average.broadcast_buffers()
+
+    @property
+    def process_group(self) -> Any:
+        return torch.distributed.group.WORLD
+
+    def new_average(self) -> GradientAverage:
+        # If ranks use different parameters, their buckets would be ready between different
+        # collectives.
+        overlaps = not (self.find_unused_parameters or self.static_graph)
+        return GradientAverage(self.module, overlaps, getattr(self.module, "_ddp_params_and_buffers_to_ignore", ()))
+
+    def forward(self, *arguments: Any, **options: Any) -> Any:
+        self.before_forward()
+        if self.device_ids:
+            arguments, options = tree_map_only(Tensor, lambda tensor: tensor.to(self.device), (arguments, options))
+        return self.module(*arguments, **options)
+
+    @outside_graphs
+    def before_forward(self) -> None:
+        lockstep = Rank.current.lockstep
+        if not lockstep:
+            return
+        if self.broadcast_buffers and self.average.syncs_buffers and 0 in lockstep.peers.ranks:
+            self.average.broadcast_buffers()
+        self.average.syncs_buffers = torch.is_grad_enabled() and self.require_backward_grad_sync
+        if self.average.syncs_buffers:
+            self.average.arm()
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {name: value for name, value in vars(self).items() if name != "average"}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        nn.Module.__setstate__(self, state)
+        self.average = self.new_average()
+
+    def _set_static_graph(self) -> None:
+        self.static_graph = True
+        self.average.overlaps = False
+
+    def register_comm_hook(self, *_arguments: Any, **_options: Any) -> NoReturn:
+        refuse("register_comm_hook()", "remove it, since Convoy sums the gradients itself")
+
+    def join(self, *_arguments: Any, **_options: Any) -> NoReturn:
+        refuse("join()", "remove it, since all ranks get equally many batches")
+
+
+def install() -> None:
+    """Must precede the import of the script."""
+    nn.parallel.DistributedDataParallel = DistributedDataParallel
+    nn.parallel.distributed.DistributedDataParallel = DistributedDataParallel
+    nn.SyncBatchNorm.forward = outside_graphs(sync_batch_norm.forward)
+    torch.autograd.backward = gradient_average.backward
+
+
+def unwrapped(module: nn.Module) -> nn.Module:
+    """Without the wrappers that put a prefix before the names of its weights."""
+    if isinstance(module, DistributedDataParallel):
+        return unwrapped(module.module)
+    inner = module._modules.get("_orig_mod")
+    return module if inner is None else unwrapped(inner)

@@ -1,0 +1,250 @@
+"""Averages the gradients of a module over all ranks during a backward pass, as DDP does.
+
+In "bitwise" the ranks first agree on each gradient's magnitude, in the header of its bucket, and
+then sum integers. So the scales need no history, and can't overflow.
+"""
+
+import contextlib
+import functools
+import math
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.utils._pytree import tree_leaves
+
+from .bucket_sums import ABSENT, BucketSums, Rounding, add_gradient_hook, magnitudes_of
+from .errors import ScriptError
+from .exchanges import Broadcast
+from .gpu_tensors import digest_on
+from .importing import calling_line
+from .lockstep import MAX_MAGNITUDES
+from .peers import Peers
+from .rank import Call, Rank, contributing
+from .tensors import flat_bytes
+
+# The bits of an int32 that a sum may fill.
+SUM_BITS = 30
+# Keeps a scale, its product with the number of ranks, and their inverses within float32.
+MAX_EXPONENT = 110
+
+torch_backward = torch.autograd.backward
+
+
+class GradientAverage:
+    def __init__(self, module: nn.Module, overlaps: bool, ignored: Sequence[str] = ()) -> None:
+        """With `overlaps`, all ranks must use the same parameters. `ignored` names parameters and
+        buffers.
+        """
+        rank = Rank.current
+        if not rank.is_replica or rank.lockstep:
+            raise ScriptError(f"{calling_line(Rank.world.script)}: create DistributedDataParallel in setup(), which runs once for each rank")
+        self.module = module
+        self.overlaps = overlaps
+        self.ignored = ignored
+        named = {name: value for name, value in module.named_parameters() if name not in ignored and value.is_floating_point() and value.numel()}
+        self.names = list(named)
+        self.parameters: list[Tensor] = list(named.values())
+        self.number = len(rank.averages)
+        rank.averages.append(self)
+        self.sums = shared_sums(self.number, self.parameters)
+        self.hooks = [add_gradient_hook(parameter, functools.partial(self.on_gradient, index)) for index, parameter in enumerate(self.parameters)]
+        # Whether the next forward pass begins with the buffers of rank 0.
+        self.syncs_buffers = True
+        self.disarm()
+
+    def arm(self) -> None:
+        """The next backward pass that reaches the module averages its gradients."""
+        self.is_armed = True
+
+    def disarm(self) -> None:
+        self.is_armed = False
+        # The parameters that each bucket still waits for; None until a backward pass gets here.
+        self.awaited: list[set[int]] | None = None
+        self.next_bucket = 0
+        # For the worker's first rank: what divides the sum of each parameter that has a gradient.
+        self.scales: dict[int, float] = {}
+
+    def begin_pass(self) -> list[set[int]]:
+        if self.awaited is None:
+            self.awaited = [{index for index in members if self.parameters[index].requires_grad} for members in self.sums.members]
+        return self.awaited
+
+    def on_gradient(self, index: int, _: Tensor) -> None:
+        if not self.is_armed:
+            return
+        awaited = self.begin_pass()
+        bucket = self.sums.bucket_of[index]
+        if bucket < self.next_bucket:
+            raise ScriptError(
+                f"{self.names[index]} got two gradients in one backward pass: pass use_reentrant=False to torch.utils.checkpoint, "
+                "or static_graph=True to DistributedDataParallel"
+            )
+        awaited[bucket].discard(index)
+        while self.overlaps and self.next_bucket < len(awaited) and not awaited[self.next_bucket]:
+            self.send_next_bucket()
+
+    def send_next_bucket(self) -> None:
+        bucket = self.next_bucket
+        self.next_bucket += 1
+        if any(self.parameters[index].requires_grad for index in self.sums.members[bucket]):
+            BucketAverage(self, bucket).send()
+
+    def send_remaining_buckets(self) -> None:
+        while self.next_bucket < len(self.sums.buckets):
+            self.send_next_bucket()
+
+    @torch.no_grad()
+    def assign(self, indexes: list[int]) -> None:
+        """Copies the means of these parameters, since the worker's ranks share the sums."""
+        targets = []
+        sources = []
+        for index in indexes:
+            parameter = self.parameters[index]
+            mean = self.sums.views[index]
+            if parameter.grad is None:
+                parameter.grad = mean.to(parameter.dtype, copy=True)
+            elif parameter.grad.is_sparse:
+                parameter.grad = mean.to(parameter.dtype).to_sparse(parameter.grad.sparse_dim())
+            else:
+                targets.append(parameter.grad)
+                sources.append(mean)
+        if targets:
+            torch._foreach_copy_(targets, sources)
+        self.disarm()
+
+    @torch.no_grad()
+    def broadcast_buffers(self) -> None:
+        # With the widest first, each begins at a multiple of its element size.
+        buffers = [buffer.data for name, buffer in self.module.named_buffers() if name not in self.ignored and buffer.numel()]
+        buffers.sort(key=lambda buffer: -buffer.element_size())
+        if not buffers:
+            return
+        flat = torch.cat([flat_bytes(buffer).to(buffers[0].device) for buffer in buffers])
+        broadcast = Broadcast("the broadcast of DistributedDataParallel's buffers", flat, 0)
+        broadcast.is_from_script = False
+        received = broadcast.send()
+        if Rank.current.index == 0 and Rank.current.lockstep:
+            return
+        for buffer, part in zip(buffers, received.split([buffer.nbytes for buffer in buffers]), strict=True):
+            # An expanded buffer is a constant, and can't be written to.
+            if 0 not in buffer.stride():
+                buffer.copy_(part.view(buffer.dtype).view(buffer.shape))
+
+    def remove_hooks(self) -> None:
+        """Frees the parameters, which the hooks keep in a cycle."""
+        for hook in self.hooks:
+            hook.remove()
+
+
+def shared_sums(number: int, parameters: list[Tensor]) -> BucketSums:
+    world = Rank.world
+    if number == len(world.sums):
+        # Frozen parameters need no reduction, and a header has room for only so many magnitudes.
+        keys = [(parameter.requires_grad, index // MAX_MAGNITUDES) for index, parameter in enumerate(parameters)]
+        groups = sorted(set(keys))
+        world.sums.append(BucketSums(parameters, [groups.index(key) for key in keys], world.device, world.is_bitwise))
+    sums: BucketSums = world.sums[number]
+    if [view.shape for view in sums.views] != [parameter.shape for parameter in parameters]:
+        raise ScriptError(f"{calling_line(world.script)}: the module of rank {Rank.current.index} differs from that of rank 0: build the same on all")
+    if any(parameter.device.type != world.device.type for parameter in parameters):
+        raise ScriptError(f"{calling_line(world.script)}: the module is not on {world.device}: give setup() the argument `device`, and call .to(device)")
+    return sums
+
+
+class BucketAverage(Call):
+    """Starts the sum of one bucket, while the backward pass goes on."""
+
+    is_blocking = False
+
+    def __init__(self, average: GradientAverage, bucket: int) -> None:
+        super().__init__(f"a backward pass through DistributedDataParallel number {average.number + 1} (bucket {bucket})")
+        self.average = average
+        self.bucket = bucket
+        gradients = {index: average.parameters[index].grad for index in average.sums.members[bucket]}
+        self.gradients = {index: average.sums.in_layout(index, gradient.detach()) for index, gradient in gradients.items() if gradient is not None}
+
+    def digest(self) -> str:
+        return digest_on(Rank.world.device, self.gradients.values())
+
+    def measure(self, calls: list[Any]) -> list[float]:
+        largest = dict.fromkeys(self.average.sums.members[self.bucket], ABSENT)
+        gradients = [item for call in contributing(calls) for item in call.gradients.items()]
+        for (index, _), magnitude in zip(gradients, magnitudes_of([gradient for _, gradient in gradients]), strict=True):
+            largest[index] = max(largest[index], magnitude)
+        return list(largest.values())
+
+    def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> None:
+        sums = self.average.sums
+        present = {index: magnitude for index, magnitude in zip(sums.members[self.bucket], magnitudes, strict=True) if magnitude != ABSENT}
+        if not present:
+            return
+        rank_bits = (Rank.world.size - 1).bit_length()
+        exponents = {index: min(SUM_BITS - rank_bits - math.frexp(magnitude)[1], MAX_EXPONENT) for index, magnitude in present.items()}
+        scales = {index: 2.0**exponent if sums.is_bitwise else 1.0 for index, exponent in exponents.items()}
+        self.add([call.gradients for call in contributing(calls)], Rounding(scales, 2.0 ** (SUM_BITS - rank_bits)))
+        peers.submit(sums.buckets[self.bucket], "sum")
+        # An overflow on one rank reaches all, so that every GradScaler skips its update.
+        self.average.scales.update({index: scale * len(peers.ranks) if math.isfinite(present[index]) else math.nan for index, scale in scales.items()})
+
+    def add(self, contributions: list[dict[int, Tensor]], rounding: Rounding) -> None:
+        sums = self.average.sums
+        if sums.on_gpu:
+            sums.buckets[self.bucket].zero_()
+            for gradients in filter(None, contributions):
+                sums.add_all_on_gpu(self.bucket, gradients, rounding)
+            return
+        for index in sums.members[self.bucket]:
+            own = [gradients[index] for gradients in contributions if index in gradients]
+            if not own:
+                sums.parts[index].zero_()
+            for position, gradient in enumerate(own):
+                sums.add_one_on_cpu(index, gradient, rounding, is_first=position == 0)
+
+
+class EndOfBackward(Call):
+    """Waits for the sums. The answer has, for each average, the parameters with a gradient."""
+
+    def __init__(self, averages: list[GradientAverage]) -> None:
+        super().__init__(f"the end of a backward pass through DistributedDataParallel number {', '.join(str(one.number + 1) for one in averages)}")
+        self.averages = averages
+
+    def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> list[list[int]]:
+        peers.confirm()
+        for average in self.averages:
+            sums = average.sums
+            sums.to_floats(average.scales)
+            if not sums.is_bitwise and average.scales:
+                torch._foreach_div_([sums.views[index] for index in average.scales], list(average.scales.values()))
+        return [list(average.scales) for average in self.averages]
+
+
+def finish_averages(rank: Rank) -> None:
+    """Completes the averages that a backward pass has reached."""
+    reached = [average for average in rank.averages if average.awaited is not None]
+    if not reached:
+        return
+    for average in reached:
+        average.send_remaining_buckets()
+    for average, indexes in zip(reached, EndOfBackward(reached).send(), strict=True):
+        average.assign(indexes)
+
+
+def backward(tensors: Any, *arguments: Any, **options: Any) -> None:
+    """Takes the place of `torch.autograd.backward`."""
+    rank = Rank.current
+    with contextlib.ExitStack() as stack:
+        # Reentrant activation checkpointing nests backward passes.
+        is_outermost = rank.backward_depth == 0
+        if is_outermost:
+            stack.enter_context(rank.observer.around_backward([loss for loss in tree_leaves(tensors) if isinstance(loss, Tensor)]))
+            # `training.precision` covers the whole step, but a backward pass must not be autocast.
+            stack.enter_context(torch.autocast(Rank.world.device.type, enabled=False))
+        rank.backward_depth += 1
+        try:
+            torch_backward(tensors, *arguments, **options)
+        finally:
+            rank.backward_depth -= 1
+        if is_outermost:
+            finish_averages(rank)

@@ -1,0 +1,30 @@
+"""Supplies the functions of either form from a script's LightningModule."""
+
+from .errors import ScriptError
+from .lightning import Adapter
+from .lightning_manual import ManualOptimization
+from .script import Script
+
+
+def adapt(script: Script) -> None:
+    """Adds the functions that `script` lacks. Those that it defines take precedence over hooks."""
+    adapter = Adapter(script)
+    functions = script.functions
+    script.select_evaluated = lambda state: state["model"]
+    if script.form == "step":
+        manual = ManualOptimization(adapter)
+        functions.update(setup=manual.setup, step=manual.step)
+    else:
+        functions.update(model=adapter.model, loss=adapter.loss)
+        script.skip_loss = adapter.skip_loss
+        functions.setdefault("optimizer", adapter.optimizer)
+    if script.has_sampler:
+        functions.setdefault("sampler", adapter.sampler)
+    if not script.has_data:
+        functions.update(dataset=lambda: adapter.train_loader.dataset, validation_dataset=adapter.validation_dataset)
+        functions["collate"] = lambda samples: adapter.train_loader.collate_fn(samples)
+        functions.setdefault("validation_collate", lambda samples: adapter.validation_loader.collate_fn(samples))
+    if "evaluate" not in functions:
+        if "metrics" in functions or "summarize" in functions:
+            raise ScriptError("metrics() and summarize() need evaluate(model, batch, metrics): define it, or keep the metrics in the LightningModule")
+        functions.update(evaluate=adapter.evaluate, metrics=adapter.metrics, summarize=adapter.summarize)

@@ -1,0 +1,93 @@
+"""Runs a LightningModule with manual optimization as the `setup()` and `step()` of a rank."""
+
+from numbers import Real
+from types import SimpleNamespace
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from .errors import ScriptError
+from .gradient_average import GradientAverage
+from .lightning import Adapter, as_list, call_step
+from .lightning_ranks import lightning_package
+from .rank import Rank
+
+
+class ManualOptimization:
+    def __init__(self, adapter: Adapter) -> None:
+        self.adapter = adapter
+        adapter.log_training = self.log
+        # What each rank has logged as a loss in its current step.
+        self.losses: dict[int, dict[str, Any]] = {}
+
+    def setup(self, steps_per_epoch: int, device: torch.device) -> dict[str, Any]:
+        module = self.adapter.model(steps_per_epoch).to(device).train()
+        optimizers, schedulers = parse_optimizers(module.configure_optimizers())
+        trainer = module.trainer
+        # Each backward pass reaches only some of the networks. As in Lightning, buffers stay
+        # private.
+        average = GradientAverage(module, overlaps=False)
+
+        def backward(loss: Tensor, _optimizer: Any, *arguments: Any, **options: Any) -> None:
+            average.arm()
+            loss.backward(*arguments, **options)
+            average.disarm()
+
+        wrap = lightning_package(module).core.optimizer.LightningOptimizer._to_lightning_optimizer
+        trainer.optimizers = optimizers
+        trainer.lr_scheduler_configs = [SimpleNamespace(scheduler=scheduler) for scheduler in schedulers]
+        trainer.strategy.backward = backward
+        trainer.strategy._lightning_optimizers = [wrap(optimizer, trainer.strategy) for optimizer in optimizers]
+        module.on_fit_start()
+        module.on_train_start()
+        # Lightning's `global_step` counts the updates of all optimizers.
+        return {"model": module, "optimizers": optimizers, "schedulers": schedulers, "global_step": 0, "started_epochs": 0}
+
+    def step(self, state: dict[str, Any], batch: Any, progress: Any) -> Any:
+        module = state["model"]
+        losses = self.losses[Rank.current.index] = {}
+        self.adapter.enter(module, progress, training=True)
+        module.trainer.global_step = state["global_step"]
+        metrics = {name: torch.tensor(value) for name, value in progress.metrics.items()}
+        module.trainer.callback_metrics = metrics | ({"val_loss": metrics["loss"]} if "loss" in metrics else {})
+        if state["started_epochs"] <= progress.epoch:
+            start_epoch(module, state["started_epochs"] > 0, progress)
+            state["started_epochs"] = progress.epoch + 1
+        index = progress.step % progress.steps_per_epoch
+        batch = self.adapter.transfer(module, batch)
+        module.on_train_batch_start(batch, index)
+        output = call_step(module.training_step, batch, index)
+        module.on_train_batch_end(output, batch, index)
+        state["global_step"] = module.trainer.global_step
+        self.adapter.reset_training_metrics()
+        loss = output.get("loss") if isinstance(output, dict) else output
+        return losses if loss is None else loss
+
+    def log(self, name: str, value: Any) -> None:
+        if "loss" in name.lower() and isinstance(value, Tensor | Real):
+            self.losses.get(Rank.current.index, {})[name] = value.detach().mean() if isinstance(value, Tensor) else value
+
+
+def start_epoch(module: Any, ends_previous: bool, progress: Any) -> None:
+    """The previous epoch ends only now, since its evaluation is no part of a step."""
+    trainer = module.trainer
+    if ends_previous:
+        trainer.current_epoch = progress.epoch - 1
+        module.on_train_epoch_end()
+        trainer.current_epoch = progress.epoch
+    module.on_train_epoch_start()
+
+
+def parse_optimizers(configured: Any) -> tuple[list[Any], list[Any]]:
+    """The optimizers and the schedulers in any result of `configure_optimizers()`."""
+    entries = as_list(configured)
+    if len(entries) == 2 and isinstance(entries[0], list | tuple):
+        optimizers = list(entries[0])
+        schedulers = as_list(entries[1])
+    else:
+        optimizers = [entry["optimizer"] if isinstance(entry, dict) else entry for entry in entries]
+        schedulers = [entry["lr_scheduler"] for entry in entries if isinstance(entry, dict) and "lr_scheduler" in entry]
+    if not all(isinstance(optimizer, torch.optim.Optimizer) for optimizer in optimizers):
+        raise ScriptError("configure_optimizers() must return optimizers, two lists of optimizers and schedulers, or dicts with the key 'optimizer'")
+    return optimizers, [scheduler["scheduler"] if isinstance(scheduler, dict) else scheduler for scheduler in schedulers]

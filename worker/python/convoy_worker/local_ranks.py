@@ -1,0 +1,130 @@
+"""Builds the replica of each rank that a worker needs, and keeps it up to date with the snapshot.
+"""
+
+import gc
+import weakref
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.overrides import TorchFunctionMode
+
+from .attributes import Attributes
+from .encoding import JSON_NAME, Encoder
+from .errors import ScriptError
+from .peers import Peers
+from .rank import Rank
+from .rank_fork import follows_metric
+from .rank_state import Captured, RankState
+from .script import Script
+from .seeding import Seeder
+from .snapshot import Recipe, Snapshot
+from .tensors import digest
+
+
+@dataclass
+class LocalRank:
+    rank: Rank
+    state: RankState
+    # Also seeds the generators in its state.
+    seeder: Seeder
+    # That of the snapshot which it equals; None once it has changed.
+    version: int | None = None
+    is_as_built: bool = True
+
+    def mark_changed(self) -> None:
+        self.version = None
+        self.is_as_built = False
+
+
+class ZeroedMemory(TorchFunctionMode):
+    """A buffer from `torch.empty` that is filled only later would differ between workers."""
+
+    def __torch_function__(self, function: Any, _types: Any, arguments: Any = (), options: Any = None) -> Any:
+        result = function(*arguments, **(options or {}))
+        if function in (torch.empty, torch.empty_like, Tensor.new_empty):
+            result.detach().zero_()
+        return result
+
+
+class LocalRanks:
+    def __init__(self, script: Script, setup: Callable[[], Any], job_seed: int, settings: object) -> None:
+        """Builds rank 0, whose state is the job's first. A scheduler may depend on `settings`."""
+        self.script = script
+        self.setup = setup
+        self.job_seed = job_seed
+        self.setup_seeder = Seeder(job_seed)
+        self.setup_seeder.find_generators(Attributes({}, script.modules()))
+        self.broadcasts: list[Tensor] = []
+        self.earlier_modules: weakref.WeakSet[Any] = weakref.WeakSet()
+        self.built: dict[int, LocalRank] = {}
+        # A check that needs another rank first releases one, if so many are built.
+        self.capacity = Rank.world.size
+        first = self.build(0)
+        state = first.state
+        captured = state.capture()
+        # A scheduler that follows a metric can't be run again, so it starts anew only if it has
+        # changed itself.
+        is_repeatable = not any(map(follows_metric, state.schedulers.values()))
+        recipe = Recipe(digest([captured.shared[JSON_NAME]]), digest([Encoder(settings if is_repeatable else None).tensors[JSON_NAME]]))
+        self.snapshot = Snapshot(Rank.world.size, Rank.world.device, state.order, recipe)
+        self.snapshot.commit(self.snapshot.prepare({0: captured}, False, Peers([0], Rank.world.device)))
+        first.version = self.snapshot.version
+
+    def get(self, index: int) -> LocalRank:
+        """The rank, with the state of the snapshot."""
+        local = self.built.get(index)
+        if local and local.version == self.snapshot.version:
+            return local
+        private = self.snapshot.private_tensors(index)
+        if local is None or (private is None and not local.is_as_built):
+            local = self.build(index)
+        if private is None:
+            private = {name: tensor.clone() for name, tensor in local.state.capture(with_shared=False).private.items()}
+        self.restore(local, private)
+        local.version = self.snapshot.version
+        return local
+
+    def get_as_rank_zero(self, index: int) -> LocalRank:
+        """The rank, with the buffers and other private state of rank 0."""
+        local = self.built.get(index) or self.build(index)
+        private = self.snapshot.private_tensors(0)
+        assert private is not None
+        local.mark_changed()
+        self.restore(local, private)
+        return local
+
+    def restore(self, local: LocalRank, private: dict[str, Tensor]) -> None:
+        with local.rank.activated():
+            local.state.restore(Captured(self.snapshot.weights, self.snapshot.shared, private))
+        local.is_as_built = False
+
+    def build(self, index: int) -> LocalRank:
+        kept = [other for other in self.built if other != index]
+        self.keep_only(kept[: self.capacity - 1])
+        rank = Rank(index, self.broadcasts, is_replica=True)
+        with rank.activated():
+            self.setup_seeder.seed("model")
+            with ZeroedMemory():
+                root = self.setup()
+            state = RankState(root, rank)
+        for prefix, module in state.modules.items():
+            if module in self.earlier_modules:
+                name = prefix.removesuffix(".") or "module"
+                raise ScriptError(f"the state's {name} is the same object for two ranks: build a new one in each call of setup() or model()")
+        self.earlier_modules.update(state.modules.values())
+        seeder = Seeder(self.job_seed)
+        seeder.find_generators(Attributes({"state": state.root}, self.script.modules()))
+        self.built[index] = LocalRank(rank, state, seeder)
+        return self.built[index]
+
+    def keep_only(self, indexes: Collection[int]) -> None:
+        released = [index for index in self.built if index not in indexes]
+        for index in released:
+            for average in self.built.pop(index).rank.averages:
+                average.remove_hooks()
+        if released:
+            # Modules, optimizers and schedulers refer to each other.
+            gc.collect()

@@ -1,0 +1,46 @@
+"""Calls `model()` and checks the result of `loss()`, with or without ranks."""
+
+from typing import Any
+
+from torch import Tensor, nn
+
+from .errors import ScriptError, list_names
+from .needed_keys import need
+from .samples import SampleResults, sample_results
+from .script import Script
+
+
+def build_model(script: Script) -> nn.Module:
+    model = script.call("model")
+    if isinstance(model, nn.parallel.DistributedDataParallel | nn.DataParallel):
+        model = model.module
+    if not isinstance(model, nn.Module):
+        raise ScriptError(f"model() must return a torch.nn.Module, not {type(model).__name__}")
+    if lazy := [name for name, parameter in model.named_parameters() if nn.parameter.is_lazy(parameter)]:
+        raise ScriptError(f"the shape of {list_names(lazy)} is not known yet: call the model once in model()")
+    if not script.has_ranks and any(isinstance(module, nn.SyncBatchNorm) for module in model.modules()):
+        need("python.ranks", True)
+        script.warnings.append("SyncBatchNorm sees one data shard, like BatchNorm; for the whole batch, set python.ranks = true")
+    in_eval_mode = [f"model.{name}" for name, module in model.named_modules() if not module.training]
+    if model.training and in_eval_mode:
+        script.warnings.append(f"{list_names(in_eval_mode)} will train in eval mode; unless that is meant, return model.train()")
+    else:
+        model.train()
+    return model
+
+
+def uncompiled(model: nn.Module) -> nn.Module:
+    """The names of a compiled model's weights have a prefix that the plain model lacks."""
+    return getattr(model, "_orig_mod", model)
+
+
+def average_loss(loss: Any, samples: int | None) -> tuple[Tensor, SampleResults | None]:
+    """The mean loss of a batch, and its results by sample if it has any. Their number is checked
+    if `samples` is given.
+    """
+    if isinstance(loss, Tensor) and loss.ndim == 1 and len(loss) > 0 and samples in (None, len(loss)):
+        return loss.float().mean(), sample_results(loss)
+    if not isinstance(loss, Tensor) or loss.numel() != 1:
+        found = f"one of shape {list(loss.shape)}" if isinstance(loss, Tensor) else type(loss).__name__
+        raise ScriptError(f"loss() must return a tensor with one number, the mean over its batch, or with one for each sample, not {found}")
+    return loss.float().reshape(()), None

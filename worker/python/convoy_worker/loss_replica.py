@@ -1,0 +1,188 @@
+"""The replica of a script without ranks: one model, on which a worker computes its data shards one
+after the other.
+"""
+
+import contextlib
+import itertools
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from .buffer_check import BufferCheck
+from .buffers import Buffers
+from .collectives import CollectiveCheck, join_world_of_one
+from .errors import explaining_sizes
+from .gpu_tensors import read_vectors
+from .gradients import GradientSums
+from .loss_form import average_loss, build_model, uncompiled
+from .optimization import Optimization
+from .replica import Replica
+from .samples import SampleResults
+from .state import State
+from .tensors import Tensors
+
+
+class LossReplica(Replica):
+    # Of the latest `forward`, if the loss has a value for each sample.
+    latest_results: SampleResults | None = None
+
+    def join_world(self, script: Path) -> None:
+        join_world_of_one()
+        self.collectives = CollectiveCheck(script, self.data_shards, self.warning_log.warn)
+
+    def adapt_script(self) -> None:
+        self.script.note_collective = self.collectives.note_call
+
+    def build_model(self) -> dict[str, Any]:
+        self.seeder.seed("model")
+        self.model = build_model(self.script).to(self.device)
+        self.optimization = Optimization(self.script, uncompiled(self.model), self.steps, self.python.get("clip_norm"))
+        return {"model": uncompiled(self.model)}
+
+    def build_state(self) -> list[Tensor]:
+        """A step all-reduces the buckets of gradients, then the changes of buffers."""
+        plain = uncompiled(self.model)
+        self.buffers = Buffers(plain, self.device)
+        self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn)
+        self.gradients = GradientSums(self.optimization.trained, self.device, self.is_bitwise)
+        self.state = State(plain, self.optimization, self.device, self.steps_per_epoch, [self.script.parameters, self.steps])
+        return [*self.gradients.buckets, *(group.sum for group in self.buffers.groups)]
+
+    def trained_sizes(self) -> list[int]:
+        return [parameter.numel() for parameter in self.gradients.parameters]
+
+    def bucket_members(self) -> list[list[int]]:
+        return self.gradients.members
+
+    def weight_bytes(self) -> int:
+        return sum(tensor.nbytes for tensor in (*self.model.parameters(), *self.model.buffers()))
+
+    def monitors(self) -> list[str]:
+        return self.optimization.monitors()
+
+    def state_tensors(self, engine: str) -> Tensors:
+        return self.state.tensors(engine)
+
+    def load_state(self, tensors: Tensors, is_fork: bool) -> str:
+        return self.state.load(tensors, is_fork)
+
+    def extra_state_names(self) -> list[str]:
+        return list(self.state.describe("")[1]["extra"])
+
+    def train_without_peers(self) -> None:
+        # The mean over one shard says nothing.
+        self.buffer_check.watched.clear()
+
+    def begin_run(self, scales: list[float], limit: float, idle_buckets: list[int]) -> None:
+        self.gradients.begin(scales, limit, idle_buckets)
+        self.buffers.begin()
+        self.losses: list[Tensor] = []
+        self.buffers_are_finite: list[Tensor] = []
+        self.sample_results: list[SampleResults] = []
+
+    def forward(self, batch: Any, step: int, shard: int, samples: int | None = None) -> Tensor:
+        """The mean loss of a batch, whose number of samples is checked if it is given."""
+        self.clear_gradients()
+        self.state.flags.restore()
+        self.seeder.seed("shard", step, shard)
+        with self.autocast(), self.kernels.strict_determinism(), self.collectives.in_loss(), explaining_sizes(self.datasets.size_hint):
+            loss = self.script.call("loss", self.model, batch, self.progress(step))
+        mean, self.latest_results = average_loss(loss, samples)
+        return mean
+
+    def backward(self, loss: Tensor, share: float, loss_scale: float, link: Any, is_last: bool) -> None:
+        """Adds what a shard with this share of the step's samples contributes. The last one submits
+        all sums to `link`.
+        """
+        with self.kernels.strict_determinism():
+            self.gradients.backward(loss * (share * loss_scale), link, is_last)
+        self.is_spare = not share
+        self.losses.append(loss.detach().to(self.device))
+        self.sample_results += [self.latest_results] if self.latest_results and share else []
+        self.buffers_are_finite += self.buffers.add(share)
+        self.buffers.restore()
+        for group in range(len(self.buffers.groups) if is_last else 0):
+            link.submit(len(self.gradients.buckets) + group)
+
+    def contribute_zeros(self, step: int, link: Any) -> None:
+        """A spare's part in a step: like a last shard that has no samples and uses no parameter."""
+        if self.losses:
+            # It has computed a shard only to compare it.
+            self.begin_run(self.gradients.scales, self.gradients.limit, self.gradients.idle_buckets)
+        self.clear_gradients()
+        self.script.skip_loss(self.progress(step))
+        self.backward(torch.zeros((), dtype=torch.float32, device=self.device), 0.0, 1.0, link, is_last=True)
+
+    def read_results(self) -> tuple[list[float], list[float], bool]:
+        """The magnitudes of the gradients, the loss of each shard, and whether the buffers are
+        finite. This is a step's only wait for its GPU, so it reads the results of the samples too.
+        """
+        shards = len(self.losses)
+        by_sample = self.sample_results if len(self.sample_results) == shards else []
+        scalars = torch.stack(self.losses + self.buffers_are_finite)
+        vectors = [scalars, self.gradients.unread_magnitudes(), *itertools.chain.from_iterable(by_sample)]
+        lists = iter(read_vectors(vectors))
+        values = next(lists)
+        magnitudes = self.gradients.complete_magnitudes(next(lists))
+        self.sample_lists = [tuple(next(lists) for _ in results) for results in by_sample]
+        return magnitudes, values[:shards], all(values[shards:])
+
+    def read_sample_results(self) -> list[tuple[list[Any], ...]]:
+        """The losses, labels and predictions of each shard of the latest run, or of none."""
+        return self.sample_lists
+
+    def apply(self, step: int, is_present: list[bool] | None, loss_scale: float) -> float:
+        """Updates the state from the reduced sums, or only its schedule if the step is skipped.
+        Returns the learning rate that applied.
+        """
+        learning_rate = self.optimization.learning_rate()
+        self.seeder.seed("update", step)
+        self.clear_gradients()
+        if is_present is not None:
+            self.gradients.assign(is_present, loss_scale)
+            self.buffers.apply()
+            if not self.is_spare:
+                self.buffer_check.compare_with_mean(step, self.progress(step).ends_epoch)
+            self.optimization.update()
+        self.optimization.advance("step", step + 1, {})
+        with torch.no_grad():
+            self.script.call("after_step", self.model, self.progress(step))
+        self.state.steps = step + 1
+        self.state.flags.save()
+        return learning_rate
+
+    def clear_gradients(self) -> None:
+        for parameter in self.state.flags.parameters:
+            parameter.grad = None
+
+    def roll_back(self) -> None:
+        """Undoes what a pass did to the state."""
+        self.clear_gradients()
+        self.buffers.restore()
+        self.state.flags.restore()
+
+    @contextlib.contextmanager
+    def keeping_state(self) -> Iterator[None]:
+        self.buffers.begin()
+        try:
+            yield
+        finally:
+            self.roll_back()
+
+    def evaluate_batch(self, batch: Any, shard: int, first_sample: int) -> Any:
+        self.seeder.seed("evaluate", first_sample)
+        with self.keeping_state(), torch.no_grad():
+            self.model.eval()
+            results = self.call_evaluate(self.model, batch)
+            # A module may do more in `train` and `eval` than set its flag.
+            self.model.train()
+        return results
+
+    def finish_epoch(self, steps: int, metrics: dict[str, float]) -> None:
+        # The last epoch of a job by steps may be shorter.
+        self.state.epochs = -(-steps // self.steps_per_epoch)
+        self.seeder.seed("schedule", steps)
+        self.optimization.advance("epoch", self.state.epochs, metrics)

@@ -1,0 +1,127 @@
+"""A data shard as a rank of `torch.distributed`, and the calls that all ranks make together.
+
+**Invariant:** a worker runs one rank at a time, which is `Rank.current`.
+"""
+
+import contextlib
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, ClassVar
+
+import torch
+from torch import Tensor
+
+from .errors import ScriptError
+from .importing import calling_line
+from .peers import Peers
+
+
+@dataclass
+class World:
+    """What all ranks of a worker share."""
+
+    size: int
+    device: torch.device
+    is_bitwise: bool
+    script: Path
+    # A `BucketSums` for each `GradientAverage` of a rank, in the order of their creation.
+    sums: list[Any] = field(default_factory=list)
+
+
+class RankObserver:
+    """Lets a check watch a rank's step. This one does nothing."""
+
+    def around_wait(self) -> contextlib.AbstractContextManager[Any]:
+        """Other ranks may run within it."""
+        return contextlib.nullcontext()
+
+    def around_backward(self, losses: list[Tensor]) -> contextlib.AbstractContextManager[Any]:
+        return contextlib.nullcontext()
+
+
+class Rank:
+    world: ClassVar[World]
+    current: ClassVar["Rank"]
+
+    def __init__(self, index: int, broadcasts: list[Tensor], is_replica: bool = False) -> None:
+        """`broadcasts` has what rank 0 has sent outside steps, and grows when it sends more. A rank
+        that is no replica only imports the script or lists its samples.
+        """
+        self.index = index
+        self.broadcasts = broadcasts
+        self.received_broadcasts = 0
+        self.is_replica = is_replica
+        # A spare computes like rank 0 and gets all answers, but contributes nothing.
+        self.is_shadow = False
+        # Its `GradientAverage`s.
+        self.averages: list[Any] = []
+        # The remaining attributes are for one step.
+        self.lockstep: Any = None
+        self.backward_depth = 0
+        # That of the first optimizer that has made an update.
+        self.learning_rate: float | None = None
+        self.observer = RankObserver()
+        # If set, receives a digest of each contribution.
+        self.trace: list[str] | None = None
+
+    def activate(self) -> None:
+        Rank.current = self
+        os.environ["RANK"] = str(self.index)
+
+    @contextlib.contextmanager
+    def activated(self) -> Iterator["Rank"]:
+        previous = Rank.current
+        self.activate()
+        try:
+            yield self
+        finally:
+            previous.activate()
+
+
+class Call:
+    """One rank's part in a collective. This one only waits for the others.
+
+    `measure` and `perform` are called on the first of a worker's `calls`, once all its ranks have
+    made theirs.
+    """
+
+    # Otherwise the rank goes on at once, and gets no answer.
+    is_blocking = True
+    # Otherwise Convoy makes the call itself.
+    is_from_script = True
+
+    def __init__(self, signature: str) -> None:
+        """`signature` must be equal on all ranks. Errors show it."""
+        self.signature = signature
+        self.rank = Rank.current
+        self.line = calling_line(Rank.world.script)
+
+    def send(self) -> Any:
+        """Returns the answer. It is shared with the worker's other ranks, so don't change it."""
+        lockstep = self.rank.lockstep
+        return lockstep.send(self) if lockstep else self.answer_outside_step()
+
+    def answer_outside_step(self) -> Any:
+        """A worker builds each of its ranks alone, whenever it needs it."""
+        raise ScriptError(
+            f"{self.line}: {self.signature} is called outside a step, where ranks can only call barrier() and broadcast from rank 0. "
+            "Move it into the step, or compute the value on each rank: all start from the same seed"
+        )
+
+    def digest(self) -> str:
+        """Of what this rank contributes."""
+        return ""
+
+    def measure(self, calls: list[Any]) -> list[float]:
+        """Magnitudes, of which `perform` gets the maximum over all workers."""
+        return []
+
+    def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> Any:
+        """Returns the answer."""
+        return None
+
+
+def contributing(calls: list[Any]) -> list[Any]:
+    return [call for call in calls if not call.rank.is_shadow]

@@ -1,0 +1,240 @@
+"""The checks of a script with ranks.
+
+A probe is a whole step of rank 0 without peers, on the batch of any shard. The owner of rank 0 uses
+the replica that it trains with, and other workers build one. So probes also differ if the script
+keeps anything outside its state.
+"""
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+from torch import Tensor
+
+from .attributes import Attributes, Snapshot, container_of, differences, public_items
+from .checks import GPU_CURE, Checks, Probe, hash_of
+from .datasets import BatchSource
+from .encoding import JSON_NAME
+from .errors import ConvoyError, ScriptError, list_names
+from .inspection import Inspection, ShardInStep
+from .kernel_settings import may_have_fused_attention
+from .local_ranks import LocalRank
+from .peers import MissingRank, Peers, RecordingPeers, ReplayingPeers
+from .rank import RankObserver
+from .rank_inspection import RankInspection
+from .rank_memory import Activations, plan_memory
+from .rank_replica import RankReplica, Work
+from .state import MODEL_PREFIX
+
+PAIR = (0, 1)
+
+
+class RankChecks(Checks):
+    result = "the results of a step"
+
+    def __init__(self, replica: RankReplica) -> None:
+        super().__init__(replica)
+        self.rank_replica = replica
+        self.ranks = replica.ranks
+        self.datasets = dict(self.attributes.roots)
+        self.shard_samples: int = replica.training["global_batch"] // replica.data_shards
+        self.function = "loss()" if replica.shorthand else "step()"
+        self.model_cure = (
+            "Compute such values from `progress`, or make them state: a buffer, or get_extra_state() and set_extra_state()."
+            if replica.shorthand
+            else "Keep all that a step changes in the dict that setup() returns; a module saves only its parameters, buffers and extra state."
+        )
+        # The drift for which a new replica has given the results of the old one.
+        self.harmless_drift: set[str] = set()
+
+    def attribute_snapshot(self) -> Snapshot:
+        """Includes the modules and constants of rank 0, if this worker has it."""
+        local = self.ranks.built.get(0)
+        modules = local.state.modules if local else {}
+        constants = local.state.constants() if local and not self.rank_replica.shorthand else {}
+        self.attributes.roots = {prefix.removesuffix(".") or "model": module for prefix, module in modules.items()} | constants | self.datasets
+        try:
+            return self.attributes.snapshot()
+        finally:
+            self.attributes.roots = self.datasets
+
+    def drift(self) -> Snapshot:
+        # Attributes are missing on a worker without rank 0.
+        return {path: value for path, value in super().drift().items() if value}
+
+    def state_digests(self) -> Snapshot:
+        tensors = self.replica.state_tensors("")
+        weights = {name: self.replica.digest([tensor]) for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)}
+        private = self.ranks.snapshot.private_tensors(0) or {}
+        named = {name: self.replica.digest([tensor]) for name, tensor in private.items() if name not in weights and name != JSON_NAME}
+        return {**weights, **named, "the rest of the state": self.replica.digest(tensor for name, tensor in tensors.items() if name not in weights)}
+
+    def inspection(self, source: BatchSource, where: tuple[int, int, int, int]) -> Inspection:
+        return RankInspection(self.rank_replica, source, ShardInStep(*where))
+
+    def review_first_batches(self) -> None:
+        """`check_ranks` has what is to be said of them."""
+
+    def probe_batch(self, batch: Any, step: int, shard: int) -> str:
+        local = self.ranks.get(0)
+        attention = AttentionSearch(self.replica.kernels.is_strict)
+        with observed(local, attention):
+            (trace,) = self.trace([Work(local, batch, shard, self.shard_samples)], step, Peers([0], self.replica.device))
+        self.may_have_fused_attention = attention.is_found
+        return hash_of(trace)
+
+    def trace(self, works: list[Work], step: int, peers: Peers) -> list[list[str]]:
+        """Computes a step, and digests what each rank contributes and the state that it reaches."""
+        traces: list[list[str]] = [[] for _ in works]
+        for work, trace in zip(works, traces, strict=True):
+            work.local.rank.trace = trace
+        with contextlib.suppress(MissingRank):
+            self.rank_replica.compute(works, step, peers)
+            for work, trace in zip(works, traces, strict=True):
+                trace.extend(self.replica.digest(tensors.values()) for tensors in work.local.state.capture())
+        return traces
+
+    def work(self, index: int, source: BatchSource) -> Work:
+        return Work(self.ranks.get(index), self.replica.fetch(source), index, self.shard_samples)
+
+    def plan_memory(self, source: BatchSource) -> int | None:
+        """The most ranks that fit into this worker, unless all do."""
+        work = self.work(0, source)
+        activations = Activations(parameter for _, parameter in work.local.state.named_parameters())
+        # Some functions, such as those of `torch.func`, refuse hooks on saved tensors.
+        with contextlib.suppress(RuntimeError, MissingRank), observed(work.local, activations), activations.watching():
+            self.rank_replica.compute([work], 0, Peers([0], self.replica.device))
+        plan = plan_memory(work.local, activations)
+        max_ranks = plan.max_ranks()
+        script = self.replica.script
+        if plan.rank_bytes >= 1e6:
+            script.notes.append(f"a worker needs about {plan.fixed_bytes / 1e6:,.0f} MB, and {plan.rank_bytes / 1e6:,.0f} MB more for each of its data shards")
+        if max_ranks:
+            self.ranks.capacity = max_ranks
+            workers = -(-self.replica.data_shards // max_ranks)
+            script.warnings.append(
+                f"a worker has memory for about {max_ranks} of the {self.replica.data_shards} ranks, at {plan.rank_bytes / 1e6:,.0f} MB each. "
+                f"Run the job with {workers} or more workers; it then waits for a replacement or a spare instead of going on with fewer"
+            )
+        return max_ranks
+
+    def check_ranks(self, step: int, sources: list[BatchSource]) -> None:
+        """Computes ranks 0 and 1 on one worker, and then each as if it had a worker of its own."""
+        if self.ranks.capacity < len(PAIR):
+            return
+        before = self.global_objects()
+        self.ranks.build(1)
+        rebound = differences(before, self.global_objects())
+        del before
+        recording = RecordingPeers(PAIR, self.replica.device)
+        works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
+        together = self.trace(works, step, recording)
+        self.require_equal_weights([work.local for work in works if work.local.rank.index in self.ranks.built])
+        del works
+        # Rank 0 comes last, so that any global that `setup()` writes is rank 0's again.
+        for index in reversed(PAIR):
+            if rebound:
+                self.ranks.build(index)
+            if self.trace_alone(self.work(index, sources[index]), step, recording) != together[index]:
+                self.report_shared_globals(rebound + self.find_shared_globals(step, sources))
+                return
+
+    def trace_alone(self, work: Work, step: int, recording: RecordingPeers) -> list[str] | None:
+        with contextlib.suppress(ConvoyError):
+            return self.trace([work], step, ReplayingPeers(recording))[0]
+        return None
+
+    def global_objects(self) -> Snapshot:
+        """Tells which object each global is, without keeping it."""
+        modules = self.attributes.modules
+        return {f"{name}.{key}": f"{id(value)}" for name, module in modules.items() for key, value in public_items(module)}
+
+    def find_shared_globals(self, step: int, sources: list[BatchSource]) -> list[str]:
+        works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
+        watch = GlobalWatch(Attributes({}, self.attributes.modules.values()))
+        with observed(works[0].local, watch), observed(works[1].local, watch):
+            self.trace(works, step, Peers(PAIR, self.replica.device))
+        return watch.changed
+
+    def report_shared_globals(self, names: list[str]) -> None:
+        replica = self.replica
+        problem = "the results of a step differ between one data shard for each worker and several"
+        if names:
+            problem += f", since a worker's ranks share {list_names(map(container_of, names))}"
+        cure = "Keep such values in local variables or in the state, since another rank may run at any collective, and DDP's forward pass is one."
+        if replica.device.type != "cpu" and not names:
+            cure += f" {GPU_CURE}"
+        if replica.is_bitwise:
+            raise ScriptError(f"{problem}\n{cure}")
+        if names:
+            replica.script.warnings.append(f"{problem}. {cure}")
+
+    def require_equal_weights(self, ranks: list[LocalRank]) -> None:
+        digests = [self.shared_digests(local) for local in ranks]
+        for local, other in zip(ranks[1:], digests[1:], strict=True):
+            if names := differences(digests[0], other):
+                raise ScriptError(
+                    f"after a step, ranks {ranks[0].rank.index} and {local.rank.index} differ in {list_names(names)}\n"
+                    "Weights and optimizers must stay equal: call each trained module through DistributedDataParallel or all-reduce its "
+                    "gradients, and change weights alike on all ranks, not only on rank 0 and not with random numbers of their own."
+                )
+
+    def shared_digests(self, local: LocalRank) -> Snapshot:
+        captured = local.state.capture()
+        weights = {name.removeprefix(MODEL_PREFIX): self.replica.digest([tensor]) for name, tensor in captured.weights.items()}
+        return {**weights, "the optimizers or schedulers": self.replica.digest(captured.shared.values())}
+
+    def compare_own_ranks(self) -> None:
+        """The snapshot has the weights of only the first."""
+        current = [local for local in self.ranks.built.values() if local.version == self.ranks.snapshot.version]
+        if len(current) > 1:
+            self.require_equal_weights(current)
+
+    def blame_state(self, step: int, probes: list[Probe], drifts: list[Snapshot]) -> None:
+        """Only the owner of rank 0 has the attributes of its modules, so they explain nothing."""
+        super().blame_state(step, probes, [{} for _ in drifts])
+
+    def has_new_drift(self) -> bool:
+        return 0 in self.ranks.built and not self.harmless_drift.issuperset(map(container_of, self.drift()))
+
+    def check_drift(self, source: BatchSource, step: int) -> None:
+        """Compares rank 0 with a new replica of it, as a resume or a takeover would build it."""
+        drift = list(self.drift())
+        trained = self.probe(source, step, 0)
+        self.ranks.build(0)
+        if (probe := self.probe(source, step, 0)) != trained:
+            raise self.fault(f"on a rank that is built again after step {step + 1}", [trained, probe], drift)
+        self.harmless_drift.update(map(container_of, drift))
+
+
+@contextlib.contextmanager
+def observed(local: LocalRank, observer: RankObserver) -> Iterator[None]:
+    local.rank.observer = observer
+    try:
+        yield
+    finally:
+        local.rank.observer = RankObserver()
+
+
+class AttentionSearch(RankObserver):
+    def __init__(self, is_needed: bool) -> None:
+        self.is_needed = is_needed
+        self.is_found = False
+
+    def around_backward(self, losses: list[Tensor]) -> contextlib.AbstractContextManager[Any]:
+        self.is_found |= self.is_needed and any(map(may_have_fused_attention, losses))
+        return contextlib.nullcontext()
+
+
+class GlobalWatch(RankObserver):
+    """Finds the globals that other ranks change while one waits."""
+
+    def __init__(self, attributes: Attributes) -> None:
+        self.attributes = attributes
+        self.changed: list[str] = []
+
+    @contextlib.contextmanager
+    def around_wait(self) -> Iterator[None]:
+        before = self.attributes.snapshot()
+        yield
+        self.changed += differences(before, self.attributes.snapshot())

@@ -1,0 +1,45 @@
+"""Gives a fork of a script in the form "step" its parent's moments and its own schedules."""
+
+from collections.abc import Callable
+from typing import Any
+
+from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
+
+from .rank_state import RankState
+
+
+def load_with_own_schedules(state: RankState, stored: dict[str, Any], has_same_optimizers: bool, warn: Callable[[str], None]) -> None:
+    """The optimizers and schedulers of `state` must be as `setup()` leaves them. Each of torch's
+    schedulers advances as often as its parent's did.
+    """
+    repeated = {path: scheduler for path, scheduler in state.schedulers.items() if isinstance(scheduler, LRScheduler) and not follows_metric(scheduler)}
+    scheduled = {id(scheduler.optimizer) for scheduler in repeated.values()}
+    optimizer_states = {}
+    for path, optimizer in state.optimizers.items():
+        # A step may have changed the learning rate by hand.
+        keeps_groups = has_same_optimizers and id(optimizer) not in scheduled
+        optimizer_states[path] = stored[path] if keeps_groups else {**stored[path], "param_groups": optimizer.state_dict()["param_groups"]}
+    state.load_optimizers(optimizer_states)
+    for path, scheduler in state.schedulers.items():
+        if path in repeated:
+            for _ in range(advances_of(stored.get(path, {}))):
+                scheduler.step()
+        elif path in stored and not follows_metric(scheduler) and not is_told_the_time(scheduler):
+            scheduler.load_state_dict(stored[path])
+            warn(f"the scheduler {path!r} keeps the state and the settings that it had in the parent job, since it is no LRScheduler")
+
+
+def follows_metric(scheduler: Any) -> bool:
+    return isinstance(scheduler, ReduceLROnPlateau)
+
+
+def is_told_the_time(scheduler: Any) -> bool:
+    """Those of timm count nothing themselves."""
+    return hasattr(scheduler, "step_update")
+
+
+def advances_of(scheduler_state: dict[str, Any]) -> int:
+    """A `ChainedScheduler` keeps no count of its own."""
+    if "last_epoch" not in scheduler_state and scheduler_state.get("_schedulers"):
+        return advances_of(scheduler_state["_schedulers"][0])
+    return int(scheduler_state.get("last_epoch", 0))

@@ -1,0 +1,96 @@
+"""Estimates how many ranks fit into a worker's memory, from one step of one rank."""
+
+import contextlib
+import os
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+
+from .local_ranks import LocalRank
+from .rank import Rank, RankObserver
+
+# The agent sets it to the worker's share of its node; see `convoy_data::MEMORY_VARIABLE`.
+MEMORY_VARIABLE = "CONVOY_WORKER_MEMORY_BYTES"
+# For CUDA's context, cuDNN's workspaces and NCCL's buffers, or for Python, torch and the loaders.
+RESERVE_BYTES = {"cuda": 2 << 30, "cpu": 1 << 29}
+# The backward pass and fragmentation need half as much again as the saved activations.
+ACTIVATION_FACTOR = 1.5
+
+
+class SavedTensor:
+    """What autograd keeps in place of a tensor."""
+
+    def __init__(self, tensor: Tensor, release: Callable[[], None]) -> None:
+        self.tensor = tensor.detach()
+        self.release = release
+
+    def __del__(self) -> None:
+        self.release()
+
+
+class Activations(RankObserver):
+    """Follows the bytes that autograd holds for backward passes, apart from weights."""
+
+    def __init__(self, weights: Iterable[Tensor]) -> None:
+        self.weights = {weight.untyped_storage().data_ptr() for weight in weights}
+        self.references: Counter[tuple[int, int]] = Counter()
+        self.live_bytes = 0
+        self.peak_bytes = 0
+        # While this rank waits, the worker's other ranks hold as much.
+        self.waiting_bytes = 0
+
+    def watching(self) -> contextlib.AbstractContextManager[Any]:
+        return torch.autograd.graph.saved_tensors_hooks(self.save, lambda saved: saved.tensor)
+
+    def save(self, tensor: Tensor) -> SavedTensor:
+        if tensor.layout != torch.strided or tensor.untyped_storage().data_ptr() in self.weights:
+            return SavedTensor(tensor, lambda: None)
+        storage = (tensor.untyped_storage().data_ptr(), tensor.untyped_storage().nbytes())
+        self.count(storage, 1)
+        return SavedTensor(tensor, lambda: self.count(storage, -1))
+
+    def count(self, storage: tuple[int, int], change: int) -> None:
+        was_live = self.references[storage] > 0
+        self.references[storage] += change
+        self.live_bytes += storage[1] * ((self.references[storage] > 0) - was_live)
+        self.peak_bytes = max(self.peak_bytes, self.live_bytes)
+
+    @contextlib.contextmanager
+    def around_wait(self) -> Iterator[None]:
+        self.waiting_bytes = max(self.waiting_bytes, self.live_bytes)
+        yield
+
+
+class MemoryPlan(NamedTuple):
+    # For each rank of a worker, and once for the worker.
+    rank_bytes: int
+    fixed_bytes: int
+
+    def max_ranks(self) -> int | None:
+        """None if all of the job's ranks fit, or the memory is unknown. One is always tried."""
+        device = Rank.world.device
+        if device.type == "cpu":
+            total = int(os.environ.get(MEMORY_VARIABLE, "0"))
+        else:
+            total = torch.cuda.get_device_properties(device).total_memory
+        ranks = max((total - RESERVE_BYTES[device.type] - self.fixed_bytes) // max(self.rank_bytes, 1), 1)
+        return ranks if total and ranks < Rank.world.size else None
+
+
+def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
+    """`local` has made a step, so its optimizers have their state."""
+    captured = local.state.capture()
+    state_bytes = total_bytes(tensor for tensors in captured for tensor in tensors.values())
+    gradient_bytes = total_bytes(parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad)
+    sum_bytes = sum(sums.sums.nbytes * (2 if sums.on_gpu and sums.is_bitwise else 1) for sums in Rank.world.sums)
+    # During a commit, the snapshot has both the old and the new private part.
+    snapshot_bytes = state_bytes + total_bytes(captured.private.values())
+    working_bytes = int(ACTIVATION_FACTOR * activations.peak_bytes) - activations.waiting_bytes
+    return MemoryPlan(state_bytes + gradient_bytes + activations.waiting_bytes, snapshot_bytes + sum_bytes + working_bytes)
+
+
+def total_bytes(tensors: Iterable[Tensor]) -> int:
+    return sum({id(tensor): tensor.nbytes for tensor in tensors}.values())

@@ -1,0 +1,275 @@
+"""The replica of a script with ranks: a state of its own for each data shard of the worker."""
+
+import contextlib
+import functools
+import math
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+from torch.optim.optimizer import register_optimizer_step_pre_hook
+
+from . import data_parallel
+from .bucket_sums import magnitudes_of
+from .datasets import BatchSource
+from .errors import ScriptError
+from .gpu_tensors import read_vectors
+from .local_ranks import LocalRank, LocalRanks
+from .lockstep import Lockstep, Task
+from .peers import GroupPeers, MissingRank, Peers
+from .process_group import join_world
+from .rank import Call, Rank, World
+from .rank_fork import load_with_own_schedules
+from .rank_step import RankProgress, StepResult, parse_result
+from .replica import AUTOCAST_TYPES, Replica
+from .shorthand import Shorthand
+from .snapshot import Recipe, Update
+from .tensors import Tensors
+
+ACCUMULATION_WARNING = (
+    "a step leaves gradients without an update, but they are dropped between steps. "
+    "To accumulate them, cut the batch into parts within one step, or raise training.data_shards"
+)
+
+
+class Work(NamedTuple):
+    """A batch for a rank. A check may give a rank the batch and the seed of another shard."""
+
+    local: LocalRank
+    batch: Any
+    shard: int
+    samples: int
+
+
+class TrainedStep(NamedTuple):
+    """For each of the worker's ranks, its loss and, where known, its results by sample."""
+
+    losses: list[float]
+    samples: list[tuple[list[Any], ...]]
+    are_weights_finite: bool
+    learning_rate: float
+    # Of what rank 0 contributed, if it was asked for.
+    trace: list[str]
+
+
+class RankReplica(Replica):
+    def join_world(self, script: Path) -> None:
+        join_world(World(self.data_shards, self.device, self.is_bitwise, script), self.warning_log.warn)
+        data_parallel.install()
+
+    def adapt_script(self) -> None:
+        self.shorthand = Shorthand(self) if self.script.form == "loss" else None
+        register_optimizer_step_pre_hook(note_learning_rate)
+
+    def build_model(self) -> dict[str, Any]:
+        if self.datasets.validation_samples or self.script.has_data:
+            self.require_evaluate()
+        self.ranks = LocalRanks(self.script, self.setup, self.training["seed"], [self.script.parameters, self.steps])
+        self.script.state_of_rank_zero = lambda: self.ranks.get_as_rank_zero(0).state.root
+        first = self.ranks.get(0).state
+        self.sizes = [parameter.numel() for parameter in first.optimized_parameters()]
+        self.has_peers = True
+        # Of the step that has been computed, until it is committed or rolled back.
+        self.update: Update | None = None
+        self.stepped: list[LocalRank] = []
+        self.evaluated: LocalRank | None = None
+        return {}
+
+    def require_evaluate(self) -> None:
+        if not self.shorthand and "evaluate" not in self.script.functions:
+            raise ScriptError(f"{self.script.path.name} has validation data, but no evaluate(state, batch): define it; it may return None")
+
+    def setup(self) -> Any:
+        state = self.shorthand.setup() if self.shorthand else self.script.call("setup")
+        # The script may have changed the settings.
+        self.kernels.apply()
+        return state
+
+    def build_state(self) -> list[Tensor]:
+        """A step chooses its own reductions."""
+        return []
+
+    def trained_sizes(self) -> list[int]:
+        return self.sizes
+
+    def weight_bytes(self) -> int:
+        return sum(tensor.nbytes for tensor in self.ranks.snapshot.model_tensors().values())
+
+    def monitors(self) -> list[str]:
+        return self.shorthand.monitors if self.shorthand else []
+
+    def state_tensors(self, engine: str) -> Tensors:
+        return self.ranks.snapshot.tensors(engine)
+
+    def load_state(self, tensors: Tensors, is_fork: bool) -> str:
+        snapshot = self.ranks.snapshot
+        update, description = snapshot.read(tensors)
+        if is_fork and description["recipe"] != list(snapshot.recipe):
+            update = update._replace(shared=self.shared_state_of_fork(update, Recipe(*description["recipe"])))
+        snapshot.replace(update, description["metrics"])
+        return description["engine"]
+
+    def shared_state_of_fork(self, parent: Update, parent_recipe: Recipe) -> Tensors:
+        """The moments of the parent, with this job's own settings and schedules."""
+        snapshot = self.ranks.snapshot
+        snapshot.replace(parent._replace(shared=snapshot.shared), {})
+        state = self.ranks.get_as_rank_zero(0).state
+        stored = state.decode_shared(parent.shared).value
+        if self.shorthand:
+            self.shorthand.load_with_own_schedule(state.root, stored["optimizer"])
+        else:
+            load_with_own_schedules(state, stored, parent_recipe.optimizers == snapshot.recipe.optimizers, self.warning_log.warn)
+        return state.capture().shared
+
+    def extra_state_names(self) -> list[str]:
+        return list(self.ranks.get(0).state.describe()[2]["extra"])
+
+    def train_without_peers(self) -> None:
+        self.has_peers = False
+
+    def progress(self, step: int) -> RankProgress:
+        return RankProgress(**vars(super().progress(step)), metrics=dict(self.ranks.snapshot.metrics))
+
+    def own_ranks(self, indexes: list[int]) -> None:
+        """Prepares the ranks of the next step, and frees all others."""
+        self.evaluated = None
+        self.ranks.capacity = max(self.ranks.capacity, len(indexes))
+        self.ranks.keep_only(indexes)
+        for index in indexes:
+            self.ranks.get(index)
+
+    def train(self, step: int, shards: list[tuple[int, BatchSource, int]], is_shadow: bool, traces_rank_zero: bool, exchange: Any) -> TrainedStep:
+        """Takes each shard's index, batch and size. `commit` or `roll_back` must follow."""
+        works = [Work(self.ranks.get(index), self.fetch(source), index, samples) for index, source, samples in shards]
+        peers = GroupPeers(exchange, self.data_shards, self.device) if self.has_peers else Peers([0], self.device)
+        first = works[0].local
+        first.rank.is_shadow = is_shadow
+        trace: list[str] = []
+        first.rank.trace = trace if traces_rank_zero and first.rank.index == 0 else None
+        try:
+            results = self.compute(works, step, peers)
+        except MissingRank:
+            # Only the trial of `convoy validate` has no peers. Its step counts as skipped.
+            return TrainedStep([math.nan], [], False, 0.0, [])
+        finally:
+            first.rank.is_shadow = False
+        captured = {work.shard: work.local.state.capture(with_shared=work is works[0]) for work in works}
+        self.update = self.ranks.snapshot.prepare(captured, is_shadow, peers)
+        # In "fast", a spare's own results may differ from those of rank 0, so it loads them.
+        self.stepped = [] if is_shadow and not self.is_bitwise else [work.local for work in works]
+        by_sample = [result.samples for result in results if result.samples]
+        return TrainedStep(
+            losses=[loss for (loss,) in read_vectors([result.loss.reshape(1) for result in results])],
+            samples=[tuple(read_vectors(list(samples))) for samples in by_sample] if len(by_sample) == len(results) else [],
+            are_weights_finite=are_weights_finite(first) and all(work.local.state.has_finite_buffers() for work in works),
+            learning_rate=first.rank.learning_rate or 0.0,
+            trace=trace,
+        )
+
+    def commit(self) -> None:
+        assert self.update
+        self.ranks.snapshot.commit(self.update)
+        self.update = None
+        for local in self.stepped:
+            local.version = self.ranks.snapshot.version
+        self.stepped = []
+
+    def roll_back(self) -> None:
+        """The ranks that took part in the step are loaded again when they are needed."""
+        self.update = None
+        self.stepped = []
+
+    def compute(self, works: list[Work], step: int, peers: Peers) -> list[StepResult]:
+        """Runs the script's step, which changes the ranks but not the snapshot."""
+        progress = self.progress(step)
+        tasks = [Task(work.local.rank, work.local.seeder, functools.partial(self.run_step, work, progress)) for work in works]
+        for work in works:
+            work.local.mark_changed()
+            work.local.rank.learning_rate = None
+        try:
+            with self.kernels.strict_determinism():
+                results = Lockstep(tasks, peers).run()
+        except BaseException:
+            # Loading would leave what has no `state_dict` in mid-step, such as a GradScaler's
+            # stage.
+            interrupted = [work.local.rank.index for work in works]
+            self.ranks.keep_only([index for index in self.ranks.built if index not in interrupted])
+            raise
+        for work in works:
+            self.end_step(work.local)
+        return results
+
+    def run_step(self, work: Work, progress: RankProgress) -> StepResult:
+        work.local.seeder.seed("shard", progress.step, work.shard)
+        state = work.local.state.root
+        if self.shorthand:
+            return self.shorthand.step(state, work.batch, progress, work.samples)
+        dtype = AUTOCAST_TYPES.get(self.training["precision"])
+        # Cached weights would be out of date after an update.
+        with torch.autocast(self.device.type, dtype, cache_enabled=False) if dtype else contextlib.nullcontext():
+            return parse_result(self.script.call("step", state, work.batch, progress), work.samples)
+
+    def end_step(self, local: LocalRank) -> None:
+        rank = local.rank
+        rank.trace = None
+        gradients = [parameter.grad for parameter in local.state.optimized_parameters() if parameter.grad is not None]
+        # A GradScaler makes no update from gradients that are not finite.
+        is_unused = rank.learning_rate is None and gradients and all(gradient.is_sparse or gradient.isfinite().all() for gradient in gradients)
+        if is_unused and ACCUMULATION_WARNING not in self.script.warnings:
+            self.script.warnings.append(ACCUMULATION_WARNING)
+        for _, parameter in local.state.named_parameters():
+            parameter.grad = None
+        for average in rank.averages:
+            average.disarm()
+
+    def begin_evaluation(self, steps: int) -> None:
+        super().begin_evaluation(steps)
+        self.evaluated = None
+
+    def evaluate_batch(self, batch: Any, shard: int, first_sample: int) -> Any:
+        """Each shard is evaluated by its own rank, on the model that `convoy fetch` gives."""
+        if not self.evaluated or self.evaluated.rank.index != shard:
+            self.evaluated = None
+            self.evaluated = self.ranks.get_as_rank_zero(shard)
+        local = self.evaluated
+        modes = [(module, module.training) for module in local.state.modules.values()]
+        for module, _ in modes:
+            module.eval()
+        local.seeder.seed("evaluate", first_sample)
+        work = functools.partial(self.call_evaluate, self.script.select_evaluated(local.state.root), batch)
+        try:
+            (results,) = EvaluationLockstep([Task(local.rank, local.seeder, work)], Peers([shard], self.device), self.script.warnings).run()
+        except MissingRank as error:
+            raise ScriptError(str(error)) from None
+        # A module may do more in `train` and `eval` than set its flag.
+        for module, mode in modes:
+            module.train(mode)
+        return results
+
+    def finish_epoch(self, steps: int, metrics: dict[str, float]) -> None:
+        self.ranks.snapshot.metrics = dict(sorted(metrics.items()))
+
+
+class EvaluationLockstep(Lockstep):
+    """Ranks have different numbers of validation batches, so each evaluates alone."""
+
+    def __init__(self, tasks: list[Task], peers: Peers, warnings: list[str]) -> None:
+        super().__init__(tasks, peers)
+        self.warnings = warnings
+
+    def send(self, call: Call) -> Any:
+        warning = f"in an evaluation, the collective in {call.line} gets copies of its own batch from all ranks; Convoy merges what evaluate() returns"
+        if call.is_from_script and Rank.world.size > 1 and warning not in self.warnings:
+            self.warnings.append(warning)
+        return super().send(call)
+
+
+def note_learning_rate(optimizer: Any, *_: Any) -> None:
+    if Rank.current.learning_rate is None:
+        Rank.current.learning_rate = float(optimizer.param_groups[0].get("lr") or 0)
+
+
+def are_weights_finite(local: LocalRank) -> bool:
+    trained = [parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad and parameter.is_floating_point() and parameter.numel()]
+    return all(map(math.isfinite, magnitudes_of(trained)))

@@ -1,0 +1,204 @@
+"""The state of one rank: the dict that a script's `setup()` returns, as named tensors.
+
+*Weights* and the *shared* part, which has optimizers and schedulers, must be equal on all ranks
+between steps. The *private* part has all else, and may differ.
+"""
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor, nn
+from torch.utils._pytree import tree_leaves
+
+from .data_parallel import unwrapped
+from .encoding import Decoder, Encoder
+from .errors import ScriptError, list_names
+from .flags import Flags
+from .optimization import load_optimizer, parameters_of
+from .rank import Rank
+from .state import MODEL_PREFIX, check_dtypes, check_shapes, load_entries
+from .state_parts import StateParts, is_optimizer, is_scheduler, join
+from .state_values import StateValues, is_data
+from .tensors import Tensors
+
+
+class Captured(NamedTuple):
+    """The names of `weights`, and those of the buffers in `private`, are as in a checkpoint."""
+
+    weights: Tensors
+    shared: Tensors
+    private: Tensors
+
+
+class RankState:
+    def __init__(self, root: Any, rank: Rank) -> None:
+        if not isinstance(root, dict):
+            raise ScriptError(f"setup() must return a dict with its modules, optimizers and other state, not {type(root).__name__}")
+        self.root = root
+        self.rank = rank
+        self.initial = StateParts(root)
+        objects = self.initial.objects
+        modules = {path: value for path, value in objects.items() if isinstance(value, nn.Module)}
+        self.parameters = {path: value for path, value in objects.items() if isinstance(value, Tensor)}
+        self.optimizers = {path: value for path, value in objects.items() if is_optimizer(value)}
+        self.schedulers = {path: value for path, value in objects.items() if is_scheduler(value)}
+        classified = {*modules, *self.parameters, *self.optimizers, *self.schedulers}
+        self.others = {path: value for path, value in objects.items() if path not in classified}
+        if not modules and not self.parameters:
+            raise ScriptError("the dict that setup() returns has no torch.nn.Module: put the networks into it")
+        # By the prefix of their weights. A single module has none, so that its file loads as it is.
+        is_single = len(modules) == 1 and not self.parameters
+        self.modules = {"" if is_single else f"{path}.": unwrapped(module) for path, module in modules.items()}
+        self.flags = {path: Flags(module) for path, module in modules.items()}
+        self.order = self.list_optimized_parameters()
+        # Wrappers share these lists with their inner optimizers, but loading replaces them.
+        self.groups = {path: optimizer.param_groups for path, optimizer in self.optimizers.items()}
+        self.values = StateValues(self.initial)
+        self.refuse_views_of_modules()
+        # A reader takes these from its own `setup()`, since they are not stored.
+        self.constant_paths = set(Encoder(self.describe()[2]).objects)
+        # Others, such as masks, are infinite on purpose.
+        self.finite_buffers = {name for name, buffer in self.named_buffers() if buffer.is_floating_point() and buffer.isfinite().all()}
+
+    def refuse_views_of_modules(self) -> None:
+        """A restored entry is a copy, so changing it would no longer change the module."""
+        storages = {storage_of(tensor) for _, tensor in (*self.named_parameters(), *self.named_buffers())} - {None}
+        for path, values in self.initial.values.items():
+            for key, value in values.items():
+                if any(storage_of(leaf) in storages for leaf in tree_leaves(value)):
+                    raise ScriptError(f"the state's {join(path, key)} shares memory with a module: clone() it, or take it from the module in each step")
+
+    def constants(self) -> dict[str, Any]:
+        """The functions and the objects of libraries, by their paths."""
+        entries = {join(path, key): value for path, values in self.initial.values.items() for key, value in values.items()}
+        return {f"state.{path}": value for path, value in entries.items() if not is_data(value)}
+
+    def has_finite_buffers(self) -> bool:
+        buffers = [buffer.flatten() for name, buffer in self.named_buffers() if name in self.finite_buffers]
+        devices = {buffer.device for buffer in buffers}
+        return all(torch.cat([buffer for buffer in buffers if buffer.device == device]).isfinite().all() for device in devices)
+
+    def named_modules(self) -> Iterator[tuple[str, nn.Module]]:
+        for prefix, module in self.modules.items():
+            yield from module.named_modules(prefix=prefix.removesuffix("."))
+
+    def named_parameters(self) -> Iterator[tuple[str, Tensor]]:
+        yield from self.parameters.items()
+        for prefix, module in self.modules.items():
+            yield from module.named_parameters(prefix.removesuffix("."))
+
+    def named_buffers(self) -> Iterator[tuple[str, Tensor]]:
+        for prefix, module in self.modules.items():
+            yield from module.named_buffers(prefix.removesuffix("."))
+
+    def optimized_parameters(self) -> list[Tensor]:
+        return list({id(parameter): parameter for optimizer in self.optimizers.values() for parameter in parameters_of(optimizer)}.values())
+
+    def list_optimized_parameters(self) -> list[str]:
+        """An optimizer's state goes by the position of each parameter."""
+        names = {id(parameter): name for name, parameter in self.named_parameters()}
+        order = []
+        for path, optimizer in self.optimizers.items():
+            if any(id(parameter) not in names for parameter in parameters_of(optimizer)):
+                raise ScriptError(f"the optimizer {path!r} has a tensor that the state lacks: add its module, or itself as an nn.Parameter")
+            order += [f"{path} ({type(optimizer).__name__})", *(f"{path}: {names[id(parameter)]}" for parameter in parameters_of(optimizer))]
+        return order
+
+    def capture(self, with_shared: bool = True) -> Captured:
+        """Copies nothing."""
+        weights, buffers, private = self.describe()
+        check_dtypes(weights | buffers)
+        shared = Encoder(self.describe_shared()).tensors if with_shared else {}
+        encoder = Encoder(private)
+        if added := [path.removeprefix("state.values.").lstrip(".") for path in encoder.objects if path not in self.constant_paths]:
+            raise ScriptError(f"a step puts an object into {list_names(added)}, which can't be stored: keep tensors, numbers, strings, lists and dicts there")
+        return Captured(weights, shared, buffers | encoder.tensors)
+
+    def describe_shared(self) -> dict[str, Any]:
+        schedulers = {path: dict(sorted(scheduler.state_dict().items())) for path, scheduler in self.schedulers.items()}
+        return {path: optimizer.state_dict() for path, optimizer in self.optimizers.items()} | schedulers
+
+    def describe(self) -> tuple[Tensors, Tensors, dict[str, Any]]:
+        """The parameters and the buffers of all `state_dict`s, and the rest of the private part."""
+        entries = dict(self.parameters)
+        for prefix, module in self.modules.items():
+            entries.update(module.state_dict(prefix=prefix, keep_vars=True))
+        weights = {MODEL_PREFIX + name: value for name, value in entries.items() if isinstance(value, nn.Parameter)}
+        buffers = {MODEL_PREFIX + name: value for name, value in entries.items() if isinstance(value, Tensor) and not isinstance(value, nn.Parameter)}
+        for flags in self.flags.values():
+            flags.save()
+        parts = self.current_parts()
+        return weights, buffers, {
+            "extra": {name: value for name, value in entries.items() if not isinstance(value, Tensor)},
+            "buffers": {name: buffer for name, buffer in self.named_buffers() if name not in entries},
+            "changed_flags": {path: flags.changes() for path, flags in self.flags.items()},
+            "syncs_buffers": [average.syncs_buffers for average in self.rank.averages],
+            "objects": {path: value.state_dict() for path, value in self.others.items()},
+            "values": self.values.changed(parts),
+            "removed": self.values.removed(parts),
+        }
+
+    def current_parts(self) -> StateParts:
+        parts = StateParts(self.root)
+        before = self.initial.objects
+        changed = [path for path in {**before, **parts.objects} if before.get(path) is not parts.objects.get(path)]
+        if changed := changed + sorted(parts.containers.keys() ^ self.initial.containers.keys()):
+            raise ScriptError(
+                f"a step adds, replaces or removes {list_names(changed)} in the state: create all modules, optimizers and objects "
+                "in setup(), and keep only tensors, numbers, strings, lists and dicts in other entries"
+            )
+        return parts
+
+    @torch.no_grad()
+    def restore(self, state: Captured) -> None:
+        weights, buffers, own = self.describe()
+        decoder = Decoder(state.private, Rank.world.device, Encoder(own).objects)
+        private = decoder.value
+        tensors = state.weights | {name: tensor for name, tensor in state.private.items() if name.startswith(MODEL_PREFIX)}
+        check_shapes(weights | buffers | own["buffers"], tensors | private["buffers"], "setup()")
+        for prefix, module in self.modules.items():
+            load_entries(module, prefix, tensors, private["extra"])
+        for path, parameter in self.parameters.items():
+            parameter.copy_(tensors[MODEL_PREFIX + path])
+        for name, buffer in own["buffers"].items():
+            # An expanded buffer is a constant, and can't be written to.
+            if 0 not in buffer.stride():
+                buffer.copy_(private["buffers"][name])
+        for path, flags in self.flags.items():
+            flags.load_changes(private["changed_flags"][path])
+        for average, syncs_buffers in zip(self.rank.averages, private["syncs_buffers"], strict=True):
+            average.syncs_buffers = syncs_buffers
+        for path, value in self.others.items():
+            value.load_state_dict(private["objects"][path])
+        self.values.restore(self.current_parts(), private["values"], private["removed"])
+        for owner, owner_state in decoder.object_states:
+            owner.load_state_dict(owner_state)
+        self.restore_shared(state.shared)
+
+    def decode_shared(self, shared: Tensors) -> Decoder:
+        return Decoder(shared, Rank.world.device, Encoder(self.describe_shared()).objects)
+
+    def restore_shared(self, shared: Tensors) -> None:
+        decoder = self.decode_shared(shared)
+        self.load_optimizers(decoder.value)
+        for path, scheduler in self.schedulers.items():
+            scheduler.load_state_dict(decoder.value[path])
+        for owner, state in decoder.object_states:
+            owner.load_state_dict(state)
+
+    def load_optimizers(self, states: dict[str, Any]) -> None:
+        loaded = {}
+        for path, optimizer in self.optimizers.items():
+            load_optimizer(optimizer, states[path])
+            loaded[path] = [dict(group) for group in optimizer.param_groups]
+        for path, optimizer in self.optimizers.items():
+            optimizer.param_groups = self.groups[path]
+            for group, values in zip(optimizer.param_groups, loaded[path], strict=True):
+                group.clear()
+                group.update(values)
+
+
+def storage_of(value: Any) -> int | None:
+    has_storage = isinstance(value, Tensor) and value.layout == torch.strided and value.numel()
+    return value.untyped_storage().data_ptr() if has_storage else None

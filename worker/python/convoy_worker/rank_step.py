@@ -1,0 +1,41 @@
+"""What a rank's step takes and returns."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from numbers import Real
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+
+from .errors import ScriptError
+from .replica import Progress
+from .samples import SampleResults
+
+
+@dataclass(frozen=True)
+class RankProgress(Progress):
+    # Of the latest evaluation; empty before the first.
+    metrics: dict[str, float]
+
+
+class StepResult(NamedTuple):
+    loss: Tensor
+    # If the loss has a value for each sample.
+    samples: SampleResults | None
+
+
+def parse_result(returned: Any, samples: int) -> StepResult:
+    """Of a dict that `step()` returns, the loss is the entry "loss", or else the first."""
+    loss = returned
+    if isinstance(returned, Mapping):
+        loss = returned.get("loss", next(iter(returned.values()), None))
+    if loss is None or isinstance(loss, Real):
+        return StepResult(torch.tensor(float(loss or 0), device="cpu"), None)
+    if isinstance(loss, Tensor) and loss.shape == (samples,):
+        unknown = torch.empty(0, dtype=torch.long)
+        return StepResult(loss.detach().float().mean(), SampleResults(loss.detach(), unknown, unknown))
+    if isinstance(loss, Tensor) and loss.numel() == 1:
+        return StepResult(loss.detach().float().reshape(()), None)
+    found = f"a tensor of shape {list(loss.shape)}" if isinstance(loss, Tensor) else type(loss).__name__
+    raise ScriptError(f"step() must return its loss as one number or one for each sample, a dict of such, or None, not {found}")

@@ -1,0 +1,170 @@
+"""Lets the script's `sampler()` choose the samples of each pass.
+
+Every worker lists the whole pass, from a new sampler and with the seed of that pass. So any worker
+can load any data shard, and passes can be listed in any order.
+"""
+
+import array
+import functools
+import hashlib
+import itertools
+import operator
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from .attributes import Attributes
+from .errors import ScriptError
+from .loading import Request
+from .needed_keys import need
+from .rank import Rank
+from .script import Script
+from .seeding import Seeder
+
+# The current pass, and the next one, whose batches are loaded ahead.
+CACHED_PASSES = 2
+SINGLE_INDEXES_NOTE = (
+    "sampler() draws single indexes, so Convoy can't tell its batch size. If their order forms batches, "
+    "as with P classes by K images, return BatchSampler(sampler, P * K, drop_last=True)"
+)
+
+# The keys of one data shard.
+Keys = Sequence[Any]
+
+
+class Sampler:
+    def __init__(self, script: Script, dataset: Any, training: dict[str, Any], data_shards: int) -> None:
+        """`training` is that table of the job spec."""
+        self.script = script
+        self.dataset = dataset
+        self.seed: int = training["seed"]
+        self.data_shards = data_shards
+        self.shard_size: int = training["global_batch"] // data_shards
+        first = self.list_pass(0)
+        if len(first) < data_shards:
+            drawn = sum(map(len, first))
+            raise ScriptError(f"sampler() draws {drawn} samples in full batches, too few for a step: lower training.global_batch or training.data_shards")
+        self.batch_count = len(first) - len(first) % data_shards
+        self.draws = self.batch_count * self.shard_size
+        self.batches = functools.lru_cache(CACHED_PASSES)(self.list_planned_batches)
+        if self.batches(1) == first[: self.batch_count]:
+            script.warnings.append("sampler() draws the same order in each epoch; unless that is meant, give it no fixed seed, or a set_epoch()")
+        if self.batches(0) != first[: self.batch_count]:
+            raise ScriptError(
+                "sampler() draws other samples when it is asked for the same epoch again: let it depend only on set_epoch() "
+                "and on torch, random, np.random or a generator of its own"
+            )
+
+    def request(self, epoch: int, position: int) -> Request:
+        keys = self.batches(epoch)[position // self.shard_size]
+        if isinstance(keys, array.array):
+            return Request(True, epoch, keys.tolist(), position=position)
+        return Request(True, epoch, [index_of(key) for key in keys], position=position, keys=list(keys))
+
+    def digest(self, epoch: int) -> str:
+        hasher = hashlib.blake2b(digest_size=16)
+        for keys in self.batches(epoch):
+            hasher.update(keys if isinstance(keys, array.array) else repr(keys).encode())
+        return hasher.hexdigest()
+
+    def list_planned_batches(self, epoch: int) -> list[Keys]:
+        """As many as in the first pass, which has decided the length of all."""
+        batches = self.list_pass(epoch)
+        if not batches:
+            raise ScriptError(f"sampler() draws no full batch in epoch {epoch}")
+        if len(batches) // self.data_shards != self.batch_count // self.data_shards:
+            self.script.warnings.append("the length of sampler() varies: each epoch is cut to that of the first, or filled up from its own start")
+        return list(itertools.islice(itertools.cycle(batches), self.batch_count))
+
+    def list_pass(self, epoch: int) -> list[Keys]:
+        """The data shards of all steps. A sampler that depends on its rank is run for each."""
+        if not self.script.has_ranks:
+            return self.list_batches(epoch, 1)
+        broadcasts: list[Any] = []
+
+        def list_as_rank(index: int, parts: int) -> list[Keys]:
+            with Rank(index, broadcasts).activated():
+                return self.list_batches(epoch, parts)
+
+        whole = list_as_rank(0, 1)
+        if self.data_shards == 1 or list_as_rank(1, 1) == whole:
+            return whole
+        by_rank = [list_as_rank(index, self.data_shards) for index in range(self.data_shards)]
+        return list(itertools.chain.from_iterable(zip(*by_rank, strict=False)))
+
+    def list_batches(self, epoch: int, parts: int) -> list[Keys]:
+        """A sampler without a length gives one of so many `parts` of the dataset's."""
+        seeder = Seeder(self.seed)
+        seeder.seed("sampler", epoch)
+        sampler = self.script.call("sampler", self.dataset)
+        if not isinstance(sampler, Iterable):
+            raise ScriptError(f"sampler() must return a Sampler, a BatchSampler or a list of indexes, not {type(sampler).__name__}")
+        # A list has no generator, and may be long.
+        seeder.find_generators(Attributes({} if isinstance(sampler, Sequence) else {"sampler": sampler}))
+        seeder.seed("sampler's draws", epoch)
+        set_epoch(sampler, epoch)
+        draws = iter(sampler)
+        first = list(itertools.islice(draws, 1))
+        draws = itertools.chain(first, draws)
+        is_batched = bool(first) and is_batch(first[0])
+        length = length_of(sampler)
+        if length is None:
+            self.script.notes.append("sampler() has no length, so an epoch has at most as many draws as the dataset has samples")
+            length = len(self.dataset) // parts // (len(first[0]) if is_batched else 1)
+        if not is_batched and not isinstance(sampler, range) and not type(sampler).__module__.startswith("torch."):
+            self.script.notes.append(SINGLE_INDEXES_NOTE)
+        draws = itertools.islice(draws, length)
+        return self.take_batches(draws) if is_batched else self.cut_into_batches(draws)
+
+    def cut_into_batches(self, draws: Iterator[Any]) -> list[Keys]:
+        # Each tuple takes the next keys of the one iterator, and an incomplete one is dropped.
+        return [compact(keys) for keys in zip(*[draws] * self.shard_size, strict=False)]
+
+    def take_batches(self, draws: Iterator[Any]) -> list[Keys]:
+        """Each batch is one data shard, as under DDP."""
+        batches = [compact(keys) for keys in draws if len(keys)]
+        sizes = {len(keys) for keys in batches[:-1] or batches}
+        if len(sizes) != 1:
+            self.script.notes.append("the batches of sampler() differ in size, but count alike in the loss, the audit and the speed")
+            return batches
+        (size,) = sizes
+        need("training.global_batch", size * self.data_shards)
+        if size != self.shard_size:
+            raise ScriptError(
+                f"each batch of sampler() is one data shard, but has {size} samples instead of {self.shard_size}: "
+                f"set training.global_batch = {size * self.data_shards}"
+            )
+        return batches if len(batches[-1]) == size else batches[:-1]
+
+
+def set_epoch(sampler: Any, epoch: int) -> None:
+    """Also reaches the sampler inside a batch sampler."""
+    if hasattr(sampler, "set_epoch"):
+        sampler.set_epoch(epoch)
+    elif hasattr(sampler, "sampler"):
+        set_epoch(sampler.sampler, epoch)
+
+
+def length_of(sampler: Any) -> int | None:
+    try:
+        return len(sampler)
+    except (TypeError, NotImplementedError, OverflowError):
+        return None
+
+
+def is_batch(draw: Any) -> bool:
+    """A tuple is one key, for example of two datasets."""
+    return isinstance(draw, list) or getattr(draw, "ndim", 0) > 0
+
+
+def compact(keys: Iterable[Any]) -> Keys:
+    keys = list(keys)
+    try:
+        return array.array("Q", map(operator.index, keys))
+    except (TypeError, OverflowError):
+        return keys
+
+
+def index_of(key: Any) -> int:
+    """The sample under which reports list a key that is no index: its first index, or else 0."""
+    parts = key if isinstance(key, tuple) else [key]
+    return next((int(part) for part in parts if hasattr(part, "__index__") and part >= 0), 0)

@@ -1,0 +1,82 @@
+"""Expands `model()`, `optimizer()` and `loss()` into the `setup()` and `step()` of a rank."""
+
+import functools
+from typing import Any
+
+import torch
+
+from .gradient_average import GradientAverage, finish_averages
+from .loss_form import average_loss, build_model, uncompiled
+from .optimization import Optimization
+from .rank import Rank
+from .rank_step import RankProgress, StepResult
+from .replica import Replica
+
+
+class Shorthand:
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
+        self.monitors: list[str] = []
+
+    def setup(self) -> dict[str, Any]:
+        replica = self.replica
+        model = build_model(replica.script).to(replica.device)
+        optimization = Optimization(replica.script, uncompiled(model), replica.steps, replica.python.get("clip_norm"))
+        self.monitors = optimization.monitors()
+        # Any parameter may be unused in any shard.
+        average = GradientAverage(uncompiled(model), overlaps=False)
+        return {
+            "model": model,
+            "optimizer": optimization.optimizer,
+            "schedulers": [schedule.scheduler for schedule in optimization.schedules],
+            "scaler": torch.amp.GradScaler(replica.device.type, enabled=replica.training["precision"] == "f16"),
+            # How far the schedulers are.
+            "steps": 0,
+            "epochs": 0,
+            "step": functools.partial(self.train, optimization, average),
+            "load_with_own_schedule": optimization.load_with_own_schedule,
+        }
+
+    def load_with_own_schedule(self, state: dict[str, Any], optimizer_state: dict[str, Any]) -> None:
+        state["load_with_own_schedule"]({"optimizer": optimizer_state}, state["steps"], state["epochs"], self.replica.steps_per_epoch)
+
+    def step(self, state: dict[str, Any], batch: Any, progress: RankProgress, samples: int) -> StepResult:
+        return state["step"](state, batch, progress, samples)
+
+    def train(
+        self, optimization: Optimization, average: GradientAverage, state: dict[str, Any], batch: Any, progress: RankProgress, samples: int
+    ) -> StepResult:
+        replica = self.replica
+        scaler = state["scaler"]
+        # An epoch ends outside a step, and a step that was not finite is undone.
+        advance_schedulers(optimization, state, progress.step, progress)
+        average.broadcast_buffers()
+        with replica.autocast():
+            loss, results = average_loss(replica.script.call("loss", state["model"], batch, progress), samples)
+        average.arm()
+        # The rank takes part even if its loss reaches no parameter.
+        average.begin_pass()
+        scaled = scaler.scale(loss)
+        if loss.requires_grad:
+            scaled.backward()
+        else:
+            finish_averages(Rank.current)
+        # An optimizer or `after_step` that draws random numbers must get the same on all ranks.
+        Rank.current.lockstep.tasks[Rank.current].seeder.seed("update", progress.step)
+        scaler.unscale_(optimization.optimizer)
+        optimization.prepare_gradients()
+        scaler.step(optimization.optimizer)
+        scaler.update()
+        advance_schedulers(optimization, state, progress.step + 1, progress)
+        with torch.no_grad():
+            replica.script.call("after_step", state["model"], progress)
+        return StepResult(loss.detach(), results)
+
+
+def advance_schedulers(optimization: Optimization, state: dict[str, Any], steps: int, progress: RankProgress) -> None:
+    while state["steps"] < steps:
+        state["steps"] += 1
+        optimization.advance("step", state["steps"], {})
+    while state["epochs"] < progress.epoch:
+        state["epochs"] += 1
+        optimization.advance("epoch", state["epochs"], progress.metrics)

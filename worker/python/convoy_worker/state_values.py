@@ -1,0 +1,87 @@
+"""Saves and restores the entries of a rank's state that are no modules, optimizers or objects."""
+
+import copy
+import sys
+from collections import deque
+from typing import Any
+
+from torch import Tensor
+
+from .encoding import JSON_TYPES
+from .state_parts import StateParts, items_of
+
+# The entries of each container, by its path.
+Values = dict[str, dict[Any, Any]]
+
+
+class StateValues:
+    """Leaves out what is as `setup()` left it, so that a fork's own parameters count."""
+
+    def __init__(self, initial: StateParts) -> None:
+        self.initial: Values = {path: {key: copy_if_plain(value) for key, value in values.items()} for path, values in initial.values.items()}
+
+    def changed(self, parts: StateParts) -> Values:
+        return {path: changed_entries(self.initial[path], values) for path, values in parts.values.items()}
+
+    def removed(self, parts: StateParts) -> dict[str, list[Any]]:
+        return {path: [key for key in self.initial[path] if key not in values] for path, values in parts.values.items()}
+
+    def restore(self, parts: StateParts, changed: Values, removed: dict[str, list[Any]]) -> None:
+        for path, container in parts.containers.items():
+            initial = self.initial[path]
+            values = {key: copy_if_plain(value) for key, value in initial.items() if key not in removed[path]}
+            values.update((key, with_types_of(initial.get(key), value)) for key, value in changed[path].items())
+            # Backwards, since the container may be a list.
+            for key in reversed(parts.values[path]):
+                if key not in values:
+                    del container[key]
+            for key, value in values.items():
+                if isinstance(container, list) and key == len(container):
+                    container.append(value)
+                else:
+                    container[key] = value
+
+
+def changed_entries(initial: dict[Any, Any], values: dict[Any, Any]) -> dict[Any, Any]:
+    return {key: value for key, value in values.items() if key not in initial or not is_unchanged(initial[key], value)}
+
+
+def is_unchanged(initial: Any, value: Any) -> bool:
+    if type(initial) is not type(value):
+        return False
+    if is_plain(value) and is_plain(initial):
+        # Unlike `==`, this tells 1 from 1.0, and sees the order of keys.
+        return repr(initial) == repr(value)
+    if type(value) is tuple and len(value) == len(initial):
+        return all(map(is_unchanged, initial, value))
+    return initial is value and not is_data(value)
+
+
+def is_data(value: Any) -> bool:
+    """All else, such as functions and the objects of libraries, counts as a constant."""
+    numpy = sys.modules.get("numpy")
+    return isinstance(value, (*JSON_TYPES, Tensor, dict, list, tuple, set, deque, *([numpy.ndarray] if numpy else [])))
+
+
+def is_plain(value: Any) -> bool:
+    """Whether it consists of numbers, strings, lists and dicts alone."""
+    if isinstance(value, dict | list | tuple):
+        return all(is_plain(item) for _, item in items_of(value))
+    return type(value) in JSON_TYPES
+
+
+def copy_if_plain(value: Any) -> Any:
+    return copy.deepcopy(value) if is_plain(value) else value
+
+
+def with_types_of(template: Any, value: Any) -> Any:
+    """The encoding turns a `defaultdict` or a named tuple into its base class."""
+    if isinstance(template, dict) and isinstance(value, dict):
+        result = copy.copy(template)
+        result.clear()
+        for key, item in value.items():
+            result[key] = with_types_of(template.get(key), item)
+        return result
+    if isinstance(template, tuple) and isinstance(value, tuple) and hasattr(template, "_make") and len(template) == len(value):
+        return template._make(value)
+    return value

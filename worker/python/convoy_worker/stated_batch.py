@@ -1,0 +1,31 @@
+"""Finds the batch size that a script states in its own code."""
+
+import inspect
+import re
+
+from .script import Script
+
+MAX_STATED = 2**16
+USES_DDP = re.compile(rb"DistributedSampler|DistributedDataParallel|init_process_group|strategy *= *.ddp")
+TRAINING_FUNCTIONS = ("dataset", "collate", "sampler", "optimizer", "loss", "model", "step", "setup")
+
+
+def stated_batch(script: Script, data_shards: int) -> int | None:
+    """The global batch size that follows from the script's own."""
+    if global_batch := stated_value(script, "global_batch"):
+        return global_batch
+    size = script.loader_batch_size or stated_value(script, "batch_size")
+    if size is None:
+        return None
+    # With DDP, each process has a batch of that size.
+    return size * data_shards if USES_DDP.search(script.path.read_bytes()) else size
+
+
+def stated_value(script: Script, key: str) -> int | None:
+    """The value of a parameter or of a global variable."""
+    candidates: list[object] = []
+    for name in filter(script.functions.__contains__, TRAINING_FUNCTIONS):
+        if argument := inspect.signature(script.functions[name]).parameters.get(key):
+            candidates.append(script.parameters.get(key, argument.default))
+    candidates += [value for name, value in vars(script.module).items() if name.lower() == key]
+    return next((value for value in candidates if type(value) is int and 0 < value <= MAX_STATED), None)

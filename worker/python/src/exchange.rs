@@ -1,0 +1,161 @@
+//! The all-reduces that the ranks of a script choose in the course of a step.
+//!
+//! A reducer knows its buffers in advance, by their index. So it gets one *slot* for each
+//! operation, which holds the tensor that Python has submitted.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use convoy_collective::{Dtype, Elements, HostBuffer, MemoryLocation, ReduceOp, SharedBuffer};
+use convoy_engine::SharedReduction;
+use convoy_step::reduce::ReduceError;
+use pyo3::prelude::*;
+
+use crate::link::{Link, group_broken};
+use crate::tensor::TensorBuffer;
+
+/// The positions in [`Slots::reductions`].
+const SUM: usize = 0;
+const MAX: usize = 1;
+const CONFIRMATION: usize = 2;
+
+/// **Invariant:** its tensor changes only while the slot is not submitted.
+#[derive(Default)]
+struct Slot(Mutex<Option<Arc<TensorBuffer>>>);
+
+#[derive(Clone)]
+pub(crate) struct Slots {
+    sum: Arc<Slot>,
+    max: Arc<Slot>,
+    /// Its sum proves the results before it; see `Collective::needs_confirmation`.
+    confirmation: Arc<HostBuffer<i64>>,
+}
+
+/// The reductions of one step. Clones are the same; any rank's thread may use it.
+#[pyclass(frozen)]
+#[derive(Clone)]
+pub(crate) struct Exchange {
+    link: Link,
+    slots: Slots,
+    /// The reducer's index for the first slot.
+    first_index: usize,
+    waited: Arc<Mutex<Duration>>,
+}
+
+impl Slots {
+    pub(crate) fn new() -> Self {
+        Self {
+            sum: Arc::default(),
+            max: Arc::default(),
+            confirmation: Arc::new(HostBuffer::new(vec![0])),
+        }
+    }
+
+    pub(crate) fn reductions(&self) -> [SharedReduction; 3] {
+        [
+            (Arc::clone(&self.sum) as _, ReduceOp::Sum),
+            (Arc::clone(&self.max) as _, ReduceOp::Max),
+            (Arc::clone(&self.confirmation) as _, ReduceOp::Sum),
+        ]
+    }
+}
+
+#[pymethods]
+impl Exchange {
+    /// Starts an all-reduce. Waits first if the previous one of its kind is not complete.
+    fn submit(&self, py: Python<'_>, tensor: TensorBuffer, is_max: bool) -> PyResult<()> {
+        let (slot, position) = if is_max {
+            (&self.slots.max, MAX)
+        } else {
+            (&self.slots.sum, SUM)
+        };
+        if slot.tensor().is_some() {
+            self.wait(py)?;
+        }
+        *slot.lock() = Some(Arc::new(tensor));
+        let index = self.first_index + position;
+        self.link.submit(index).map_err(group_broken)
+    }
+
+    fn wait(&self, py: Python<'_>) -> PyResult<()> {
+        py.detach(|| self.finish()).map_err(group_broken)
+    }
+
+    /// Like `wait`, but also proves the results.
+    fn confirm(&self, py: Python<'_>) -> PyResult<()> {
+        self.wait(py)?;
+        if !self.link.needs_confirmation() {
+            return Ok(());
+        }
+        let index = self.first_index + CONFIRMATION;
+        self.link.submit(index).map_err(group_broken)?;
+        self.wait(py)
+    }
+
+    fn check(&self) -> PyResult<()> {
+        self.link.check()
+    }
+}
+
+impl Exchange {
+    pub(crate) fn new(link: Link, slots: Slots, first_index: usize) -> Self {
+        Self {
+            link,
+            slots,
+            first_index,
+            waited: Arc::default(),
+        }
+    }
+
+    /// Waits for all submitted reductions, even if one of them fails, and empties the slots.
+    pub(crate) fn finish(&self) -> Result<(), ReduceError> {
+        let start = Instant::now();
+        let outcome = self.link.finish();
+        *locked(&self.waited) += start.elapsed();
+        *self.slots.sum.lock() = None;
+        *self.slots.max.lock() = None;
+        outcome
+    }
+
+    /// The time spent waiting for other workers.
+    pub(crate) fn waited(&self) -> Duration {
+        *locked(&self.waited)
+    }
+}
+
+impl Slot {
+    fn lock(&self) -> MutexGuard<'_, Option<Arc<TensorBuffer>>> {
+        locked(&self.0)
+    }
+
+    fn tensor(&self) -> Option<Arc<TensorBuffer>> {
+        self.lock().clone()
+    }
+}
+
+/// An empty slot has no elements.
+impl SharedBuffer for Slot {
+    fn dtype(&self) -> Dtype {
+        self.tensor().map_or(Dtype::I64, |tensor| tensor.dtype())
+    }
+
+    fn len(&self) -> usize {
+        self.tensor().map_or(0, |tensor| tensor.len())
+    }
+
+    fn location(&self) -> MemoryLocation {
+        let tensor = self.tensor();
+        tensor.map_or(MemoryLocation::Host, |tensor| tensor.location())
+    }
+
+    fn with_elements(&self, visit: &mut dyn FnMut(Elements<'_>)) {
+        match self.tensor() {
+            Some(tensor) => tensor.with_elements(visit),
+            None => visit(Elements::I64(&mut [])),
+        }
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,169 @@
+//! The training step of a script with ranks. The script makes its own updates, on a replica for
+//! each data shard; see `convoy_worker.rank_replica`.
+//!
+//! **Invariant:** the snapshot changes only after all reductions of the step are complete.
+
+use std::sync::Arc;
+
+use convoy_common::ids::ShardIndex;
+use convoy_engine::{EngineError, StepRequest};
+use convoy_step::activity;
+use convoy_step::counts::Counts;
+use convoy_step::report::{OwnShards, StepReport};
+use convoy_step::runs::{GradientStatus, StepOutcome, StepRuns};
+use convoy_step::times::Stopwatch;
+use pyo3::FromPyObject;
+
+use crate::batches::Batch;
+use crate::checks::Snapshot;
+use crate::engine::ScriptEngine;
+use crate::exchange::Exchange;
+use crate::inspection::SampleResults;
+use crate::interpreter::{call, invoke};
+use crate::link::Link;
+use crate::spares::COMPARED_SHARD;
+
+/// A `convoy_worker.rank_replica.TrainedStep`.
+#[derive(FromPyObject)]
+struct TrainedStep {
+    losses: Vec<f64>,
+    samples: Vec<SampleResults>,
+    are_weights_finite: bool,
+    learning_rate: f64,
+    trace: Vec<String>,
+}
+
+/// The shards whose batches a member needs. A spare follows the weights by repeating the step of
+/// one rank, as its *shadow*.
+pub(crate) fn computed_shards(owned: &[ShardIndex]) -> &[ShardIndex] {
+    if owned.is_empty() {
+        &[COMPARED_SHARD]
+    } else {
+        owned
+    }
+}
+
+impl ScriptEngine {
+    pub(crate) fn train_ranks(&mut self, request: StepRequest) -> Result<StepReport, EngineError> {
+        let ranks = Vec::from_iter(self.loaded_shards.iter().map(|shard| shard.0));
+        // Before the stopwatch starts: a worker that builds a rank is not slow.
+        let prepare = || invoke(&self.replica, "own_ranks", (&ranks,));
+        activity::during("preparing its ranks", prepare)?;
+        let mut stopwatch = Stopwatch::start();
+        let link = Link::new(Arc::clone(&self.reducer), request.tag);
+        let exchange = Exchange::new(link.clone(), self.slots.clone(), self.control_index() + 1);
+        let mut batches = Vec::new();
+        let result = self
+            .take_batches(&mut batches, &mut stopwatch)
+            .and_then(|()| self.compute_ranks(request, &batches, &exchange))
+            .and_then(|step| {
+                stopwatch.lap(|times| &mut times.forward);
+                Ok((self.judge(request, &batches, &step, &link)?, step))
+            });
+        let (outcome, step) = match result {
+            Err(error) if error.is_group_failure() => {
+                // The first failure says more.
+                let _ = exchange.finish();
+                self.batches.put_back(batches);
+                return invoke(&self.replica, "roll_back", ()).and(Err(error));
+            }
+            result => result?,
+        };
+        stopwatch.lap(|times| &mut times.reduction);
+        self.conclude(request, &batches, step, &outcome)?;
+        stopwatch.lap(|times| &mut times.update);
+        let mut times = stopwatch.times();
+        times.forward = times.forward.saturating_sub(exchange.waited());
+        times.reduction += exchange.waited();
+        self.latest.times = times;
+        Ok(outcome.report(false))
+    }
+
+    fn take_batches(
+        &mut self,
+        batches: &mut Vec<Batch>,
+        stopwatch: &mut Stopwatch,
+    ) -> Result<(), EngineError> {
+        for _ in 0..self.loaded_shards.len() {
+            batches.push(self.batches.next()?);
+        }
+        stopwatch.lap(|times| &mut times.data);
+        Ok(())
+    }
+
+    fn compute_ranks(
+        &self,
+        request: StepRequest,
+        batches: &[Batch],
+        exchange: &Exchange,
+    ) -> Result<TrainedStep, EngineError> {
+        let shards = batches.iter().map(|batch| {
+            let samples = batch.indexes.len();
+            (batch.request.shard.0, &batch.source, samples)
+        });
+        let is_shadow = request.shards == 0;
+        let arguments = (
+            request.tag.step.0,
+            Vec::from_iter(shards),
+            is_shadow,
+            self.pending.compares_step,
+            exchange.clone(),
+        );
+        let descriptions = Vec::from_iter(batches.iter().map(Batch::describe));
+        let train = || call(&self.replica, "train", arguments);
+        activity::during(descriptions.join(", and "), train)
+    }
+
+    /// Adds up the counts of all members, which decide whether the step is kept.
+    fn judge(
+        &self,
+        request: StepRequest,
+        batches: &[Batch],
+        step: &TrainedStep,
+        link: &Link,
+    ) -> Result<StepOutcome, EngineError> {
+        let mut counts = Counts::for_member(request.is_writing, request.next_generation);
+        counts.comparison = request.comparison;
+        // A shadow's batch and results don't count.
+        for (batch, loss) in batches.iter().zip(&step.losses).take(request.shards) {
+            batch.add_to(&mut counts, *loss);
+            counts.not_finite += u64::from(!step.are_weights_finite);
+        }
+        let counts = self.reduce_counts(counts, link)?;
+        let mut runs = StepRuns::new(request.tag.step, self.state.loss_scale);
+        let Some(outcome) = runs.finish_run(counts, GradientStatus::Valid)? else {
+            unreachable!("only gradients that are not valid make a step run again");
+        };
+        Ok(outcome)
+    }
+
+    fn conclude(
+        &mut self,
+        request: StepRequest,
+        batches: &[Batch],
+        step: TrainedStep,
+        outcome: &StepOutcome,
+    ) -> Result<(), EngineError> {
+        if outcome.skipped {
+            invoke(&self.replica, "roll_back", ())?;
+        } else {
+            invoke(&self.replica, "commit", ())?;
+            self.state.updates += 1;
+        }
+        let counts = outcome.counts;
+        self.state.accounting.add(counts.samples, counts.hash_sum);
+        self.latest.skipped_samples = counts.skipped_samples;
+        self.latest.learning_rate = step.learning_rate;
+        // A value that is not finite spreads to all ranks, so each member looks for its source.
+        self.latest.own_shards = OwnShards::Unknown;
+        if !step.trace.is_empty() {
+            self.pending.step_digests = Snapshot::from([("calls".to_owned(), step.trace.concat())]);
+        }
+        if request.records_samples {
+            let outputs = step.samples.into_iter().zip(batches).take(request.shards);
+            self.latest.outputs =
+                Vec::from_iter(outputs.map(|(own, batch)| own.into_outputs(batch)));
+        }
+        Ok(())
+    }
+}
