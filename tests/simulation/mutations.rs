@@ -83,6 +83,13 @@ fn step_that_is_applied_after_stop_is_found() {
 }
 
 #[test]
+fn update_that_outlasts_its_interrupted_step_is_found() {
+    assert_job_bug_found_with(Mutation::InterruptedStepIsKept, 20, |plan| {
+        Plan::with_several_reductions(plan.seed)
+    });
+}
+
+#[test]
 fn positions_that_are_compared_by_step_alone_are_found() {
     assert_job_bug_found(Mutation::PositionsByStepAlone, 1);
 }

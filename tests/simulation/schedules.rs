@@ -252,6 +252,21 @@ const SPARES: Suite<Plan> = Suite {
     shrink_candidates: Plan::shrink_candidates,
 };
 
+const SEVERAL_REDUCTIONS: Suite<Plan> = Suite {
+    name: "a job with several reductions in a step",
+    test_filter: "several_reductions",
+    base_seed: 0x7261_6e6b,
+    default_runs: 75,
+    long_runs: 20_000,
+    required_coverage: &[
+        "steps interrupted after an update",
+        "steps of several reductions completed by some and not by others",
+    ],
+    generate: Plan::with_several_reductions,
+    run,
+    shrink_candidates: Plan::shrink_candidates,
+};
+
 const SLOW_WORKERS: Suite<Plan> = Suite {
     name: "a job with slow workers",
     test_filter: "job_with_slow_workers",
@@ -291,6 +306,11 @@ fn job_with_a_hanging_step_finishes_or_fails_with_its_line() {
 #[test]
 fn job_with_spares_keeps_all_invariants() {
     run_suite(&SPARES);
+}
+
+#[test]
+fn job_with_several_reductions_in_a_step_keeps_all_invariants() {
+    run_suite(&SEVERAL_REDUCTIONS);
 }
 
 #[test]
@@ -354,6 +374,7 @@ fn long_schedules_keep_all_invariants() {
         DISKS,
         TRANSFERS,
         SPARES,
+        SEVERAL_REDUCTIONS,
         HARDWARE,
         RESIZES,
         FIVE_COORDINATORS,

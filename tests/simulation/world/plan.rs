@@ -1,70 +1,16 @@
 //! The plan of a simulation run: cluster shape, job, latencies and enabled faults. It is generated
 //! from the seed up front, so that runs differ in character.
 
+mod mutation;
+
 use std::time::Duration;
 
 use convoy_common::inputs::Digest;
 use convoy_coordinator::Timings;
 use harness::random::Random;
 
+pub(crate) use self::mutation::Mutation;
 use super::coordinators::plan::{CoordinatorsPlan, MIN_FAULT_PERIOD_US, plan_variants};
-
-/// A deliberate bug that the simulation must detect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mutation {
-    /// A bug in the Raft replica.
-    Log(convoy_consensus::Mutation),
-    /// A worker applies the in-flight step after reporting its position.
-    StepAfterStop,
-    /// Positions are compared by step, ignoring the generation.
-    PositionsByStepAlone,
-    /// Slices are named by step and rank, and replace each other.
-    SlicesAreReplaced,
-    /// A generation is formed from only the workers that are ready by a deadline.
-    SubsetAtDeadline,
-    /// Gradients are added as floats.
-    FloatSums,
-    /// A joining worker keeps its initial state.
-    StateIsNotHandedOver,
-    /// A worker reports a position one step behind its state.
-    PositionBehindState,
-    /// An epoch's sample count carries over into the next epoch.
-    SampleCountIsNotReset,
-    /// A job restored to the end of an epoch skips that epoch's evaluation.
-    EvaluationIsSkipped,
-    /// Checkpoint hashes are not verified on reading.
-    DamagedSlicesAreRead,
-    /// An evaluation lost with a session is not retransmitted.
-    EvaluationsAreNotResent,
-    /// A reply to an abandoned attempt is accepted for the newest attempt.
-    AttemptsAreNotCompared,
-    /// An agent reports a checkpoint copy before making it.
-    CopiesAreReportedEarly,
-    /// A node still counts as a holder after losing its disk.
-    CopiesAreNotVerified,
-    /// A new leader gives peers no extra time to reconnect.
-    NoGrace,
-    /// A node starts on its local data instead of waiting for the input to be pinned.
-    PinsAreNotAwaited,
-    /// An agent does not report transfer progress.
-    ProgressIsNotReported,
-    /// An agent reports progress for a stalled transfer.
-    StalledTransfersReportProgress,
-    /// An input store evicts pinned inputs.
-    PinnedInputsAreEvicted,
-    /// The leader acts on a hang only if another worker waits for it.
-    HangsNeedAWaitingPeer,
-}
-
-impl Mutation {
-    pub(crate) fn as_raft(self) -> Option<convoy_consensus::Mutation> {
-        if let Self::Log(mutation) = self {
-            Some(mutation)
-        } else {
-            None
-        }
-    }
-}
 
 /// A fault injected while the job runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,6 +146,8 @@ pub(crate) struct Plan {
     /// Models float rounding: results depend on attempt and rank, so repeating a step gives a
     /// different state.
     pub(crate) has_rounding: bool,
+    /// Reductions in each step. A script with ranks has several, with an update after each.
+    pub(crate) step_reductions: u32,
     /// Some workers are much slower than others, and own fewer data shards.
     pub(crate) has_stragglers: bool,
     /// Maximum duration of a step.
@@ -273,6 +221,7 @@ impl Plan {
             },
             checkpoint_every_steps: random.chance(600).then_some(random.between(1, 5) as u32),
             has_rounding: random.chance(400),
+            step_reductions: 1,
             has_stragglers: random.chance(300),
             step_us: random.pick(&[2_000, 20_000, 150_000, 500_000]),
             reduce_us: random.pick(&[100, 2_000, 10_000]),
@@ -381,6 +330,21 @@ impl Plan {
         plan.global_batch = 3 * u64::from(plan.data_shards);
         plan.samples = random.between(5, 12) * plan.global_batch;
         plan.step_us = random.pick(&[150_000, 500_000]);
+        plan
+    }
+
+    /// The usual faults, sometimes with spares, for a job whose steps are those of a GAN.
+    pub(crate) fn with_several_reductions(seed: u64) -> Self {
+        let mut random = Random::new(seed ^ 0x7261_6e6b);
+        let mut plan = match random.chance(300) {
+            true => Self::with_spares(seed),
+            false => Self::generate(seed),
+        };
+        plan.step_reductions = random.between(2, 4) as u32;
+        // A fault then often finds a reduction that only some members have completed.
+        plan.step_us = 20_000;
+        plan.reduce_us = 10_000;
+        plan.fault_every_us = random.pick(&[50_000, 300_000]);
         plan
     }
 

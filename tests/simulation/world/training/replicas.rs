@@ -12,7 +12,7 @@ use convoy_proto::v1;
 use super::groups::PendingGroup;
 use super::plan::Mutation;
 use super::rings::{Contribution, LeaveReason, StateSnapshot};
-use super::toy::{Sums, TEST_SAMPLES, ToyJob, ToyState};
+use super::toy::{PartialStep, Sums, TEST_SAMPLES, ToyJob, ToyState};
 use super::workers::{ReplicaMessage, collective_failed, worker_state};
 use super::{ProcessEvent, World};
 use crate::record::{CheckResult, violated};
@@ -43,6 +43,7 @@ pub(crate) struct Group {
 
 pub(crate) struct Replica {
     pub(crate) state: ToyState,
+    partial_step: PartialStep,
     pub(crate) agenda: Agenda,
     /// The step and the number of correct predictions.
     pub(crate) last_evaluation: Option<(StepIndex, u64)>,
@@ -131,6 +132,7 @@ impl Replica {
     pub(crate) fn new(toy: &ToyJob) -> Self {
         Self {
             state: toy.initial_state(),
+            partial_step: PartialStep::default(),
             agenda: Agenda::new(toy.course),
             last_evaluation: None,
             group: None,
@@ -276,6 +278,7 @@ impl World {
         reason: &str,
         unreachable: Vec<Rank>,
     ) -> CheckResult {
+        self.roll_back_step(process);
         let replica = self.replica(process);
         replica.wait(Activity::Idle);
         replica.is_training = false;
@@ -284,6 +287,18 @@ impl World {
             self.notify_session(process, collective_failed(attempt, reason, unreachable));
         }
         self.process_commands(process)
+    }
+
+    fn roll_back_step(&mut self, process: u64) {
+        let keeps_updates = self.is_mutated(Mutation::InterruptedStepIsKept);
+        let replica = self.replica(process);
+        let partial = std::mem::take(&mut replica.partial_step);
+        if keeps_updates {
+            replica.state = partial.applied_to(replica.state);
+        }
+        if partial.has_begun() {
+            self.cover("steps interrupted after an update");
+        }
     }
 
     pub(crate) fn on_replica_wake(&mut self, process: u64, wake: Wake) -> CheckResult {
@@ -344,8 +359,21 @@ impl World {
             Contribution::Sums(sums) if self.replica(process).activity == Activity::Evaluating => {
                 self.on_evaluated(process, sums)
             }
-            Contribution::Sums(sums) => self.apply_step(process, sums),
+            Contribution::Sums(sums) => self.on_step_reduced(process, sums),
         }
+    }
+
+    fn on_step_reduced(&mut self, process: u64, sums: Sums) -> CheckResult {
+        let toy = self.toy.clone();
+        let replica = self.replica(process);
+        if toy.is_last_reduction(replica.partial_step) {
+            return self.apply_step(process, sums);
+        }
+        let step = replica.agenda.position().step;
+        replica.partial_step = toy.continue_step(replica.state, replica.partial_step, step, sums);
+        let step_us = self.plan.step_us;
+        self.wait_for(process, Activity::Computing, step_us, WakeCause::Computed);
+        Ok(())
     }
 
     fn on_ring_broken(
@@ -386,6 +414,9 @@ impl World {
             return Ok(());
         };
         self.cover("reductions completed by some and not by others");
+        if sums.ends_step {
+            self.cover("steps of several reductions completed by some and not by others");
+        }
         let is_mutated = self.is_mutated(Mutation::StepAfterStop);
         let toy = self.toy.clone();
         let replica = self.replica(process);
@@ -514,10 +545,12 @@ impl World {
         let Position { step, phase, .. } = replica.agenda.position();
         let contributor = (group.attempt, group.rank());
         let shards = &group.members.listed[group.own_index].shards;
+        let partial = replica.partial_step;
         let contribution = Sums {
             writers: u64::from(replica.is_writing),
             next_generations: replica.next_generation.0,
-            ..toy.contribution(replica.state, step, shards, contributor)
+            ends_step: partial.has_begun() && toy.is_last_reduction(partial),
+            ..toy.contribution(partial.applied_to(replica.state), step, shards, contributor)
         };
         let wait_id = replica.wait(Activity::Reducing);
         let (tag, contribution) = ((step, phase, false), Contribution::Sums(contribution));
@@ -529,7 +562,8 @@ impl World {
         let toy = self.toy.clone();
         let replica = self.replica(process);
         let step = replica.agenda.position().step;
-        replica.state = toy.apply_step(replica.state, step, sums);
+        let partial = std::mem::take(&mut replica.partial_step);
+        replica.state = toy.apply_step(partial.applied_to(replica.state), step, sums);
         replica.agenda.on_step_completed(sums.writers);
         let group = replica.group.as_ref();
         let members = group.map_or(1, |group| group.members.world_size);

@@ -26,6 +26,28 @@ pub(crate) struct ToyState {
     pub(crate) best: BestEvaluation,
 }
 
+/// What the earlier reductions of the current step have made of the weights. It is no part of the
+/// state, so an interrupted step begins again from that.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PartialStep {
+    reductions: u32,
+    weights: Option<u64>,
+}
+
+impl PartialStep {
+    pub(crate) fn has_begun(self) -> bool {
+        self.reductions > 0
+    }
+
+    /// `state` with the updates so far.
+    pub(crate) fn applied_to(self, state: ToyState) -> ToyState {
+        ToyState {
+            weights: self.weights.unwrap_or(state.weights),
+            ..state
+        }
+    }
+}
+
 /// The values summed by an all-reduce.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Sums {
@@ -40,6 +62,8 @@ pub(crate) struct Sums {
     pub(crate) next_generations: u64,
     /// Correct predictions in an evaluation.
     pub(crate) correct: u64,
+    /// Whether this is the last of several reductions of a step.
+    pub(crate) ends_step: bool,
 }
 
 impl Sums {
@@ -52,6 +76,7 @@ impl Sums {
             writers: self.writers + other.writers,
             next_generations: self.next_generations + other.next_generations,
             correct: self.correct + other.correct,
+            ends_step: self.ends_step || other.ends_step,
         }
     }
 }
@@ -62,6 +87,7 @@ pub(crate) struct ToyJob {
     seed: u64,
     epoch_plan: EpochPlan,
     pub(crate) course: JobTimeline,
+    step_reductions: u32,
     has_rounding: bool,
     adds_floats: bool,
     /// The `(samples, hash_sum)` of a complete epoch.
@@ -84,6 +110,7 @@ impl ToyJob {
                 patience: plan.patience.and_then(NonZeroU32::new),
             },
             epoch_plan,
+            step_reductions: plan.step_reductions,
             has_rounding: plan.has_rounding,
             adds_floats: plan.mutation == Some(Mutation::FloatSums),
             epoch_totals: (plan.samples, dataset_hash_sum(plan.samples)),
@@ -144,6 +171,26 @@ impl ToyJob {
         sums
     }
 
+    /// Whether the next reduction of the step is its last.
+    pub(crate) fn is_last_reduction(&self, partial: PartialStep) -> bool {
+        partial.reductions + 1 == self.step_reductions
+    }
+
+    /// Makes the update that follows a reduction other than the last.
+    pub(crate) fn continue_step(
+        &self,
+        state: ToyState,
+        partial: PartialStep,
+        step: StepIndex,
+        sums: Sums,
+    ) -> PartialStep {
+        let updated = self.apply_step(partial.applied_to(state), step, sums);
+        PartialStep {
+            reductions: partial.reductions + 1,
+            weights: Some(updated.weights),
+        }
+    }
+
     /// Returns the state after a step, given the reduced sums.
     pub(crate) fn apply_step(&self, state: ToyState, step: StepIndex, sums: Sums) -> ToyState {
         let gradients = if self.adds_floats {
@@ -198,8 +245,15 @@ impl ToyJob {
         let mut state = self.initial_state();
         let mut weights = vec![state.weights];
         for step in (0..self.total_steps().0).map(StepIndex) {
-            let sums = self.contribution(state, step, &shards, (Attempt::default(), Rank(0)));
-            state = self.apply_step(state, step, sums);
+            let reduce =
+                |state| self.contribution(state, step, &shards, (Attempt::default(), Rank(0)));
+            let mut partial = PartialStep::default();
+            while !self.is_last_reduction(partial) {
+                let sums = reduce(partial.applied_to(state));
+                partial = self.continue_step(state, partial, step, sums);
+            }
+            state = partial.applied_to(state);
+            state = self.apply_step(state, step, reduce(state));
             weights.push(state.weights);
         }
         weights
