@@ -1,0 +1,52 @@
+"""Kills workers at the collectives of a step, and slows a job down while a test waits for
+something.
+
+It keeps its notes in files and in the environment, where they don't count as attributes.
+"""
+
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+
+NOTES = Path("data")
+Lockstep = sys.modules["convoy_worker.lockstep"].Lockstep
+RankReplica = sys.modules["convoy_worker.rank_replica"].RankReplica
+plain_send = Lockstep.send
+plain_train = RankReplica.train
+
+
+def train(self, step, shards, is_shadow, *arguments):
+    """Only real steps get here, not those of checks."""
+    if is_shadow:
+        (NOTES / f"{os.getpid()}.spare").touch()
+    if (NOTES / "await-spare").exists() and not any(NOTES.glob("*.spare")):
+        # Ever slower, so that the job outlasts the loading of a worker on a busy machine.
+        time.sleep(0.5 * step)
+    if (NOTES / "brake").exists() and step >= self.steps_per_epoch:
+        # A pause after the first epoch takes a moment, in which a tiny job could finish.
+        time.sleep(0.5)
+    os.environ.update(STEP=str(step), CALLS="0")
+    try:
+        result = plain_train(self, step, shards, is_shadow, *arguments)
+    finally:
+        del os.environ["STEP"]
+    if os.environ["CALLS"] != "0":
+        (NOTES / "calls").write_text(os.environ["CALLS"])
+    return result
+
+
+def send(self, call):
+    """A file `STEP-CALL.kill` ends the owner of one rank, at that call of that step."""
+    if "STEP" in os.environ and call.rank.index == 1 + int(os.environ["STEP"]) % 3:
+        name = f"{os.environ['STEP']}-{os.environ['CALLS']}.kill"
+        os.environ["CALLS"] = str(int(os.environ["CALLS"]) + 1)
+        if (NOTES / name).exists():
+            (NOTES / name).unlink()
+            os.kill(os.getpid(), signal.SIGKILL)
+    return plain_send(self, call)
+
+
+Lockstep.send = send
+RankReplica.train = train
