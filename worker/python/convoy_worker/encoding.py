@@ -66,6 +66,10 @@ class Decoder:
         self.object_states: list[tuple[Any, Any]] = []
         self.value = self.decode(json.loads(to_text(tensors[JSON_NAME])))
 
+    def load_object_states(self) -> None:
+        for owner, state in self.object_states:
+            owner.load_state_dict(state)
+
     def decode(self, encoded: Any) -> Any:
         match encoded:
             case ["tensor", name, dtype, shape, strides, is_cpu]:

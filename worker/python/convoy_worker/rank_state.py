@@ -172,8 +172,7 @@ class RankState:
         for path, value in self.others.items():
             value.load_state_dict(private["objects"][path])
         self.values.restore(self.current_parts(), private["values"], private["removed"])
-        for owner, owner_state in decoder.object_states:
-            owner.load_state_dict(owner_state)
+        decoder.load_object_states()
         self.restore_shared(state.shared)
 
     def decode_shared(self, shared: Tensors) -> Decoder:
@@ -184,8 +183,7 @@ class RankState:
         self.load_optimizers(decoder.value)
         for path, scheduler in self.schedulers.items():
             scheduler.load_state_dict(decoder.value[path])
-        for owner, state in decoder.object_states:
-            owner.load_state_dict(state)
+        decoder.load_object_states()
 
     def load_optimizers(self, states: dict[str, Any]) -> None:
         loaded = {}

@@ -77,8 +77,7 @@ class State:
             self.optimization.load_with_own_schedule(stored, self.steps, self.epochs, self.steps_per_epoch)
         else:
             self.optimization.load_state_dict(stored)
-            for owner, state in decoder.object_states:
-                owner.load_state_dict(state)
+            decoder.load_object_states()
         return stored["engine"]
 
 
