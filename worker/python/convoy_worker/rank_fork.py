@@ -24,7 +24,7 @@ def load_with_own_schedules(state: RankState, stored: dict[str, Any], has_same_o
         if path in repeated:
             for _ in range(advances_of(stored.get(path, {}))):
                 scheduler.step()
-        elif path in stored and not follows_metric(scheduler) and not is_told_the_time(scheduler):
+        elif path in stored and not follows_metric(scheduler) and not is_timm_scheduler(scheduler):
             scheduler.load_state_dict(stored[path])
             warn(f"the scheduler {path!r} keeps the state and the settings that it had in the parent job, since it is no LRScheduler")
 
@@ -33,8 +33,8 @@ def follows_metric(scheduler: Any) -> bool:
     return isinstance(scheduler, ReduceLROnPlateau)
 
 
-def is_told_the_time(scheduler: Any) -> bool:
-    """Those of timm count nothing themselves."""
+def is_timm_scheduler(scheduler: Any) -> bool:
+    """These get the step or epoch as an argument, so they have no counter to restore."""
     return hasattr(scheduler, "step_update")
 
 

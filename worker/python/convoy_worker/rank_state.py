@@ -56,9 +56,9 @@ class RankState:
         self.groups = {path: optimizer.param_groups for path, optimizer in self.optimizers.items()}
         self.values = StateValues(self.initial)
         self.refuse_views_of_modules()
-        # A reader takes these from its own `setup()`, since they are not stored.
+        # These objects are not stored: a rank that is restored keeps those of its own `setup()`.
         self.constant_paths = set(Encoder(self.describe()[2]).objects)
-        # Others, such as masks, are infinite on purpose.
+        # The buffers that must stay finite. Others, such as attention masks, begin with infinities.
         self.finite_buffers = {name for name, buffer in self.named_buffers() if buffer.is_floating_point() and buffer.isfinite().all()}
 
     def refuse_views_of_modules(self) -> None:
