@@ -56,6 +56,15 @@ fn assert_kills_at_every_collective_change_nothing(job: &ScriptJob, flags: &str)
     job.expect("audit train-2", 0, &["exactly once"]);
 }
 
+/// Asserts that `ranks/programs.py` ends six steps with the state that DDP reaches.
+fn assert_programs_equal_ddp(job: &ScriptJob) {
+    job.write("twin.py", include_str!("ranks/twin.py"));
+    job.train(&format!(
+        "--workers 2 {PROGRAM_FLAGS} --set training.epochs=1 --set python.parameters.saved_step=5"
+    ));
+    job.run_python("import twin; twin.compare()");
+}
+
 fn assert_same_results(summary: &Value, reference: &Value) {
     assert!(reference["weights_sha256"].is_string(), "{reference:#}");
     for key in ["weights_sha256", "test_loss", "test_accuracy"] {
@@ -83,11 +92,7 @@ fn long_seven_programs_equal_ddp_after_six_steps() {
     let Some(job) = step_job(include_str!("ranks/programs.py")) else {
         return;
     };
-    job.write("twin.py", include_str!("ranks/twin.py"));
-    job.train(&format!(
-        "--workers 2 {PROGRAM_FLAGS} --set training.epochs=1 --set python.parameters.saved_step=5"
-    ));
-    job.run_python("import twin; twin.compare()");
+    assert_programs_equal_ddp(&job);
 }
 
 #[test]
@@ -274,11 +279,7 @@ fn long_seven_programs_equal_ddp_on_the_oldest_torch() {
     let Some(job) = job.and_then(|job| job.with_packages(&["oldest-torch"])) else {
         return;
     };
-    job.write("twin.py", include_str!("ranks/twin.py"));
-    job.train(&format!(
-        "--workers 2 {PROGRAM_FLAGS} --set training.epochs=1 --set python.parameters.saved_step=5"
-    ));
-    job.run_python("import twin; twin.compare()");
+    assert_programs_equal_ddp(&job);
 }
 
 #[test]
