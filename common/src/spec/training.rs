@@ -12,6 +12,7 @@ const DEFAULT_FOCAL_GAMMA: f64 = 2.0;
 const DEFAULT_GCE_Q: f64 = 0.7;
 
 pub(super) const MAX_EPOCHS: u32 = 1_000_000;
+const MAX_STEPS: u32 = 1_000_000_000;
 /// A job that trains by steps is evaluated this often, unless its spec says otherwise.
 const DEFAULT_EVALUATIONS: u32 = 10;
 
@@ -29,12 +30,12 @@ pub struct TrainingSpec {
     /// Train for this many steps of exactly `global_batch` samples. Wherever Convoy counts epochs,
     /// an epoch is then `evaluate_every_steps` steps. Default: train for `epochs`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[garde(range(min = 1, max = 1_000_000_000))]
+    #[garde(range(min = 1, max = MAX_STEPS))]
     pub steps: Option<u32>,
     /// With `steps`, the steps between two evaluations. The last step is always followed by one.
     /// Default: a tenth of `steps`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[garde(range(min = 1, max = 1_000_000_000))]
+    #[garde(range(min = 1, max = MAX_STEPS))]
     pub evaluate_every_steps: Option<u32>,
     /// Stop early after this many consecutive epochs without improvement. The best state is kept.
     /// Default: train all epochs.
@@ -168,6 +169,14 @@ impl TrainingSpec {
         let interval = *self.evaluate_every_steps.get_or_insert(default);
         // Values out of range are reported for the keys that the user wrote.
         self.epochs = steps.div_ceil(interval.max(1)).clamp(1, MAX_EPOCHS);
+    }
+
+    /// Changes the number of epochs. A job that trains by steps keeps the length of its epochs.
+    pub fn set_epochs(&mut self, epochs: u32) {
+        self.epochs = epochs;
+        let interval = self.evaluate_every_steps;
+        self.steps = interval.map(|steps| steps.saturating_mul(epochs).min(MAX_STEPS));
+        self.derive_epochs();
     }
 
     /// The key that sets how long the job trains.

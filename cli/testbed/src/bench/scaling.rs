@@ -125,7 +125,9 @@ async fn prepare(
     spec.name = format!("{:.MAX_STEM_BYTES$}-scaling", spec.name);
     // Spares would add their waiting to the step times.
     spec.elastic.spares = 0;
-    spec.training.epochs = spec.training.epochs.max(MIN_EPOCHS);
+    if spec.training.epochs < MIN_EPOCHS {
+        spec.training.set_epochs(MIN_EPOCHS);
+    }
     let folder = convoy_documents::base_folder(&arguments.spec)?;
     runner
         .upload_inputs(&mut spec, &folder, &|line| eprint_line(line))

@@ -68,10 +68,7 @@ fn build_spec(scenario: &Scenario, local: Option<&LocalCluster>) -> anyhow::Resu
         (None, None) => return Err(no_job_error()),
     };
     if let Some(epochs) = job.epochs {
-        spec.training.epochs = epochs;
-        // A job that trains by steps keeps the length of its epochs.
-        let interval = spec.training.evaluate_every_steps;
-        spec.training.steps = interval.map(|steps| steps.saturating_mul(epochs));
+        spec.training.set_epochs(epochs);
     }
     spec.check_workers(job.workers)?;
     Ok(spec)

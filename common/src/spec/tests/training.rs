@@ -63,3 +63,10 @@ fn evaluation_interval_needs_steps() {
         &["19:1 training.evaluate_every_steps: is for jobs that train by steps"],
     );
 }
+
+#[test]
+fn more_epochs_lengthen_a_job_that_trains_by_steps() {
+    let mut spec = parse(&replaced("epochs = 5", "steps = 95")).unwrap();
+    spec.training.set_epochs(30);
+    assert_eq!(spec.training.steps, Some(300));
+}
