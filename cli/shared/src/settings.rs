@@ -138,14 +138,42 @@ pub fn parse_spec(bytes: &[u8], file_name: &str, settings: &[Setting]) -> anyhow
     let Some(mut document) = text.and_then(|text| text.parse::<DocumentMut>().ok()) else {
         return Ok(convoy_documents::parse(bytes, file_name)?);
     };
-    for setting in settings {
-        setting.apply(&mut document)?;
-    }
+    apply_all(settings, &mut document)?;
     let name = format!("{file_name} with --set");
     Ok(convoy_documents::parse(
         document.to_string().as_bytes(),
         &name,
     )?)
+}
+
+fn apply_all(settings: &[Setting], document: &mut DocumentMut) -> Result<(), UsageError> {
+    for setting in settings {
+        setting.apply(document)?;
+    }
+    remove_overridden_epochs(settings, document)
+}
+
+/// `training.steps` overrides `training.epochs`, so the latter can't be set beside it.
+fn remove_overridden_epochs(
+    settings: &[Setting],
+    document: &mut DocumentMut,
+) -> Result<(), UsageError> {
+    let training = document.as_table_mut().get_mut("training");
+    let Some(training) = training.and_then(Item::as_table_like_mut) else {
+        return Ok(());
+    };
+    if !training.contains_key("steps") {
+        return Ok(());
+    }
+    let sets_epochs =
+        |setting: &&Setting| setting.key() == "training.epochs" && !setting.value.is_empty();
+    if let Some(setting) = settings.iter().find(sets_epochs) {
+        return Err(UsageError(format!(
+            "--set {setting}: this job trains by steps, so set training.steps instead"
+        )));
+    }
+    training.remove("epochs");
+    Ok(())
 }
 
 /// Whether a spec has this key after `settings`. A parsed spec can't tell that from its default.
@@ -165,9 +193,7 @@ pub fn has_key(text: &str, settings: &[Setting], table: &str, key: &str) -> bool
 /// If `text` is not TOML, or the key of a setting is invalid.
 pub fn edited_text(text: &str, settings: &[Setting]) -> anyhow::Result<String> {
     let mut document: DocumentMut = text.parse()?;
-    for setting in settings {
-        setting.apply(&mut document)?;
-    }
+    apply_all(settings, &mut document)?;
     Ok(document.to_string())
 }
 
@@ -199,6 +225,15 @@ mod tests {
     fn spec_with(settings: &[&str]) -> anyhow::Result<JobSpec> {
         let settings = Vec::from_iter(settings.iter().map(|text| text.parse().unwrap()));
         parse_spec(SPEC.as_bytes(), "job.toml", &settings)
+    }
+
+    #[test]
+    fn epochs_cannot_be_set_for_a_job_that_trains_by_steps() {
+        let by_steps = edited_text(SPEC, &["training.steps=500".parse().unwrap()]).unwrap();
+        assert!(!has_key(&by_steps, &[], "training", "epochs"));
+        let epochs = ["training.epochs=3".parse().unwrap()];
+        let error = parse_spec(by_steps.as_bytes(), "job.toml", &epochs).unwrap_err();
+        assert!(error.to_string().contains("set training.steps instead"));
     }
 
     #[test]
