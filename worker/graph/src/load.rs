@@ -8,10 +8,9 @@ use convoy_common::ids::StepIndex;
 use convoy_common::metrics;
 use convoy_common::schedule::Schedule;
 use convoy_common::spec::{Balance, JobSpec, NetworkSource, Precision, Reproducibility};
-use convoy_common::timeline::JobTimeline;
 use convoy_common::trained::{TrainedModel, TrainedTask};
 use convoy_data::{BalancedEpochs, Files, balanced_weights, image_input};
-use convoy_engine::{Engine, EngineError, EngineLoader, JobDescription, Readers};
+use convoy_engine::{Engine, EngineError, EngineLoader, JobDescription, JobPlan, Readers};
 use convoy_metrics::MetricAccumulator;
 use convoy_torch::DeviceType;
 use convoy_training::Trainer;
@@ -70,7 +69,7 @@ impl GraphEngine {
 
         let readers = open_readers(&spec, files, device_type)?;
         let mut plan = readers.plan(&spec)?;
-        let mut trainer = build_trainer(&spec, &readers, plan.timeline, device_type)?;
+        let mut trainer = build_trainer(&spec, &readers, &plan, device_type)?;
         let shard_samples = plan.samples.pass.largest_shard();
         trainer
             .cache_features(usize::try_from(shard_samples).unwrap_or(usize::MAX))
@@ -153,7 +152,7 @@ fn open_readers(
 pub fn build_trainer(
     spec: &JobSpec,
     readers: &Readers,
-    timeline: JobTimeline,
+    plan: &JobPlan,
     device_type: DeviceType,
 ) -> Result<Trainer, EngineError> {
     let Readers { splits, data, .. } = readers;
@@ -167,10 +166,11 @@ pub fn build_trainer(
     if spec.fork.is_some() {
         model.init = None;
     }
+    let timeline = plan.timeline;
     let batch_geometry = BatchGeometry {
         shape: splits.train.shape(),
         steps_per_epoch: timeline.steps_per_epoch,
-        shard_samples: readers.plan(spec)?.samples.pass.largest_shard(),
+        shard_samples: plan.samples.pass.largest_shard(),
     };
     let mut trainer_spec = trainer_spec(spec, model, batch_geometry, device_type)?;
     trainer_spec.class_names = splits.train.class_names().to_vec();

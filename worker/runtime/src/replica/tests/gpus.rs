@@ -96,12 +96,7 @@ fn feature_cache_changes_the_gpu_canary() {
     assert!(loaded.trainer.caches_features_on_gpu());
     let caching = loaded.numerics_class().unwrap().canary;
     // Simulate a worker on which the feature cache could not be enabled.
-    let uncached = build_trainer(
-        &loaded.spec,
-        &loaded.readers,
-        loaded.plan.timeline,
-        DeviceType::Gpu,
-    );
+    let uncached = build_trainer(&loaded.spec, &loaded.readers, &loaded.plan, DeviceType::Gpu);
     loaded.trainer = uncached.unwrap();
     let other = loaded.numerics_class().unwrap().canary;
     // The computation itself gives the same bits.
