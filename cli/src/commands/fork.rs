@@ -197,7 +197,7 @@ async fn prepare_fork(
     let started_epochs = checkpoint.manifest.step.0.div_ceil(audit.steps_per_epoch);
     changes::check_freeze_epochs(spec, &fork, started_epochs)?;
     if checkpoint.manifest.is_final {
-        changes::check_after_early_stopping(spec, &fork, checkpoint.manifest.step.0, &audit)
+        changes::check_finished_parent(spec, &fork, checkpoint.manifest.step.0, &audit)
             .map_err(|problem| UsageError(format!("{checkpoint} {problem}")))?;
     }
     spec.fork = Some(ForkSpec {

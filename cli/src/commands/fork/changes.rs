@@ -73,9 +73,9 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
     .into())
 }
 
-/// A parent with early stopping that has finished after `step` steps can continue only if the fork
-/// has steps left and, if the parent stopped early, more patience.
-pub(super) fn check_after_early_stopping(
+/// Checks that a fork can continue a parent that has finished after `step` steps. With early
+/// stopping, the fork needs further steps and, if the parent stopped early, more patience.
+pub(super) fn check_finished_parent(
     parent: &JobSpec,
     fork: &JobSpec,
     step: u64,
