@@ -145,7 +145,7 @@ def shared_sums(number: int, parameters: list[Tensor]) -> BucketSums:
         keys = [(parameter.requires_grad, index // MAX_MAGNITUDES) for index, parameter in enumerate(parameters)]
         groups = sorted(set(keys))
         world.sums.append(BucketSums(parameters, [groups.index(key) for key in keys], world.device, world.is_bitwise))
-    sums: BucketSums = world.sums[number]
+    sums = world.sums[number]
     if [view.shape for view in sums.views] != [parameter.shape for parameter in parameters]:
         raise ScriptError(f"{calling_line(world.script)}: the module of rank {Rank.current.index} differs from that of rank 0: build the same on all")
     if any(parameter.device.type != world.device.type for parameter in parameters):

@@ -30,8 +30,7 @@ class Schedule:
             return
         if self.monitor:
             self.scheduler.step(metrics[self.monitor])
-        elif hasattr(self.scheduler, "step_update"):
-            # timm's schedulers are told the time.
+        elif is_timm_scheduler(self.scheduler):
             (self.scheduler.step if self.scheduler.t_in_epochs else self.scheduler.step_update)(completed)
         else:
             self.scheduler.step()
@@ -117,6 +116,11 @@ def load_optimizer(optimizer: Any, state: dict[str, Any]) -> None:
         for index, parameter in enumerate(parameters_of(optimizer)):
             if index in state["state"]:
                 optimizer.state[parameter] = state["state"][index]
+
+
+def is_timm_scheduler(scheduler: Any) -> bool:
+    """These get the step or epoch as an argument, so they have no counter to restore."""
+    return hasattr(scheduler, "step_update")
 
 
 def parameters_of(optimizer: Any) -> list[torch.Tensor]:

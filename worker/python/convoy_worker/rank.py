@@ -8,14 +8,19 @@ import os
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import torch
 from torch import Tensor
 
+from .bucket_sums import BucketSums
 from .errors import ScriptError
 from .importing import calling_line
 from .peers import Peers
+
+if TYPE_CHECKING:
+    from .gradient_average import GradientAverage
+    from .lockstep import Lockstep
 
 
 @dataclass
@@ -26,8 +31,8 @@ class World:
     device: torch.device
     is_bitwise: bool
     script: Path
-    # A `BucketSums` for each `GradientAverage` of a rank, in the order of their creation.
-    sums: list[Any] = field(default_factory=list)
+    # One for each `GradientAverage` of a rank, in the order of their creation.
+    sums: list[BucketSums] = field(default_factory=list)
 
 
 class RankObserver:
@@ -55,10 +60,9 @@ class Rank:
         self.is_replica = is_replica
         # A spare computes like rank 0 and gets all answers, but contributes nothing.
         self.is_shadow = False
-        # Its `GradientAverage`s.
-        self.averages: list[Any] = []
+        self.averages: list[GradientAverage] = []
         # The remaining attributes are for one step.
-        self.lockstep: Any = None
+        self.lockstep: Lockstep | None = None
         self.backward_depth = 0
         # That of the first optimizer that has made an update.
         self.learning_rate: float | None = None

@@ -5,6 +5,7 @@ from typing import Any
 
 from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
+from .optimization import is_timm_scheduler
 from .rank_state import RankState
 
 
@@ -31,11 +32,6 @@ def load_with_own_schedules(state: RankState, stored: dict[str, Any], has_same_o
 
 def follows_metric(scheduler: Any) -> bool:
     return isinstance(scheduler, ReduceLROnPlateau)
-
-
-def is_timm_scheduler(scheduler: Any) -> bool:
-    """These get the step or epoch as an argument, so they have no counter to restore."""
-    return hasattr(scheduler, "step_update")
 
 
 def advances_of(scheduler_state: dict[str, Any]) -> int:

@@ -117,13 +117,13 @@ class RankReplica(Replica):
         state = self.ranks.get_as_rank_zero(0).state
         stored = state.decode_shared(parent.shared).value
         if self.shorthand:
-            self.shorthand.load_with_own_schedule(state.root, stored["optimizer"])
+            self.shorthand.load_with_own_schedule(state, stored["optimizer"])
         else:
             load_with_own_schedules(state, stored, parent_recipe.optimizers == snapshot.recipe.optimizers, self.warning_log.warn)
         return state.capture().shared
 
     def extra_state_names(self) -> list[str]:
-        return list(self.ranks.get(0).state.describe()[2]["extra"])
+        return list(self.ranks.get(0).state.describe().private["extra"])
 
     def train_without_peers(self) -> None:
         self.has_peers = False
@@ -202,13 +202,12 @@ class RankReplica(Replica):
 
     def run_step(self, work: Work, progress: RankProgress) -> StepResult:
         work.local.seeder.seed("shard", progress.step, work.shard)
-        state = work.local.state.root
         if self.shorthand:
-            return self.shorthand.step(state, work.batch, progress, work.samples)
+            return self.shorthand.step(work.local, work.batch, progress, work.samples)
         dtype = AUTOCAST_TYPES.get(self.training["precision"])
         # Cached weights would be out of date after an update.
         with torch.autocast(self.device.type, dtype, cache_enabled=False) if dtype else contextlib.nullcontext():
-            return parse_result(self.script.call("step", state, work.batch, progress), work.samples)
+            return parse_result(self.script.call("step", work.local.state.root, work.batch, progress), work.samples)
 
     def end_step(self, local: LocalRank) -> None:
         rank = local.rank

@@ -31,6 +31,14 @@ class Captured(NamedTuple):
     private: Tensors
 
 
+class Description(NamedTuple):
+    # The parameters and the buffers of all `state_dict`s.
+    weights: Tensors
+    buffers: Tensors
+    # The rest of the private part, not yet encoded.
+    private: dict[str, Any]
+
+
 class RankState:
     def __init__(self, root: Any, rank: Rank) -> None:
         if not isinstance(root, dict):
@@ -57,7 +65,7 @@ class RankState:
         self.values = StateValues(self.initial)
         self.refuse_views_of_modules()
         # These objects are not stored: a rank that is restored keeps those of its own `setup()`.
-        self.constant_paths = set(Encoder(self.describe()[2]).objects)
+        self.constant_paths = set(Encoder(self.describe().private).objects)
         # The buffers that must stay finite. Others, such as attention masks, begin with infinities.
         self.finite_buffers = {name for name, buffer in self.named_buffers() if buffer.is_floating_point() and buffer.isfinite().all()}
 
@@ -119,8 +127,7 @@ class RankState:
         schedulers = {path: dict(sorted(scheduler.state_dict().items())) for path, scheduler in self.schedulers.items()}
         return {path: optimizer.state_dict() for path, optimizer in self.optimizers.items()} | schedulers
 
-    def describe(self) -> tuple[Tensors, Tensors, dict[str, Any]]:
-        """The parameters and the buffers of all `state_dict`s, and the rest of the private part."""
+    def describe(self) -> Description:
         entries = dict(self.parameters)
         for prefix, module in self.modules.items():
             entries.update(module.state_dict(prefix=prefix, keep_vars=True))
@@ -129,7 +136,7 @@ class RankState:
         for flags in self.flags.values():
             flags.save()
         parts = self.current_parts()
-        return weights, buffers, {
+        private = {
             "extra": {name: value for name, value in entries.items() if not isinstance(value, Tensor)},
             "buffers": {name: buffer for name, buffer in self.named_buffers() if name not in entries},
             "changed_flags": {path: flags.changes() for path, flags in self.flags.items()},
@@ -138,6 +145,7 @@ class RankState:
             "values": self.values.changed(parts),
             "removed": self.values.removed(parts),
         }
+        return Description(weights, buffers, private)
 
     def current_parts(self) -> StateParts:
         parts = StateParts(self.root)

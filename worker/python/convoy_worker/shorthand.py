@@ -1,14 +1,16 @@
 """Expands `model()`, `optimizer()` and `loss()` into the `setup()` and `step()` of a rank."""
 
-import functools
+import weakref
 from typing import Any
 
 import torch
 
 from .gradient_average import GradientAverage, finish_averages
+from .local_ranks import LocalRank
 from .loss_form import average_loss, build_model, uncompiled
 from .optimization import Optimization
 from .rank import Rank
+from .rank_state import RankState
 from .rank_step import RankProgress, StepResult
 from .replica import Replica
 
@@ -17,14 +19,16 @@ class Shorthand:
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self.monitors: list[str] = []
+        self.optimizations: weakref.WeakKeyDictionary[Rank, Optimization] = weakref.WeakKeyDictionary()
 
     def setup(self) -> dict[str, Any]:
         replica = self.replica
         model = build_model(replica.script).to(replica.device)
         optimization = Optimization(replica.script, uncompiled(model), replica.steps, replica.python.get("clip_norm"))
         self.monitors = optimization.monitors()
-        # Any parameter may be unused in any shard.
-        average = GradientAverage(uncompiled(model), overlaps=False)
+        self.optimizations[Rank.current] = optimization
+        # It adds itself to the rank. Any parameter may be unused in any shard.
+        GradientAverage(uncompiled(model), overlaps=False)
         return {
             "model": model,
             "optimizer": optimization.optimizer,
@@ -33,20 +37,17 @@ class Shorthand:
             # How far the schedulers are.
             "steps": 0,
             "epochs": 0,
-            "step": functools.partial(self.train, optimization, average),
-            "load_with_own_schedule": optimization.load_with_own_schedule,
         }
 
-    def load_with_own_schedule(self, state: dict[str, Any], optimizer_state: dict[str, Any]) -> None:
-        state["load_with_own_schedule"]({"optimizer": optimizer_state}, state["steps"], state["epochs"], self.replica.steps_per_epoch)
+    def load_with_own_schedule(self, state: RankState, optimizer_state: dict[str, Any]) -> None:
+        optimization = self.optimizations[state.rank]
+        optimization.load_with_own_schedule({"optimizer": optimizer_state}, state.root["steps"], state.root["epochs"], self.replica.steps_per_epoch)
 
-    def step(self, state: dict[str, Any], batch: Any, progress: RankProgress, samples: int) -> StepResult:
-        return state["step"](state, batch, progress, samples)
-
-    def train(
-        self, optimization: Optimization, average: GradientAverage, state: dict[str, Any], batch: Any, progress: RankProgress, samples: int
-    ) -> StepResult:
+    def step(self, local: LocalRank, batch: Any, progress: RankProgress, samples: int) -> StepResult:
         replica = self.replica
+        state = local.state.root
+        optimization = self.optimizations[local.rank]
+        average = local.rank.averages[-1]
         scaler = state["scaler"]
         # An epoch ends outside a step, and a step that was not finite is undone.
         advance_schedulers(optimization, state, progress.step, progress)
@@ -60,9 +61,9 @@ class Shorthand:
         if loss.requires_grad:
             scaled.backward()
         else:
-            finish_averages(Rank.current)
+            finish_averages(local.rank)
         # An optimizer or `after_step` that draws random numbers must get the same on all ranks.
-        Rank.current.lockstep.tasks[Rank.current].seeder.seed("update", progress.step)
+        local.seeder.seed("update", progress.step)
         scaler.unscale_(optimization.optimizer)
         optimization.prepare_gradients()
         scaler.step(optimization.optimizer)
