@@ -11,6 +11,7 @@ import torch
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
 
+from . import pending_gradients
 from .attributes import Attributes
 from .encoding import JSON_NAME, Encoder
 from .errors import ScriptError
@@ -99,6 +100,8 @@ class LocalRanks:
     def restore(self, local: LocalRank, private: dict[str, Tensor]) -> None:
         with local.rank.activated():
             local.state.restore(Captured(self.snapshot.weights, self.snapshot.shared, private))
+        if not self.snapshot.keeps_gradients:
+            pending_gradients.restore(local.state.named_parameters(), {})
         local.is_as_built = False
 
     def build(self, index: int) -> LocalRank:

@@ -70,6 +70,10 @@ class Rank:
         # If set, receives a digest of each contribution.
         self.trace: list[str] | None = None
 
+    def note_learning_rate(self, optimizer: Any) -> None:
+        if self.learning_rate is None:
+            self.learning_rate = float(optimizer.param_groups[0].get("lr") or 0)
+
     def activate(self) -> None:
         Rank.current = self
         os.environ["RANK"] = str(self.index)

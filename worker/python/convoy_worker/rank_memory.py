@@ -18,6 +18,8 @@ MEMORY_VARIABLE = "CONVOY_WORKER_MEMORY_BYTES"
 RESERVE_BYTES = {"cuda": 2 << 30, "cpu": 1 << 29}
 # The backward pass and fragmentation need half as much again as the saved activations.
 ACTIVATION_FACTOR = 1.5
+# For each weight of an optimizer that has made no update yet, as in Adam.
+ASSUMED_MOMENTS = 2
 
 
 class SavedTensor:
@@ -81,13 +83,16 @@ class MemoryPlan(NamedTuple):
 
 
 def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
-    """`local` has made a step, so its optimizers have their state."""
+    """`local` has made a step, so its optimizers have their state, unless it only accumulated."""
     captured = local.state.capture()
-    state_bytes = total_bytes(tensor for tensors in captured for tensor in tensors.values())
+    pending_bytes = total_bytes(parameter for parameter in local.state.optimized_parameters() if parameter.grad is not None)
+    state_bytes = total_bytes(tensor for tensors in captured for tensor in tensors.values()) + ASSUMED_MOMENTS * pending_bytes
     gradient_bytes = total_bytes(parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad)
     sum_bytes = sum(sums.sums.nbytes * (2 if sums.on_gpu and sums.is_bitwise else 1) for sums in Rank.world.sums)
     # During a commit, the snapshot has both the old and the new private part.
     snapshot_bytes = state_bytes + total_bytes(captured.private.values())
+    # Pending gradients may differ on all ranks.
+    snapshot_bytes += 2 * (Rank.world.size - 1) * pending_bytes
     working_bytes = int(ACTIVATION_FACTOR * activations.peak_bytes) - activations.waiting_bytes
     return MemoryPlan(state_bytes + gradient_bytes + activations.waiting_bytes, snapshot_bytes + sum_bytes + working_bytes)
 

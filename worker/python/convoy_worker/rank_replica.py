@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
-from torch.optim.optimizer import register_optimizer_step_pre_hook
+from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 
-from . import data_parallel
+from . import data_parallel, pending_gradients
 from .bucket_sums import magnitudes_of
 from .datasets import BatchSource
 from .errors import ScriptError
@@ -27,9 +27,9 @@ from .shorthand import Shorthand
 from .snapshot import Recipe, Update
 from .tensors import Tensors
 
-ACCUMULATION_WARNING = (
-    "a step leaves gradients without an update, but they are dropped between steps. "
-    "To accumulate them, cut the batch into parts within one step, or raise training.data_shards"
+PENDING_NOTE = (
+    "a step leaves gradients that no update has used, so they are saved with the state after each step. "
+    "It is faster to accumulate within one step, or to call zero_grad() if they are not needed"
 )
 
 
@@ -60,7 +60,8 @@ class RankReplica(Replica):
 
     def adapt_script(self) -> None:
         self.shorthand = Shorthand(self) if self.script.form == "loss" else None
-        register_optimizer_step_pre_hook(note_learning_rate)
+        register_optimizer_step_pre_hook(lambda optimizer, *_: Rank.current.note_learning_rate(optimizer))
+        register_optimizer_step_post_hook(pending_gradients.mark_as_used)
 
     def build_model(self) -> dict[str, Any]:
         if self.datasets.validation_samples or self.script.has_data:
@@ -108,6 +109,8 @@ class RankReplica(Replica):
         if is_fork and description["recipe"] != list(snapshot.recipe):
             update = update._replace(shared=self.shared_state_of_fork(update, Recipe(*description["recipe"])))
         snapshot.replace(update, description["metrics"])
+        if not description["keeps_gradients"]:
+            snapshot.drop_gradients()
         return description["engine"]
 
     def shared_state_of_fork(self, parent: Update, parent_recipe: Recipe) -> Tensors:
@@ -140,7 +143,7 @@ class RankReplica(Replica):
             self.ranks.get(index)
 
     def train(self, step: int, shards: list[tuple[int, BatchSource, int]], is_shadow: bool, traces_rank_zero: bool, exchange: Any) -> TrainedStep:
-        """Takes each shard's index, batch and size. `commit` or `roll_back` must follow."""
+        """Takes each shard's index, batch and size. `commit`, `skip` or `roll_back` must follow."""
         works = [Work(self.ranks.get(index), self.fetch(source), index, samples) for index, source, samples in shards]
         peers = GroupPeers(exchange, self.data_shards, self.device) if self.has_peers else Peers([0], self.device)
         first = works[0].local
@@ -174,6 +177,11 @@ class RankReplica(Replica):
         for local in self.stepped:
             local.version = self.ranks.snapshot.version
         self.stepped = []
+
+    def skip(self) -> None:
+        """Undoes a step that was not finite."""
+        self.roll_back()
+        self.ranks.snapshot.drop_gradients()
 
     def roll_back(self) -> None:
         """The ranks that took part in the step are loaded again when they are needed."""
@@ -212,13 +220,12 @@ class RankReplica(Replica):
     def end_step(self, local: LocalRank) -> None:
         rank = local.rank
         rank.trace = None
-        gradients = [parameter.grad for parameter in local.state.optimized_parameters() if parameter.grad is not None]
-        # A GradScaler makes no update from gradients that are not finite.
-        is_unused = rank.learning_rate is None and gradients and all(gradient.is_sparse or gradient.isfinite().all() for gradient in gradients)
-        if is_unused and ACCUMULATION_WARNING not in self.script.warnings:
-            self.script.warnings.append(ACCUMULATION_WARNING)
-        for _, parameter in local.state.named_parameters():
-            parameter.grad = None
+        has_pending = pending_gradients.drop_all_but_pending(local.state.named_parameters(), local.state.optimized_parameters())
+        if has_pending and PENDING_NOTE not in self.script.notes:
+            self.script.notes.append(PENDING_NOTE)
+        # A step without an update has a learning rate too.
+        for optimizer in local.state.optimizers.values():
+            rank.note_learning_rate(optimizer)
         for average in rank.averages:
             average.disarm()
 
@@ -262,11 +269,6 @@ class EvaluationLockstep(Lockstep):
         if call.is_from_script and Rank.world.size > 1 and warning not in self.warnings:
             self.warnings.append(warning)
         return super().send(call)
-
-
-def note_learning_rate(optimizer: Any, *_: Any) -> None:
-    if Rank.current.learning_rate is None:
-        Rank.current.learning_rate = float(optimizer.param_groups[0].get("lr") or 0)
 
 
 def are_weights_finite(local: LocalRank) -> bool:

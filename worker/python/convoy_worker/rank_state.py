@@ -11,6 +11,7 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_leaves
 
+from . import pending_gradients
 from .data_parallel import unwrapped
 from .encoding import Decoder, Encoder
 from .errors import ScriptError, list_names
@@ -139,6 +140,7 @@ class RankState:
         private = {
             "extra": {name: value for name, value in entries.items() if not isinstance(value, Tensor)},
             "buffers": {name: buffer for name, buffer in self.named_buffers() if name not in entries},
+            "gradients": pending_gradients.describe(self.named_parameters()),
             "changed_flags": {path: flags.changes() for path, flags in self.flags.items()},
             "syncs_buffers": [average.syncs_buffers for average in self.rank.averages],
             "objects": {path: value.state_dict() for path, value in self.others.items()},
@@ -175,6 +177,7 @@ class RankState:
                 buffer.copy_(private["buffers"][name])
         for path, flags in self.flags.items():
             flags.load_changes(private["changed_flags"][path])
+        pending_gradients.restore(self.named_parameters(), private["gradients"])
         for average, syncs_buffers in zip(self.rank.averages, private["syncs_buffers"], strict=True):
             average.syncs_buffers = syncs_buffers
         for path, value in self.others.items():

@@ -71,6 +71,9 @@ class Shorthand:
         advance_schedulers(optimization, state, progress.step + 1, progress)
         with torch.no_grad():
             replica.script.call("after_step", state["model"], progress)
+        # The scaler may have skipped the update, which would leave them pending.
+        for parameter in optimization.parameters():
+            parameter.grad = None
         return StepResult(loss.detach(), results)
 
 

@@ -69,6 +69,8 @@ class Snapshot:
         self.large: Tensors = {}
         # Of the latest evaluation.
         self.metrics: dict[str, float] = {}
+        # Whether the pending gradients in the private parts still count.
+        self.keeps_gradients = True
         # Counts this process's changes, to tell which replicas are out of date.
         self.version = 0
 
@@ -110,6 +112,12 @@ class Snapshot:
             self.private[rank] = part
         known = self.large | update.large
         self.large = {key: known[key] for part in self.private if part for key, _, _ in part.large.values()}
+        self.keeps_gradients = True
+        self.version += 1
+
+    def drop_gradients(self) -> None:
+        """A pending gradient that is not finite would otherwise spoil every later update."""
+        self.keeps_gradients = False
         self.version += 1
 
     def private_tensors(self, rank: int) -> Tensors | None:
@@ -129,6 +137,7 @@ class Snapshot:
             "version": RANKS_VERSION,
             "engine": engine,
             "metrics": self.metrics,
+            "keeps_gradients": self.keeps_gradients,
             "recipe": list(self.recipe),
             "order": self.order,
             "large": [part.large if part else None for part in self.private],

@@ -67,6 +67,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "optimization",
     "packages",
     "peers",
+    "pending_gradients",
     "pins",
     "process",
     "process_group",

@@ -145,7 +145,7 @@ impl ScriptEngine {
         outcome: &StepOutcome,
     ) -> Result<(), EngineError> {
         if outcome.skipped {
-            invoke(&self.replica, "roll_back", ())?;
+            invoke(&self.replica, "skip", ())?;
         } else {
             invoke(&self.replica, "commit", ())?;
             self.state.updates += 1;
