@@ -61,7 +61,7 @@ impl WindowOrder {
     pub(crate) fn sample_at(&self, request: &BatchRequest, position: u64) -> (u64, Window<'_>) {
         let (steps, shard) = (self.plan.steps(), u64::from(request.shard.0));
         let step = request.step.0 % steps;
-        let share = self.used_before(steps, shard)..self.used_before(steps, shard + 1);
+        let share = self.share_start(shard)..self.share_start(shard + 1);
         let used = self.used_before(step, shard + 1) - self.used_before(step, shard);
         let index = share.start + used + position - self.plan.shard(step, request.shard).start;
         let sequence = self.sequence(request.epoch);
@@ -75,6 +75,15 @@ impl WindowOrder {
         let shuffle =
             SampleOrder::new(self.seed ^ hash_u64(start), request.epoch, window.samples());
         (window.sample(shuffle.sample_at(index - start)), window)
+    }
+
+    /// Where the part of a data shard begins in the sequence. The parts include the samples that
+    /// fill no full batch, so that the shuffle of each part's last window decides which those are.
+    fn share_start(&self, shard: u64) -> u64 {
+        let samples = self.blocks.samples(self.blocks.count() - 1).end;
+        let left_out = samples - self.plan.samples();
+        let left_out_before = part(left_out, self.plan.data_shards().into(), shard).start;
+        self.used_before(self.plan.steps(), shard) + left_out_before
     }
 
     /// The samples of the first `shards` data shards in the first `steps` steps. Batches have only

@@ -533,6 +533,18 @@ fn order_is_frozen_and_differs_between_epochs() {
     assert_ne!(samples(0), samples(1));
 }
 
+#[test]
+fn full_batches_leave_out_other_samples_in_each_pass() {
+    let plan = EpochPlan::with_full_batches(23, 6, 2).unwrap();
+    let mut seen = BTreeSet::new();
+    for pass in 0..8 {
+        let samples = BTreeSet::from_iter(epoch_order(&[23], 1, plan, pass).concat());
+        assert_eq!(samples.len(), 18);
+        seen.extend(samples);
+    }
+    assert_eq!(seen.len(), 23);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
