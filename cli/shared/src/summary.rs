@@ -94,13 +94,19 @@ fn manifest(checkpoint: &v1::Manifest) -> PathBuf {
     Path::new(&checkpoint.folder).join(MANIFEST_FILE)
 }
 
-/// The number of epochs completed after `steps`. All epochs of a job have equally many steps.
+/// The number of epochs completed after `steps`.
 pub fn completed_epochs(steps: u64, progress: &v1::Progress) -> u32 {
     if progress.steps == 0 {
         return 0;
     }
-    let epochs = u128::from(steps) * u128::from(progress.epochs) / u128::from(progress.steps);
-    u32::try_from(epochs)
+    let scaled = u128::from(steps) * u128::from(progress.epochs);
+    let total = u128::from(progress.steps);
+    let is_reported = progress.position.is_some_and(|at| at.step == steps);
+    if is_reported && !scaled.is_multiple_of(total) {
+        // The share of the steps is too high if the last epoch is shorter than the others.
+        return progress.epoch;
+    }
+    u32::try_from(scaled / total)
         .unwrap_or(u32::MAX)
         .min(progress.epochs)
 }

@@ -134,6 +134,7 @@ mod tests {
                 step,
                 ..Default::default()
             }),
+            epoch: (step.saturating_sub(1) / 469) as u32,
             epochs: 5,
             steps: 2345,
             loss: 0.41203,

@@ -220,3 +220,19 @@ fn file_that_is_not_a_summary_is_not_removed() {
         assert_eq!(std::fs::read_to_string(&file).unwrap(), text);
     }
 }
+
+#[test]
+fn short_last_epoch_does_not_make_the_others_seem_shorter() {
+    let progress = v1::Progress {
+        position: Some(v1::Position {
+            step: 900,
+            ..v1::Position::default()
+        }),
+        epoch: 0,
+        epochs: 3,
+        steps: 2_100,
+        ..v1::Progress::default()
+    };
+    assert_eq!(completed_epochs(900, &progress), 0);
+    assert_eq!(completed_epochs(2_100, &progress), 3);
+}

@@ -15,6 +15,7 @@ use convoy_common::ids::{EpochIndex, Generation, JobId, NodeId, StepIndex, UserN
 use convoy_common::inputs::StagingView;
 use convoy_common::metrics::{NO_ACCURACY, NO_LOSS};
 use convoy_common::not_finite::NotFiniteStep;
+use convoy_common::spec::JobSpec;
 use convoy_common::units::MAX_LISTED;
 
 use crate::cause::Evidence;
@@ -255,6 +256,16 @@ fn write_warnings(job: &Job, live: LiveState<'_>) -> Vec<String> {
     warnings.take(1).chain([others]).collect()
 }
 
+/// The last epoch of a job that trains by steps may be shorter, so only its spec has this number.
+fn steps_per_epoch(job: &Job, progress: &Progress) -> u64 {
+    let spec = JobSpec::from_json(job.spec.json()).ok();
+    let interval = spec.and_then(|spec| spec.training.evaluate_every_steps);
+    interval.map_or(
+        progress.steps / u64::from(progress.epochs.max(1)),
+        u64::from,
+    )
+}
+
 /// The job's progress, without values that were not measured at its step. `None` for a training job
 /// until its members have reported to this leader, because the committed step is out of date.
 fn progress(job: &Job, live: LiveState<'_>) -> Option<Progress> {
@@ -269,11 +280,7 @@ fn progress(job: &Job, live: LiveState<'_>) -> Option<Progress> {
     // steps later. Estimate the epoch and samples at the current step.
     let has_stopped = job.is_queued() || !is_training;
     if is_rolled_back || (has_stopped && step < reached) {
-        let steps_per_epoch = progress
-            .steps
-            .div_ceil(progress.epochs.max(1).into())
-            .max(1);
-        let epoch = reached.0.saturating_sub(1) / steps_per_epoch;
+        let epoch = reached.0.saturating_sub(1) / steps_per_epoch(job, &progress).max(1);
         progress.epoch = EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX));
         progress.samples = (progress.samples / step.0.max(1)).saturating_mul(reached.0);
         progress.position.step = reached;
