@@ -1,7 +1,10 @@
 //! Tests of workers whose results are not bit-identical: node exclusion, and the last verified
 //! step.
 
+use std::num::NonZeroU32;
+
 use convoy_common::ids::{Generation, SlotIndex, StepIndex, WorkerId};
+use convoy_common::script::ScriptFingerprint;
 
 use super::fixtures::*;
 use crate::Rejection;
@@ -196,4 +199,30 @@ fn packages_cut_from_the_stored_description_are_not_reported_as_differences() {
     );
     let late = script_class(&many.replace("package39 1.0", "package39 2.0"));
     assert!(!stored.contrast("and", &late).contains("convoy validate"));
+}
+
+/// Two workers train a script, and each has memory for `max_shards` of its four ranks.
+fn training_with_memory_for(max_shards: u32) -> Scenario {
+    let script = ScriptFingerprint {
+        max_shards: NonZeroU32::new(max_shards),
+        ..ScriptFingerprint::default()
+    };
+    let numerics = NumericsClass {
+        script: Some(script),
+        ..script_class("")
+    };
+    let mut scenario = Scenario::placed();
+    let version = ClusterVersion::NEWEST;
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(Command::FormGeneration(Formation {
+        numerics: Some(numerics),
+        ..formation(scenario.job(), 1, 0)
+    }));
+    scenario
+}
+
+#[test]
+fn job_needs_enough_workers_for_its_ranks_but_no_more_than_it_may_have() {
+    let min_members = |max_shards| training_with_memory_for(max_shards).job().min_members();
+    assert_eq!([4, 3, 2, 1].map(min_members), [1, 2, 2, 2]);
 }
