@@ -37,12 +37,13 @@ class Attributes:
 
     def __init__(self, roots: dict[str, Any], modules: Iterable[types.ModuleType] = ()) -> None:
         self.roots, self.modules = roots, {module.__name__: module for module in modules}
+        self.skipped_ids: set[int] = set()
 
     def walk(self) -> Iterator[tuple[str, Any]]:
         """Yields each object once, under its shortest path from the first root that reaches it."""
         names = [(f"{name}.{key}", value) for name, module in self.modules.items() for key, value in public_items(module)]
         ignored = (*IGNORED, getattr(sys.modules.get("torchmetrics"), "Metric", ()))
-        seen: dict[int, Any] = {}
+        seen: dict[int, Any] = dict.fromkeys(self.skipped_ids)
         for root in [*self.roots.items(), *names]:
             queue, visited = deque([root]), 0
             while queue and visited < MAX_OBJECTS:
@@ -85,6 +86,11 @@ class Attributes:
     def snapshot(self, max_elements: int | None = MAX_ELEMENTS) -> Snapshot:
         """A short description of each value, by its path."""
         return {path: description for path, value in self.walk() if (description := describe(value, max_elements)) is not None}
+
+
+def global_ids(modules: Iterable[types.ModuleType]) -> set[int]:
+    """Identifies all objects that can be reached from the globals of `modules`."""
+    return {id(value) for _, value in Attributes({}, modules).walk()}
 
 
 def public_items(value: Any) -> list[tuple[str, Any]]:

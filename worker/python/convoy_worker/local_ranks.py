@@ -12,7 +12,7 @@ from torch import Tensor
 from torch.overrides import TorchFunctionMode
 
 from . import pending_gradients
-from .attributes import Attributes
+from .attributes import Attributes, global_ids
 from .encoding import JSON_NAME, Encoder
 from .errors import ScriptError
 from .peers import Peers
@@ -63,8 +63,7 @@ class LocalRanks:
         self.built: dict[int, LocalRank] = {}
         # A check that needs another rank first releases one, if so many are built.
         self.capacity = Rank.world.size
-        first = self.build(0)
-        state = first.state
+        state = self.build(0).state
         captured = state.capture()
         # A scheduler that follows a metric can't be run again, so it starts anew only if it has
         # changed itself.
@@ -72,7 +71,6 @@ class LocalRanks:
         recipe = Recipe(digest([captured.shared[JSON_NAME]]), digest([Encoder(settings if is_repeatable else None).tensors[JSON_NAME]]))
         self.snapshot = Snapshot(Rank.world.size, Rank.world.device, state.order, recipe)
         self.snapshot.commit(self.snapshot.prepare({0: captured}, False, Peers([0], Rank.world.device)))
-        first.version = self.snapshot.version
 
     def get(self, index: int) -> LocalRank:
         """The rank, with the state of the snapshot."""
@@ -112,7 +110,7 @@ class LocalRanks:
             self.setup_seeder.seed("model")
             with ZeroedMemory():
                 root = self.setup()
-            state = RankState(root, rank)
+            state = RankState(root, rank, global_ids(self.script.modules()))
         for prefix, module in state.modules.items():
             if module in self.earlier_modules:
                 name = prefix.removesuffix(".") or "module"

@@ -36,7 +36,6 @@ class RankChecks(Checks):
         super().__init__(replica)
         self.rank_replica = replica
         self.ranks = replica.ranks
-        self.datasets = dict(self.attributes.roots)
         self.shard_samples: int = replica.training["global_batch"] // replica.data_shards
         self.function = "loss()" if replica.shorthand else "step()"
         self.model_cure = (
@@ -50,13 +49,12 @@ class RankChecks(Checks):
     def attribute_snapshot(self) -> Snapshot:
         """Includes the modules and constants of rank 0, if this worker has it."""
         local = self.ranks.built.get(0)
-        modules = local.state.modules if local else {}
-        constants = local.state.constants() if local and not self.rank_replica.shorthand else {}
-        self.attributes.roots = {prefix.removesuffix(".") or "model": module for prefix, module in modules.items()} | constants | self.datasets
-        try:
+        if not local:
             return self.attributes.snapshot()
-        finally:
-            self.attributes.roots = self.datasets
+        modules = {prefix.removesuffix(".") or "model": module for prefix, module in local.state.modules.items()}
+        attributes = Attributes(modules | local.state.constants() | self.attributes.roots, self.attributes.modules.values())
+        attributes.skipped_ids = local.state.saved_ids()
+        return attributes.snapshot()
 
     def drift(self) -> Snapshot:
         # Attributes are missing on a worker without rank 0.

@@ -4,7 +4,7 @@
 between steps. The *private* part has all else, and may differ.
 """
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Any, NamedTuple
 
 import torch
@@ -41,7 +41,8 @@ class Description(NamedTuple):
 
 
 class RankState:
-    def __init__(self, root: Any, rank: Rank) -> None:
+    def __init__(self, root: Any, rank: Rank, global_ids: Container[int]) -> None:
+        """`global_ids` identifies the objects that all of a worker's ranks share."""
         if not isinstance(root, dict):
             raise ScriptError(f"setup() must return a dict with its modules, optimizers and other state, not {type(root).__name__}")
         self.root = root
@@ -63,7 +64,7 @@ class RankState:
         self.order = self.list_optimized_parameters()
         # Wrappers share these lists with their inner optimizers, but loading replaces them.
         self.groups = {path: optimizer.param_groups for path, optimizer in self.optimizers.items()}
-        self.values = StateValues(self.initial)
+        self.values = StateValues(self.initial, global_ids)
         self.refuse_views_of_modules()
         # These objects are not stored: a rank that is restored keeps those of its own `setup()`.
         self.constant_paths = set(Encoder(self.describe().private).objects)
@@ -71,7 +72,7 @@ class RankState:
         self.finite_buffers = {name for name, buffer in self.named_buffers() if buffer.is_floating_point() and buffer.isfinite().all()}
 
     def refuse_views_of_modules(self) -> None:
-        """A restored entry is a copy, so changing it would no longer change the module."""
+        """Such an entry would be saved a second time, for each rank."""
         storages = {storage_of(tensor) for _, tensor in (*self.named_parameters(), *self.named_buffers())} - {None}
         for path, values in self.initial.values.items():
             for key, value in values.items():
@@ -82,6 +83,10 @@ class RankState:
         """The functions and the objects of libraries, by their paths."""
         entries = {join(path, key): value for path, values in self.initial.values.items() for key, value in values.items()}
         return {f"state.{path}": value for path, value in entries.items() if not is_data(value)}
+
+    def saved_ids(self) -> set[int]:
+        """Identifies what is saved even though a module has it as an attribute."""
+        return set(map(id, [*self.values.originals.objects.values(), *self.schedulers.values(), *self.others.values()]))
 
     def has_finite_buffers(self) -> bool:
         buffers = [buffer.flatten() for name, buffer in self.named_buffers() if name in self.finite_buffers]
@@ -144,8 +149,7 @@ class RankState:
             "changed_flags": {path: flags.changes() for path, flags in self.flags.items()},
             "syncs_buffers": [average.syncs_buffers for average in self.rank.averages],
             "objects": {path: value.state_dict() for path, value in self.others.items()},
-            "values": self.values.changed(parts),
-            "removed": self.values.removed(parts),
+            **self.values.describe(parts),
         }
         return Description(weights, buffers, private)
 
@@ -153,7 +157,10 @@ class RankState:
         parts = StateParts(self.root)
         before = self.initial.objects
         changed = [path for path in {**before, **parts.objects} if before.get(path) is not parts.objects.get(path)]
-        if changed := changed + sorted(parts.containers.keys() ^ self.initial.containers.keys()):
+        changed += sorted(parts.containers.keys() ^ self.initial.containers.keys())
+        # A restore could not put a tuple's earlier values back.
+        changed += [path for path, value in parts.containers.items() if isinstance(value, tuple) and value is not self.initial.containers.get(path)]
+        if changed:
             raise ScriptError(
                 f"a step adds, replaces or removes {list_names(changed)} in the state: create all modules, optimizers and objects "
                 "in setup(), and keep only tensors, numbers, strings, lists and dicts in other entries"
@@ -182,7 +189,7 @@ class RankState:
             average.syncs_buffers = syncs_buffers
         for path, value in self.others.items():
             value.load_state_dict(private["objects"][path])
-        self.values.restore(self.current_parts(), private["values"], private["removed"])
+        self.values.restore(self.current_parts(), private)
         decoder.load_object_states()
         self.restore_shared(state.shared)
 

@@ -47,10 +47,8 @@ class StateParts:
                 self.add_container(join(path, key), value)
             else:
                 values[key] = value
-        # The values in a tuple can't be replaced.
-        if not isinstance(entries, tuple):
-            self.containers[path] = entries
-            self.values[path] = values
+        self.containers[path] = entries
+        self.values[path] = values
 
     def add_object(self, path: str, value: Any) -> None:
         self.seen.add(id(value))

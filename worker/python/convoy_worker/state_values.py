@@ -3,11 +3,13 @@
 import copy
 import sys
 from collections import deque
+from collections.abc import Container
 from typing import Any
 
 from torch import Tensor
 
 from .encoding import JSON_TYPES
+from .originals import Originals
 from .state_parts import StateParts, items_of
 
 # The entries of each container, by its path.
@@ -17,29 +19,39 @@ Values = dict[str, dict[Any, Any]]
 class StateValues:
     """Leaves out what is as `setup()` left it, so that a fork's own parameters count."""
 
-    def __init__(self, initial: StateParts) -> None:
+    def __init__(self, initial: StateParts, global_ids: Container[int]) -> None:
+        """`global_ids` identifies the objects that all of a worker's ranks share."""
         self.initial: Values = {path: {key: copy_if_plain(value) for key, value in values.items()} for path, values in initial.values.items()}
+        self.originals = Originals(initial.values, global_ids)
 
-    def changed(self, parts: StateParts) -> Values:
-        return {path: changed_entries(self.initial[path], values) for path, values in parts.values.items()}
+    def describe(self, parts: StateParts) -> dict[str, Any]:
+        return {
+            "values": {path: changed_entries(self.initial[path], values) for path, values in parts.values.items()},
+            "removed": {path: [key for key in self.initial[path] if key not in values] for path, values in parts.values.items()},
+            "replaced": self.originals.replaced(parts.values),
+        }
 
-    def removed(self, parts: StateParts) -> dict[str, list[Any]]:
-        return {path: [key for key in self.initial[path] if key not in values] for path, values in parts.values.items()}
-
-    def restore(self, parts: StateParts, changed: Values, removed: dict[str, list[Any]]) -> None:
+    def restore(self, parts: StateParts, described: dict[str, Any]) -> None:
+        replaced = set(described["replaced"])
         for path, container in parts.containers.items():
             initial = self.initial[path]
-            values = {key: copy_if_plain(value) for key, value in initial.items() if key not in removed[path]}
-            values.update((key, with_types_of(initial.get(key), value)) for key, value in changed[path].items())
-            # Backwards, since the container may be a list.
-            for key in reversed(parts.values[path]):
-                if key not in values:
-                    del container[key]
-            for key, value in values.items():
-                if isinstance(container, list) and key == len(container):
-                    container.append(value)
-                else:
-                    container[key] = value
+            values = {key: copy_if_plain(value) for key, value in initial.items() if key not in described["removed"][path]}
+            values.update((key, with_types_of(initial.get(key), value)) for key, value in described["values"][path].items())
+            values = {key: self.originals.refill((path, key), value, replaced) for key, value in values.items()}
+            if not isinstance(container, tuple):
+                set_entries(container, list(parts.values[path]), values)
+
+
+def set_entries(container: Any, present_keys: list[Any], values: dict[Any, Any]) -> None:
+    # Backwards, since the container may be a list.
+    for key in reversed(present_keys):
+        if key not in values:
+            del container[key]
+    for key, value in values.items():
+        if isinstance(container, list) and key == len(container):
+            container.append(value)
+        else:
+            container[key] = value
 
 
 def changed_entries(initial: dict[Any, Any], values: dict[Any, Any]) -> dict[Any, Any]:

@@ -65,6 +65,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "observer",
     "open_files",
     "optimization",
+    "originals",
     "packages",
     "peers",
     "pending_gradients",

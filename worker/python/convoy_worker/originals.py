@@ -1,0 +1,110 @@
+"""Restores values into the tensors, arrays and containers that `setup()` created.
+
+A module, a hook or a closure may refer to such an *original* too, and would not see a copy.
+"""
+
+import sys
+from collections import deque
+from collections.abc import Container, Iterator
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from .state_parts import items_of
+
+# The keys and indexes that lead to a value.
+Location = tuple[Any, ...]
+NESTING_TYPES = (dict, list, tuple, deque)
+
+
+class Originals:
+    def __init__(self, values: dict[str, dict[Any, Any]], global_ids: Container[int]) -> None:
+        """Each rank gets its own copy of the objects in `global_ids`."""
+        self.objects: dict[Location, Any] = {}
+        for path, entries in values.items():
+            self.objects.update(find_mutable((path,), entries, global_ids))
+
+    def replaced(self, values: dict[str, dict[Any, Any]]) -> list[Location]:
+        """Where steps have put another object in the place of an original."""
+        return [location for location, original in self.objects.items() if look_up(values, location) is not original]
+
+    def refill(self, location: Location, value: Any, replaced: Container[Location]) -> Any:
+        """Returns an object with the content of `value`, made of the originals that remain."""
+        if isinstance(value, NESTING_TYPES):
+            refilled = {key: self.refill((*location, key), item, replaced) for key, item in items_of(value)}
+            value = with_items(value, {key: item for key, item in refilled.items() if item is not value[key]})
+        if location in replaced or location not in self.objects:
+            return value
+        return fill(self.objects[location], value)
+
+
+def find_mutable(location: Location, container: Any, global_ids: Container[int]) -> Iterator[tuple[Location, Any]]:
+    for key, item in items_of(container):
+        if id(item) in global_ids:
+            continue
+        if isinstance(item, Tensor | dict | list | deque | set) or is_array(item):
+            yield (*location, key), item
+        if isinstance(item, NESTING_TYPES):
+            yield from find_mutable((*location, key), item, global_ids)
+
+
+def look_up(value: Any, location: Location) -> Any:
+    """None if nothing is there."""
+    for key in location:
+        if isinstance(value, dict):
+            value = dict.get(value, key)
+        elif isinstance(value, NESTING_TYPES) and isinstance(key, int) and 0 <= key < len(value):
+            value = value[key]
+        else:
+            return None
+    return value
+
+
+def with_items(container: Any, changes: dict[Any, Any]) -> Any:
+    if isinstance(container, tuple) and changes:
+        make = getattr(container, "_make", tuple)
+        return make(changes.get(index, item) for index, item in enumerate(container))
+    mutable: Any = container
+    for key, item in changes.items():
+        mutable[key] = item
+    return container
+
+
+def fill(original: Any, value: Any) -> Any:
+    """Returns `original` with the content of `value`, or else `value` if that does not fit."""
+    if original is value or not isinstance(original, type(value)):
+        return value
+    if is_array(original):
+        if (original.shape, original.dtype) != (value.shape, value.dtype):
+            return value
+        if original.flags.writeable:
+            original[...] = value
+    elif isinstance(original, Tensor):
+        fill_tensor(original, value)
+    elif isinstance(original, dict):
+        original.clear()
+        for key, item in value.items():
+            original[key] = item
+    elif isinstance(original, set):
+        original.clear()
+        original.update(value)
+    else:
+        original.clear()
+        original.extend(value)
+    return original
+
+
+@torch.no_grad()
+def fill_tensor(original: Tensor, value: Tensor) -> None:
+    if (original.shape, original.dtype, original.device) != (value.shape, value.dtype, value.device):
+        original.data = value
+    # An expanded tensor is a constant, and can't be written to.
+    elif 0 not in original.stride():
+        original.copy_(value)
+
+
+def is_array(value: Any) -> bool:
+    """An array without dimensions is stored as a number."""
+    numpy = sys.modules.get("numpy")
+    return numpy is not None and isinstance(value, numpy.ndarray) and value.ndim > 0
