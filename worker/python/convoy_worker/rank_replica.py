@@ -15,6 +15,7 @@ from .bucket_sums import magnitudes_of
 from .datasets import BatchSource
 from .errors import ScriptError
 from .gpu_tensors import read_vectors
+from .importing import calling_line
 from .local_ranks import LocalRank, LocalRanks
 from .lockstep import Lockstep, Task
 from .peers import GroupPeers, MissingRank, Peers
@@ -60,7 +61,7 @@ class RankReplica(Replica):
 
     def adapt_script(self) -> None:
         self.shorthand = Shorthand(self) if self.script.form == "loss" else None
-        register_optimizer_step_pre_hook(lambda optimizer, *_: Rank.current.note_learning_rate(optimizer))
+        register_optimizer_step_pre_hook(self.before_update)
         register_optimizer_step_post_hook(pending_gradients.mark_as_used)
 
     def build_model(self) -> dict[str, Any]:
@@ -216,6 +217,17 @@ class RankReplica(Replica):
         # Cached weights would be out of date after an update.
         with torch.autocast(self.device.type, dtype, cache_enabled=False) if dtype else contextlib.nullcontext():
             return parse_result(self.script.call("step", work.local.state.root, work.batch, progress), work.samples)
+
+    def before_update(self, optimizer: Any, *_: Any) -> None:
+        rank = Rank.current
+        rank.note_learning_rate(optimizer)
+        if rank.lockstep and self.ranks.built[rank.index].state.lacks_moments_of(optimizer):
+            line = calling_line(self.script.path)
+            self.warn_once(f"the {type(optimizer).__name__} in {line} is not saved: if it lasts longer than a step, add it to the dict that setup() returns")
+
+    def warn_once(self, warning: str) -> None:
+        if warning not in self.script.warnings:
+            self.script.warnings.append(warning)
 
     def end_step(self, local: LocalRank) -> None:
         rank = local.rank

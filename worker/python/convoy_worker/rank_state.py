@@ -119,6 +119,13 @@ class RankState:
             order += [f"{path} ({type(optimizer).__name__})", *(f"{path}: {names[id(parameter)]}" for parameter in parameters_of(optimizer))]
         return order
 
+    def lacks_moments_of(self, optimizer: Any) -> bool:
+        """Whether an optimizer outside the state has moments for its weights."""
+        # A wrapper, such as accelerate's, has the groups of its inner optimizer.
+        if any(optimizer.param_groups is saved.param_groups for saved in self.optimizers.values()):
+            return False
+        return any(optimizer.state.get(parameter) for _, parameter in self.named_parameters())
+
     def capture(self, with_shared: bool = True) -> Captured:
         """Copies nothing."""
         weights, buffers, private = self.describe()

@@ -10,11 +10,15 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
+from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
+from .attributes import MAX_ENTRIES, MODULE_INTERNALS
+from .data_parallel import unwrapped
 from .importing import short_name
 from .rank import Rank
 
 NAMESPACES = (argparse.Namespace, types.SimpleNamespace)
+TRAINING_TYPES = (torch.optim.Optimizer, LRScheduler, torch.amp.GradScaler)
 NO_OBJECTS = (dict, list, tuple, deque, Tensor, type, enum.Enum, types.ModuleType, torch.utils.data.Dataset)
 
 
@@ -33,6 +37,9 @@ class StateParts:
         self.values: dict[str, dict[Any, Any]] = {}
         self.seen: set[int] = set()
         self.add_container("", root)
+        for path, value in list(self.objects.items()):
+            if isinstance(value, nn.Module):
+                self.add_optimizers_of(path, unwrapped(value))
 
     def add_container(self, path: str, container: Any) -> None:
         self.seen.add(id(container))
@@ -53,12 +60,26 @@ class StateParts:
     def add_object(self, path: str, value: Any) -> None:
         self.seen.add(id(value))
         self.objects[path] = value
+        # A wrapper leaves the state of its inner object out of its `state_dict`, as SAM and timm's
+        # `PlateauLRScheduler` do.
         if isinstance(value, torch.optim.Optimizer):
-            # A wrapper such as SAM leaves the moments of its inner optimizer out of its
-            # `state_dict`.
-            for name, inner in vars(value).items():
-                if isinstance(inner, torch.optim.Optimizer) and id(inner) not in self.seen:
-                    self.add_object(join(path, name), inner)
+            self.add_instances(path, vars(value), (torch.optim.Optimizer,))
+        elif is_scheduler(value):
+            self.add_instances(path, vars(value), (ReduceLROnPlateau,))
+
+    def add_optimizers_of(self, path: str, module: nn.Module) -> None:
+        """A trainer may be a module itself, whose `state_dict` lacks these."""
+        attributes = {name: value for name, value in vars(module).items() if name not in MODULE_INTERNALS}
+        self.add_instances(path, attributes, TRAINING_TYPES)
+        for name, value in attributes.items():
+            if isinstance(value, dict | list | tuple) and len(value) <= MAX_ENTRIES:
+                self.add_instances(join(path, name), value, TRAINING_TYPES)
+
+    def add_instances(self, path: str, container: Any, classes: tuple[type, ...]) -> None:
+        for key, value in items_of(container):
+            # Lightning's wrapper has no state of its own.
+            if isinstance(value, classes) and id(value) not in self.seen and not hasattr(value, "_to_lightning_optimizer"):
+                self.add_object(join(path, key), value)
 
 
 def join(path: str, key: object) -> str:
