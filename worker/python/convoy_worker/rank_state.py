@@ -57,6 +57,9 @@ class RankState:
         self.others = {path: value for path, value in objects.items() if path not in classified}
         if not modules and not self.parameters:
             raise ScriptError("the dict that setup() returns has no torch.nn.Module: put the networks into it")
+        modules = outermost(modules)
+        owned = {id(parameter) for module in modules.values() for parameter in module.parameters()}
+        self.parameters = {path: parameter for path, parameter in self.parameters.items() if id(parameter) not in owned}
         # By the prefix of their weights. A single module has none, so that its file loads as it is.
         is_single = len(modules) == 1 and not self.parameters
         self.modules = {"" if is_single else f"{path}.": unwrapped(module) for path, module in modules.items()}
@@ -220,6 +223,12 @@ class RankState:
             for group, values in zip(optimizer.param_groups, loaded[path], strict=True):
                 group.clear()
                 group.update(values)
+
+
+def outermost(modules: dict[str, nn.Module]) -> dict[str, nn.Module]:
+    """Leaves out those that are part of another, such as `model_without_ddp`."""
+    inner = {id(part) for module in modules.values() for part in module.modules() if part is not module}
+    return {path: module for path, module in modules.items() if id(module) not in inner}
 
 
 def storage_of(value: Any) -> int | None:
