@@ -12,6 +12,7 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_leaves
 
 from . import pending_gradients
+from .attributes import differences
 from .data_parallel import unwrapped
 from .encoding import Decoder, Encoder
 from .errors import ScriptError, list_names
@@ -71,6 +72,7 @@ class RankState:
         self.refuse_views_of_modules()
         # These objects are not stored: a rank that is restored keeps those of its own `setup()`.
         self.constant_paths = set(Encoder(self.describe().private).objects)
+        self.initial_structure = self.structure()
         # The buffers that must stay finite. Others, such as attention masks, begin with infinities.
         self.finite_buffers = {name for name, buffer in self.named_buffers() if buffer.is_floating_point() and buffer.isfinite().all()}
 
@@ -131,6 +133,7 @@ class RankState:
 
     def capture(self, with_shared: bool = True) -> Captured:
         """Copies nothing."""
+        self.require_same_structure()
         weights, buffers, private = self.describe()
         check_dtypes(weights | buffers)
         shared = Encoder(self.describe_shared()).tensors if with_shared else {}
@@ -138,6 +141,18 @@ class RankState:
         if added := [path.removeprefix("state.values.").lstrip(".") for path in encoder.objects if path not in self.constant_paths]:
             raise ScriptError(f"a step puts an object into {list_names(added)}, which can't be stored: keep tensors, numbers, strings, lists and dicts there")
         return Captured(weights, shared, buffers | encoder.tensors)
+
+    def structure(self) -> dict[str, Any]:
+        """What must be equal in the rank that saves a state and the one that loads it."""
+        groups = {path: [len(group["params"]) for group in optimizer.param_groups] for path, optimizer in self.optimizers.items()}
+        return groups | {name: (tensor.shape, tensor.dtype) for name, tensor in (*self.named_parameters(), *self.named_buffers())}
+
+    def require_same_structure(self) -> None:
+        if changed := differences(self.initial_structure, self.structure()):
+            raise ScriptError(
+                f"a step changes the size or type of {list_names(changed)}, so a new worker could not load the state: create all weights, "
+                "buffers and parameter groups at the start and in their final size, and switch requires_grad to train some only later"
+            )
 
     def describe_shared(self) -> dict[str, Any]:
         schedulers = {path: dict(sorted(scheduler.state_dict().items())) for path, scheduler in self.schedulers.items()}
