@@ -36,7 +36,7 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         self.static_graph = static_graph
         self.require_backward_grad_sync = True
         self.average = self.new_average()
-        # The weights of all ranks are loaded from the job's state, which begins with rank 0's.
+        self.average.broadcast_parameters()
         if broadcast_buffers:
             self.average.broadcast_buffers()
 

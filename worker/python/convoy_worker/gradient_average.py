@@ -115,6 +115,12 @@ class GradientAverage:
         self.disarm()
 
     @torch.no_grad()
+    def broadcast_parameters(self) -> None:
+        """For `setup()`, which may seed each rank differently and then copy the weights."""
+        for parameter in self.parameters:
+            parameter.copy_(Broadcast("the broadcast of DistributedDataParallel's parameters", parameter, 0).send())
+
+    @torch.no_grad()
     def broadcast_buffers(self) -> None:
         # With the widest first, each begins at a multiple of its element size.
         buffers = [buffer.data for name, buffer in self.module.named_buffers() if name not in self.ignored and buffer.numel()]

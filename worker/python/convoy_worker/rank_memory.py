@@ -93,6 +93,8 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
     snapshot_bytes = state_bytes + total_bytes(captured.private.values())
     # Pending gradients may differ on all ranks.
     snapshot_bytes += 2 * (Rank.world.size - 1) * pending_bytes
+    if Rank.world.device.type == "cpu":
+        snapshot_bytes += total_bytes(local.rank.broadcasts)
     working_bytes = int(ACTIVATION_FACTOR * activations.peak_bytes) - activations.waiting_bytes
     return MemoryPlan(state_bytes + gradient_bytes + activations.waiting_bytes, snapshot_bytes + sum_bytes + working_bytes)
 
