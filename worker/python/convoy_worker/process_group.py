@@ -2,6 +2,8 @@
 
 import functools
 import os
+import re
+import types
 from collections.abc import Callable, Iterable
 from typing import Any, NoReturn
 
@@ -17,6 +19,7 @@ from .rank import Rank, World
 
 BACKEND = "convoy"
 POINT_TO_POINT = ("send", "recv", "isend", "irecv", "batch_isend_irecv", "send_object_list", "recv_object_list")
+RANK_NAME = re.compile(r"_?(global_|local_|world_|ddp_)?rank", re.IGNORECASE)
 SUBGROUPS = ("new_subgroups", "new_subgroups_by_enumeration", "split_group", "init_device_mesh")
 
 
@@ -161,6 +164,14 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     replacements.update({name: functools.partial(refuse, f"{name}()", "all collectives have all ranks") for name in SUBGROUPS})
     for name, function in replacements.items():
         setattr(dist, name, outside_graphs(function))
+
+
+def warn_of_global_ranks(modules: list[types.ModuleType], warn: Callable[[str], None]) -> None:
+    """Finds ranks that the job's code has read from the environment during its import."""
+    for module in modules:
+        for name, value in vars(module).items():
+            if RANK_NAME.fullmatch(name) and type(value) is int and value == 0 and Rank.world.size > 1:
+                warn(f"{module.__name__}.{name} is 0 for all ranks, since they share the script's globals: where results depend on it, call get_rank()")
 
 
 def outside_graphs(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -5,6 +5,7 @@
 
 import contextlib
 import os
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -77,6 +78,10 @@ class Rank:
     def activate(self) -> None:
         Rank.current = self
         os.environ["RANK"] = str(self.index)
+        if accelerate := sys.modules.get("accelerate.state"):
+            # It reads the rank once for the whole process.
+            for shared in filter(None, [accelerate.PartialState._shared_state, accelerate.AcceleratorState._shared_state]):
+                shared["process_index"] = self.index
 
     @contextlib.contextmanager
     def activated(self) -> Iterator["Rank"]:

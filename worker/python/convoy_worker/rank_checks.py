@@ -143,9 +143,11 @@ class RankChecks(Checks):
         return None
 
     def global_objects(self) -> Snapshot:
-        """Tells which object each global is, without keeping it."""
+        """Tells which object each global is, without keeping it, and what it holds."""
         modules = self.attributes.modules
-        return {f"{name}.{key}": f"{id(value)}" for name, module in modules.items() for key, value in public_items(module)}
+        identities = {f"{name}.{key}": f"{id(value)}" for name, module in modules.items() for key, value in public_items(module)}
+        contents = Attributes({}, modules.values()).snapshot()
+        return {path: f"{identities.get(path)} {contents.get(path)}" for path in identities | contents}
 
     def find_shared_globals(self, step: int, sources: list[BatchSource]) -> list[str]:
         works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]

@@ -19,7 +19,7 @@ from .importing import calling_line
 from .local_ranks import LocalRank, LocalRanks
 from .lockstep import Lockstep, Task
 from .peers import GroupPeers, MissingRank, Peers
-from .process_group import join_world
+from .process_group import join_world, warn_of_global_ranks
 from .rank import Call, Rank, World
 from .rank_fork import load_with_own_schedules
 from .rank_step import RankProgress, StepResult, parse_result
@@ -61,6 +61,7 @@ class RankReplica(Replica):
 
     def adapt_script(self) -> None:
         self.shorthand = Shorthand(self) if self.script.form == "loss" else None
+        warn_of_global_ranks(self.script.modules(), self.warning_log.warn)
         register_optimizer_step_pre_hook(self.before_update)
         register_optimizer_step_post_hook(pending_gradients.mark_as_used)
 
