@@ -11,6 +11,7 @@ from .errors import ScriptError
 from .gradient_average import GradientAverage
 from .lightning import Adapter, as_list, call_step
 from .lightning_ranks import lightning_package
+from .loss_form import enter_training_mode
 from .rank import Rank
 
 
@@ -22,7 +23,8 @@ class ManualOptimization:
         self.losses: dict[int, dict[str, Any]] = {}
 
     def setup(self, steps_per_epoch: int, device: torch.device) -> dict[str, Any]:
-        module = self.adapter.model(steps_per_epoch).to(device).train()
+        module = self.adapter.model(steps_per_epoch).to(device)
+        enter_training_mode(self.adapter.script, module)
         optimizers, schedulers = parse_optimizers(module.configure_optimizers())
         trainer = module.trainer
         # Each backward pass reaches only some of the networks. As in Lightning, buffers stay

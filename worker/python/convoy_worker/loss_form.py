@@ -21,12 +21,17 @@ def build_model(script: Script) -> nn.Module:
     if not script.has_ranks and any(isinstance(module, nn.SyncBatchNorm) for module in model.modules()):
         need("python.ranks", True)
         script.warnings.append("SyncBatchNorm sees one data shard, like BatchNorm; for the whole batch, set python.ranks = true")
+    enter_training_mode(script, model)
+    return model
+
+
+def enter_training_mode(script: Script, model: nn.Module) -> None:
+    """Leaves alone a model that has only some parts in eval mode, such as a teacher."""
     in_eval_mode = [f"model.{name}" for name, module in model.named_modules() if not module.training]
     if model.training and in_eval_mode:
         script.warnings.append(f"{list_names(in_eval_mode)} will train in eval mode; unless that is meant, return model.train()")
     else:
         model.train()
-    return model
 
 
 def uncompiled(model: nn.Module) -> nn.Module:
