@@ -28,7 +28,7 @@ SUPPORTED_HOOKS = (*BATCH_HOOKS, "configure_model", "configure_optimizers", "on_
 # Also run with manual optimization.
 TRAINING_HOOKS = ("on_fit_start", "on_train_start", "on_train_epoch_start", "on_train_epoch_end", "on_train_batch_start", "on_train_batch_end")
 HOOK_NAME = re.compile(r"(on|configure|optimizer)_.*|backward|lr_scheduler_step|teardown|test_step|predict_step")
-LOSS_NAME = re.compile(r"val(id|idation)?[_/]loss|loss[_/]val")
+LOSS_NAMES = ("val_loss", "val/loss", "valid_loss", "valid/loss", "validation_loss", "validation/loss", "loss_val", "loss/val")
 # What takes the place of a hook or of an argument of the Trainer.
 REPLACEMENTS = {
     "max_epochs": "training.epochs",
@@ -419,7 +419,7 @@ def as_list(value: Any) -> list[Any]:
 
 
 def metric_name(logged_name: str) -> str:
-    return "loss" if LOSS_NAME.fullmatch(logged_name) else logged_name
+    return "loss" if logged_name in LOSS_NAMES else logged_name
 
 
 def with_replacement(name: str, text: str) -> str:

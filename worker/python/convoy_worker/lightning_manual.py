@@ -7,9 +7,11 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from .attributes import global_ids
 from .errors import ScriptError
 from .gradient_average import GradientAverage
-from .lightning import Adapter, as_list, call_step
+from .lightning import LOSS_NAMES, Adapter, as_list, call_step
+from .lightning_attributes import ModuleAttributes
 from .lightning_ranks import lightning_package
 from .loss_form import enter_training_mode
 from .rank import Rank
@@ -19,6 +21,7 @@ class ManualOptimization:
     def __init__(self, adapter: Adapter) -> None:
         self.adapter = adapter
         adapter.log_training = self.log
+        adapter.script.saved_attributes = lambda state: {*state["attributes"].storable(), *state["self"]}
         # What each rank has logged as a loss in its current step.
         self.losses: dict[int, dict[str, Any]] = {}
 
@@ -43,8 +46,17 @@ class ManualOptimization:
         trainer.strategy._lightning_optimizers = [wrap(optimizer, trainer.strategy) for optimizer in optimizers]
         module.on_fit_start()
         module.on_train_start()
-        # Lightning's `global_step` counts the updates of all optimizers.
-        return {"model": module, "optimizers": optimizers, "schedulers": schedulers, "global_step": 0, "started_epochs": 0}
+        attributes = ModuleAttributes(module, global_ids(self.adapter.script.modules()))
+        return {
+            "model": module,
+            "optimizers": optimizers,
+            "schedulers": schedulers,
+            "attributes": attributes,
+            "self": attributes.objects(),
+            # It counts the updates of all optimizers.
+            "global_step": 0,
+            "started_epochs": 0,
+        }
 
     def step(self, state: dict[str, Any], batch: Any, progress: Any) -> Any:
         module = state["model"]
@@ -52,7 +64,7 @@ class ManualOptimization:
         self.adapter.enter(module, progress, training=True)
         module.trainer.global_step = state["global_step"]
         metrics = {name: torch.tensor(value) for name, value in progress.metrics.items()}
-        module.trainer.callback_metrics = metrics | ({"val_loss": metrics["loss"]} if "loss" in metrics else {})
+        module.trainer.callback_metrics = metrics | (dict.fromkeys(LOSS_NAMES, metrics["loss"]) if "loss" in metrics else {})
         if state["started_epochs"] <= progress.epoch:
             start_epoch(module, state["started_epochs"] > 0, progress)
             state["started_epochs"] = progress.epoch + 1

@@ -6,6 +6,7 @@ keeps anything outside its state.
 """
 
 import contextlib
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -27,6 +28,7 @@ from .rank_replica import RankReplica, Work
 from .state import MODEL_PREFIX
 
 PAIR = (0, 1)
+MODEL_ATTRIBUTE = re.compile(r"model\.(\w+)")
 
 
 class RankChecks(Checks):
@@ -40,7 +42,7 @@ class RankChecks(Checks):
         self.function = "loss()" if replica.shorthand else "step()"
         self.model_cure = (
             "Compute such values from `progress`, or make them state: a buffer, or get_extra_state() and set_extra_state()."
-            if replica.shorthand
+            if replica.shorthand or replica.script.saved_attributes
             else "Keep all that a step changes in the dict that setup() returns; a module saves only its parameters, buffers and extra state."
         )
         # The drift for which a new replica has given the results of the old one.
@@ -54,7 +56,9 @@ class RankChecks(Checks):
         modules = {prefix.removesuffix(".") or "model": module for prefix, module in local.state.modules.items()}
         attributes = Attributes(modules | local.state.constants() | self.attributes.roots, self.attributes.modules.values())
         attributes.skipped_ids = local.state.saved_ids()
-        return attributes.snapshot()
+        list_saved = self.replica.script.saved_attributes
+        saved = list_saved(local.state.root) if list_saved else set()
+        return {path: value for path, value in attributes.snapshot().items() if model_attribute_of(path) not in saved}
 
     def drift(self) -> Snapshot:
         # Attributes are missing on a worker without rank 0.
@@ -89,7 +93,11 @@ class RankChecks(Checks):
         with contextlib.suppress(MissingRank):
             self.rank_replica.compute(works, step, peers)
             for work, trace in zip(works, traces, strict=True):
-                trace.extend(self.replica.digest(tensors.values()) for tensors in work.local.state.capture())
+                captured = work.local.state.capture()
+                if self.replica.script.saved_attributes:
+                    # Their numbers may be times, which differ without an effect.
+                    del captured.private[JSON_NAME]
+                trace.extend(self.replica.digest(tensors.values()) for tensors in captured)
         return traces
 
     def work(self, index: int, source: BatchSource) -> Work:
@@ -205,6 +213,11 @@ class RankChecks(Checks):
         if (probe := self.probe(source, step, 0)) != trained:
             raise self.fault(f"on a rank that is built again after step {step + 1}", [trained, probe], drift)
         self.harmless_drift.update(map(container_of, drift))
+
+
+def model_attribute_of(path: str) -> str | None:
+    found = MODEL_ATTRIBUTE.match(path)
+    return found[1] if found else None
 
 
 @contextlib.contextmanager

@@ -13,6 +13,7 @@ from torch.optim.optimizer import register_optimizer_step_post_hook, register_op
 from . import data_parallel, pending_gradients
 from .bucket_sums import magnitudes_of
 from .datasets import BatchSource
+from .encoding import JSON_NAME
 from .errors import ScriptError
 from .gpu_tensors import read_vectors
 from .importing import calling_line
@@ -28,6 +29,8 @@ from .shorthand import Shorthand
 from .snapshot import Recipe, Update
 from .tensors import Tensors
 
+# Encoding so much takes about ten milliseconds.
+LARGE_JSON_BYTES = 1 << 18
 PENDING_NOTE = (
     "a step leaves gradients that no update has used, so they are saved with the state after each step. "
     "It is faster to accumulate within one step, or to call zero_grad() if they are not needed"
@@ -163,6 +166,8 @@ class RankReplica(Replica):
         finally:
             first.rank.is_shadow = False
         captured = {work.shard: work.local.state.capture(with_shared=work is works[0]) for work in works}
+        if len(captured[works[0].shard].private[JSON_NAME]) > LARGE_JSON_BYTES:
+            self.warn_once("the state has long lists or arrays, which are saved in each step and slow it down: keep sums or a single tensor instead")
         self.update = self.ranks.snapshot.prepare(captured, is_shadow, peers)
         # In "fast", a spare's own results may differ from those of rank 0, so it loads them.
         self.stepped = [] if is_shadow and not self.is_bitwise else [work.local for work in works]

@@ -71,6 +71,8 @@ class Script:
         self.select_evaluated: Callable[[dict[str, Any]], Any] = (lambda state: state) if self.form == "step" else (lambda state: state["model"])
         # Set for a script with ranks. Any worker can build that rank.
         self.state_of_rank_zero: Callable[[], dict[str, Any]] = dict
+        # Set by an adapter that saves attributes of the model. Lists them, given a rank's state.
+        self.saved_attributes: Callable[[dict[str, Any]], set[str]] | None = None
         self.module = import_script(path)
         members = vars(self.module).items()
         self.functions: dict[str, Callable[..., Any]] = {name: value for name, value in members if name in self.contract and is_function(value)}

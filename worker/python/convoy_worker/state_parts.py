@@ -108,10 +108,18 @@ def is_plain_object(value: Any) -> bool:
     """
     if isinstance(value, NAMESPACES):
         return True
-    if isinstance(value, NO_OBJECTS) or not type(value).__dictoffset__:
+    return is_script_object(value) or (has_attributes(value) and any(map(holds_weights, vars(value).values())))
+
+
+def is_script_object(value: Any) -> bool:
+    if not has_attributes(value):
         return False
     file = getattr(sys.modules.get(type(value).__module__), "__file__", None)
-    return bool(file and short_name(file, Rank.world.script)) or any(map(holds_weights, vars(value).values()))
+    return bool(file and short_name(file, Rank.world.script))
+
+
+def has_attributes(value: Any) -> bool:
+    return bool(type(value).__dictoffset__) and not isinstance(value, NO_OBJECTS)
 
 
 def holds_weights(value: Any) -> bool:

@@ -50,6 +50,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "kernel_probe",
     "kernel_settings",
     "lightning",
+    "lightning_attributes",
     "lightning_forms",
     "lightning_manual",
     "lightning_ranks",
