@@ -8,6 +8,7 @@ import array
 import functools
 import hashlib
 import itertools
+import math
 import operator
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
@@ -19,12 +20,13 @@ from .needed_keys import need
 from .rank import Rank
 from .script import Script
 from .seeding import Seeder
+from .stated_batch import stated_loader_batch
 
 # The current pass, and the next one, whose batches are loaded ahead.
 CACHED_PASSES = 2
-SINGLE_INDEXES_NOTE = (
-    "sampler() draws single indexes, so Convoy can't tell its batch size. If their order forms batches, "
-    "as with P classes by K images, return BatchSampler(sampler, P * K, drop_last=True)"
+SINGLE_INDEXES_WARNING = (
+    "sampler() draws single indexes, and each data shard gets the next ones. If their order forms batches, as with "
+    "P classes by K images, these may be cut apart: state their size by returning BatchSampler(sampler, SIZE, drop_last=True)"
 )
 
 # The keys of one data shard.
@@ -110,10 +112,26 @@ class Sampler:
         if length is None:
             self.script.notes.append("sampler() has no length, so an epoch has at most as many draws as the dataset has samples")
             length = len(self.dataset) // parts // (len(first[0]) if is_batched else 1)
-        if not is_batched and not isinstance(sampler, range) and not type(sampler).__module__.startswith("torch."):
-            self.script.notes.append(SINGLE_INDEXES_NOTE)
+        if not is_batched:
+            self.keep_batches_whole(sampler)
         draws = itertools.islice(draws, length)
         return self.take_batches(draws) if is_batched else self.cut_into_batches(draws)
+
+    def keep_batches_whole(self, sampler: Any) -> None:
+        """For a sampler of single indexes, whose order may assume a batch size."""
+        if isinstance(sampler, range) or type(sampler).__module__.startswith("torch."):
+            return
+        size = assumed_batch_size(sampler)
+        if size is None:
+            if stated_loader_batch(self.script) != self.shard_size:
+                self.script.warnings.append(SINGLE_INDEXES_WARNING)
+            return
+        need("training.global_batch", size * self.data_shards)
+        if size != self.shard_size:
+            self.script.warnings.append(
+                f"the {type(sampler).__name__} orders its samples for batches of {size}, but a data shard has {self.shard_size}: "
+                f"unless its batches are meant for all ranks together, set training.global_batch = {size * self.data_shards}"
+            )
 
     def cut_into_batches(self, draws: Iterator[Any]) -> list[Keys]:
         # Each tuple takes the next keys of the one iterator, and an incomplete one is dropped.
@@ -134,6 +152,15 @@ class Sampler:
                 f"set training.global_batch = {size * self.data_shards}"
             )
         return batches if len(batches[-1]) == size else batches[:-1]
+
+
+def assumed_batch_size(sampler: Any) -> int | None:
+    """From the attribute `batch_size`, or from `p` classes by `k` images."""
+    for names in (["batch_size"], ["p", "k"], ["P", "K"]):
+        factors: list[Any] = [getattr(sampler, name, None) for name in names]
+        if all(type(factor) is int and factor > 0 for factor in factors):
+            return math.prod(factors)
+    return None
 
 
 def set_epoch(sampler: Any, epoch: int) -> None:

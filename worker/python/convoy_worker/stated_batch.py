@@ -14,11 +14,16 @@ def stated_batch(script: Script, data_shards: int) -> int | None:
     """The global batch size that follows from the script's own."""
     if global_batch := stated_value(script, "global_batch"):
         return global_batch
-    size = script.loader_batch_size or stated_value(script, "batch_size")
+    size = stated_loader_batch(script)
     if size is None:
         return None
     # With DDP, each process has a batch of that size.
     return size * data_shards if USES_DDP.search(script.path.read_bytes()) else size
+
+
+def stated_loader_batch(script: Script) -> int | None:
+    """The batch size of one process."""
+    return script.loader_batch_size or stated_value(script, "batch_size")
 
 
 def stated_value(script: Script, key: str) -> int | None:
