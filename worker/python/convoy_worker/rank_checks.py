@@ -47,6 +47,7 @@ class RankChecks(Checks):
         )
         # The drift for which a new replica has given the results of the old one.
         self.harmless_drift: set[str] = set()
+        self.as_built = self.attribute_snapshot()
 
     def attribute_snapshot(self) -> Snapshot:
         """Includes the modules and constants of rank 0, if this worker has it."""
@@ -202,12 +203,16 @@ class RankChecks(Checks):
         """Only the owner of rank 0 has the attributes of its modules, so they explain nothing."""
         super().blame_state(step, probes, [{} for _ in drifts])
 
+    def drift_since_setup(self) -> list[str]:
+        """Unlike `drift`, this includes what the checks at the start have changed."""
+        return differences(self.as_built, self.attribute_snapshot())
+
     def has_new_drift(self) -> bool:
-        return 0 in self.ranks.built and not self.harmless_drift.issuperset(map(container_of, self.drift()))
+        return 0 in self.ranks.built and not self.harmless_drift.issuperset(map(container_of, self.drift_since_setup()))
 
     def check_drift(self, source: BatchSource, step: int) -> None:
         """Compares rank 0 with a new replica of it, as a resume or a takeover would build it."""
-        drift = list(self.drift())
+        drift = self.drift_since_setup()
         trained = self.probe(source, step, 0)
         self.ranks.build(0)
         if (probe := self.probe(source, step, 0)) != trained:

@@ -111,9 +111,6 @@ class RankReplica(Replica):
     def load_state(self, tensors: Tensors, is_fork: bool) -> str:
         snapshot = self.ranks.snapshot
         update, description = snapshot.read(tensors)
-        # The checks at the start may have set attributes of modules, which a takeover would lack.
-        if not self.has_peers:
-            self.ranks.keep_only([])
         if is_fork and description["recipe"] != list(snapshot.recipe):
             update = update._replace(shared=self.shared_state_of_fork(update, Recipe(*description["recipe"])))
         snapshot.replace(update, description["metrics"])

@@ -259,7 +259,7 @@ impl ScriptEngine {
     }
 
     /// Fails if attributes outside the state have changed, and a new replica gives other results.
-    fn check_drift(&self, steps: StepIndex) -> Result<(), EngineError> {
+    pub(crate) fn check_drift(&self, steps: StepIndex) -> Result<(), EngineError> {
         if !call::<bool>(&self.checks, "has_new_drift", ())? {
             return Ok(());
         }

@@ -97,6 +97,10 @@ fn try_steps(
         Some(_) => invoke(&trial, "compare", (probe,))?,
         None => invoke(&trial, "start_fresh_process", (probe,))?,
     }
+    if engine.spec.has_ranks() && engine.spec.recompute_every_steps() > 0 {
+        // A script may set attributes in the first step of an epoch, so check the one after it.
+        engine.check_drift(StepIndex((second.0 + 2).min(timeline.total_steps())))?;
+    }
     let (parameters, notes, mut warnings): (String, _, Vec<String>) = call(&trial, "report", ())?;
     if !is_finite {
         warnings.push(
