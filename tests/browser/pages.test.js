@@ -142,3 +142,19 @@ async function barriers(page) {
   const { violations } = await page.evaluate(() => window.axe.run({ resultTypes: ['violations'], runOnly: ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa', 'best-practice'] }));
   return violations.map(({ id, nodes }) => `${id}: ${nodes.map(({ html, failureSummary }) => `${html.slice(0, 160)} ${failureSummary}`).slice(0, 3).join(' | ')}`);
 }
+
+test('an epoch is marked only if it differs from its plan', async () => {
+  const { page, close } = await openPage(shared.browser, shared.fixture.address);
+  const cases = [[null, /Epoch 1 has 96 of 100 samples/], [96, /each with all its planned draws/], [80, /Epoch 1 has 96 of 80 planned draws/]];
+  for (const [planned, words] of cases) {
+    await page.route('**/history*', async (route) => {
+      const history = await (await route.fetch()).json();
+      const epochs = [{ epoch: 0, step: 6, samples: 96, planned_draws: planned }];
+      await route.fulfill({ json: { ...history, train_samples: 100, epochs } });
+    });
+    await page.goto(`/jobs/${JOB}`);
+    await page.getByText(words).waitFor();
+    await page.unrouteAll({ behavior: 'wait' });
+  }
+  await close();
+});

@@ -1,6 +1,9 @@
 //! Status API types for a job's history: its generations (successive sets of workers) and the
 //! samples of each epoch.
 
+use convoy_common::ids::EpochIndex;
+use convoy_common::sample_plan::{Batching, SamplePlan};
+use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -52,10 +55,15 @@ pub struct Epoch {
     pub step: u64,
     /// The number of samples consumed.
     pub samples: u64,
+    /// The number of draws that the epoch must have, if the job takes full batches or has a
+    /// sampler. Null if it must have each of `train_samples` once.
+    #[serde(default)]
+    pub planned_draws: Option<u64>,
 }
 
 impl From<v1::LedgerReply> for History {
     fn from(ledger: v1::LedgerReply) -> Self {
+        let plan = plan_of_draws(&ledger);
         let generations = ledger.generations.iter();
         Self {
             state: ledger.state().into(),
@@ -78,9 +86,50 @@ impl From<v1::LedgerReply> for History {
                     epoch: epoch.epoch,
                     step: epoch.step,
                     samples: epoch.samples,
+                    planned_draws: plan.map(|plan| plan.epoch_samples(EpochIndex(epoch.epoch))),
                 })
                 .collect(),
             forgotten_epochs: ledger.forgotten_epochs,
         }
+    }
+}
+
+/// `None` for a job whose epochs have every sample once.
+fn plan_of_draws(ledger: &v1::LedgerReply) -> Option<SamplePlan> {
+    let spec = JobSpec::from_masked_json(&ledger.spec_json).ok()?;
+    if spec.batching() == Batching::EverySample {
+        return None;
+    }
+    SamplePlan::from_spec(&spec, ledger.train_samples).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SPEC: &str = r#"{"name": "a", "python": {"script": "/a.py"},
+        "checkpoints": {"folder": "/a"}, "training": {"global_batch": 16, "epochs": 2 KEYS}}"#;
+
+    fn planned_draws(training_keys: &str) -> Vec<Option<u64>> {
+        let epoch = |epoch| v1::LedgerEpoch {
+            epoch,
+            ..v1::LedgerEpoch::default()
+        };
+        let spec_json = SPEC.replace("KEYS", training_keys);
+        JobSpec::from_json(&spec_json).unwrap();
+        let history = History::from(v1::LedgerReply {
+            spec_json,
+            train_samples: 100,
+            epochs: vec![epoch(0), epoch(1)],
+            ..v1::LedgerReply::default()
+        });
+        Vec::from_iter(history.epochs.iter().map(|epoch| epoch.planned_draws))
+    }
+
+    #[test]
+    fn epochs_have_planned_draws_unless_they_take_every_sample() {
+        assert_eq!(planned_draws(""), [None, None]);
+        let by_steps = r#", "steps": 7, "evaluate_every_steps": 5"#;
+        assert_eq!(planned_draws(by_steps), [Some(80), Some(32)]);
     }
 }

@@ -58,9 +58,12 @@ function epochs({ epochs: complete, forgotten_epochs: forgotten, train_samples: 
   const amount = complete.length + forgotten;
   if (amount === 0) return h('p', { class: 'soft' }, 'No complete epoch yet.');
   const audit = h('code', null, `convoy audit ${job}`);
-  // Workers end a job whose epoch differs from its plan, so another number means full batches.
-  const words = complete.every((epoch) => epoch.samples === samples)
-    ? `${count(amount, 'complete epoch')}, each with all ${count(samples, 'sample')}.`
-    : `${count(amount, 'complete epoch')} of up to ${count(complete[0].samples, 'planned draw')}.`;
-  return h('p', { class: 'soft' }, swatch('steps'), words, ' ', audit, ' proves that each counted exactly once.');
+  const planned = (epoch) => epoch.planned_draws ?? samples;
+  const countsDraws = complete.some((epoch) => Number.isInteger(epoch.planned_draws));
+  const wrong = complete.find((epoch) => epoch.samples !== planned(epoch));
+  const all = countsDraws ? 'its planned draws' : count(samples, 'sample');
+  const words = wrong
+    ? `Epoch ${wrong.epoch + 1} has ${number(wrong.samples)} of ${count(planned(wrong), countsDraws ? 'planned draw' : 'sample')}.`
+    : `${count(amount, 'complete epoch')}, each with all ${all}.`;
+  return h('p', { class: 'soft' }, swatch(wrong ? 'recovery' : 'steps'), words, ' ', audit, ' proves that each counted exactly once.');
 }
