@@ -3,7 +3,7 @@
 use std::env;
 
 use convoy_gpu_stand_in::StandIn;
-use harness::python::{SMALL_EXAMPLE, SPEC, ScriptJob};
+use harness::python::{SMALL_EXAMPLE, ScriptJob};
 
 use crate::gpus::{Gpus, skip_on_real_gpus};
 
@@ -68,19 +68,15 @@ fn long_spare_of_a_script_takes_over_from_a_killed_worker() {
 
 #[test]
 #[ignore = "starts PyTorch three times"]
-fn long_programs_with_ranks_compute_the_same_bits_on_one_gpu_and_on_two() {
+fn long_programs_with_ranks_are_unchanged_by_a_kill_between_two_updates() {
     let script = include_str!("../processes/python/ranks/programs.py");
-    let Some((job, _gpus)) = on_stand_in(ScriptJob::new(script)) else {
+    let Some((job, _gpus)) = on_stand_in(ScriptJob::with_step_form(script)) else {
         return;
     };
-    let spec = SPEC.replace("clip_norm = 0.5", "form = 'step'\nsampler = true");
-    job.write("train.toml", &spec);
     // The others use `copy.deepcopy`, which needs more of CUDA than the stand-in has.
     let programs = "[python.parameters]\nprograms = 'dcgan pool wgan simclr'\n";
     job.append("train.toml", programs);
-    let flags = "--gpus --set training.global_batch=32 --set training.epochs=1";
-    let reference = job.train(&format!("--workers 1 {flags}"));
-    let summary = job.train(&format!("--workers 2 {flags}"));
-    assert_eq!(summary["weights_sha256"], reference["weights_sha256"]);
-    assert_eq!(summary["skipped_steps"]["count"], 0, "{summary:#}");
+    let flags = "--gpus --set python.sampler=true --set training.global_batch=32 \
+                 --set training.epochs=1";
+    job.assert_kill_changes_nothing(2, 9, flags);
 }

@@ -1,6 +1,8 @@
 //! A fixture for jobs that train a Python script: a project folder with `train.py` and
 //! `train.toml`.
 
+mod ranks;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -11,6 +13,8 @@ use std::{env, fs};
 use serde_json::Value;
 
 use crate::{Run, RunOutcome, TestBench, report_skipped};
+
+pub use ranks::{LINEAR_SCRIPT, STEP_SPEC};
 
 /// On a busy machine, five workers take minutes to import transformers.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
@@ -171,10 +175,7 @@ impl ScriptJob {
     pub fn assert_faults_change_nothing(&self, flags: &str) -> Value {
         let reference = self.train(&format!("--workers 1 {flags}"));
         let summary = self.train_with_faults(flags);
-        for key in ["weights_sha256", "test_loss", "test_accuracy", "metrics"] {
-            assert_eq!(summary[key], reference[key], "{key}");
-            println!("{key}: {}", summary[key]);
-        }
+        assert_same_results(&summary, &reference);
         summary
     }
 
@@ -234,9 +235,7 @@ impl ScriptJob {
             "--workers 2 {checks} {} {flags}",
             self.await_spares(2)
         ));
-        for key in ["weights_sha256", "test_loss", "test_accuracy"] {
-            assert_eq!(summary[key], reference[key], "{key}");
-        }
+        assert_same_results(&summary, &reference);
         self.assert_spares_agreed(2);
         // Three members log the handover to each of the two spares.
         let logs = self.logs();
@@ -247,6 +246,16 @@ impl ScriptJob {
         );
         self.expect("audit train-2", 0, &["exactly once"]);
     }
+}
+
+/// Compares the summaries of two finished jobs that skipped no step.
+pub fn assert_same_results(summary: &Value, reference: &Value) {
+    assert!(reference["weights_sha256"].is_string(), "{reference:#}");
+    for key in ["weights_sha256", "test_loss", "test_accuracy", "metrics"] {
+        assert_eq!(summary[key], reference[key], "{key}");
+        println!("{key}: {}", summary[key]);
+    }
+    assert_eq!(summary["skipped_steps"]["count"], 0, "{summary:#}");
 }
 
 fn source_root() -> &'static Path {

@@ -2,37 +2,16 @@
 
 use std::fs;
 
-use harness::python::{EXAMPLE_PACKAGES, ScriptJob};
-use serde_json::Value;
+use harness::python::{EXAMPLE_PACKAGES, ScriptJob, assert_same_results};
 
-const STEP_SPEC: &str = "name = 'train'\n[python]\nscript = 'train.py'\nform = 'step'\n\
-                         [training]\nepochs = 4\nglobal_batch = 16\ndata_shards = 4\n\
-                         [checkpoints]\nfolder = 'checkpoints'\n";
 const PROGRAM_FLAGS: &str = "--set python.sampler=true --set training.global_batch=32";
 const FREQUENT_CHECKS: &str =
     "--set checks.digest_every_steps=2 --set checks.recompute_every_steps=3";
 
-fn step_job(script: &str) -> Option<ScriptJob> {
-    let job = ScriptJob::new(script)?;
-    job.write("train.toml", STEP_SPEC);
-    fs::create_dir_all(job.path("data")).unwrap();
-    Some(job)
-}
-
-/// `ranks/linear.py`, followed by `code`.
-fn linear_job(code: &str) -> Option<ScriptJob> {
-    step_job(&format!("{}\n{code}\n", include_str!("ranks/linear.py")))
-}
-
-fn install_faults(job: &ScriptJob) {
-    job.write("faults.py", include_str!("ranks/faults.py"));
-    job.append("train.py", "\nimport faults\n");
-}
-
 /// Asserts that one worker gives the results of three with a spare, a pause, and a kill at each
 /// collective of a step. The job needs at least as many steps as collectives, after its first 8.
 fn assert_kills_at_every_collective_change_nothing(job: &ScriptJob, flags: &str) {
-    install_faults(job);
+    job.install_rank_faults();
     let reference = job.train(&format!("--workers 1 {flags}"));
     let calls = fs::read_to_string(job.path("data/calls")).unwrap();
     let calls: u32 = calls.parse().unwrap();
@@ -65,20 +44,12 @@ fn assert_programs_equal_ddp(job: &ScriptJob) {
     job.run_python("import twin; twin.compare()");
 }
 
-fn assert_same_results(summary: &Value, reference: &Value) {
-    assert!(reference["weights_sha256"].is_string(), "{reference:#}");
-    for key in ["weights_sha256", "test_loss", "test_accuracy"] {
-        assert_eq!(summary[key], reference[key], "{key}");
-    }
-    assert_eq!(summary["skipped_steps"]["count"], 0, "{summary:#}");
-}
-
 #[test]
 fn step_with_every_collective_learns_and_survives_a_kill() {
-    let Some(job) = linear_job(include_str!("ranks/collectives.py")) else {
+    let Some(job) = ScriptJob::linear(include_str!("ranks/collectives.py")) else {
         return;
     };
-    install_faults(&job);
+    job.install_rank_faults();
     job.write("data/3-7.kill", "");
     let summary = job.train(&format!("--workers 2 {FREQUENT_CHECKS}"));
     assert!(!job.path("data/3-7.kill").exists());
@@ -89,7 +60,7 @@ fn step_with_every_collective_learns_and_survives_a_kill() {
 #[test]
 #[ignore = "starts PyTorch for each rank"]
 fn long_seven_programs_equal_ddp_after_six_steps() {
-    let Some(job) = step_job(include_str!("ranks/programs.py")) else {
+    let Some(job) = ScriptJob::with_step_form(include_str!("ranks/programs.py")) else {
         return;
     };
     assert_programs_equal_ddp(&job);
@@ -99,7 +70,7 @@ fn long_seven_programs_equal_ddp_after_six_steps() {
 #[ignore = "starts PyTorch after each kill"]
 fn long_seven_programs_are_unchanged_by_kills_at_every_collective() {
     for program in ["dcgan", "pool", "wgan", "sam", "moco", "simclr", "detector"] {
-        let Some(job) = step_job(include_str!("ranks/programs.py")) else {
+        let Some(job) = ScriptJob::with_step_form(include_str!("ranks/programs.py")) else {
             return;
         };
         let flags = format!(
@@ -113,7 +84,7 @@ fn long_seven_programs_are_unchanged_by_kills_at_every_collective() {
 #[ignore = "needs more packages"]
 fn long_lightning_gan_equals_its_trainer_and_is_unchanged_by_kills() {
     let script = include_str!("ranks/lightning_gan.py");
-    let new_job = || step_job(script)?.with_packages(EXAMPLE_PACKAGES);
+    let new_job = || ScriptJob::with_step_form(script)?.with_packages(EXAMPLE_PACKAGES);
     let Some(job) = new_job() else { return };
     job.train("--workers 2 --set python.sampler=true --set training.epochs=2");
     job.expect("fetch train-1 --out model.safetensors", 0, &[]);
@@ -143,7 +114,9 @@ def loss(model, batch, progress):
 #[test]
 #[ignore = "starts PyTorch for each command"]
 fn long_commands_work_on_the_state_of_ranks() {
-    let Some(job) = linear_job("") else { return };
+    let Some(job) = ScriptJob::linear("") else {
+        return;
+    };
     let phrase = "the script needs python.form = \"step\"";
     job.expect("new train.py --out new.toml", 0, &[phrase]);
     let reference = job.train("--workers 2 --set checkpoints.keep_last=4");
@@ -169,7 +142,9 @@ fn long_step_that_is_not_finite_is_undone_and_names_its_line() {
 def factor(state, batch, progress):
     scale = state['model'].module[0].bias[0] * 0 + 1
     return scale / (batch[2] != 13) if progress.epoch == 1 else scale";
-    let Some(job) = linear_job(code) else { return };
+    let Some(job) = ScriptJob::linear(code) else {
+        return;
+    };
     let phrases = ["sample 13", "return scale / (batch[2] != 13)"];
     job.expect(
         "run train.toml --workers 2 --summary summary.json",
@@ -194,7 +169,7 @@ fn long_ranks_that_disagree_or_need_a_missing_collective_get_the_line() {
         let code = format!(
             "def factor(state, batch, progress):\n    progress.step == 6 and ({call})\n    return 1"
         );
-        if let Some(job) = linear_job(&code) {
+        if let Some(job) = ScriptJob::linear(&code) {
             job.expect("run train.toml --workers 2", 1, &[phrase, "train.py:"]);
         }
     }
@@ -217,7 +192,7 @@ def factor(state, batch, progress):
         (shared_global, "ranks share train.own_mean"),
         (unequal_weights, "ranks 0 and 1 differ in 0.bias"),
     ] {
-        if let Some(job) = linear_job(code) {
+        if let Some(job) = ScriptJob::linear(code) {
             job.expect("validate train.toml", 1, &[phrase]);
         }
     }
@@ -251,8 +226,10 @@ def factor(state, batch, progress):
     assert len(sys.modules['convoy_worker.rank'].Rank.current.lockstep.tasks) <= 2
     return 1
 import sys";
-    let Some(job) = linear_job(code) else { return };
-    install_faults(&job);
+    let Some(job) = ScriptJob::linear(code) else {
+        return;
+    };
+    job.install_rank_faults();
     job.write("data/3-1.kill", "");
     let phrases = ["memory for about 2 of the 4 ranks", "killed by signal 9"];
     job.expect("run train.toml --workers 2", 0, &phrases);
@@ -275,7 +252,7 @@ fn long_examples_give_the_same_weights_on_one_worker_and_on_two() {
 #[test]
 #[ignore = "needs another torch"]
 fn long_seven_programs_equal_ddp_on_the_oldest_torch() {
-    let job = step_job(include_str!("ranks/programs.py"));
+    let job = ScriptJob::with_step_form(include_str!("ranks/programs.py"));
     let Some(job) = job.and_then(|job| job.with_packages(&["oldest-torch"])) else {
         return;
     };
@@ -293,7 +270,9 @@ def setup(device, gain=1.0):
 def factor(state, batch, progress):
     state['counts'][progress.step] += 1
     return state['gains']['loss']";
-    let Some(job) = linear_job(code) else { return };
+    let Some(job) = ScriptJob::linear(code) else {
+        return;
+    };
     let reference = job.train("--workers 1 --set checkpoints.keep_last=4");
     let fork = "fork train-1 --step 5 --set python.parameters.gain=0.5";
     job.expect(fork, 0, &["finished"]);
@@ -318,7 +297,7 @@ def factor(state, batch, progress):
     return 1
 def evaluate(state, batch):
     return {'loss': nn.functional.cross_entropy(state['average'].model(batch[0]), batch[1])}";
-    if let Some(job) = linear_job(code) {
+    if let Some(job) = ScriptJob::linear(code) {
         assert_kills_at_every_collective_change_nothing(&job, "--set training.epochs=5");
     }
 }
@@ -336,7 +315,7 @@ def factor(state, batch, progress):
     state['prior'] = object()
     return 1";
     for (code, phrase) in [(view, "average shares memory"), (object, "into prior")] {
-        if let Some(job) = linear_job(code) {
+        if let Some(job) = ScriptJob::linear(code) {
             job.expect("validate train.toml", 1, &[phrase]);
         }
     }
