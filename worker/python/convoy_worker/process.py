@@ -11,6 +11,7 @@ import signal
 import socket
 import stat
 import sys
+from collections.abc import Iterator
 from typing import NoReturn
 
 import convoy_native
@@ -67,6 +68,7 @@ def exit_quickly(code: int) -> NoReturn:
     """
     convoy_native.set_activity("running the script's atexit handlers")
     atexit._run_exitfuncs()
+    gc.unfreeze()
     for candidate in gc.get_objects():
         if type(candidate) in (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom):
             with contextlib.suppress(OSError, ValueError):
@@ -74,11 +76,25 @@ def exit_quickly(code: int) -> NoReturn:
     os._exit(code)
 
 
+@contextlib.contextmanager
+def importing_torch() -> Iterator[None]:
+    """Torch's objects last as long as the process. The garbage collector would spend a quarter of
+    the import on them, and delay each recovery that frees a rank.
+    """
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 def require_torch(on_gpu: bool) -> None:
     cure = "or choose another Python with --python (on a node: `python` in the agent's configuration)"
     if importlib.util.find_spec("torch") is None:
         raise NodeError(f"{sys.executable} has no PyTorch: run `{sys.executable} -m pip install torch`, {cure}")
-    import torch
+    with importing_torch():
+        import torch
 
     if torch.__version__ < MIN_TORCH:
         raise NodeError(f"{sys.executable} has torch {torch.__version__}, but Convoy needs {MIN_TORCH[0]}.{MIN_TORCH[1]} or newer: upgrade it, {cure}")

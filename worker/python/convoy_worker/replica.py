@@ -22,6 +22,7 @@ from .handover import Handover
 from .kernel_settings import KernelSettings
 from .loading import Batch, Loader, Request
 from .needed_keys import need
+from .process import importing_torch
 from .read_ahead import ReadAhead
 from .sample_check import Rules, SampleCheck
 from .sampler import Sampler
@@ -60,7 +61,9 @@ class Replica(ABC):
         self.is_bitwise = self.training["reproducibility"] == "bitwise"
         self.device = torch.device("cuda:0" if on_gpu else "cpu")
         self.kernels = KernelSettings(self.training, self.device)
-        self.kernels.apply()
+        # Deterministic mode imports the compiler.
+        with importing_torch():
+            self.kernels.apply()
         if on_gpu:
             torch.cuda.init()
         self.seeder = Seeder(self.training["seed"])
