@@ -22,7 +22,7 @@ from .importing import calling_line
 from .lockstep import MAX_MAGNITUDES
 from .peers import Peers
 from .rank import Call, Rank, contributing
-from .tensors import flat_bytes
+from .tensors import flat_bytes, is_expanded
 
 # The bits of an int32 that a sum may fill.
 SUM_BITS = 30
@@ -134,8 +134,7 @@ class GradientAverage:
         if Rank.current.index == 0 and Rank.current.lockstep:
             return
         for buffer, part in zip(buffers, received.split([buffer.nbytes for buffer in buffers]), strict=True):
-            # An expanded buffer is a constant, and can't be written to.
-            if 0 not in buffer.stride():
+            if not is_expanded(buffer):
                 buffer.copy_(part.view(buffer.dtype).view(buffer.shape))
 
     def remove_hooks(self) -> None:

@@ -12,6 +12,7 @@ import torch
 from torch import Tensor
 
 from .state_parts import items_of
+from .tensors import is_expanded
 
 # The keys and indexes that lead to a value.
 Location = tuple[Any, ...]
@@ -24,17 +25,22 @@ class Originals:
         self.objects: dict[Location, Any] = {}
         for path, entries in values.items():
             self.objects.update(find_mutable((path,), entries, global_ids))
+        # Where steps have put another object. It stays so even if the original returns, since a
+        # rank that was restored in between would have only a copy of it.
+        self.replaced: set[Location] = set()
 
-    def replaced(self, values: dict[str, dict[Any, Any]]) -> list[Location]:
-        """Where steps have put another object in the place of an original."""
-        return [location for location, original in self.objects.items() if look_up(values, location) is not original]
+    def note_replaced(self, values: dict[str, dict[Any, Any]]) -> None:
+        self.replaced.update(location for location, original in self.objects.items() if look_up(values, location) is not original)
 
-    def refill(self, location: Location, value: Any, replaced: Container[Location]) -> Any:
+    def remaining(self) -> list[Any]:
+        return [original for location, original in self.objects.items() if location not in self.replaced]
+
+    def refill(self, location: Location, value: Any) -> Any:
         """Returns an object with the content of `value`, made of the originals that remain."""
         if isinstance(value, NESTING_TYPES):
-            refilled = {key: self.refill((*location, key), item, replaced) for key, item in items_of(value)}
+            refilled = {key: self.refill((*location, key), item) for key, item in items_of(value)}
             value = with_items(value, {key: item for key, item in refilled.items() if item is not value[key]})
-        if location in replaced or location not in self.objects:
+        if location in self.replaced or location not in self.objects:
             return value
         return fill(self.objects[location], value)
 
@@ -99,8 +105,7 @@ def fill(original: Any, value: Any) -> Any:
 def fill_tensor(original: Tensor, value: Tensor) -> None:
     if (original.shape, original.dtype, original.device) != (value.shape, value.dtype, value.device):
         original.data = value
-    # An expanded tensor is a constant, and can't be written to.
-    elif 0 not in original.stride():
+    elif not is_expanded(original):
         original.copy_(value)
 
 

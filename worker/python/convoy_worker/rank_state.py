@@ -22,7 +22,7 @@ from .rank import Rank
 from .state import MODEL_PREFIX, check_dtypes, check_shapes, load_entries
 from .state_parts import StateParts, is_optimizer, is_scheduler, join
 from .state_values import StateValues, is_data
-from .tensors import Tensors
+from .tensors import Tensors, is_expanded
 
 
 class Captured(NamedTuple):
@@ -91,7 +91,7 @@ class RankState:
 
     def saved_ids(self) -> set[int]:
         """Identifies what is saved even though a module has it as an attribute."""
-        return set(map(id, [*self.values.originals.objects.values(), *self.schedulers.values(), *self.others.values()]))
+        return set(map(id, [*self.values.originals.remaining(), *self.schedulers.values(), *self.others.values()]))
 
     def has_finite_buffers(self) -> bool:
         buffers = [buffer.flatten() for name, buffer in self.named_buffers() if name in self.finite_buffers]
@@ -204,8 +204,7 @@ class RankState:
         for path, parameter in self.parameters.items():
             parameter.copy_(tensors[MODEL_PREFIX + path])
         for name, buffer in own["buffers"].items():
-            # An expanded buffer is a constant, and can't be written to.
-            if 0 not in buffer.stride():
+            if not is_expanded(buffer):
                 buffer.copy_(private["buffers"][name])
         for path, flags in self.flags.items():
             flags.load_changes(private["changed_flags"][path])

@@ -25,19 +25,20 @@ class StateValues:
         self.originals = Originals(initial.values, global_ids)
 
     def describe(self, parts: StateParts) -> dict[str, Any]:
+        self.originals.note_replaced(parts.values)
         return {
             "values": {path: changed_entries(self.initial[path], values) for path, values in parts.values.items()},
             "removed": {path: [key for key in self.initial[path] if key not in values] for path, values in parts.values.items()},
-            "replaced": self.originals.replaced(parts.values),
+            "replaced": set(self.originals.replaced),
         }
 
     def restore(self, parts: StateParts, described: dict[str, Any]) -> None:
-        replaced = set(described["replaced"])
+        self.originals.replaced = set(described["replaced"])
         for path, container in parts.containers.items():
             initial = self.initial[path]
             values = {key: copy_if_plain(value) for key, value in initial.items() if key not in described["removed"][path]}
             values.update((key, with_types_of(initial.get(key), value)) for key, value in described["values"][path].items())
-            values = {key: self.originals.refill((path, key), value, replaced) for key, value in values.items()}
+            values = {key: self.originals.refill((path, key), value) for key, value in values.items()}
             if not isinstance(container, tuple):
                 set_entries(container, list(parts.values[path]), values)
 

@@ -36,6 +36,11 @@ def flat_bytes(tensor: Tensor) -> Tensor:
     return dense.as_strided((dense.numel(),), (1,)).view(torch.uint8)
 
 
+def is_expanded(tensor: Tensor) -> bool:
+    """Such a tensor is a constant, since it can't be written to."""
+    return any(stride == 0 and size > 1 for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
+
+
 def from_bytes(data: bytearray, dtype: str, shape: list[int]) -> Tensor:
     return torch.frombuffer(data, dtype=DTYPES[dtype]).view(shape) if data else torch.empty(shape, dtype=DTYPES[dtype])
 
