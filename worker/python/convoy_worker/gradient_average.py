@@ -21,6 +21,7 @@ from .gpu_tensors import digest_on
 from .importing import calling_line
 from .lockstep import MAX_MAGNITUDES
 from .peers import Peers
+from .pending_gradients import unmark_cleared
 from .rank import Call, Rank, contributing
 from .tensors import flat_bytes, is_expanded
 
@@ -243,6 +244,8 @@ def backward(tensors: Any, *arguments: Any, **options: Any) -> None:
         # Reentrant activation checkpointing nests backward passes.
         is_outermost = rank.backward_depth == 0
         if is_outermost:
+            for optimizer in rank.updated:
+                unmark_cleared(optimizer)
             stack.enter_context(rank.observer.around_backward([loss for loss in tree_leaves(tensors) if isinstance(loss, Tensor)]))
             # `training.precision` covers the whole step, but a backward pass must not be autocast.
             stack.enter_context(torch.autocast(Rank.world.device.type, enabled=False))

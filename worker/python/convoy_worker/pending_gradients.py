@@ -13,16 +13,26 @@ from torch import Tensor
 from .optimization import parameters_of
 
 # An attribute of the gradient, since a reference to it would keep it in memory after `zero_grad()`.
-USED_ATTRIBUTE = "is_used_by_update"
+USED_ATTRIBUTE = "version_used_by_update"
 
 NamedParameters = Iterable[tuple[str, Tensor]]
 
 
-def mark_as_used(optimizer: Any, *_: Any) -> None:
+def mark_as_used(optimizer: Any) -> None:
     """Must run after each update."""
     for parameter in parameters_of(optimizer):
         if parameter.grad is not None:
-            setattr(parameter.grad, USED_ATTRIBUTE, True)
+            setattr(parameter.grad, USED_ATTRIBUTE, parameter.grad._version)
+
+
+def unmark_cleared(optimizer: Any) -> None:
+    """Must run before a backward pass. A used gradient that has changed since its update may have
+    been cleared in place, by `zero_grad(set_to_none=False)`.
+    """
+    for parameter in parameters_of(optimizer):
+        gradient = parameter.grad
+        if hasattr(gradient, USED_ATTRIBUTE) and getattr(gradient, USED_ATTRIBUTE) != gradient._version:
+            delattr(gradient, USED_ATTRIBUTE)
 
 
 def drop_all_but_pending(parameters: NamedParameters, optimized: list[Tensor]) -> bool:

@@ -65,6 +65,8 @@ class Rank:
         # The remaining attributes are for one step.
         self.lockstep: Lockstep | None = None
         self.backward_depth = 0
+        # The optimizers that have made an update.
+        self.updated: list[Any] = []
         # That of the first optimizer that has made an update.
         self.learning_rate: float | None = None
         self.observer = RankObserver()

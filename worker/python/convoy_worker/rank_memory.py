@@ -85,14 +85,16 @@ class MemoryPlan(NamedTuple):
 def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
     """`local` has made a step, so its optimizers have their state, unless it only accumulated."""
     captured = local.state.capture()
-    pending_bytes = total_bytes(parameter for parameter in local.state.optimized_parameters() if parameter.grad is not None)
+    pending = [parameter for parameter in local.state.optimized_parameters() if parameter.grad is not None]
+    pending_bytes = total_bytes(pending)
     state_bytes = total_bytes(tensor for tensors in captured for tensor in tensors.values()) + ASSUMED_MOMENTS * pending_bytes
     gradient_bytes = total_bytes(parameter for _, parameter in local.state.named_parameters() if parameter.requires_grad)
     sum_bytes = sum(sums.sums.nbytes * (2 if sums.on_gpu and sums.is_bitwise else 1) for sums in Rank.world.sums)
     # During a commit, the snapshot has both the old and the new private part.
     snapshot_bytes = state_bytes + total_bytes(captured.private.values())
-    # Pending gradients may differ on all ranks.
-    snapshot_bytes += 2 * (Rank.world.size - 1) * pending_bytes
+    # Pending gradients may differ on all ranks, unless a GradScaler has only skipped its update.
+    if all(parameter.grad.to_dense().isfinite().all() for parameter in pending):
+        snapshot_bytes += 2 * (Rank.world.size - 1) * pending_bytes
     if Rank.world.device.type == "cpu":
         snapshot_bytes += total_bytes(local.rank.broadcasts)
     working_bytes = int(ACTIVATION_FACTOR * activations.peak_bytes) - activations.waiting_bytes

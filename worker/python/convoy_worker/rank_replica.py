@@ -66,7 +66,7 @@ class RankReplica(Replica):
         self.shorthand = Shorthand(self) if self.script.form == "loss" else None
         warn_of_global_ranks(self.script.modules(), self.warning_log.warn)
         register_optimizer_step_pre_hook(self.before_update)
-        register_optimizer_step_post_hook(pending_gradients.mark_as_used)
+        register_optimizer_step_post_hook(after_update)
 
     def build_model(self) -> dict[str, Any]:
         if self.datasets.validation_samples or self.script.has_data:
@@ -216,6 +216,7 @@ class RankReplica(Replica):
         return results
 
     def run_step(self, work: Work, progress: RankProgress) -> StepResult:
+        work.local.rank.updated = []
         work.local.seeder.seed("shard", progress.step, work.shard)
         if self.shorthand:
             return self.shorthand.step(work.local, work.batch, progress, work.samples)
@@ -287,6 +288,12 @@ class EvaluationLockstep(Lockstep):
         if call.is_from_script and Rank.world.size > 1 and warning not in self.warnings:
             self.warnings.append(warning)
         return super().send(call)
+
+
+def after_update(optimizer: Any, *_: Any) -> None:
+    pending_gradients.mark_as_used(optimizer)
+    if Rank.current.lockstep and optimizer not in Rank.current.updated:
+        Rank.current.updated.append(optimizer)
 
 
 def are_weights_finite(local: LocalRank) -> bool:
