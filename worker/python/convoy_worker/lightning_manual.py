@@ -21,7 +21,7 @@ class ManualOptimization:
     def __init__(self, adapter: Adapter) -> None:
         self.adapter = adapter
         adapter.log_training = self.log
-        adapter.script.saved_attributes = lambda state: {*state["attributes"].storable(), *state["self"]}
+        adapter.script.saved_attributes = lambda state: state["attributes"].saved_names()
         # What each rank has logged as a loss in its current step.
         self.losses: dict[int, dict[str, Any]] = {}
 
@@ -52,7 +52,7 @@ class ManualOptimization:
             "optimizers": optimizers,
             "schedulers": schedulers,
             "attributes": attributes,
-            "self": attributes.objects(),
+            "self": dict(attributes.objects),
             # It counts the updates of all optimizers.
             "global_step": 0,
             "started_epochs": 0,

@@ -25,6 +25,7 @@ from .rank import RankObserver
 from .rank_inspection import RankInspection
 from .rank_memory import Activations, plan_memory
 from .rank_replica import RankReplica, Work
+from .snapshot import RANK_PREFIX
 from .state import MODEL_PREFIX
 
 PAIR = (0, 1)
@@ -47,6 +48,8 @@ class RankChecks(Checks):
         )
         # The drift for which a new replica has given the results of the old one.
         self.harmless_drift: set[str] = set()
+        # Saved attributes may be times, so the numbers of a rank then count only by their effects.
+        self.may_store_times = replica.script.saved_attributes is not None
         self.as_built = self.attribute_snapshot()
 
     def attribute_snapshot(self) -> Snapshot:
@@ -67,6 +70,8 @@ class RankChecks(Checks):
 
     def state_digests(self) -> Snapshot:
         tensors = self.replica.state_tensors("")
+        if self.may_store_times:
+            tensors = {name: tensor for name, tensor in tensors.items() if not name.startswith(RANK_PREFIX)}
         weights = {name: self.replica.digest([tensor]) for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)}
         private = self.ranks.snapshot.private_tensors(0) or {}
         named = {name: self.replica.digest([tensor]) for name, tensor in private.items() if name not in weights and name != JSON_NAME}
@@ -95,8 +100,7 @@ class RankChecks(Checks):
             self.rank_replica.compute(works, step, peers)
             for work, trace in zip(works, traces, strict=True):
                 captured = work.local.state.capture()
-                if self.replica.script.saved_attributes:
-                    # Their numbers may be times, which differ without an effect.
+                if self.may_store_times:
                     del captured.private[JSON_NAME]
                 trace.extend(self.replica.digest(tensors.values()) for tensors in captured)
         return traces
