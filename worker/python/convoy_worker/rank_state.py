@@ -19,6 +19,7 @@ from .errors import ScriptError, list_names
 from .flags import Flags
 from .optimization import load_optimizer, parameters_of
 from .rank import Rank
+from .rank_encoding import RankDecoder, RankEncoder
 from .state import MODEL_PREFIX, check_dtypes, check_shapes, load_entries
 from .state_parts import StateParts, is_optimizer, is_scheduler, join
 from .state_values import StateValues, is_data
@@ -71,7 +72,7 @@ class RankState:
         self.values = StateValues(self.initial, global_ids)
         self.refuse_views_of_modules()
         # These objects are not stored: a rank that is restored keeps those of its own `setup()`.
-        self.constant_paths = set(Encoder(self.describe().private).objects)
+        self.constant_paths = set(RankEncoder(self.describe().private).objects)
         self.initial_structure = self.structure()
         # The buffers that must stay finite. Others, such as attention masks, begin with infinities.
         self.finite_buffers = {name for name, buffer in self.named_buffers() if buffer.is_floating_point() and buffer.isfinite().all()}
@@ -137,7 +138,7 @@ class RankState:
         weights, buffers, private = self.describe()
         check_dtypes(weights | buffers)
         shared = Encoder(self.describe_shared()).tensors if with_shared else {}
-        encoder = Encoder(private)
+        encoder = RankEncoder(private)
         if added := [path.removeprefix("state.values.").lstrip(".") for path in encoder.objects if path not in self.constant_paths]:
             raise ScriptError(f"a step puts an object into {list_names(added)}, which can't be stored: keep tensors, numbers, strings, lists and dicts there")
         return Captured(weights, shared, buffers | encoder.tensors)
@@ -179,7 +180,7 @@ class RankState:
         return Description(weights, buffers, private)
 
     def current_parts(self) -> StateParts:
-        parts = StateParts(self.root)
+        parts = StateParts(self.root, self.initial.containers)
         before = self.initial.objects
         changed = [path for path in {**before, **parts.objects} if before.get(path) is not parts.objects.get(path)]
         changed += sorted(parts.containers.keys() ^ self.initial.containers.keys())
@@ -195,7 +196,7 @@ class RankState:
     @torch.no_grad()
     def restore(self, state: Captured) -> None:
         weights, buffers, own = self.describe()
-        decoder = Decoder(state.private, Rank.world.device, Encoder(own).objects)
+        decoder = RankDecoder(state.private, Rank.world.device, RankEncoder(own).objects)
         private = decoder.value
         tensors = state.weights | {name: tensor for name, tensor in state.private.items() if name.startswith(MODEL_PREFIX)}
         check_shapes(weights | buffers | own["buffers"], tensors | private["buffers"], "setup()")

@@ -5,7 +5,7 @@ import enum
 import sys
 import types
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Any
 
 import torch
@@ -27,7 +27,9 @@ class StateParts:
     several ways has the first.
     """
 
-    def __init__(self, root: dict[str, Any]) -> None:
+    def __init__(self, root: dict[str, Any], container_paths: Container[str] | None = None) -> None:
+        """With the `container_paths` from after `setup()`, objects that steps add are values."""
+        self.container_paths = container_paths
         # Modules, parameters, optimizers, and other objects with a `state_dict`.
         self.objects: dict[str, Any] = {}
         # The dicts and lists that hold such objects, and the attributes of the script's own
@@ -50,7 +52,7 @@ class StateParts:
                 continue
             if has_own_state(value):
                 self.add_object(join(path, key), value)
-            elif is_container(value):
+            elif (self.container_paths is None or join(path, key) in self.container_paths) and is_container(value):
                 self.add_container(join(path, key), value)
             else:
                 values[key] = value
@@ -112,9 +114,11 @@ def is_plain_object(value: Any) -> bool:
 
 
 def is_script_object(value: Any) -> bool:
-    if not has_attributes(value):
-        return False
-    file = getattr(sys.modules.get(type(value).__module__), "__file__", None)
+    return has_attributes(value) and is_script_class(type(value))
+
+
+def is_script_class(kind: type) -> bool:
+    file = getattr(sys.modules.get(kind.__module__), "__file__", None)
     return bool(file and short_name(file, Rank.world.script))
 
 

@@ -75,6 +75,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "process_group",
     "rank",
     "rank_checks",
+    "rank_encoding",
     "rank_fork",
     "rank_inspection",
     "rank_memory",

@@ -1,0 +1,44 @@
+"""Extends the encoding of states by what the steps of a rank create, such as a logger's meters."""
+
+import sys
+from typing import Any
+
+import torch
+
+from .encoding import Decoder, Encoder
+from .errors import StateMismatch
+from .state_parts import has_own_state, is_script_class, is_script_object
+
+
+class RankEncoder(Encoder):
+    def encode(self, value: Any, path: str) -> Any:
+        if isinstance(value, torch.device):
+            return ["device", str(value)]
+        kind = type(value)
+        if is_script_object(value) and not has_own_state(value) and find_class(kind.__module__, kind.__name__) is kind:
+            return ["instance", kind.__module__, kind.__name__, self.encode(vars(value), path)]
+        return super().encode(value, path)
+
+
+class RankDecoder(Decoder):
+    def decode(self, encoded: Any) -> Any:
+        match encoded:
+            case ["device", name]:
+                return torch.device(name)
+            case ["instance", module, name, attributes]:
+                kind = find_class(module, name)
+                if kind is None:
+                    raise StateMismatch(f"the state has a {module}.{name}, but no such class is imported: import it at the top of the script")
+                instance: Any = object.__new__(kind)
+                vars(instance).update(self.decode(attributes))
+                return instance
+        return super().decode(encoded)
+
+
+def find_class(module: str, name: str) -> type | None:
+    """A class of the job's code whose objects consist of their attributes. Imports nothing."""
+    kind = getattr(sys.modules.get(module), "__dict__", {}).get(name)
+    if not isinstance(kind, type) or not is_script_class(kind):
+        return None
+    constructor: object = kind.__new__
+    return kind if constructor is object.__new__ else None
