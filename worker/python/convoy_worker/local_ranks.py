@@ -15,6 +15,7 @@ from . import pending_gradients
 from .attributes import Attributes, global_ids
 from .encoding import JSON_NAME, Encoder
 from .errors import ScriptError
+from .originals import is_mutable
 from .peers import Peers
 from .rank import Rank
 from .rank_fork import follows_metric
@@ -63,7 +64,7 @@ class LocalRanks:
         self.built: dict[int, LocalRank] = {}
         # A check that needs another rank first releases one, if so many are built.
         self.capacity = Rank.world.size
-        state = self.build(0).state
+        state = self.build_first().state
         captured = state.capture()
         # A scheduler that follows a metric can't be run again, so it starts anew only if it has
         # changed itself.
@@ -102,6 +103,12 @@ class LocalRanks:
             pending_gradients.restore(local.state.named_parameters(), {})
         local.is_as_built = False
 
+    def build_first(self) -> LocalRank:
+        """Rank 0. If its state lists globals, it is built again with copies of them."""
+        entries = self.build(0).state.initial.values[""]
+        Rank.world.globals.find({key: value for key, value in entries.items() if is_mutable(value)})
+        return self.build(0) if Rank.world.globals.listed else self.built[0]
+
     def build(self, index: int) -> LocalRank:
         kept = [other for other in self.built if other != index]
         self.keep_only(kept[: self.capacity - 1])
@@ -110,7 +117,12 @@ class LocalRanks:
             self.setup_seeder.seed("model")
             with ZeroedMemory():
                 root = self.setup()
-            state = RankState(root, rank, global_ids(self.script.modules()))
+        if not isinstance(root, dict):
+            raise ScriptError(f"setup() must return a dict with its modules, optimizers and other state, not {type(root).__name__}")
+        rank.globals = Rank.world.globals.after_setup(root)
+        shared_ids = global_ids(self.script.modules())
+        with rank.activated():
+            state = RankState(root, rank, shared_ids)
         for prefix, module in state.modules.items():
             if module in self.earlier_modules:
                 name = prefix.removesuffix(".") or "module"

@@ -49,7 +49,7 @@ def find_mutable(location: Location, container: Any, global_ids: Container[int])
     for key, item in items_of(container):
         if id(item) in global_ids:
             continue
-        if isinstance(item, Tensor | dict | list | deque | set) or is_array(item):
+        if is_mutable(item):
             yield (*location, key), item
         if isinstance(item, NESTING_TYPES):
             yield from find_mutable((*location, key), item, global_ids)
@@ -107,6 +107,10 @@ def fill_tensor(original: Tensor, value: Tensor) -> None:
         original.data = value
     elif not is_expanded(original):
         original.copy_(value)
+
+
+def is_mutable(value: Any) -> bool:
+    return isinstance(value, Tensor | dict | list | deque | set) or is_array(value)
 
 
 def is_array(value: Any) -> bool:

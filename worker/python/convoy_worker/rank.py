@@ -18,6 +18,7 @@ from .bucket_sums import BucketSums
 from .errors import ScriptError
 from .importing import calling_line
 from .peers import Peers
+from .rank_globals import RankGlobals
 
 if TYPE_CHECKING:
     from .gradient_average import GradientAverage
@@ -34,6 +35,7 @@ class World:
     script: Path
     # One for each `GradientAverage` of a rank, in the order of their creation.
     sums: list[BucketSums] = field(default_factory=list)
+    globals: RankGlobals = field(default_factory=RankGlobals)
 
 
 class RankObserver:
@@ -62,6 +64,8 @@ class Rank:
         # A spare computes like rank 0 and gets all answers, but contributes nothing.
         self.is_shadow = False
         self.averages: list[GradientAverage] = []
+        # Its copies of the globals that its state lists.
+        self.globals = Rank.world.globals.new_copies() if is_replica else {}
         # The remaining attributes are for one step.
         self.lockstep: Lockstep | None = None
         self.backward_depth = 0
@@ -79,6 +83,7 @@ class Rank:
 
     def activate(self) -> None:
         Rank.current = self
+        Rank.world.globals.bind(self.globals)
         os.environ["RANK"] = str(self.index)
         if accelerate := sys.modules.get("accelerate.state"):
             # It reads the rank once for the whole process.

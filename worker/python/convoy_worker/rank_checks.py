@@ -29,6 +29,9 @@ from .snapshot import RANK_PREFIX
 from .state import MODEL_PREFIX
 
 PAIR = (0, 1)
+MODULE_CURE = "Compute such values from `progress`, or make them state: a buffer, or get_extra_state() and set_extra_state()."
+STATE_CURE = "Keep all that a step changes in the dict that setup() returns; a module saves only its parameters, buffers and extra state."
+GLOBAL_CURE = "A global list, dict or tensor may stay if it is an entry of the state: each rank then has its own."
 MODEL_ATTRIBUTE = re.compile(r"model\.(\w+)")
 
 
@@ -41,11 +44,8 @@ class RankChecks(Checks):
         self.ranks = replica.ranks
         self.shard_samples: int = replica.training["global_batch"] // replica.data_shards
         self.function = "loss()" if replica.shorthand else "step()"
-        self.model_cure = (
-            "Compute such values from `progress`, or make them state: a buffer, or get_extra_state() and set_extra_state()."
-            if replica.shorthand or replica.script.saved_attributes
-            else "Keep all that a step changes in the dict that setup() returns; a module saves only its parameters, buffers and extra state."
-        )
+        self.has_own_setup = not (replica.shorthand or replica.script.saved_attributes)
+        self.model_cure = f"{STATE_CURE} {GLOBAL_CURE}" if self.has_own_setup else MODULE_CURE
         # The drift for which a new replica has given the results of the old one.
         self.harmless_drift: set[str] = set()
         # Saved attributes may be times, so the numbers of a rank then count only by their effects.
@@ -175,6 +175,8 @@ class RankChecks(Checks):
         if names:
             problem += f", since a worker's ranks share {list_names(map(container_of, names))}"
         cure = "Keep such values in local variables or in the state, since another rank may run at any collective, and DDP's forward pass is one."
+        if names and self.has_own_setup:
+            cure += f" {GLOBAL_CURE}"
         if replica.device.type != "cpu" and not names:
             cure += f" {GPU_CURE}"
         if replica.is_bitwise:

@@ -239,6 +239,7 @@ class RankReplica(Replica):
     def end_step(self, local: LocalRank) -> None:
         rank = local.rank
         rank.trace = None
+        Rank.world.globals.require_same_objects(rank.globals, local.state.root)
         has_pending = pending_gradients.drop_all_but_pending(local.state.named_parameters(), local.state.optimized_parameters())
         if has_pending and PENDING_NOTE not in self.script.notes:
             self.script.notes.append(PENDING_NOTE)

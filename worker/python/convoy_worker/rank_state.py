@@ -43,10 +43,8 @@ class Description(NamedTuple):
 
 
 class RankState:
-    def __init__(self, root: Any, rank: Rank, global_ids: Container[int]) -> None:
+    def __init__(self, root: dict[str, Any], rank: Rank, global_ids: Container[int]) -> None:
         """`global_ids` identifies the objects that all of a worker's ranks share."""
-        if not isinstance(root, dict):
-            raise ScriptError(f"setup() must return a dict with its modules, optimizers and other state, not {type(root).__name__}")
         self.root = root
         self.rank = rank
         self.initial = StateParts(root)

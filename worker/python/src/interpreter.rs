@@ -77,6 +77,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "rank_checks",
     "rank_encoding",
     "rank_fork",
+    "rank_globals",
     "rank_inspection",
     "rank_memory",
     "rank_replica",
