@@ -182,15 +182,35 @@ def optimizer(model, steps):
 #[test]
 #[ignore = "starts PyTorch seven times"]
 fn long_submitted_script_is_unchanged_by_resizing_and_preemption() {
-    // Slows the job down while a file exists, so that it lasts for as long as the test needs it.
     let code = "
 import os, time
 def after_step(model, progress, brake=''):
     if os.path.exists(brake):
         time.sleep(1)";
-    let Some(job) = ScriptJob::tiny(code) else {
-        return;
-    };
+    if let Some(job) = ScriptJob::tiny(code) {
+        assert_resizing_and_preemption_change_nothing(&job);
+    }
+}
+
+#[test]
+#[ignore = "starts PyTorch seven times"]
+fn long_submitted_script_with_ranks_is_unchanged_by_resizing_and_preemption() {
+    let code = "
+import os, time
+plain_step = step
+def step(state, batch, progress, brake=''):
+    if progress.step > 0 and os.path.exists(brake):
+        time.sleep(0.25)
+    state['own'] = 0.5 * state.get('own', 0) + batch[0].mean()
+    return plain_step(state, [batch[0] + state['own'], *batch[1:]], progress)";
+    if let Some(job) = ScriptJob::linear(code) {
+        assert_resizing_and_preemption_change_nothing(&job);
+    }
+}
+
+/// The script must be slow while the file in its parameter `brake` exists, so that the job lasts
+/// for as long as the test needs it.
+fn assert_resizing_and_preemption_change_nothing(job: &ScriptJob) {
     let size = "--set python.parameters.samples=800";
     let reference = job.train(&format!("--workers 1 {size}"));
     let site = Site::start(&["n1", "n2"]);

@@ -4,7 +4,7 @@
 use std::sync::OnceLock;
 use std::{env, fs};
 
-use harness::python::{SPEC, TINY_SCRIPT};
+use harness::python::{LINEAR_SCRIPT, SPEC, STEP_SPEC, TINY_SCRIPT};
 use harness::{
     SIDE, SharedNode, User, eventually, report_skipped, report_unsupported, signal, spec,
 };
@@ -207,6 +207,25 @@ fn script_ends_with_the_weights_that_it_has_without_a_sandbox() {
     if let Some(Outcome { weights, .. }) = outcome() {
         assert_eq!(weights[0], weights[1]);
     }
+}
+
+#[test]
+#[ignore = "starts PyTorch three times"]
+fn long_script_with_ranks_ends_with_the_weights_that_it_has_without_a_sandbox() {
+    let Some(mut node) = SharedNode::join("slots = 2").filter(|_| has_pytorch()) else {
+        return;
+    };
+    node.start(START, |_| {});
+    if !node.has_sandbox() {
+        return;
+    }
+    let collectives = include_str!("python/ranks/collectives.py");
+    node.write("code/train.py", &format!("{LINEAR_SCRIPT}\n{collectives}"));
+    node.write("code/train.toml", STEP_SPEC);
+    node.run(User::Admin, "convoy submit code/train.toml --workers 1");
+    let reference = node.weights("train-1");
+    node.run(User::Member, "convoy submit code/train.toml --workers 2");
+    assert_eq!(node.weights("train-2"), reference);
 }
 
 #[test]

@@ -58,9 +58,15 @@ struct StreamedJob {
 
 impl StreamedJob {
     fn submit() -> Self {
+        Self::submit_with(|spec| spec)
+    }
+
+    fn submit_with(edit_spec: impl FnOnce(String) -> String) -> Self {
         let site = Site::start(&NODES);
         let bucket = MockBucket::start();
         write_job(&site.laptop(), &bucket);
+        let file = site.laptop().join("job.toml");
+        fs::write(&file, edit_spec(fs::read_to_string(&file).unwrap())).unwrap();
         site.convoy("submit job.toml --workers 3").unwrap();
         Self { site, bucket }
     }
@@ -326,4 +332,17 @@ fn long_new_machine_names_the_shard_with_a_new_version_and_a_fork_that_continues
         0,
         "finished",
     );
+}
+
+#[test]
+#[ignore = "trains twice, and waits for the loss of a node"]
+fn long_job_by_steps_crosses_the_ends_of_passes_and_outlasts_the_loss_of_a_node() {
+    // A pass has 28 steps, and leaves out 12 samples.
+    let by_steps = "steps = 70, evaluate_every_steps = 30, global_batch = 21";
+    let mut streamed =
+        StreamedJob::submit_with(|spec| spec.replace("epochs = 2, global_batch = 6", by_steps));
+    streamed.start_outage();
+    streamed.site.kill("c");
+    let job = streamed.finish();
+    assert_eq!(job["evaluations"][2]["step"], 70, "{job:#}");
 }

@@ -1,5 +1,8 @@
 //! Scripts whose data shards are ranks mean what they do under torchrun, and keep every promise.
 
+mod forks;
+mod state;
+
 use std::fs;
 
 use harness::python::{EXAMPLE_PACKAGES, ScriptJob, assert_same_results};
@@ -59,7 +62,7 @@ fn step_with_every_collective_learns_and_survives_a_kill() {
 
 #[test]
 #[ignore = "starts PyTorch for each rank"]
-fn long_seven_programs_equal_ddp_after_six_steps() {
+fn long_programs_equal_ddp_after_six_steps() {
     let Some(job) = ScriptJob::with_step_form(include_str!("ranks/programs.py")) else {
         return;
     };
@@ -188,7 +191,17 @@ def factor(state, batch, progress):
 def factor(state, batch, progress):
     state['model'].module[0].bias.data += dist.get_rank()
     return 1";
+    let shared_rank = "
+import argparse
+args = argparse.Namespace()
+plain_setup = setup
+def setup(device):
+    args.rank = dist.get_rank()
+    return plain_setup(device)
+def factor(state, batch, progress):
+    return 1 + args.rank";
     for (code, phrase) in [
+        (shared_rank, "ranks share train.args.rank"),
         (shared_global, "ranks share train.own_mean"),
         (unequal_weights, "ranks 0 and 1 differ in 0.bias"),
     ] {
@@ -251,7 +264,7 @@ fn long_examples_give_the_same_weights_on_one_worker_and_on_two() {
 
 #[test]
 #[ignore = "needs another torch"]
-fn long_seven_programs_equal_ddp_on_the_oldest_torch() {
+fn long_programs_equal_ddp_on_the_oldest_torch() {
     let job = ScriptJob::with_step_form(include_str!("ranks/programs.py"));
     let Some(job) = job.and_then(|job| job.with_packages(&["oldest-torch"])) else {
         return;
@@ -260,63 +273,22 @@ fn long_seven_programs_equal_ddp_on_the_oldest_torch() {
 }
 
 #[test]
-#[ignore = "starts PyTorch three times"]
-fn long_state_keeps_its_types_and_a_fork_uses_its_own_nested_parameters() {
+#[ignore = "starts PyTorch four times"]
+fn long_compiled_module_with_sync_batch_norm_is_unchanged_by_a_kill() {
     let code = "
-import collections
-plain_setup = setup
-def setup(device, gain=1.0):
-    return plain_setup(device) | {'gains': {'loss': gain}, 'counts': collections.defaultdict(int)}
-def factor(state, batch, progress):
-    state['counts'][progress.step] += 1
-    return state['gains']['loss']";
-    let Some(job) = ScriptJob::linear(code) else {
-        return;
-    };
-    let reference = job.train("--workers 1 --set checkpoints.keep_last=4");
-    let fork = "fork train-1 --step 5 --set python.parameters.gain=0.5";
-    job.expect(fork, 0, &["finished"]);
-    assert_ne!(job.bench.weights("train-2"), reference["weights_sha256"]);
-}
-
-#[test]
-#[ignore = "starts PyTorch six times"]
-fn long_weights_inside_an_object_of_a_library_survive_kills() {
-    let code = "
-import copy, logging
-plain_setup = setup
 def setup(device):
-    state = plain_setup(device)
-    state['average'] = logging.Filter()
-    state['average'].model = copy.deepcopy(state['model'].module)
-    state['average'].model.register_buffer('unset', torch.empty(3), persistent=False)
-    return state
+    layers = nn.Sequential(nn.Linear(8, 8), nn.SyncBatchNorm(8), nn.Tanh(), nn.Linear(8, 4))
+    model = torch.compile(DistributedDataParallel(layers), backend='aot_eager')
+    sgd = torch.optim.SGD(model.parameters(), 0.2)
+    return {'model': model, 'sgd': sgd, 'decay': torch.optim.lr_scheduler.StepLR(sgd, 9), 'seen': 0}
+@torch.compile(backend='aot_eager')
+def scaled_by_rank(points):
+    return points.sigmoid().mean() * (1 + dist.get_rank())
 def factor(state, batch, progress):
-    assert not state['average'].model.unset.any()
-    state['average'].model[0].weight.data.lerp_(state['model'].module[0].weight.data, 0.1)
-    return 1
-def evaluate(state, batch):
-    return {'loss': nn.functional.cross_entropy(state['average'].model(batch[0]), batch[1])}";
+    scale = scaled_by_rank(batch[0])
+    assert scale.isclose(batch[0].sigmoid().mean() * (1 + dist.get_rank()))
+    return scale";
     if let Some(job) = ScriptJob::linear(code) {
-        assert_kills_at_every_collective_change_nothing(&job, "--set training.epochs=5");
-    }
-}
-
-#[test]
-#[ignore = "starts PyTorch for each case"]
-fn long_state_that_could_not_be_restored_is_refused() {
-    let view = "
-plain_setup = setup
-def setup(device):
-    state = plain_setup(device)
-    return state | {'average': list(state['model'].state_dict().values())}";
-    let object = "
-def factor(state, batch, progress):
-    state['prior'] = object()
-    return 1";
-    for (code, phrase) in [(view, "average shares memory"), (object, "into prior")] {
-        if let Some(job) = ScriptJob::linear(code) {
-            job.expect("validate train.toml", 1, &[phrase]);
-        }
+        job.assert_kill_changes_nothing(7, 2, "");
     }
 }

@@ -59,3 +59,39 @@ def loss(model, batch, progress):
     assert_eq!(summary["weights_sha256"], reference["weights_sha256"]);
     job.expect("audit train-2", 0, &["each of 188 planned draws"]);
 }
+
+#[test]
+#[ignore = "starts PyTorch five times"]
+fn long_new_keeps_the_batches_of_p_classes_by_k_images_whole() {
+    let code = "
+class Triples:
+    p, k = 2, 3
+    def __iter__(self):
+        return (3 * group + offset for group in torch.randperm(26).tolist() for offset in range(3))
+def sampler(dataset):
+    return Triples()";
+    if let Some(job) = ScriptJob::tiny(code) {
+        job.expect(
+            "new train.py --out new.toml --workers 2",
+            0,
+            &["global batch of 12"],
+        );
+    }
+}
+
+#[test]
+#[ignore = "starts PyTorch"]
+fn long_sampler_that_reads_its_rank_from_the_environment_runs_for_each() {
+    let code = "
+import os
+def sampler(dataset):
+    return range(int(os.environ['RANK']), len(dataset), int(os.environ['WORLD_SIZE']))
+def factor(state, batch, progress):
+    # The checks at the start give a rank the batches of others.
+    assert progress.step == 0 or (batch[2] % 4 == dist.get_rank()).all()
+    return 1";
+    if let Some(job) = ScriptJob::linear(code) {
+        let run = format!("run train.toml --workers 1 {SAMPLER}");
+        job.expect(&run, 0, &["each of 320 planned draws"]);
+    }
+}

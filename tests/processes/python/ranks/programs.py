@@ -1,10 +1,11 @@
-"""Seven small DDP programs in one script, which runs under Convoy and under torchrun alike.
+"""Small DDP programs in one script, which runs under Convoy and under torchrun alike.
 
 Each seeds itself, so that both give it the same random numbers.
 """
 
 import copy
 import random
+from collections import defaultdict
 from contextlib import nullcontext
 
 import torch
@@ -16,7 +17,7 @@ from torch.nn.parallel import DistributedDataParallel as DDP
 from torch.utils.checkpoint import checkpoint
 
 BATCH = 8
-ALL = "dcgan pool wgan sam moco simclr detector"
+ALL = "dcgan pool wgan sam moco simclr detector trainer"
 # The twin replaces it, since torch's own refuses CPUs.
 SyncBatchNorm = nn.SyncBatchNorm
 
@@ -199,6 +200,54 @@ def detector_step(state, images, labels, step):
     return loss
 
 
+class Trainer(nn.Module):
+    """Has its optimizer as an attribute, and refers to entries of the state."""
+
+    def __init__(self, model, factors, center):
+        super().__init__()
+        self.model, self.factors, self.center = model, factors, center
+        self.sgd = optim.SGD(model.parameters(), 0.05, momentum=0.9)
+
+    def forward(self, images, labels):
+        return self.factors["loss"] * F.cross_entropy(self.model(images) - self.center, labels)
+
+
+class Meter:
+    def __init__(self):
+        self.total = 0.0
+
+
+METERS = defaultdict(Meter)
+
+
+def trainer_setup(device):
+    seed(dist.get_rank())
+    model = DDP(encoder(4).to(device))
+    factors, center = {"loss": 0.0}, torch.zeros(4, device=device)
+    averages = [(parameter, parameter.detach().clone()) for parameter in model.parameters()]
+    trainer = Trainer(model, factors, center)
+    return {"model_without_ddp": model.module, "trainer": trainer, "factors": factors, "center": center, "averages": averages}
+
+
+def trainer_step(state, images, labels, step):
+    """Accumulates the gradients of two steps, and pulls the weights towards their averages."""
+    trainer = state["trainer"]
+    METERS[images.device].total += labels.sum().item()
+    state["factors"]["loss"] += 0.1
+    with nullcontext() if step % 2 else trainer.model.no_sync():
+        loss = trainer(images, labels) + sum((parameter - average).square().sum() for parameter, average in state["averages"])
+        loss.backward()
+    if step % 2:
+        trainer.sgd.step()
+        trainer.sgd.zero_grad(set_to_none=False)
+        # This belongs to the next update.
+        trainer(images.flip(3), labels).backward()
+    state["center"][labels[0]] += 1 / METERS[images.device].total
+    for parameter, average in state["averages"]:
+        average.lerp_(parameter.detach(), 0.3)
+    return loss
+
+
 PROGRAMS = {
     "dcgan": (gan_setup, dcgan_step),
     "pool": (lambda device: gan_setup(device, broadcast_buffers=False, pool=ImagePool()), dcgan_step),
@@ -207,6 +256,7 @@ PROGRAMS = {
     "moco": (lambda device: with_sgd(DDP(MoCo().to(device))), contrastive_step),
     "simclr": (lambda device: with_sgd(DDP(SimCLR().to(device))), contrastive_step),
     "detector": (detector_setup, detector_step),
+    "trainer": (trainer_setup, trainer_step),
 }
 
 
@@ -226,12 +276,12 @@ def sampler(dataset):
 
 def setup(device, programs=ALL):
     seed(0)
-    return {name: PROGRAMS[name][0](device) for name in programs.split()}
+    return {name: PROGRAMS[name][0](device) for name in programs.split()} | {"meters": METERS}
 
 
 def step(state, batch, progress, saved_step=-1):
     seed(progress.step * dist.get_world_size() + dist.get_rank())
-    loss = sum(PROGRAMS[name][1](own, *batch, progress.step).detach() for name, own in state.items())
+    loss = sum(PROGRAMS[name][1](own, *batch, progress.step).detach() for name, own in state.items() if name in PROGRAMS)
     if progress.step == saved_step:
         torch.save(describe(state), f"data/rank-{dist.get_rank()}.pt")
     return loss
@@ -239,6 +289,8 @@ def step(state, batch, progress, saved_step=-1):
 
 def describe(value):
     """The state as nested tensors and numbers."""
+    if isinstance(value, Meter):
+        return value.total
     if isinstance(value, ImagePool):
         return value.images
     if isinstance(value, dict | list):
