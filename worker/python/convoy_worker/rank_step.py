@@ -30,6 +30,8 @@ def parse_result(returned: Any, samples: int) -> StepResult:
     loss = returned
     if isinstance(returned, Mapping):
         loss = returned.get("loss", next(iter(returned.values()), None))
+    if hasattr(loss, "__array__") and not isinstance(loss, Tensor):
+        loss = torch.tensor(loss, device="cpu")
     if loss is None or isinstance(loss, Real):
         return StepResult(torch.tensor(float(loss or 0), device="cpu"), None)
     if isinstance(loss, Tensor) and loss.shape == (samples,):
