@@ -1,7 +1,9 @@
 """Finds the batch size that a script states in its own code."""
 
+import argparse
 import inspect
 import re
+import types
 
 from .script import Script
 
@@ -27,10 +29,11 @@ def stated_loader_batch(script: Script) -> int | None:
 
 
 def stated_value(script: Script, key: str) -> int | None:
-    """The value of a parameter or of a global variable."""
+    """The value of a parameter, a global variable, or an option in a global namespace."""
     candidates: list[object] = []
     for name in filter(script.functions.__contains__, TRAINING_FUNCTIONS):
         if argument := inspect.signature(script.functions[name]).parameters.get(key):
             candidates.append(script.parameters.get(key, argument.default))
     candidates += [value for name, value in vars(script.module).items() if name.lower() == key]
+    candidates += [vars(value).get(key) for value in vars(script.module).values() if isinstance(value, argparse.Namespace | types.SimpleNamespace)]
     return next((value for value in candidates if type(value) is int and 0 < value <= MAX_STATED), None)
