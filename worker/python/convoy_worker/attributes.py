@@ -69,7 +69,7 @@ class Attributes:
             # Each part may have its own generator, however many there are.
             return [*((f"datasets[{index}]", part) for index, part in enumerate(value.datasets)), *public_items(value)]
         if isinstance(value, torch.nn.Module):
-            return [*value._modules.items(), *((name, item) for name, item in vars(value).items() if name not in MODULE_INTERNALS)]
+            return [*value._modules.items(), *((name, item) for name, item in vars(value).items() if name not in MODULE_INTERNALS and not is_derived(value, name))]
         if isinstance(value, functools.partial):
             return [("func", value.func), ("args", value.args), ("keywords", value.keywords)]
         if isinstance(value, types.MethodType | types.BuiltinMethodType):
@@ -91,6 +91,11 @@ class Attributes:
 def global_ids(modules: Iterable[types.ModuleType]) -> set[int]:
     """Identifies all objects that can be reached from the globals of `modules`."""
     return {id(value) for _, value in Attributes({}, modules).walk()}
+
+
+def is_derived(module: torch.nn.Module, name: str) -> bool:
+    """Spectral and weight normalization and pruning compute a weight anew in each forward pass."""
+    return bool(module._forward_pre_hooks) and (f"{name}_orig" in module._parameters or f"{name}_g" in module._parameters)
 
 
 def public_items(value: Any) -> list[tuple[str, Any]]:
