@@ -153,7 +153,7 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     def get_rank(group: Any = None) -> int:
         # Libraries ask whether to log; `calling_line` has no number for them.
         if Rank.current is importing and os.getpid() == worker and ":" in (line := calling_line(world.script)):
-            warn(f"get_rank() in {line} returns 0 for all ranks, since they share the script's globals and datasets: call it in setup() or in a step")
+            warn(f"get_rank() in {line} returns 0 for all ranks, since they share globals and datasets: call it in setup(), sampler() or a step")
         return torch_get_rank(group)
 
     worker = os.getpid()

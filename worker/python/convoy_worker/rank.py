@@ -127,7 +127,8 @@ class Call:
         """A worker builds each of its ranks alone, whenever it needs it."""
         raise ScriptError(
             f"{self.line}: {self.signature} is called outside a step, where ranks can only call barrier() and broadcast from rank 0. "
-            "Move it into the step, or compute the value on each rank: all start from the same seed"
+            "Move it into the step, or compute the value on each rank: all start from the same seed. "
+            "If a global that steps fill leads setup() to this call, add that global to the state"
         )
 
     def digest(self) -> str:

@@ -49,7 +49,10 @@ class Sampler:
         self.draws = self.batch_count * self.shard_size
         self.batches = functools.lru_cache(CACHED_PASSES)(self.list_planned_batches)
         if self.batches(1) == first[: self.batch_count]:
-            script.warnings.append("sampler() draws the same order in each epoch; unless that is meant, give it no fixed seed, or a set_epoch()")
+            script.warnings.append(
+                f"sampler() is called anew for each pass, and repeats the same {self.draws:,} draws, so the job never trains on any others. "
+                "Unless that is meant, give it a set_epoch(), or replace its fixed seed by random.getrandbits(31)"
+            )
         if self.batches(0) != first[: self.batch_count]:
             raise ScriptError(
                 "sampler() draws other samples when it is asked for the same epoch again: let it depend only on set_epoch() "
