@@ -148,6 +148,7 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     os.environ.update(WORLD_SIZE=str(world.size), LOCAL_RANK="0")
     dist.Backend.register_backend(BACKEND, lambda _store, rank, size, _timeout: ShardGroup(rank, size), devices=["cpu", "cuda"])
     dist.init_process_group(BACKEND, store=dist.HashStore(), rank=0, world_size=world.size)
+    stop_folding_ranks()
     torch_get_rank = dist.get_rank
 
     def get_rank(group: Any = None) -> int:
@@ -164,6 +165,14 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     replacements.update({name: functools.partial(refuse, f"{name}()", "all collectives have all ranks") for name in SUBGROUPS})
     for name, function in replacements.items():
         setattr(dist, name, outside_graphs(function))
+
+
+def stop_folding_ranks() -> None:
+    """The compiler takes the result of any function at `dist.get_rank` for a constant."""
+    from torch._dynamo import trace_rules
+
+    trace_rules.manual_torch_name_rule_map.pop("torch.distributed.get_rank", None)
+    trace_rules.get_torch_obj_rule_map.cache_clear()
 
 
 def warn_of_global_ranks(modules: list[types.ModuleType], warn: Callable[[str], None]) -> None:

@@ -10,6 +10,7 @@ import torch
 from torch import Tensor
 
 from .local_ranks import LocalRank
+from .process_group import outside_graphs
 from .rank import Rank, RankObserver
 
 # The agent sets it to the worker's share of its node; see `convoy_data::MEMORY_VARIABLE`.
@@ -47,6 +48,7 @@ class Activations(RankObserver):
     def watching(self) -> contextlib.AbstractContextManager[Any]:
         return torch.autograd.graph.saved_tensors_hooks(self.save, lambda saved: saved.tensor)
 
+    @outside_graphs
     def save(self, tensor: Tensor) -> SavedTensor:
         if tensor.layout != torch.strided or tensor.untyped_storage().data_ptr() in self.weights:
             return SavedTensor(tensor, lambda: None)
