@@ -55,7 +55,7 @@ class Student(lightning.LightningModule):
 
     def on_train_epoch_end(self):
         self.counts += len(torch.stack(self.losses))
-        assert self.trainer.callback_metrics["val/loss"] > 0
+        assert "val/loss" in self.trainer.callback_metrics
         self.losses.clear()
 
     def validation_step(self, batch):

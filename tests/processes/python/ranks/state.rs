@@ -31,7 +31,7 @@ def step(state, batch, progress):
         state['sgd'].zero_grad()
     if (progress.step, dist.get_rank()) == (12, 2):
         state['model'].module.mean.fill_(torch.inf)
-    return loss";
+    return loss.detach().numpy()";
     if let Some(job) = ScriptJob::linear(code) {
         assert_eq!(job.train("--workers 2")["skipped_steps"]["count"], 2);
     }
