@@ -95,3 +95,17 @@ def factor(state, batch, progress):
         job.expect(&run, 0, &["each of 320 planned draws"]);
     }
 }
+
+#[test]
+#[ignore = "starts PyTorch"]
+fn long_ranks_that_draw_the_same_samples_get_a_warning() {
+    let code = "
+del validation_dataset
+dataset = lambda: {(index, rank): (torch.ones(8), 0) for index in range(20) for rank in range(4)}
+def sampler(dataset):
+    return [(index, dist.get_rank()) for index in torch.randperm(20).tolist()]";
+    if let Some(job) = ScriptJob::linear(code) {
+        let run = format!("run train.toml --workers 1 {SAMPLER}");
+        job.expect(&run, 0, &["gives ranks 0 and 1 the same samples"]);
+    }
+}

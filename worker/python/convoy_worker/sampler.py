@@ -94,6 +94,11 @@ class Sampler:
         if self.data_shards == 1 or list_as_rank(1, 1) == whole:
             return whole
         by_rank = [list_as_rank(index, self.data_shards) for index in range(self.data_shards)]
+        if have_same_samples(by_rank[0], by_rank[1]):
+            self.script.warnings.append(
+                "sampler() gives ranks 0 and 1 the same samples, since all ranks get one seed for it. "
+                "To draw independently, seed its generator with random.getrandbits(31) + get_rank()"
+            )
         return list(itertools.chain.from_iterable(zip(*by_rank, strict=False)))
 
     def list_batches(self, epoch: int, parts: int) -> list[Keys]:
@@ -155,6 +160,11 @@ class Sampler:
                 f"set training.global_batch = {size * self.data_shards}"
             )
         return batches if len(batches[-1]) == size else batches[:-1]
+
+
+def have_same_samples(first: list[Keys], second: list[Keys]) -> bool:
+    """Their keys may differ in other parts, such as the rank."""
+    return all(list(map(index_of, one)) == list(map(index_of, other)) for one, other in zip(first, second, strict=False))
 
 
 def assumed_batch_size(sampler: Any) -> int | None:
