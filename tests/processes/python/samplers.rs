@@ -109,3 +109,17 @@ def sampler(dataset):
         job.expect(&run, 0, &["gives ranks 0 and 1 the same samples"]);
     }
 }
+
+#[test]
+#[ignore = "starts PyTorch"]
+fn long_endless_sampler_with_a_fixed_seed_is_refused() {
+    let code = "
+def sampler(dataset):
+    generator = random.Random(0)
+    while True:
+        yield generator.randrange(len(dataset))";
+    if let Some(job) = ScriptJob::tiny(code) {
+        let validate = format!("validate train.toml {SAMPLER}");
+        job.expect(&validate, 1, &["never reach its later ones"]);
+    }
+}

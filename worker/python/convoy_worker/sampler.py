@@ -41,6 +41,8 @@ class Sampler:
         self.seed: int = training["seed"]
         self.data_shards = data_shards
         self.shard_size: int = training["global_batch"] // data_shards
+        # Whether the sampler goes on after the end of a pass.
+        self.is_cut_off = False
         first = self.list_pass(0)
         if len(first) < data_shards:
             drawn = sum(map(len, first))
@@ -49,15 +51,24 @@ class Sampler:
         self.draws = self.batch_count * self.shard_size
         self.batches = functools.lru_cache(CACHED_PASSES)(self.list_planned_batches)
         if self.batches(1) == first[: self.batch_count]:
-            script.warnings.append(
-                f"sampler() is called anew for each pass, and repeats the same {self.draws:,} draws, so the job never trains on any others. "
-                "Unless that is meant, give it a set_epoch(), or replace its fixed seed by random.getrandbits(31)"
-            )
+            self.report_repeated_order(first)
         if self.batches(0) != first[: self.batch_count]:
             raise ScriptError(
                 "sampler() draws other samples when it is asked for the same epoch again: let it depend only on set_epoch() "
                 "and on torch, random, np.random or a generator of its own"
             )
+
+    def report_repeated_order(self, batches: list[Keys]) -> None:
+        problem = f"sampler() is called anew for each pass, and repeats the same {self.draws:,} draws"
+        cure = "give it a set_epoch(), or replace its fixed seed by random.getrandbits(31)"
+        if self.is_cut_off and not self.covers_dataset(batches):
+            raise ScriptError(f"{problem}, so the job would never reach its later ones: {cure}")
+        self.script.warnings.append(f"{problem}; unless that is meant, {cure}")
+
+    def covers_dataset(self, batches: list[Keys]) -> bool:
+        """Apart from the samples that fill no step."""
+        indexes = {index for keys in batches if isinstance(keys, array.array) for index in keys}
+        return len(indexes) > max(len(self.dataset) - self.shard_size * self.data_shards, 0)
 
     def request(self, epoch: int, position: int) -> Request:
         keys = self.batches(epoch)[position // self.shard_size]
@@ -122,8 +133,10 @@ class Sampler:
             length = len(self.dataset) // parts // (len(first[0]) if is_batched else 1)
         if not is_batched:
             self.keep_batches_whole(sampler)
-        draws = itertools.islice(draws, length)
-        return self.take_batches(draws) if is_batched else self.cut_into_batches(draws)
+        of_pass = itertools.islice(draws, length)
+        batches = self.take_batches(of_pass) if is_batched else self.cut_into_batches(of_pass)
+        self.is_cut_off = length_of(sampler) is None and next(draws, None) is not None
+        return batches
 
     def keep_batches_whole(self, sampler: Any) -> None:
         """For a sampler of single indexes, whose order may assume a batch size."""
