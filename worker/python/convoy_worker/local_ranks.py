@@ -56,6 +56,7 @@ class LocalRanks:
         """Builds rank 0, whose state is the job's first. A scheduler may depend on `settings`."""
         self.script = script
         self.setup = setup
+        self.setup_calls = 0
         self.job_seed = job_seed
         self.setup_seeder = Seeder(job_seed)
         self.setup_seeder.find_generators(Attributes({}, script.modules()))
@@ -114,9 +115,7 @@ class LocalRanks:
         self.keep_only(kept[: self.capacity - 1])
         rank = Rank(index, self.broadcasts, is_replica=True)
         with rank.activated():
-            self.setup_seeder.seed("model")
-            with ZeroedMemory():
-                root = self.setup()
+            root = self.run_setup()
         if not isinstance(root, dict):
             raise ScriptError(f"setup() must return a dict with its modules, optimizers and other state, not {type(root).__name__}")
         rank.globals = Rank.world.globals.after_setup(root)
@@ -132,6 +131,18 @@ class LocalRanks:
         seeder.find_generators(Attributes({"state": state.root}, self.script.modules()))
         self.built[index] = LocalRank(rank, state, seeder)
         return self.built[index]
+
+    def run_setup(self) -> Any:
+        self.setup_seeder.seed("model")
+        self.setup_calls += 1
+        try:
+            with ZeroedMemory():
+                return self.setup()
+        except Exception as error:
+            # Python 3.10 has no notes.
+            if self.setup_calls > 1 and hasattr(error, "add_note"):
+                error.add_note("setup() or model() runs again for each new rank, also after steps: let it reset the globals that it relies on")
+            raise
 
     def keep_only(self, indexes: Collection[int]) -> None:
         released = [index for index in self.built if index not in indexes]
