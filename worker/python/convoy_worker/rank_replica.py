@@ -16,6 +16,7 @@ from .datasets import BatchSource
 from .encoding import JSON_NAME
 from .errors import ScriptError
 from .gpu_tensors import read_vectors
+from .heap import Heap
 from .importing import calling_line
 from .local_ranks import LocalRank, LocalRanks
 from .lockstep import Lockstep, Task
@@ -76,6 +77,7 @@ class RankReplica(Replica):
         first = self.ranks.get(0).state
         self.sizes = [parameter.numel() for parameter in first.optimized_parameters()]
         self.has_peers = True
+        self.heap = Heap()
         # Of the step that has been computed, until it is committed or rolled back.
         self.update: Update | None = None
         self.stepped: list[LocalRank] = []
@@ -144,6 +146,8 @@ class RankReplica(Replica):
         self.evaluated = None
         self.ranks.capacity = max(self.ranks.capacity, len(indexes))
         self.ranks.keep_only(indexes)
+        # Several ranks have a thread each, whose heaps would all stay at their peak.
+        self.heap.set_retaining(self.device.type == "cpu" and len(indexes) == 1)
         for index in indexes:
             self.ranks.get(index)
 

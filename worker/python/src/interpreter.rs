@@ -45,6 +45,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "gradient_average",
     "gradients",
     "handover",
+    "heap",
     "importing",
     "inspection",
     "kernel_probe",
