@@ -96,6 +96,17 @@ def pending_gpu_error() -> str:
 
 
 @contextlib.contextmanager
+def noting(note: str | None) -> Iterator[None]:
+    """Adds a line below the traceback of an exception, from Python 3.11 on."""
+    try:
+        yield
+    except Exception as error:
+        if note and hasattr(error, "add_note"):
+            error.add_note(note)
+        raise
+
+
+@contextlib.contextmanager
 def explaining_sizes(hint: str | None) -> Iterator[None]:
     """Adds the hint on the sizes of data shards to an exception that they may have caused."""
     try:

@@ -14,7 +14,7 @@ from torch.overrides import TorchFunctionMode
 from . import pending_gradients
 from .attributes import Attributes, global_ids
 from .encoding import JSON_NAME, Encoder
-from .errors import ScriptError
+from .errors import ScriptError, noting
 from .originals import is_mutable
 from .peers import Peers
 from .rank import Rank
@@ -24,6 +24,8 @@ from .script import Script
 from .seeding import Seeder
 from .snapshot import Recipe, Snapshot
 from .tensors import digest
+
+REPEATED_SETUP_NOTE = "setup() or model() runs again for each new rank, also after steps: let it reset the globals that it relies on"
 
 
 @dataclass
@@ -135,14 +137,8 @@ class LocalRanks:
     def run_setup(self) -> Any:
         self.setup_seeder.seed("model")
         self.setup_calls += 1
-        try:
-            with ZeroedMemory():
-                return self.setup()
-        except Exception as error:
-            # Python 3.10 has no notes.
-            if self.setup_calls > 1 and hasattr(error, "add_note"):
-                error.add_note("setup() or model() runs again for each new rank, also after steps: let it reset the globals that it relies on")
-            raise
+        with ZeroedMemory(), noting(REPEATED_SETUP_NOTE if self.setup_calls > 1 else None):
+            return self.setup()
 
     def keep_only(self, indexes: Collection[int]) -> None:
         released = [index for index in self.built if index not in indexes]

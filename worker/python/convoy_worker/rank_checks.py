@@ -16,7 +16,7 @@ from .attributes import Attributes, Snapshot, container_of, differences, public_
 from .checks import GPU_CURE, Checks, Probe, hash_of
 from .datasets import BatchSource
 from .encoding import JSON_NAME
-from .errors import ConvoyError, ScriptError, list_names
+from .errors import ConvoyError, ScriptError, list_names, noting
 from .inspection import Inspection, ShardInStep
 from .kernel_settings import may_have_fused_attention
 from .local_ranks import LocalRank
@@ -139,7 +139,8 @@ class RankChecks(Checks):
         del before
         recording = RecordingPeers(PAIR, self.replica.device)
         works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
-        together = self.trace(works, step, recording)
+        with noting(f"This step has passed with one rank, and fails with two, which share all globals. {GLOBAL_CURE * self.has_own_setup}"):
+            together = self.trace(works, step, recording)
         self.require_equal_weights([work.local for work in works if work.local.rank.index in self.ranks.built])
         del works
         # Rank 0 comes last, so that any global that `setup()` writes is rank 0's again.
