@@ -292,3 +292,18 @@ def factor(state, batch, progress):
         job.assert_kill_changes_nothing(7, 2, "");
     }
 }
+
+#[test]
+#[ignore = "starts PyTorch twice"]
+fn long_torchscript_function_gives_the_same_gradients_in_each_call() {
+    let code = "
+@torch.jit.script
+def mixture(values):
+    share = values.sigmoid()
+    return (share * values.cos() + (1 - share) * values.tanh()).pow(2).sum()
+def factor(state, batch, progress):
+    return mixture(state['model'].module[0].weight)";
+    if let Some(job) = ScriptJob::linear(code) {
+        job.expect("validate train.toml", 0, &["is valid"]);
+    }
+}

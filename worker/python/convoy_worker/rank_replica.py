@@ -62,6 +62,9 @@ class RankReplica(Replica):
     def join_world(self, script: Path) -> None:
         join_world(World(self.data_shards, self.device, self.is_bitwise, script), self.warning_log.warn)
         data_parallel.install()
+        if self.is_bitwise:
+            # TorchScript would derive gradients in another way after its first calls.
+            torch._C._jit_set_profiling_mode(False)
 
     def adapt_script(self) -> None:
         self.shorthand = Shorthand(self) if self.script.form == "loss" else None
