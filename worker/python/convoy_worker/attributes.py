@@ -69,7 +69,8 @@ class Attributes:
             # Each part may have its own generator, however many there are.
             return [*((f"datasets[{index}]", part) for index, part in enumerate(value.datasets)), *public_items(value)]
         if isinstance(value, torch.nn.Module):
-            return [*value._modules.items(), *((name, item) for name, item in vars(value).items() if name not in MODULE_INTERNALS and not is_derived(value, name))]
+            own = [(name, item) for name, item in vars(value).items() if name not in MODULE_INTERNALS and not is_derived(value, name)]
+            return [*value._modules.items(), *own]
         if isinstance(value, functools.partial):
             return [("func", value.func), ("args", value.args), ("keywords", value.keywords)]
         if isinstance(value, types.MethodType | types.BuiltinMethodType):
