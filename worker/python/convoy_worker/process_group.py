@@ -145,7 +145,9 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     importing = Rank(0, [])
     importing.activate()
     # Each rank sees one device.
-    os.environ.update(WORLD_SIZE=str(world.size), LOCAL_RANK="0")
+    os.environ.update(WORLD_SIZE=str(world.size), LOCAL_RANK="0", LOCAL_WORLD_SIZE="1")
+    # Nothing listens there, but code that is written for torchrun insists on an address.
+    os.environ.update(MASTER_ADDR="127.0.0.1", MASTER_PORT="29500")
     dist.Backend.register_backend(BACKEND, lambda _store, rank, size, _timeout: ShardGroup(rank, size), devices=["cpu", "cuda"])
     dist.init_process_group(BACKEND, store=dist.HashStore(), rank=0, world_size=world.size)
     stop_folding_ranks()
