@@ -87,7 +87,7 @@ fn job_by_steps_ends_within_an_epoch_and_a_fork_extends_it() {
     bench.expect("audit tiny-1", 0, "4 of 4 proven");
     let longer = "--workers 1 --set training.steps=30";
     bench.expect(&format!("run tiny.toml {longer}"), 0, "finished");
-    bench.expect(&format!("fork tiny-1 --step 21 {longer}"), 0, "finished");
+    bench.expect(&format!("fork tiny-1 --step 7 {longer}"), 0, "finished");
     assert_eq!(bench.weights("tiny-3"), bench.weights("tiny-2"));
     bench.expect("audit tiny-3", 0, "5 of 5 proven");
 }
