@@ -5,7 +5,6 @@ an epoch, the outputs of its steps, or an image pool.
 """
 
 import copy
-from collections import deque
 from numbers import Number
 from typing import Any
 
@@ -15,13 +14,12 @@ from torch import Tensor, nn
 from .encoding import JSON_TYPES
 from .errors import ScriptError
 from .lightning_ranks import lightning_package
-from .originals import is_array
+from .originals import CONTAINER_TYPES, is_array
 from .state_parts import StateParts, has_own_state, is_optimizer, is_script_object, items_of
 from .state_values import StateValues
 
 # What is longer at the start is taken to be data, such as a list of files. The checks watch it.
 MAX_INITIAL_LENGTH = 4096
-CONTAINER_TYPES = (dict, list, tuple, deque)
 
 
 class ModuleAttributes:

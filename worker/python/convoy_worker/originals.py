@@ -16,7 +16,7 @@ from .tensors import is_expanded
 
 # The keys and indexes that lead to a value.
 Location = tuple[Any, ...]
-NESTING_TYPES = (dict, list, tuple, deque)
+CONTAINER_TYPES = (dict, list, tuple, deque)
 
 
 class Originals:
@@ -37,7 +37,7 @@ class Originals:
 
     def refill(self, location: Location, value: Any) -> Any:
         """Returns an object with the content of `value`, made of the originals that remain."""
-        if isinstance(value, NESTING_TYPES):
+        if isinstance(value, CONTAINER_TYPES):
             refilled = {key: self.refill((*location, key), item) for key, item in items_of(value)}
             value = with_items(value, {key: item for key, item in refilled.items() if item is not value[key]})
         if location in self.replaced or location not in self.objects:
@@ -51,7 +51,7 @@ def find_mutable(location: Location, container: Any, global_ids: Container[int])
             continue
         if is_mutable(item):
             yield (*location, key), item
-        if isinstance(item, NESTING_TYPES):
+        if isinstance(item, CONTAINER_TYPES):
             yield from find_mutable((*location, key), item, global_ids)
 
 
@@ -60,7 +60,7 @@ def look_up(value: Any, location: Location) -> Any:
     for key in location:
         if isinstance(value, dict):
             value = dict.get(value, key)
-        elif isinstance(value, NESTING_TYPES) and isinstance(key, int) and 0 <= key < len(value):
+        elif isinstance(value, CONTAINER_TYPES) and isinstance(key, int) and 0 <= key < len(value):
             value = value[key]
         else:
             return None
