@@ -48,7 +48,7 @@ class RankChecks(Checks):
         self.model_cure = f"{STATE_CURE} {GLOBAL_CURE}" if self.has_own_setup else MODULE_CURE
         # The drift for which a new replica has given the results of the old one.
         self.harmless_drift: set[str] = set()
-        # Saved attributes may be times, so the numbers of a rank then count only by their effects.
+        # Saved attributes may be timestamps, so probes then leave out a rank's plain numbers.
         self.may_store_times = replica.script.saved_attributes is not None
         self.as_built = self.attribute_snapshot()
 
@@ -139,7 +139,8 @@ class RankChecks(Checks):
         del before
         recording = RecordingPeers(PAIR, self.replica.device)
         works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
-        with noting(f"This step has passed with one rank, and fails with two, which share all globals. {GLOBAL_CURE * self.has_own_setup}"):
+        cure = GLOBAL_CURE if self.has_own_setup else ""
+        with noting(f"This step has passed with one rank, and fails with two, which share all globals. {cure}"):
             together = self.trace(works, step, recording)
         self.require_equal_weights([work.local for work in works if work.local.rank.index in self.ranks.built])
         del works

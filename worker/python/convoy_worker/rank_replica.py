@@ -30,7 +30,7 @@ from .shorthand import Shorthand
 from .snapshot import Recipe, Update
 from .tensors import Tensors
 
-# Encoding so much takes about ten milliseconds.
+# A rank's JSON is encoded and sent in each step, so a larger one gets a warning.
 LARGE_JSON_BYTES = 1 << 18
 PENDING_NOTE = (
     "a step leaves gradients that no update has used, so they are saved with the state after each step. "
