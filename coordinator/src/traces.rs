@@ -13,10 +13,17 @@ mod exporter;
 #[cfg(feature = "otlp")]
 mod spans;
 
+use std::time::Duration;
+
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use crate::event_source::EventSource;
+
+/// Time allowed for the final flush. Shorter than the OTLP client's own timeout, because shutdown
+/// waits for it.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The task that sends spans.
 pub(crate) struct Traces {
@@ -53,9 +60,12 @@ impl Traces {
     }
 
     /// Flushes the remaining spans, with a timeout, and stops the task.
-    pub(crate) async fn finish(self) {
+    pub(crate) async fn finish(mut self) {
         // The task is already gone if it panicked.
         let _ = self.stop.send(());
-        let _ = self.task.await;
+        if timeout(FLUSH_TIMEOUT, &mut self.task).await.is_err() {
+            self.task.abort();
+            let _ = self.task.await;
+        }
     }
 }

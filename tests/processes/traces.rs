@@ -1,7 +1,7 @@
 //! Tests the export of jobs as OpenTelemetry traces to mock collectors.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener as Listener, TcpStream};
 use std::sync::{Arc, Mutex};
 
@@ -157,6 +157,19 @@ fn spans_are_exported_over_http_and_rejections_are_logged() {
     signal(fixture.run.pid(), "TERM");
     let log = fixture.run.wait().text;
     assert!(log.contains("rejected_spans=1"), "{log}");
+}
+
+#[test]
+fn export_in_flight_at_shutdown_is_not_sent_again() {
+    let listener = Listener::bind("127.0.0.1:0").unwrap();
+    let collector = format!("http://{}", listener.local_addr().unwrap());
+    let fixture = CancelledJob::start(&collector, "http/protobuf");
+    let _unanswered = accept(&listener);
+    signal(fixture.run.pid(), "TERM");
+    let outcome = fixture.run.wait();
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
+    let second_export = listener.accept().map_err(|error| error.kind());
+    assert_eq!(second_export.err(), Some(ErrorKind::WouldBlock));
 }
 
 #[test]

@@ -9,16 +9,12 @@ use opentelemetry_otlp::{ExporterBuildError, SpanExporter};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{SpanData, SpanExporter as _};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::collector::connect;
 use super::spans::JobTraces;
 use crate::event_source::EventSource;
 use crate::leader::{EventPage, EventQuery, StateRead};
-
-/// Time allowed for the final flush. Shorter than the OTLP client's own timeout, because shutdown
-/// waits for it.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Delay before resending spans that the OTLP client gave up on. The client retries a few times
 /// itself, but gives up if the collector requests a long backoff, which it caps at this value.
@@ -67,22 +63,24 @@ impl Exporter {
         })
     }
 
-    /// Sends spans until `stopped` fires, then flushes the rest.
+    /// Sends spans until `stopped` fires, then flushes the rest. An export in flight is completed,
+    /// since the collector would otherwise get its spans twice.
     pub(super) async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
         loop {
             let is_caught_up = self.read_events().await;
+            let is_sent = self.send().await;
             tokio::select! {
-                () = self.send_and_wait(is_caught_up) => {}
+                () = self.wait(is_caught_up && is_sent) => {}
                 _ = &mut stopped => break,
             }
         }
         self.read_events().await;
-        let _ = timeout(FLUSH_TIMEOUT, self.send()).await;
+        self.send().await;
     }
 
-    /// Sends the pending spans, then waits for a new event or for the retry delay.
-    async fn send_and_wait(&mut self, is_caught_up: bool) {
-        if !self.send().await || !is_caught_up {
+    /// Waits for a new event, or for the retry delay if there is work left.
+    async fn wait(&mut self, is_up_to_date: bool) {
+        if !is_up_to_date {
             // The collector or the leader loop is unavailable.
             return sleep(RETRY_DELAY).await;
         }
