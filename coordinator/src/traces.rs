@@ -64,6 +64,7 @@ impl Traces {
         // The task is already gone if it panicked.
         let _ = self.stop.send(());
         if timeout(FLUSH_TIMEOUT, &mut self.task).await.is_err() {
+            tracing::warn!("the collector did not reply in time; the last spans may be lost");
             self.task.abort();
             let _ = self.task.await;
         }
