@@ -97,6 +97,45 @@ def factor(state, batch, progress):
 }
 
 #[test]
+#[ignore = "starts PyTorch for each case"]
+fn long_sampler_that_is_seeded_from_its_rank_draws_for_each() {
+    let own_generator = "
+import random
+def sampler(dataset):
+    generator = torch.Generator().manual_seed(random.getrandbits(31) + dist.get_rank())
+    return torch.utils.data.RandomSampler(dataset, num_samples=16, generator=generator)";
+    let global_generator = "
+def sampler(dataset):
+    torch.manual_seed(dist.get_rank())
+    return torch.utils.data.RandomSampler(dataset, num_samples=16)";
+    let beside_other_generators = "
+import numpy, random
+draws_by_pass = {}
+class Draws(torch.utils.data.Sampler):
+    def __init__(self):
+        self.own = numpy.random.default_rng(dist.get_rank())
+        self.unseeded = [numpy.random.default_rng(), numpy.random.RandomState(), random.Random()]
+    def __len__(self):
+        return 16
+    def __iter__(self):
+        # Convoy gives these, and `random` itself, one seed for all ranks.
+        draws = [generator.random() for generator in self.unseeded]
+        assert draws == draws_by_pass.setdefault(random.random(), draws)
+        return iter(self.own.integers(80, size=16).tolist())
+def sampler(dataset):
+    return Draws()";
+    for code in [own_generator, global_generator, beside_other_generators] {
+        if let Some(job) = ScriptJob::linear(code) {
+            let run = format!("run train.toml --workers 1 {SAMPLER}");
+            let text = job.expect(&run, 0, &["each of 256 planned draws"]);
+            for warning in ["the same samples", "repeats the same"] {
+                assert!(!text.contains(warning), "{text}");
+            }
+        }
+    }
+}
+
+#[test]
 #[ignore = "starts PyTorch"]
 fn long_ranks_that_draw_the_same_samples_get_a_warning() {
     let code = "

@@ -13,7 +13,7 @@ import operator
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from .attributes import Attributes
+from .attributes import Attributes, Snapshot, differences
 from .errors import ScriptError
 from .loading import Request
 from .needed_keys import need
@@ -24,6 +24,8 @@ from .stated_batch import stated_loader_batch
 
 # The current pass, and the next one, whose batches are loaded ahead.
 CACHED_PASSES = 2
+# A seed from the clock may change during one comparison, but hardly during all.
+MAX_SEED_COMPARISONS = 3
 SINGLE_INDEXES_WARNING = (
     "sampler() draws single indexes, and each data shard gets the next ones. If their order forms batches, as with "
     "P classes by K images, these may be cut apart: state their size by returning BatchSampler(sampler, SIZE, drop_last=True)"
@@ -43,6 +45,7 @@ class Sampler:
         self.shard_size: int = training["global_batch"] // data_shards
         # Whether the sampler goes on after the end of a pass.
         self.is_cut_off = False
+        self.rank_generators = self.find_rank_generators() if script.has_ranks and data_shards > 1 else set()
         first = self.list_pass(0)
         if len(first) < data_shards:
             drawn = sum(map(len, first))
@@ -57,6 +60,34 @@ class Sampler:
                 "sampler() draws other samples when it is asked for the same epoch again: let it depend only on set_epoch() "
                 "and on torch, random, np.random or a generator of its own"
             )
+
+    def find_rank_generators(self) -> set[str]:
+        """The generators that `sampler()` seeds from its rank. The others get one seed for all
+        ranks, since each rank may take its part of one permutation.
+        """
+        broadcasts: list[Any] = []
+
+        def states_of_rank(index: int) -> Snapshot:
+            seeder = Seeder(self.seed)
+            with Rank(index, broadcasts).activated():
+                self.create(seeder, 0)
+            return seeder.states()
+
+        found: set[str] = set()
+        before = states_of_rank(0)
+        for _ in range(MAX_SEED_COMPARISONS):
+            differing = set(differences(before, states_of_rank(1)))
+            if not differing:
+                break
+            after = states_of_rank(0)
+            # These have no seed, or one from a clock that has just advanced.
+            unstable = set(differences(before, after))
+            found |= differing - unstable
+            if not unstable:
+                break
+            before = after
+        # `torch.manual_seed` also seeds the GPU.
+        return found | {"cuda"} if "torch" in found else found
 
     def report_repeated_order(self, batches: list[Keys]) -> None:
         problem = f"sampler() is called anew for each pass, and repeats the same {self.draws:,} draws"
@@ -112,15 +143,21 @@ class Sampler:
             )
         return list(itertools.chain.from_iterable(zip(*by_rank, strict=False)))
 
-    def list_batches(self, epoch: int, parts: int) -> list[Keys]:
-        """A sampler without a length gives one of so many `parts` of the dataset's."""
-        seeder = Seeder(self.seed)
+    def create(self, seeder: Seeder, epoch: int) -> Iterable[Any]:
+        """Calls `sampler()`, and gives its generators to `seeder`."""
         seeder.seed("sampler", epoch)
         sampler = self.script.call("sampler", self.dataset)
         if not isinstance(sampler, Iterable):
             raise ScriptError(f"sampler() must return a Sampler, a BatchSampler or a list of indexes, not {type(sampler).__name__}")
         # A list has no generator, and may be long.
         seeder.find_generators(Attributes({} if isinstance(sampler, Sequence) else {"sampler": sampler}))
+        return sampler
+
+    def list_batches(self, epoch: int, parts: int) -> list[Keys]:
+        """A sampler without a length gives one of so many `parts` of the dataset's."""
+        seeder = Seeder(self.seed)
+        sampler = self.create(seeder, epoch)
+        seeder.rank_by_generator = {name: Rank.current.index for name in self.rank_generators}
         seeder.seed("sampler's draws", epoch)
         set_epoch(sampler, epoch)
         draws = iter(sampler)

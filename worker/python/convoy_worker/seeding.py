@@ -5,6 +5,7 @@ depends on the worker.
 import contextlib
 import functools
 import hashlib
+import json
 import random
 import sys
 from collections.abc import Callable, Iterator
@@ -12,7 +13,7 @@ from typing import Any
 
 import torch
 
-from .attributes import Attributes
+from .attributes import Attributes, Snapshot
 
 try:
     import numpy.random as numpy_random
@@ -26,6 +27,8 @@ class Seeder:
     def __init__(self, job_seed: int) -> None:
         self.job_seed = job_seed
         self.found: dict[str, Any] = {}
+        # The seeds of these generators also depend on a rank.
+        self.rank_by_generator: dict[str, int] = {}
 
     def find_generators(self, attributes: Attributes) -> None:
         """From now on, also seeds the generators that the script holds itself."""
@@ -37,7 +40,8 @@ class Seeder:
 
     def seed(self, *place: object) -> None:
         def derive(name: str) -> int:
-            return int.from_bytes(hashlib.blake2b(repr((self.job_seed, name, place)).encode(), digest_size=8).digest(), "little")
+            key = (*place, self.rank_by_generator[name]) if name in self.rank_by_generator else place
+            return int.from_bytes(hashlib.blake2b(repr((self.job_seed, name, key)).encode(), digest_size=8).digest(), "little")
 
         torch.default_generator.manual_seed(derive("torch"))
         # False in a forked loader, which must not touch the GPU.
@@ -58,6 +62,12 @@ class Seeder:
             else:
                 generator.seed(derive(path) % 2**32)
 
+    def states(self) -> Snapshot:
+        """A digest of each generator's state, apart from those of CUDA and OpenCV."""
+        generators = {"torch": torch.default_generator, "random": random, "numpy": numpy_random, **self.found}
+        readable = [(name, generator) for name, generator in generators.items() if generator and not isinstance(generator, random.SystemRandom)]
+        return {name: hashlib.sha256(state_of(generator)).hexdigest() for name, generator in readable}
+
     @contextlib.contextmanager
     def keeping_generators(self) -> Iterator[None]:
         """Lets other code draw from the generators meanwhile. OpenCV's can't be read."""
@@ -70,6 +80,15 @@ class Seeder:
         yield
         for restore in restorers:
             restore()
+
+
+def state_of(generator: Any) -> bytes:
+    if isinstance(generator, torch.Generator):
+        return bytes(generator.get_state().tolist())
+    if hasattr(generator, "getstate"):
+        return json.dumps(generator.getstate()).encode()
+    state = generator.get_state(legacy=False) if hasattr(generator, "get_state") else generator.bit_generator.state
+    return json.dumps(state, default=lambda array: array.tolist()).encode()
 
 
 def save_generator(generator: Any) -> Callable[[], None]:
