@@ -12,7 +12,7 @@ from torch import Tensor
 from .encoding import Decoder, Encoder
 from .errors import ScriptError
 from .script import Script
-from .tensors import pack, unpack
+from .tensors import digest, pack, unpack
 
 
 class Evaluation:
@@ -62,10 +62,17 @@ class Evaluation:
     def enter_shard(self, shard: int | None) -> None:
         """Sets aside the results of the current shard if the next batch belongs to another."""
         if self.shard is not None and self.shard != shard:
-            states = [{name: copy_state(state) for name, state in metric.metric_state.items()} for metric in self.all_metrics()]
+            states = [copy_states(metric) for metric in self.all_metrics()]
             self.shards[self.shard] = add_up(self.sums), states
             self.reset()
         self.shard = shard
+
+    def digests(self) -> dict[str, str]:
+        """Describes each result of the current shard, for comparisons."""
+        digests = {name: repr((total, count)) for name, total, count in add_up(self.sums)}
+        for index, metric in enumerate(self.all_metrics()):
+            digests[f"metric {index} ({type(metric).__name__})"] = digest(Encoder(copy_states(metric)).tensors.values())
+        return digests
 
     def export(self) -> Tensor:
         self.enter_shard(None)
@@ -109,8 +116,8 @@ def add_up(rows: list[tuple[str, float, float]]) -> list[tuple[str, float, float
     return list(totals.values())
 
 
-def copy_state(state: Any) -> Any:
-    return state.clone() if isinstance(state, Tensor) else list(state)
+def copy_states(metric: Any) -> dict[str, Any]:
+    return {name: state.clone() if isinstance(state, Tensor) else list(state) for name, state in metric.metric_state.items()}
 
 
 def merge_states(metric: Any, states: list[dict[str, Any]]) -> None:

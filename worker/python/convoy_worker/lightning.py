@@ -371,11 +371,11 @@ class Adapter:
         if starts_shard:
             model.on_validation_epoch_start()
         before = own_attributes(model) if starts_shard and self.overrides(model, "on_validation_epoch_end") else None
-        lists = [name for name, value in vars(model).items() if isinstance(value, list) and not value]
+        lists = [name for name, value in vars(model).items() if is_empty_list(value)]
         call_step(model.validation_step, self.transfer(model, batch), 0)
         size = self.utilities.data.extract_batch_size
         logged = [(name, reduction, value, weight or size(batch)) for name, reduction, value, weight in self.logged]
-        self.records.update(logged, {name: getattr(model, name) for name in lists})
+        self.records.update(logged, {name: getattr(model, name) for name in lists if not is_empty_list(getattr(model, name))})
         vars(model).update({name: [] for name in lists})
         if before and (changed := differences(before, own_attributes(model))):
             raise ScriptError(
@@ -393,6 +393,10 @@ class Adapter:
             changed = end_validation(module, self.records, self.module_metrics)
             self.warn("on_validation_epoch_end must not rely on these to last until the next epoch (training.best_by tracks the best one)", changed)
         return {metric_name(name): value for name, value in (results | reduce_logged(self.logged, self.module_metrics)).items()}
+
+
+def is_empty_list(value: Any) -> bool:
+    return isinstance(value, list) and not value
 
 
 def call_step(step: Callable[..., Any], batch: Any, index: int) -> Any:

@@ -32,7 +32,11 @@ PAIR = (0, 1)
 MODULE_CURE = "Compute such values from `progress`, or make them state: a buffer, or get_extra_state() and set_extra_state()."
 STATE_CURE = "Keep all that a step changes in the dict that setup() returns; a module saves only its parameters, buffers and extra state."
 GLOBAL_CURE = "A global list, dict or tensor may stay if it is an entry of the state: each rank then has its own."
+EVALUATION_CURE = "Set such values from `progress` in evaluate() too, or keep them in a buffer."
 MODEL_ATTRIBUTE = re.compile(r"model\.(\w+)")
+
+# A batch and its number of samples.
+ValidationBatch = tuple[BatchSource, int]
 
 
 class RankChecks(Checks):
@@ -218,14 +222,43 @@ class RankChecks(Checks):
     def has_new_drift(self) -> bool:
         return 0 in self.ranks.built and not self.harmless_drift.issuperset(map(container_of, self.drift_since_setup()))
 
-    def check_drift(self, source: BatchSource, step: int) -> None:
+    def check_drift(self, source: BatchSource, step: int, validation: ValidationBatch | None) -> None:
         """Compares rank 0 with a new replica of it, as a resume or a takeover would build it."""
+        when = f"on a rank that is built again after step {step + 1}"
         drift = self.drift_since_setup()
         trained = self.probe(source, step, 0)
+        changed_metrics = self.find_changed_metrics(validation, step) if validation else []
         self.ranks.build(0)
         if (probe := self.probe(source, step, 0)) != trained:
-            raise self.fault(f"on a rank that is built again after step {step + 1}", [trained, probe], drift)
+            raise self.fault(when, [trained, probe], drift)
+        if changed_metrics:
+            raise ScriptError(
+                f"the results of evaluate() differ {when}, in {list_names(changed_metrics)}. "
+                f"Outside the job's state, this differs too: {list_names(map(container_of, drift))}\n{EVALUATION_CURE}"
+            )
         self.harmless_drift.update(map(container_of, drift))
+
+    def find_changed_metrics(self, validation: ValidationBatch, step: int) -> list[str]:
+        """After a loss, a new rank may evaluate before any step has set its attributes."""
+        trained = self.probe_evaluation(validation, step)
+        self.ranks.build(0)
+        with noting(f"This evaluation has passed after a step, and fails on a new rank, which lacks the attributes that steps set. {EVALUATION_CURE}"):
+            rebuilt = self.probe_evaluation(validation, step)
+        changed = differences(trained, rebuilt)
+        # Results that never repeat, such as times, say nothing about the attributes.
+        unstable = differences(rebuilt, self.probe_evaluation(validation, step)) if changed else []
+        return [name for name in changed if name not in unstable]
+
+    def probe_evaluation(self, validation: ValidationBatch, step: int) -> Snapshot:
+        """Digests the metrics of rank 0 for one batch."""
+        source, samples = validation
+        replica = self.rank_replica
+        replica.begin_evaluation(step + 1)
+        replica.evaluate(source, 0, 0, samples)
+        digests = replica.evaluation.digests()
+        # This releases the rank and the results.
+        replica.begin_evaluation(step + 1)
+        return digests
 
 
 def model_attribute_of(path: str) -> str | None:

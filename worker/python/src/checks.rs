@@ -265,7 +265,10 @@ impl ScriptEngine {
         }
         let request = self.latest_request(steps);
         let source = self.load_source(request.step, request.shard)?;
-        invoke(&self.checks, "check_drift", (source, request.step.0))
+        let batch = self.first_validation_batch(request.epoch)?;
+        let validation = batch.as_ref().map(|batch| (&batch.source, batch.samples()));
+        let arguments = (source, request.step.0, validation);
+        invoke(&self.checks, "check_drift", arguments)
     }
 
     pub(crate) fn compare_after_restore(&self, json: &[u8]) -> Result<(), EngineError> {

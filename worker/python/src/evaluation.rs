@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use convoy_checkpoint::{Dtype, TensorView};
 use convoy_common::best::{RankingMetric, direction_warning, is_reserved};
-use convoy_common::ids::ShardIndex;
+use convoy_common::ids::{EpochIndex, ShardIndex};
 use convoy_common::limits::{MAX_METRIC_NAME_BYTES, MAX_METRICS};
 use convoy_common::metrics::{ACCURACY, LOSS, NO_LOSS};
 use convoy_common::spec::BestIs;
-use convoy_data::{Split, evaluation_requests};
+use convoy_data::{BatchRequest, Split, evaluation_requests};
 use convoy_engine::{EngineError, Group};
 use convoy_step::activity;
 use convoy_step::counts::Counts;
@@ -28,14 +28,11 @@ impl ScriptEngine {
     /// Evaluates one batch to learn the names of the metrics. That also finds mistakes in the
     /// evaluation before an epoch is spent.
     pub(crate) fn find_metric_names(&self) -> Result<Vec<String>, EngineError> {
-        let sizes = self.plan.evaluation;
-        let first =
-            evaluation_requests(sizes.samples, 1, &[ShardIndex(0)], sizes.micro_batch).next();
         let mut results = NamedValues::new();
-        if let Some(request) = first {
+        if let Some(batch) = self.first_validation_batch(EpochIndex(0))? {
             let state: Object = call(&self.checks, "state_digests", ())?;
             invoke(&self.replica, "begin_evaluation", (0,))?;
-            self.evaluate_batch(&self.batches.load(request)?)?;
+            self.evaluate_batch(&batch)?;
             let export: Object = call(&self.replica, "evaluation.export", ())?;
             results = call(&self.replica, "merge_evaluations", ([export],))?;
             invoke(&self.checks, "require_unchanged", (state, "evaluate()"))?;
@@ -139,6 +136,18 @@ impl ScriptEngine {
                 .map(|name| value_of(&results, name).unwrap_or(f64::NAN))
                 .collect(),
         })
+    }
+
+    /// Returns `None` without validation data. The loader's datasets are set to `epoch`.
+    pub(crate) fn first_validation_batch(
+        &self,
+        epoch: EpochIndex,
+    ) -> Result<Option<Batch>, EngineError> {
+        let sizes = self.plan.evaluation;
+        let first =
+            evaluation_requests(sizes.samples, 1, &[ShardIndex(0)], sizes.micro_batch).next();
+        let load = |request| self.batches.load(BatchRequest { epoch, ..request });
+        first.map(load).transpose()
     }
 
     pub(crate) fn evaluate_batch(&self, batch: &Batch) -> Result<(), EngineError> {

@@ -128,3 +128,53 @@ def factor(state, batch, progress):
         }
     }
 }
+
+#[test]
+#[ignore = "starts PyTorch twice"]
+fn long_evaluation_that_depends_on_an_attribute_from_steps_is_refused() {
+    let code = "
+import time
+def factor(state, batch, progress):
+    if progress.epoch >= 2:
+        state['model'].module.gain = 2
+    return 1
+def evaluate(state, batch, progress, sets_gain=False):
+    if sets_gain:
+        factor(state, batch, progress)
+    return {'loss': getattr(state['model'].module, 'gain', 1), 'time': time.time()}";
+    if let Some(job) = ScriptJob::linear(code) {
+        let phrases = ["results of evaluate() differ", "in loss.", "model.gain"];
+        job.expect("run train.toml --workers 1", 1, &phrases);
+        let summary = job.train("--workers 1 --set python.parameters.sets_gain=true");
+        assert_eq!(summary["test_loss"], 2.0);
+    }
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_list_that_lightning_fills_in_training_does_not_count_as_a_metric() {
+    let code = "
+import lightning, torch
+class Regressor(lightning.LightningModule):
+    def __init__(self):
+        super().__init__()
+        self.layer = torch.nn.Linear(2, 1)
+        self.training_losses = []
+    def train_dataloader(self):
+        return torch.utils.data.DataLoader(torch.ones(32, 2), 4)
+    val_dataloader = train_dataloader
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), 0.1)
+    def training_step(self, batch):
+        loss = self.layer(batch).square().mean()
+        self.training_losses.append(loss.item())
+        return loss
+    def validation_step(self, batch):
+        self.log('val_loss', self.layer(batch).square().mean())";
+    let job = ScriptJob::with_step_form(code);
+    if let Some(job) = job.and_then(|job| job.with_packages(EXAMPLE_PACKAGES)) {
+        let flags = "--set python.form=loss --set python.ranks=true";
+        let run = format!("run train.toml --workers 1 {flags}");
+        job.expect(&run, 0, &["model.training_losses", "exactly once"]);
+    }
+}
