@@ -4,6 +4,7 @@ import { Refused, insist } from '../api/ask.js';
 import { bestEvaluation, metricNames, metricOf, metricPoints, resultsOf, shownState } from '../api/jobs.js';
 import { watch } from '../api/live.js';
 import { chart } from '../parts/chart.js';
+import { curveControls, curveSettings } from '../parts/curve_settings.js';
 import { jobLink } from '../parts/links.js';
 import { empty, loading, panel, problem, title } from '../parts/panel.js';
 import { isOver, state } from '../parts/state.js';
@@ -82,7 +83,7 @@ export function comparePage({ query, signal, refresh, go }) {
       return [
         title('Compare jobs'),
         h('form', { class: 'filters', on: { submit: (event) => event.preventDefault() } }, [...chosenIds(asked), ''].map((id, index) => chooser(index, id, jobs, choose(index)))),
-        refused ? problem(refused) : comparison(sides),
+        refused ? problem(refused) : comparison(sides, refresh),
       ];
     },
   };
@@ -98,11 +99,11 @@ function chooser(index, chosen, jobs, change) {
     h('select', { value: chosen, on: { change } }, h('option', { value: '' }, chosen ? 'Remove' : 'Add a job'), ids.map((id) => h('option', { key: id, value: id }, id))));
 }
 
-function comparison(sides) {
+function comparison(sides, refresh) {
   if (sides.length < 2) return empty('Choose two jobs or more.', 'Their curves, results and specs are shown side by side.');
   if (sides.some((side) => !side.job || !side.curve || !side.spec)) return loading();
   return [
-    h('section', { class: 'panel', 'aria-label': 'Curves' }, curves(sides)),
+    h('section', { class: 'panel', 'aria-label': 'Curves' }, curveControls(refresh), curves(sides)),
     h('div', { class: `columns${sides.length > 2 ? ' is-stacked' : ''}` }, outcomes(sides), specs(sides)),
   ];
 }
@@ -111,20 +112,20 @@ function comparison(sides) {
 const nameOf = ({ id }, index, sides) => (sides.some((other, at) => other.id === id && at !== index) ? `${id} (${index + 1})` : id);
 
 function curves(sides) {
-  const all = (name, points, dots = false) => sides.map((side, index) => {
+  const all = (name, points, kind) => sides.map((side, index) => {
     side.series ??= {};
     side.series[name] ??= points(side);
-    return { name: nameOf(side, index, sides), ...styleOf(index), dots, points: side.series[name] };
+    return { name: nameOf(side, index, sides), ...styleOf(index), ...kind, points: side.series[name] };
   });
   const ofCurve = (value) => ({ curve }) => curve.points.map((point) => [point.step, point[value] ?? null]);
-  const common = { group: 'compare', wordsOfX: (step) => `step ${number(step)}` };
+  const common = { group: 'compare', settings: curveSettings(), xTitle: 'Step', wordsOfX: (step) => `step ${number(step)}` };
   const metricChart = (title, name, series, words = (value, isTick) => metric(name, value, isTick)) => series.some(({ points }) => points.some(([, value]) => value !== null))
-    && chart({ ...common, name: title, series, words });
+    && chart({ ...common, name: title, yTitle: title, series, words });
   return h('div', { class: 'charts is-two' },
-    metricNames(sides.map(({ job }) => job)).map((name) => metricChart(`Test ${name}`, name, all(`test ${name}`, ({ job }) => metricPoints(job.evaluations, name), true))),
-    ['loss', 'accuracy'].map((name) => metricChart(`Training ${name}`, name, all(name, ofCurve(name)))),
+    metricNames(sides.map(({ job }) => job)).map((name) => metricChart(`Test ${name}`, name, all(`test ${name}`, ({ job }) => metricPoints(job.evaluations, name), { dots: true }))),
+    ['loss', 'accuracy'].map((name) => metricChart(`Training ${name}`, name, all(name, ofCurve(name), { isNoisy: true }))),
     metricChart('Learning rate', 'rate', all('rate', ofCurve('learning_rate')), learningRate),
-    chart({ ...common, name: 'Images/s', fromZero: true, series: all('speed', ofCurve('images_per_second')), words: (value, isTick) => (isTick ? short(value) : number(value)) }));
+    chart({ ...common, name: 'Images/s', yTitle: 'Images/s', fromZero: true, series: all('speed', ofCurve('images_per_second'), { isNoisy: true }), words: (value, isTick) => (isTick ? short(value) : number(value)) }));
 }
 
 function outcomes(sides) {

@@ -1,10 +1,16 @@
 // Curves, drawn by uPlot. The heading above a chart says the newest values, or those at the cursor, which a mouse or the arrow keys move.
 
 import { onThemeChange } from '../theme.js';
+import { logRange, logTicks, onlyPositive, smoothed } from '../view/curve_values.js';
 import { h, draw, widget } from '../view/draw.js';
-import { axisLabels, short } from '../view/words.js';
+import { axisLabels, count, short } from '../view/words.js';
 
-const HEIGHT_PX = 190;
+const HEIGHT_PX = 206;
+const AXIS_TITLE_PX = 16;
+/** The raw values are drawn faintly behind a smoothed curve. */
+const RAW_OPACITY = 0.25;
+/** uPlot's number for a logarithmic scale. */
+const LOG_DISTRIBUTION = 3;
 /** The width of a digit beside an axis. */
 const DIGIT_PX = 6;
 /** More of them get smaller, or they hide their curve. */
@@ -15,6 +21,7 @@ const KEYS = { ArrowLeft: -1, ArrowRight: 1, PageUp: -10, PageDown: 10, Home: -I
 /**
  * `series` are `{ name, color, dash, dots, points: [[x, y]] }`, by x; `words(y)` and `wordsOfX(x)` write values. `marks` are
  * `{ x }` for moments that concern all curves. Charts with the same `group` share their cursor. `fromZero` says that half as much is to look like half as much.
+ * `xTitle` and `yTitle` name the axes. `settings` may ask for a logarithmic y-axis, and for smoothing of the series with `isNoisy`.
  */
 export function chart(props) {
   return widget(make, props, props.name);
@@ -33,15 +40,15 @@ function make(first) {
   element.append(heading, field);
 
   let plot = null;
-  let data = aligned(props.series);
-  const shape = () => JSON.stringify(props.series.map(({ name, color }) => [name, color]));
+  let content = contentOf(props);
+  const shape = () => JSON.stringify([content.isLogarithmic, content.lines.map(({ series, opacity }) => [series.name, series.color, opacity])]);
   let drawnShape = null;
 
-  const sayValues = () => draw(heading, headingOf(props, data, plot?.cursor.idx));
+  const sayValues = () => draw(heading, headingOf(props, content, plot?.cursor.idx));
   const build = () => {
     plot?.destroy();
     drawnShape = shape();
-    plot = new uPlot(options(() => props, field, sayValues), data, field);
+    plot = new uPlot(options(() => props, content, field, sayValues), content.data, field);
   };
   const resized = new ResizeObserver(() => {
     if (field.clientWidth === 0) return;
@@ -56,12 +63,14 @@ function make(first) {
   return {
     element,
     update(next) {
-      const isSame = next.series.every((one, index) => one.points === props.series[index]?.points);
+      const isSame = next.settings === props.settings && next.series.length === props.series.length && next.series.every((one, index) => one.points === props.series[index]?.points);
+      const zoom = plot && next.settings !== props.settings && { min: plot.scales.x.min, max: plot.scales.x.max };
       props = next;
       if (isSame && shape() === drawnShape) return;
-      data = aligned(props.series);
-      if (plot && shape() === drawnShape) plot.setData(data);
+      content = contentOf(props);
+      if (plot && shape() === drawnShape) plot.setData(content.data);
       else if (plot) build();
+      if (zoom) plot.setScale('x', zoom);
       sayValues();
     },
     remove() {
@@ -84,8 +93,27 @@ function aligned(series) {
   return [all, ...values];
 }
 
+/**
+ * What a chart shows. `values` and `averages` have a row for each series; an average is null without smoothing. `lines` are
+ * drawn in their order, and `data` has them as uPlot needs them. `hidden` counts the values that the y-axis can't show.
+ */
+function contentOf({ series, settings }) {
+  const [all, ...values] = aligned(series);
+  const smoothing = settings?.smoothing ?? 0;
+  const averages = series.map((one, index) => (one.isNoisy && smoothing > 0 ? smoothed(values[index], smoothing) : null));
+  const lines = [
+    ...series.flatMap((one, index) => (averages[index] ? [{ series: one, row: values[index], opacity: RAW_OPACITY }] : [])),
+    ...series.map((one, index) => ({ series: one, row: averages[index] ?? values[index], opacity: 1 })),
+  ];
+  const known = values.flat().filter((value) => value !== null);
+  const positive = known.filter((value) => value > 0).length;
+  const isLogarithmic = Boolean(settings?.isLogarithmic) && positive > 0;
+  const rows = lines.map(({ row }) => (isLogarithmic ? onlyPositive(row) : row));
+  return { all, values, averages, lines, data: [all, ...rows], isLogarithmic, hidden: isLogarithmic ? known.length - positive : 0 };
+}
+
 /** The chart's name, and what each curve says at `index`, or at its end. */
-function headingOf(props, [all, ...values], index) {
+function headingOf(props, { all, values, averages, hidden }, index) {
   const isReading = index !== null && index !== undefined && all[index] !== undefined;
   const known = (row) => {
     const until = isReading ? row.slice(0, index + 1) : row;
@@ -93,11 +121,13 @@ function headingOf(props, [all, ...values], index) {
   };
   return [h('figcaption', { class: 'chart-head' },
     h('span', { class: 'chart-name' }, props.name),
+    hidden > 0 && h('small', null, `${count(hidden, 'value')} ≤ 0 not shown`),
     h('span', { class: 'chart-at' }, isReading && props.wordsOfX(all[index])),
     h('span', { class: 'chart-values' }, props.series.map((one, place) =>
       h('span', { class: 'chart-value', key: one.name },
         h('span', { class: `line-sign ${sign(one, props.series)}`, style: { color: `var(--${one.color})` }, 'aria-hidden': 'true' }),
-        one.name, ' ', h('b', null, props.words(known(values[place])))))))];
+        one.name, ' ', h('b', null, props.words(known(values[place]))),
+        averages[place] && ` (smoothed ${props.words(known(averages[place]))})`))))];
 }
 
 /** Dashes tell curves apart where there are any, dots elsewhere. */
@@ -106,26 +136,27 @@ function sign({ dash, dots }, series) {
   return dots && series.every((one) => !one.dash) ? 'is-dots' : '';
 }
 
-function options(props, field, cursorMoved) {
+function options(props, { lines, isLogarithmic }, field, cursorMoved) {
   const colour = (name) => {
     field.style.color = `var(--${name})`;
     const found = getComputedStyle(field).color;
     field.style.color = '';
     return found;
   };
-  const { series, words, group, fromZero, wordsOfTick = short } = props();
+  const { xTitle, yTitle, words, group, fromZero, wordsOfTick = short } = props();
   const markColour = colour('mark');
   const font = `11px ${getComputedStyle(field).fontFamily}`;
-  const axis = { stroke: colour('soft'), font, grid: { stroke: colour('line'), width: 1 }, ticks: { show: false } };
+  const axis = { stroke: colour('soft'), font, labelFont: font, labelSize: AXIS_TITLE_PX, grid: { stroke: colour('line'), width: 1 }, ticks: { show: false } };
   return {
     width: field.clientWidth,
     height: HEIGHT_PX,
     padding: [8, 8, 0, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: true, y: false }, sync: group ? { key: group } : undefined, points: { size: 6 } },
-    scales: { x: { time: false }, y: fromZero ? { range: (_, __, most) => [0, 1.08 * (most || 1)] } : {} },
-    series: [{}, ...series.map((one) => ({
+    scales: { x: { time: false }, y: yScale(isLogarithmic, fromZero) },
+    series: [{}, ...lines.map(({ series: one, opacity }) => ({
       label: one.name,
+      alpha: opacity,
       stroke: colour(one.color),
       width: 1.75,
       dash: one.dash ? [6, 4] : undefined,
@@ -133,11 +164,23 @@ function options(props, field, cursorMoved) {
       points: one.dots ? { show: true, size: one.points.length > MANY_DOTS ? 4 : 6, fill: colour('surface') } : { show: false },
     }))],
     axes: [
-      { ...axis, size: 26, space: 64, grid: { show: false }, values: (_, ticks) => axisLabels(ticks, wordsOfTick) },
-      { ...axis, size: (_, labels) => Math.max(48, ...(labels ?? []).map((label) => 12 + DIGIT_PX * label.length)), values: (_, ticks) => axisLabels(ticks, (value) => words(value, true)) },
+      { ...axis, label: xTitle, size: 26, space: 64, grid: { show: false }, values: (_, ticks) => axisLabels(ticks, wordsOfTick) },
+      {
+        ...axis,
+        label: isLogarithmic ? `${yTitle} (log scale)` : yTitle,
+        size: (_, labels) => Math.max(40, ...(labels ?? []).map((label) => 12 + DIGIT_PX * label.length)),
+        values: (_, ticks) => axisLabels(ticks, (value) => words(value, true)),
+        ...(isLogarithmic && { splits: (_, __, start, end) => logTicks(start, end), filter: (_, ticks) => ticks }),
+      },
     ],
     hooks: { setCursor: [cursorMoved], drawClear: [(plot) => drawMarks(plot, props().marks ?? [], markColour)] },
   };
+}
+
+function yScale(isLogarithmic, fromZero) {
+  // The bounds are null if the zoomed part of the chart has no values.
+  if (isLogarithmic) return { distr: LOG_DISTRIBUTION, range: (_, lowest, highest) => logRange(lowest ?? 1, highest ?? 10) };
+  return fromZero ? { range: (_, __, most) => [0, 1.08 * (most || 1)] } : {};
 }
 
 /** Thin lines where something happened to all curves at once. */

@@ -3,6 +3,7 @@
 import { now } from '../../api/clock.js';
 import { metricNames, metricPoints } from '../../api/jobs.js';
 import { chart } from '../../parts/chart.js';
+import { curveControls, curveSettings } from '../../parts/curve_settings.js';
 import { empty, loading } from '../../parts/panel.js';
 import { h } from '../../view/draw.js';
 import { learningRate, metric, number, short } from '../../view/words.js';
@@ -12,7 +13,7 @@ const MOST_NEW = 500;
 
 const TITLES = new Map([['loss', 'Loss'], ['accuracy', 'Accuracy']]);
 
-export function makeCurves() {
+export function makeCurves(refresh) {
   /** Null until it is known. */
   let curve = null;
   let fresh = [];
@@ -26,7 +27,7 @@ export function makeCurves() {
     const of = (value) => points.map((point) => [point.step, point[value]]);
     const trained = new Map([['loss', of('loss')], ['accuracy', of('accuracy')]]);
     const splits = (name) => [
-      { name: 'training', color: 'series-1', points: trained.get(name) ?? [] },
+      { name: 'training', color: 'series-1', isNoisy: true, points: trained.get(name) ?? [] },
       { name: 'test', color: 'series-2', dots: true, points: metricPoints(evaluations, name) },
       { name: 'validation', color: 'series-3', dots: true, points: metricPoints(evaluations, name, 'validation') },
     ].filter((split) => split.points.some(([, value]) => value !== null));
@@ -34,7 +35,7 @@ export function makeCurves() {
     series = {
       metrics: [...names].map((name) => ({ name, splits: splits(name) })).filter((one) => one.splits.length > 0),
       rate: [{ name: 'learning rate', color: 'series-1', points: of('learning_rate').filter(([, value]) => Number.isFinite(value)) }],
-      speed: [{ name: 'images/s', color: 'series-3', points: of('images_per_second') }],
+      speed: [{ name: 'images/s', color: 'series-3', isNoisy: true, points: of('images_per_second') }],
     };
     return series;
   };
@@ -66,11 +67,12 @@ export function makeCurves() {
       const { metrics, rate, speed } = drawn();
       if (speed[0].points.length === 0) return curve ? empty('No steps yet.') : loading();
       const marks = generations.filter((one) => one.start_step > 0).map((one) => ({ x: one.start_step }));
-      const common = { group: 'job', marks, wordsOfX: (step) => `step ${number(step)}` };
-      return [h('div', { class: 'charts' },
-        metrics.map(({ name, splits }) => chart({ ...common, name: TITLES.get(name) ?? name, series: splits, words: (value, isTick) => metric(name, value, isTick) })),
-        rate[0].points.length > 0 && chart({ ...common, name: 'Learning rate', fromZero: true, series: rate, words: learningRate }),
-        chart({ ...common, name: 'Throughput', fromZero: true, series: speed, words: (value, isTick) => (isTick ? short(value) : number(value)) })),
+      const common = { group: 'job', marks, settings: curveSettings(), xTitle: 'Step', wordsOfX: (step) => `step ${number(step)}` };
+      const titled = (name) => ({ ...common, name, yTitle: name });
+      return [curveControls(refresh), h('div', { class: 'charts' },
+        metrics.map(({ name, splits }) => chart({ ...titled(TITLES.get(name) ?? name), series: splits, words: (value, isTick) => metric(name, value, isTick) })),
+        rate[0].points.length > 0 && chart({ ...titled('Learning rate'), fromZero: true, series: rate, words: learningRate }),
+        chart({ ...common, name: 'Throughput', yTitle: 'Images/s', fromZero: true, series: speed, words: (value, isTick) => (isTick ? short(value) : number(value)) })),
       marks.length > 0 && h('p', { class: 'soft' }, 'Dotted lines: a new generation takes over.')];
     },
   };

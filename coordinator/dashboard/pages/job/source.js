@@ -16,7 +16,7 @@ const MOST_EVENTS = 500;
  * not come yet is null. `wentOn(event)` says whether steps ended after an event, `look()` asks for the job at once.
  */
 export function followJob({ id, path, signal, changed }) {
-  const known = { job: null, history: null, curves: makeCurves(), refused: null };
+  const known = { job: null, history: null, curves: makeCurves(changed), refused: null };
   known.happened = newestEvents({ signal, changed, job: id, most: MOST_EVENTS });
   known.interruptions = newestEvents({ signal, changed, job: id, kinds: TELLING, most: MOST_EVENTS });
   /** The newest of these events that was known when steps were seen to end, the last two times: once may be news from before it. */

@@ -1,0 +1,98 @@
+// Prepares the values of a curve for a chart. Pure.
+
+/** @typedef {(?number)[]} Values One for each position on the x-axis; null where there is none. */
+
+const ROUND_DIGITS = [1, 2, 5];
+/** A narrower range may contain fewer than two round numbers with one digit. */
+const MIN_LOG_TICKS_RATIO = 5;
+/** More labels would overlap on a chart's y-axis. */
+const MAX_TICKS = 6;
+/** The limits of floating-point numbers, in decimal digits. */
+const MAX_EXPONENT = 308;
+const EXACT_DIGITS = 15;
+
+/**
+ * The exponential moving average, without the bias toward zero of its first values.
+ * @param {Values} values
+ * @param {number} weight The share of the previous average, from 0 to below 1.
+ * @returns {Values}
+ */
+export function smoothed(values, weight) {
+  let sum = 0;
+  let totalWeight = 0;
+  return values.map((value) => {
+    if (value === null) return null;
+    sum = weight * sum + value;
+    totalWeight = weight * totalWeight + 1;
+    return sum / totalWeight;
+  });
+}
+
+/**
+ * The values that a logarithmic axis can show.
+ * @param {Values} values
+ * @returns {Values}
+ */
+export function onlyPositive(values) {
+  return values.map((value) => (value !== null && value > 0 ? value : null));
+}
+
+/**
+ * The range of a logarithmic axis. A constant value lies at its top.
+ * @param {number} lowest Positive.
+ * @param {number} highest
+ * @returns {[number, number]}
+ */
+export function logRange(lowest, highest) {
+  return [lowest === highest ? lowest / 2 : lowest, highest];
+}
+
+/**
+ * As many round numbers as fit on a logarithmic axis.
+ * @param {number} start
+ * @param {number} end
+ * @returns {number[]}
+ */
+export function logTicks(start, end) {
+  if (end / start < MIN_LOG_TICKS_RATIO) return evenTicks(start, end);
+  for (const digits of [ROUND_DIGITS, [1, 3]]) {
+    const ticks = multiplesOfPowers(digits, start, end);
+    if (ticks.length <= MAX_TICKS) return ticks;
+  }
+  const powers = multiplesOfPowers([1], start, end);
+  const stride = Math.ceil(powers.length / MAX_TICKS);
+  return powers.filter((_, index) => index % stride === 0);
+}
+
+/**
+ * The multiples of a round number, from `start` to `end`.
+ * @param {number} start
+ * @param {number} end
+ * @returns {number[]}
+ */
+function evenTicks(start, end) {
+  const span = end - start;
+  const [distance] = multiplesOfPowers(ROUND_DIGITS, span / (MAX_TICKS - 1), span);
+  const first = Math.floor(start / distance);
+  const ticks = Array.from({ length: MAX_TICKS + 1 }, (_, index) => (first + index) * distance);
+  const rounded = ticks.map((tick) => Number(tick.toPrecision(EXACT_DIGITS)));
+  return [...new Set(rounded)].filter((tick) => tick >= start && tick <= end);
+}
+
+/**
+ * Each of `digits` times each power of ten, from `start` to `end`.
+ * @param {number[]} digits
+ * @param {number} start
+ * @param {number} end
+ * @returns {number[]}
+ */
+function multiplesOfPowers(digits, start, end) {
+  const first = Math.max(-MAX_EXPONENT, Math.floor(Math.log10(start)));
+  const last = Math.min(MAX_EXPONENT, Math.ceil(Math.log10(end)));
+  const multiples = [];
+  for (let exponent = first; exponent <= last; exponent += 1) {
+    // Multiplying would give 0.30000000000000004.
+    multiples.push(...digits.map((digit) => Number(`${digit}e${exponent}`)));
+  }
+  return multiples.filter((multiple) => multiple >= start && multiple <= end);
+}
