@@ -10,8 +10,8 @@ export const JOB = 'imagenet-resnet50-121';
 /** Each page, and words that stand there once all has come. */
 export const PAGES = {
   '/': 'Ended jobs',
-  '/jobs': 'fashion-mnist-118',
-  '/jobs?state=failed&text=cifar': 'cifar10-resnet18-102',
+  '/jobs': 'learning_rate=0.05',
+  '/jobs?state=failed&text=cifar': 'learning_rate=0.05',
   [`/jobs/${JOB}`]: 'proves that each counted exactly once',
   '/jobs/fashion-mnist-119': '<b>no such file</b>',
   '/jobs/imagenet-resnet50-123': 'waits for 12 slots',

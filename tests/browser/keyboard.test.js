@@ -138,7 +138,7 @@ test('typing looks for jobs, keeps the focus and stands in the address', async (
   await page.getByText(/found in \d+ jobs/).waitFor();
   assert.equal(new URL(page.url()).searchParams.get('text'), 'resnet18 failed');
   assert.equal(await page.evaluate(() => document.activeElement.value), 'resnet18 failed');
-  assert.deepEqual(await page.locator('tbody th').allTextContents(), ['cifar10-resnet18-102', 'cifar10-resnet18-51']);
+  assert.deepEqual(await page.locator('tbody th a').allTextContents(), ['cifar10-resnet18-102', 'cifar10-resnet18-51']);
 });
 
 test('two jobs are chosen and compared', async () => {

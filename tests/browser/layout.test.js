@@ -31,7 +31,7 @@ test('the longest names cover nothing', async (t) => {
   const { page, close } = await openPage(shared.browser, named.address);
   for (const path of ['/', '/jobs', `/jobs/${job}`, '/nodes', `/nodes/${nodes[1].node}`, `/compare?a=${job}&b=${waits}`]) {
     await page.goto(path);
-    await page.locator('.table').first().waitFor();
+    await page.locator(path === '/jobs' ? '.parameters' : '.table').first().waitFor();
     for (const width of [360, 768, 1141, 1361]) {
       await page.setViewportSize({ width, height: 900 });
       assert.equal(await tooWide(page), 0, `${path} at ${width} px`);

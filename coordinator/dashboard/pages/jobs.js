@@ -8,6 +8,7 @@ import { empty, loading, problem, title } from '../parts/panel.js';
 import { table } from '../parts/table.js';
 import { h } from '../view/draw.js';
 import { number } from '../view/words.js';
+import { makeParameterLists } from './jobs/parameter_list.js';
 
 const PAGE = 50;
 const EVERY_MS = 2_000;
@@ -28,6 +29,7 @@ export function jobsPage({ query, signal, refresh, go }) {
   let asking = new AbortController();
   /** The jobs to compare. */
   const picked = new Set();
+  const parameters = makeParameterLists(signal, refresh);
 
   async function keepAsking(firstPauseMs) {
     asking.abort();
@@ -39,7 +41,9 @@ export function jobsPage({ query, signal, refresh, go }) {
       try {
         const next = await findJobs({ state, words, after, most: PAGE, signal: own });
         if (own.aborted) return;
-        [answer, refused] = [next, null];
+        answer = next;
+        refused = null;
+        parameters.update(next.jobs);
       } catch (error) {
         if (!(error instanceof Refused)) throw error;
         refused = error;
@@ -76,7 +80,7 @@ export function jobsPage({ query, signal, refresh, go }) {
       title('Jobs'),
       filters(asked, search),
       refused && problem(refused),
-      answer ? found(answer, { asked, picked, pick }) : loading(),
+      answer ? found(answer, { asked, picked, pick, parameters }) : loading(),
       answer && pager(answer, asked, search),
       picked.size > 0 && comparison([...picked], () => { picked.clear(); refresh(); }),
     ],
@@ -93,7 +97,7 @@ function filters(asked, search) {
       h('input', { type: 'search', placeholder: 'Search id, state or reason', value: asked.get('text') ?? '', on: { input: change('text', { replace: true }) } })));
 }
 
-function found({ jobs, next, looked }, { asked, picked, pick }) {
+function found({ jobs, next, looked }, { asked, picked, pick, parameters }) {
   if (jobs.length === 0) {
     return asked.size > 0
       ? empty(next === null ? 'No job matches.' : `None of these ${number(looked)} jobs matches; older jobs were not searched yet.`, h('a', { href: '/jobs' }, 'Show all jobs'))
@@ -107,7 +111,8 @@ function found({ jobs, next, looked }, { asked, picked, pick }) {
       type: 'checkbox', 'aria-label': `Compare ${id}`, checked: picked.has(id), on: { change: () => pick(id) },
     }),
   };
-  const columns = [job, jobState, ...jobRow.ownerColumns(jobs), done, workers, speed, lossNow, tested, ran, submitted, reason, choice];
+  const jobWithParameters = { ...job, cell: (row) => [job.cell(row), parameters.view(row.job)] };
+  const columns = [jobWithParameters, jobState, ...jobRow.ownerColumns(jobs), done, workers, speed, lossNow, tested, ran, submitted, reason, choice];
   return h('div', { class: 'panel is-bare' }, table({ caption: 'Jobs, newest first', rows: jobs, identity: (row) => row.job, columns }));
 }
 

@@ -18,7 +18,7 @@ function rows(specs) {
   return [...keys].map((key) => [key, ...all.map((values) => values.get(key))]);
 }
 
-function flat(spec, prefix = '', into = new Map()) {
+export function flat(spec, prefix = '', into = new Map()) {
   for (const [name, value] of Object.entries(spec)) {
     const isTable = value !== null && typeof value === 'object' && !Array.isArray(value);
     if (isTable) flat(value, `${prefix}${name}.`, into);
