@@ -25,7 +25,8 @@ pub struct CurvePoint {
     pub accuracy: Option<f32>,
     /// Total throughput, excluding evaluations and checkpoints.
     pub images_per_second: f32,
-    /// The step's scheduled learning rate; null if the leader runs an older version.
+    /// The step's scheduled learning rate; null for a Python script, and if the leader runs an
+    /// older version.
     #[serde(default)]
     pub learning_rate: Option<f64>,
 }

@@ -186,9 +186,14 @@ async fn learning_rate_schedule(
         .call_leader(|reply| read_source(stale).event(StateRead::Spec { job, reply }))
         .await?;
     let spec_and_progress = JobSpec::from_json(&submitted.json).ok().zip(progress);
-    Ok(spec_and_progress.map(|(spec, progress)| {
-        Schedule::from_spec(&spec, spec.training.steps_per_epoch(progress.steps))
-    }))
+    Ok(spec_and_progress.and_then(|(spec, progress)| schedule_in_spec(&spec, progress.steps)))
+}
+
+/// None for a script, which sets its own learning rates.
+fn schedule_in_spec(spec: &JobSpec, total_steps: u64) -> Option<Schedule> {
+    let steps_per_epoch = spec.training.steps_per_epoch(total_steps);
+    let is_script = spec.python.is_some();
+    (!is_script).then(|| Schedule::from_spec(spec, steps_per_epoch))
 }
 
 /// Get the steps that each generation contributed and the totals of each epoch
@@ -337,4 +342,19 @@ pub(super) async fn log(
     };
     let part = api.read_log(Request::new(request)).await?;
     Ok(Json(part.into_inner().into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn curve_of_a_script_has_no_learning_rate() {
+        let text = "name = 'a'\npython.script = 'a.py'\ncheckpoints.folder = 'c'\n\
+                    training = { epochs = 1, global_batch = 4 }";
+        let mut spec = JobSpec::parse(text, "a.toml").unwrap();
+        assert!(schedule_in_spec(&spec, 10).is_none());
+        spec.python = None;
+        assert!(schedule_in_spec(&spec, 10).is_some());
+    }
 }
