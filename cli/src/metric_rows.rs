@@ -1,5 +1,7 @@
 //! Joins a job's loss files and evaluations into rows of metrics: each step once, and in order.
 
+mod logged_values;
+
 use std::collections::BTreeMap;
 
 use convoy_cli::audit::audit_ledger;
@@ -8,6 +10,7 @@ use serde::Serialize;
 
 use crate::job_locator::LocatedJob;
 use crate::loss_files::LossReader;
+use logged_values::LoggedValues;
 
 /// Points of a training curve for a whole job, as in the files for TensorBoard.
 const MAX_POINTS: u64 = 10_000;
@@ -36,6 +39,7 @@ pub(crate) struct RowReader {
     last_step: u64,
     /// Later steps, each with the generation that computed it.
     pending: BTreeMap<u64, (u64, Values)>,
+    logged: LoggedValues,
     /// A step that the job had reached, and the number of reads since then.
     awaited: (u64, u32),
     /// Whether the latest read left steps for later, because an earlier record may still come.
@@ -77,8 +81,8 @@ impl RowReader {
         };
         let end = ledger.reached.0.max(evaluated).min(next_evaluation - 1);
         if end > self.last_step {
-            let is_point = |step: u64| step.is_multiple_of(interval) || step == total;
-            self.read_records(job, is_point).await?;
+            let point_of = |step: u64| step.div_ceil(interval).saturating_mul(interval).min(total);
+            self.read_records(job, point_of).await?;
         }
         let lost_until = if may_wait {
             self.lost_until(job, end)
@@ -98,16 +102,21 @@ impl RowReader {
         Ok(self.take_rows(job, until, epoch_steps))
     }
 
+    /// `point_of` returns the first point of the curves at or after a step.
     async fn read_records(
         &mut self,
         job: &LocatedJob,
-        is_point: impl Fn(u64) -> bool,
+        point_of: impl Fn(u64) -> u64,
     ) -> anyhow::Result<()> {
         let reading = self.losses.read(job, |record| {
             self.has_records = true;
+            let point = point_of(record.step);
+            if point > self.last_step {
+                self.logged.add(point, &record);
+            }
             let earlier = self.pending.get(&record.step);
             let is_newer = earlier.is_none_or(|(generation, _)| *generation < record.generation);
-            if record.step > self.last_step && is_point(record.step) && is_newer {
+            if record.step > self.last_step && record.step == point && is_newer {
                 let values =
                     training_values(record.loss, record.accuracy, Some(record.learning_rate));
                 self.pending
@@ -155,10 +164,13 @@ impl RowReader {
         }
         self.last_step = self.last_step.max(until);
         let rows = self.pending.extract_if(..=until, |_, _| true);
-        let row = |(step, (_, values)): (u64, _)| Row {
-            step,
-            epoch: step.div_ceil(epoch_steps),
-            values,
+        let row = |(step, (_, mut values)): (u64, (u64, Values))| {
+            values.append(&mut self.logged.take(step));
+            Row {
+                step,
+                epoch: step.div_ceil(epoch_steps),
+                values,
+            }
         };
         rows.map(row).collect()
     }

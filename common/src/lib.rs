@@ -20,6 +20,7 @@ pub mod inputs;
 pub mod ledger;
 pub mod limits;
 pub mod listen;
+pub mod logged_values;
 pub mod memory;
 pub mod metrics;
 mod nearest;

@@ -10,6 +10,38 @@ use utoipa::ToSchema;
 pub struct Curve {
     /// Sorted by step.
     pub points: Vec<CurvePoint>,
+    /// For a Python script: its `learning_rate` and the values that it logs, sorted by name.
+    #[serde(default)]
+    pub values: Vec<ValueCurve>,
+}
+
+/// One value of a script over time.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ValueCurve {
+    /// As the script logs it.
+    pub name: String,
+    /// Sorted by step.
+    pub points: Vec<ValuePoint>,
+}
+
+/// A value in one training step.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ValuePoint {
+    /// The number of completed steps.
+    pub step: u64,
+    /// The mean over the step's samples.
+    pub value: f32,
+}
+
+/// The latest finite value that a script has logged under one name.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct LoggedValue {
+    /// As the script logs it.
+    pub name: String,
+    /// The step that logged it, from 1.
+    pub step: u64,
+    /// The mean over the step's samples.
+    pub value: f64,
 }
 
 /// The measurements of one training step.
@@ -25,8 +57,8 @@ pub struct CurvePoint {
     pub accuracy: Option<f32>,
     /// Total throughput, excluding evaluations and checkpoints.
     pub images_per_second: f32,
-    /// The step's scheduled learning rate; null for a Python script, and if the leader runs an
-    /// older version.
+    /// The step's scheduled learning rate; null if the leader runs an older version, and for a
+    /// Python script, whose rate is among the curve's `values`.
     #[serde(default)]
     pub learning_rate: Option<f64>,
 }
@@ -49,6 +81,23 @@ impl From<v1::CurveReply> for Curve {
         });
         Self {
             points: points.collect(),
+            values: curve.values.into_iter().map(ValueCurve::from).collect(),
         }
+    }
+}
+
+impl From<v1::ValueCurve> for ValueCurve {
+    fn from(curve: v1::ValueCurve) -> Self {
+        let point = |v1::ValuePoint { step, value }| ValuePoint { step, value };
+        Self {
+            name: curve.name,
+            points: curve.points.into_iter().map(point).collect(),
+        }
+    }
+}
+
+impl From<v1::LoggedValue> for LoggedValue {
+    fn from(v1::LoggedValue { name, step, value }: v1::LoggedValue) -> Self {
+        Self { name, step, value }
     }
 }

@@ -148,6 +148,9 @@ pub struct Progress {
     pub skipped_steps: Vec<u64>,
     /// How often training waited for a coordinator.
     pub coordinator_waits: u64,
+    /// For a Python script: its `learning_rate`, and the values that it logs.
+    #[serde(default)]
+    pub values: Vec<crate::LoggedValue>,
 }
 
 /// How much of a job's wall time was productive.
@@ -339,6 +342,7 @@ impl From<v1::Progress> for Progress {
             skipped: progress.skipped,
             skipped_steps: progress.skipped_steps,
             coordinator_waits: progress.coordinator_waits,
+            values: progress.values.into_iter().map(Into::into).collect(),
         }
     }
 }

@@ -32,7 +32,7 @@ mod worker;
 pub use capacity::Capacity;
 pub use coordinators::{Cluster, Coordinator, Role, Standing};
 pub use copy::Copy;
-pub use curve::{Curve, CurvePoint};
+pub use curve::{Curve, CurvePoint, LoggedValue, ValueCurve, ValuePoint};
 pub use data_wait::DataWait;
 pub use evaluation::{Evaluation, Metric};
 pub use event::{Event, EventPage};

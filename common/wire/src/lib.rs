@@ -6,6 +6,7 @@
 pub mod epoch;
 pub mod exit;
 pub mod inputs;
+pub mod logged_values;
 pub mod metrics;
 pub mod not_finite;
 pub mod owner;

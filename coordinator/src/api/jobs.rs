@@ -169,10 +169,10 @@ impl Jobs for Api {
         request: Request<v1::CurveRequest>,
     ) -> Result<Response<v1::CurveReply>, Status> {
         let job = convert::job_id(&request.into_inner().job_id)?;
-        let points = self
+        let curves = self
             .call_leader(|reply| Event::client(StateRead::Curve { job, reply }))
             .await?;
-        Ok(Response::new(convert::curve(&points)))
+        Ok(Response::new(convert::curve(curves)))
     }
 
     async fn read_log(

@@ -38,7 +38,6 @@ mod workers;
 use convoy_common::ids::WorkerRef;
 use convoy_state_machine::backups::{COPIES, healthy_holders};
 use convoy_state_machine::cause::{Cause, Evidence, GracePeriods};
-use convoy_state_machine::curve::Curve;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::Progress;
 use convoy_state_machine::retention::expired_checkpoints;
@@ -271,9 +270,8 @@ impl LiveJob {
         self.switch.drop_plan();
     }
 
-    /// The training curve that this leader has observed. It is denser than the replicated one.
-    pub(super) fn curve(&self) -> &Curve {
-        self.progress.curve()
+    pub(super) fn curves(&self) -> &progress::LiveCurves {
+        self.progress.curves()
     }
 
     /// The furthest progress that a member reported.

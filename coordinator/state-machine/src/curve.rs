@@ -1,11 +1,19 @@
 //! A job's training curve: loss, accuracy and throughput at a bounded number of evenly spaced
-//! steps.
+//! steps. Each value that a script logs has a curve of its own.
+
+mod values;
 
 use convoy_common::ids::StepIndex;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{MAX_CURVE_POINTS, MAX_ENDED_CURVE_POINTS};
 use crate::records::Progress;
+pub use values::{ValueCurves, ValuePoint};
+
+pub trait Point: Copy {
+    /// Completed steps.
+    fn step(&self) -> StepIndex;
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Columns", into = "Columns")]
@@ -25,12 +33,26 @@ pub struct CurvePoint {
 type Columns = (StepIndex, u64, f32, f32, f32);
 
 /// When the curve is full, every second point is dropped and the minimum gap doubles.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Curve {
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Curve<P = CurvePoint> {
     /// The minimum number of steps between two points.
     #[serde(rename = "apart")]
     min_gap: u64,
-    points: Vec<CurvePoint>,
+    points: Vec<P>,
+}
+
+/// All curves of a job, as clients get them.
+#[derive(Debug)]
+pub struct JobCurves {
+    pub points: Vec<CurvePoint>,
+    /// Sorted by name.
+    pub values: Vec<(String, Vec<ValuePoint>)>,
+}
+
+impl Point for CurvePoint {
+    fn step(&self) -> StepIndex {
+        self.step
+    }
 }
 
 impl CurvePoint {
@@ -70,7 +92,16 @@ impl From<CurvePoint> for Columns {
     }
 }
 
-impl Curve {
+impl<P> Default for Curve<P> {
+    fn default() -> Self {
+        Self {
+            min_gap: 0,
+            points: Vec::new(),
+        }
+    }
+}
+
+impl<P: Point> Curve<P> {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.points.is_empty()
@@ -78,18 +109,18 @@ impl Curve {
 
     /// Ordered by step.
     #[must_use]
-    pub fn points(&self) -> &[CurvePoint] {
+    pub fn points(&self) -> &[P] {
         &self.points
     }
 
     /// Adds a point. Existing points at or after its step were rolled back, and are dropped.
-    pub fn add(&mut self, point: CurvePoint) {
+    pub fn add(&mut self, point: P) {
         let retained = self
             .points
-            .partition_point(|existing| existing.step < point.step);
+            .partition_point(|existing| existing.step() < point.step());
         self.points.truncate(retained);
-        let last = self.points.last().map(|last| last.step.0);
-        if last.is_some_and(|last| point.step.0 < last + self.min_gap) {
+        let last = self.points.last().map(|last| last.step().0);
+        if last.is_some_and(|last| point.step().0 < last + self.min_gap) {
             return;
         }
         self.points.push(point);
@@ -100,20 +131,25 @@ impl Curve {
 
     /// Downsamples the curve of an ended job for long-term storage.
     pub(crate) fn compact(&mut self) {
-        while self.points.len() > MAX_ENDED_CURVE_POINTS {
+        self.compact_to(MAX_ENDED_CURVE_POINTS);
+    }
+
+    /// `max_points` must be at least 1.
+    fn compact_to(&mut self, max_points: usize) {
+        while self.points.len() > max_points {
             self.downsample();
         }
     }
 
     /// This curve's points before `finer` starts, followed by those of `finer`.
     #[must_use]
-    pub fn continued_by(&self, finer: &Self) -> Vec<CurvePoint> {
+    pub fn continued_by(&self, finer: &Self) -> Vec<P> {
         let Some(first) = finer.points.first() else {
             return self.points.clone();
         };
         let before = self
             .points
-            .partition_point(|existing| existing.step < first.step);
+            .partition_point(|existing| existing.step() < first.step());
         [&self.points[..before], &finer.points].concat()
     }
 
@@ -125,7 +161,7 @@ impl Curve {
             count % 2 == 1
         });
         let mean_gap = match self.points.as_slice() {
-            [first, .., last] => (last.step.0 - first.step.0) / (self.points.len() as u64 - 1),
+            [first, .., last] => (last.step().0 - first.step().0) / (self.points.len() as u64 - 1),
             [] | [_] => 0,
         };
         self.min_gap = (2 * self.min_gap).max(mean_gap);

@@ -21,7 +21,7 @@ use convoy_common::scheduling::JobRequest;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::is_default;
-use crate::curve::Curve;
+use crate::curve::{Curve, ValueCurves};
 use crate::hardware::HardwareHistory;
 use crate::keyed_queue::KeyedQueue;
 use crate::lost_copies::LostCopy;
@@ -161,6 +161,9 @@ pub struct Job {
     /// Loss, accuracy and throughput over time, sampled from `progress`.
     #[serde(default, skip_serializing_if = "Curve::is_empty")]
     pub curve: Curve,
+    /// The same for the values of a script.
+    #[serde(default, skip_serializing_if = "ValueCurves::is_empty")]
+    pub value_curves: ValueCurves,
     /// Oldest first; at most [`crate::limits::MAX_FILE_COPIES`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub file_copies: Vec<FileCopy>,

@@ -121,6 +121,9 @@ pub const MAX_EVENT_METRICS: usize = 4;
 pub const MAX_CURVE_POINTS: usize = 240;
 /// Points in an ended job's curve. All stored curves together take about 20 MB.
 pub const MAX_ENDED_CURVE_POINTS: usize = 120;
+/// Points in all curves of an ended job's logged values, which then take about twice the space of
+/// its main curve.
+pub const MAX_ENDED_VALUE_POINTS: usize = 800;
 
 /// An encoded command or result holds at most the content of one message.
 pub const MAX_COMMAND_BYTES: usize = MAX_MESSAGE_BYTES;

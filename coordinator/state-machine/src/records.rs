@@ -13,6 +13,7 @@ use convoy_common::ledger::EpochSums;
 use convoy_common::limits::{
     MAX_CLASS_NAME_BYTES, MAX_LISTED_CLASSES, MAX_METRIC_NAME_BYTES, MAX_METRICS,
 };
+use convoy_common::logged_values::LoggedValue;
 use convoy_common::metrics::{EncodedEvaluation, Metrics};
 pub use convoy_common::metrics::{EvaluationCounts, Metric};
 use convoy_common::skipped::SkippedSamples;
@@ -129,6 +130,9 @@ pub struct Progress {
     /// The job's time breakdown since the last checkpoint restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<Box<TimeAccount>>,
+    /// Only for a script: its learning rate, and what its steps have logged.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub values: Vec<LoggedValue>,
 }
 
 /// One evaluation over the whole test split, as stored in the log. Views use

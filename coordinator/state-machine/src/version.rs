@@ -166,6 +166,8 @@ impl ClusterVersion {
     pub const NODE_FAULTS: Self = Self(7);
     /// An agent can have a worker replaced between two steps.
     pub const WORKER_RESTARTS: Self = Self(7);
+    /// Jobs record the values that their scripts log.
+    pub const LOGGED_VALUES: Self = Self(7);
 }
 
 impl Default for ClusterVersion {

@@ -17,6 +17,12 @@ class Event(TypedDict):
     step: int | None
 
 
+class LoggedValue(TypedDict):
+    name: str
+    step: int
+    value: float
+
+
 class Progress(TypedDict):
     step: int
     steps: int
@@ -24,6 +30,7 @@ class Progress(TypedDict):
     epochs: int
     loss: float | None
     images_per_second: float
+    values: list[LoggedValue]
 
 
 class Metric(TypedDict):

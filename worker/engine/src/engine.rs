@@ -12,6 +12,7 @@ use convoy_common::stacks::ProcessStack;
 use convoy_data::{Files, Split};
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
+use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::{ReduceTag, Reducer};
 use convoy_step::report::{EvaluationCounts, OwnShards, StepReport};
 use convoy_step::slice_copy::SliceCopy;
@@ -79,6 +80,11 @@ pub trait Engine {
 
     /// The learning rate of the latest step.
     fn learning_rate(&self) -> f64;
+
+    /// The means over all members of what the latest step logged.
+    fn take_logged_values(&mut self) -> NamedValues {
+        Vec::new()
+    }
 
     /// The corrupt samples that all members skipped in the latest step or evaluation, if the group
     /// counts them.

@@ -73,7 +73,9 @@ impl GroupVersion {
     /// A generation that begins with an evaluation waits for the store first, and may switch then.
     /// With early stopping, it writes that epoch's checkpoint.
     pub const POSTPONED_EVALUATIONS: Self = Self(6);
-    pub const NEWEST: Self = Self::POSTPONED_EVALUATIONS;
+    /// The steps of a script average the values that it logs.
+    pub const LOGGED_VALUES: Self = Self(7);
+    pub const NEWEST: Self = Self::LOGGED_VALUES;
 }
 
 /// Times all-reduces of a buffer on a worker's device, for `convoy bench allreduce`.

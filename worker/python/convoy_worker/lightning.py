@@ -1,13 +1,14 @@
 """Supplies the functions of a script from its LightningModule. Lightning's Trainer never runs."""
 
 import ast
+import contextlib
 import fcntl
 import inspect
 import os
 import re
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cached_property
 from types import SimpleNamespace
 from typing import Any
@@ -21,6 +22,7 @@ from .errors import ScriptError, list_names
 from .lightning_ranks import rank_trainer
 from .lightning_validation import REDUCTIONS, Records, end_validation, own_attributes, reduce_logged
 from .needed_keys import need
+from .rank import Rank
 from .script import Script, is_function
 
 BATCH_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
@@ -88,8 +90,8 @@ class Adapter:
         # They would stay 0 in a loader process.
         os.register_at_fork(after_in_child=lambda: [vars(self.trainer).pop(name, None) for name in ("current_epoch", "global_step")])
         self.logged: list[Any] = []
-        # Takes the name and the value of what a training step logs.
-        self.log_training: Callable[[str, Any], None] = lambda _name, _value: None
+        # What each rank has logged in the training step that it is in.
+        self.training_values: dict[int, dict[str, Any]] = {}
         self.syncs_batch_norm = False
         for module_type in self.module_types:
             module_type.log = self.log  # On the class, to cover nested and copied modules.
@@ -107,7 +109,7 @@ class Adapter:
         for name, key in LOADER_PARAMETERS.items():
             if name in script.parameters:
                 self.warn(f"python.parameters.{name} does not change how Convoy loads batches; set this instead", [key])
-        script.notes.append("Lightning: no Trainer or callback runs, what training_step logs is not recorded, and batch_idx is 0 in validation_step")
+        script.notes.append("Lightning: no Trainer or callback runs, and batch_idx is 0 in validation_step")
 
     def all_gather(self, tensor: Any, **_: Any) -> Any:
         self.script.note_collective("all_gather")
@@ -337,13 +339,36 @@ class Adapter:
 
     def loss(self, model: Any, batch: Any, progress: Any) -> Any:
         self.enter(model, progress, training=True)
-        output = call_step(model.training_step, self.transfer(model, batch), progress.step % progress.steps_per_epoch)
+        with self.collecting_values() as values:
+            output = call_step(model.training_step, self.transfer(model, batch), progress.step % progress.steps_per_epoch)
         model.trainer.global_step += 1  # As Lightning's schedulers see it.
         self.reset_training_metrics()
         loss = output.get("loss") if isinstance(output, dict) else output
         if loss is None:
             raise ScriptError('training_step returned no loss: return a tensor or {"loss": tensor}; to skip a batch, multiply it by 0')
-        return loss
+        return values | {"loss": loss}
+
+    def current_rank(self) -> int:
+        return Rank.current.index if self.script.has_ranks else 0
+
+    @contextlib.contextmanager
+    def collecting_values(self) -> Iterator[dict[str, Any]]:
+        """The dict receives what the current rank logs."""
+        rank = self.current_rank()
+        self.training_values[rank] = {}
+        try:
+            yield self.training_values[rank]
+        finally:
+            del self.training_values[rank]
+
+    def log_training(self, name: str, value: Any) -> None:
+        if isinstance(value, Metric):
+            # Its value for the latest batch, if it was called and not only updated.
+            value = value._forward_cache
+        if isinstance(value, torch.Tensor):
+            # The step may go on to change it in place.
+            value = value.detach().clone()
+        self.training_values.get(self.current_rank(), {})[name] = value
 
     def skip_loss(self, progress: Any) -> None:
         """Leaves the trainer as `loss` would."""

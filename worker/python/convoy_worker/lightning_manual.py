@@ -14,16 +14,12 @@ from .lightning import LOSS_NAMES, Adapter, as_list, call_step
 from .lightning_attributes import ModuleAttributes
 from .lightning_ranks import lightning_package
 from .loss_form import enter_training_mode
-from .rank import Rank
 
 
 class ManualOptimization:
     def __init__(self, adapter: Adapter) -> None:
         self.adapter = adapter
-        adapter.log_training = self.log
         adapter.script.saved_attributes = lambda state: state["attributes"].saved_names()
-        # What each rank has logged as a loss in its current step.
-        self.losses: dict[int, dict[str, Any]] = {}
 
     def setup(self, steps_per_epoch: int, device: torch.device) -> dict[str, Any]:
         module = self.adapter.model(steps_per_epoch).to(device)
@@ -58,9 +54,15 @@ class ManualOptimization:
             "started_epochs": 0,
         }
 
-    def step(self, state: dict[str, Any], batch: Any, progress: Any) -> Any:
+    def step(self, state: dict[str, Any], batch: Any, progress: Any) -> dict[str, Any]:
+        with self.adapter.collecting_values() as values:
+            output = self.run_hooks(state, batch, progress)
+        loss = output.get("loss") if isinstance(output, dict) else output
+        return values | {"loss": logged_loss(values) if loss is None else loss}
+
+    def run_hooks(self, state: dict[str, Any], batch: Any, progress: Any) -> Any:
+        """Returns what `training_step` does."""
         module = state["model"]
-        losses = self.losses[Rank.current.index] = {}
         self.adapter.enter(module, progress, training=True)
         module.trainer.global_step = state["global_step"]
         metrics = {name: torch.tensor(value) for name, value in progress.metrics.items()}
@@ -75,12 +77,14 @@ class ManualOptimization:
         module.on_train_batch_end(output, batch, index)
         state["global_step"] = module.trainer.global_step
         self.adapter.reset_training_metrics()
-        loss = output.get("loss") if isinstance(output, dict) else output
-        return losses if loss is None else loss
+        return output
 
-    def log(self, name: str, value: Any) -> None:
-        if "loss" in name.lower() and isinstance(value, Tensor | Real):
-            self.losses.get(Rank.current.index, {})[name] = value.detach().mean() if isinstance(value, Tensor) else value
+
+def logged_loss(values: dict[str, Any]) -> Any:
+    """The value "loss", or else the first with that word in its name."""
+    losses = {name: value for name, value in values.items() if "loss" in name.lower() and isinstance(value, Tensor | Real)}
+    loss = losses.get("loss", next(iter(losses.values()), None))
+    return loss.float().mean() if isinstance(loss, Tensor) else loss
 
 
 def start_epoch(module: Any, ends_previous: bool, progress: Any) -> None:

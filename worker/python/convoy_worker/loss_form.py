@@ -1,5 +1,6 @@
 """Calls `model()` and checks the result of `loss()`, with or without ranks."""
 
+from collections.abc import Mapping
 from typing import Any
 
 from torch import Tensor, nn
@@ -37,6 +38,16 @@ def enter_training_mode(script: Script, model: nn.Module) -> None:
 def uncompiled(model: nn.Module) -> nn.Module:
     """The names of a compiled model's weights have a prefix that the plain model lacks."""
     return getattr(model, "_orig_mod", model)
+
+
+def split_result(returned: Any) -> tuple[Any, Mapping[Any, Any]]:
+    """The loss in what `loss()` returns, and the values to log."""
+    if not isinstance(returned, Mapping):
+        return returned, {}
+    if "loss" not in returned:
+        names = list_names(map(repr, returned)) or "no entries"
+        raise ScriptError(f'loss() returns a dict with {names}, but needs the entry "loss" to train on, as in {{"loss": sum(terms.values()), **terms}}')
+    return returned["loss"], returned
 
 
 def average_loss(loss: Any, samples: int | None) -> tuple[Tensor, SampleResults | None]:

@@ -6,7 +6,7 @@ import contextlib
 import itertools
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
@@ -15,14 +15,23 @@ from .buffer_check import BufferCheck
 from .buffers import Buffers
 from .collectives import CollectiveCheck, join_world_of_one
 from .errors import explaining_sizes
-from .gpu_tensors import read_vectors
 from .gradients import GradientSums
-from .loss_form import average_loss, build_model, uncompiled
+from .logged_values import ShardValues, read_with_values
+from .loss_form import average_loss, build_model, split_result, uncompiled
 from .optimization import Optimization
 from .replica import Replica
 from .samples import SampleResults
 from .state import State
 from .tensors import Tensors
+
+
+class RunResults(NamedTuple):
+    # Of the gradients.
+    magnitudes: list[float]
+    # These two have an entry for each shard.
+    losses: list[float]
+    logged: list[list[tuple[str, float]]]
+    are_buffers_finite: bool
 
 
 class LossReplica(Replica):
@@ -82,6 +91,7 @@ class LossReplica(Replica):
         self.losses: list[Tensor] = []
         self.buffers_are_finite: list[Tensor] = []
         self.sample_results: list[SampleResults] = []
+        self.logged: list[ShardValues] = []
 
     def forward(self, batch: Any, step: int, shard: int, samples: int | None = None) -> Tensor:
         """The mean loss of a batch, whose number of samples is checked if it is given."""
@@ -89,7 +99,8 @@ class LossReplica(Replica):
         self.state.flags.restore()
         self.seeder.seed("shard", step, shard)
         with self.autocast(), self.kernels.strict_determinism(), self.collectives.in_loss(), explaining_sizes(self.datasets.size_hint):
-            loss = self.script.call("loss", self.model, batch, self.progress(step))
+            loss, values = split_result(self.script.call("loss", self.model, batch, self.progress(step)))
+        self.latest_values = ShardValues(values, self.warning_log.warn_once)
         mean, self.latest_results = average_loss(loss, samples)
         return mean
 
@@ -102,6 +113,7 @@ class LossReplica(Replica):
         self.is_spare = not share
         self.losses.append(loss.detach().to(self.device))
         self.sample_results += [self.latest_results] if self.latest_results and share else []
+        self.logged += [self.latest_values] if share else []
         self.buffers_are_finite += self.buffers.add(share)
         self.buffers.restore()
         for group in range(len(self.buffers.groups) if is_last else 0):
@@ -116,19 +128,18 @@ class LossReplica(Replica):
         self.script.skip_loss(self.progress(step))
         self.backward(torch.zeros((), dtype=torch.float32, device=self.device), 0.0, 1.0, link, is_last=True)
 
-    def read_results(self) -> tuple[list[float], list[float], bool]:
-        """The magnitudes of the gradients, the loss of each shard, and whether the buffers are
-        finite. This is a step's only wait for its GPU, so it reads the results of the samples too.
-        """
+    def read_results(self) -> RunResults:
+        """This is a step's only wait for its GPU, so it reads the results of the samples too."""
         shards = len(self.losses)
         by_sample = self.sample_results if len(self.sample_results) == shards else []
         scalars = torch.stack(self.losses + self.buffers_are_finite)
         vectors = [scalars, self.gradients.unread_magnitudes(), *itertools.chain.from_iterable(by_sample)]
-        lists = iter(read_vectors(vectors))
+        contents, logged = read_with_values(vectors, self.logged)
+        lists = iter(contents)
         values = next(lists)
         magnitudes = self.gradients.complete_magnitudes(next(lists))
         self.sample_lists = [tuple(next(lists) for _ in results) for results in by_sample]
-        return magnitudes, values[:shards], all(values[shards:])
+        return RunResults(magnitudes, values[:shards], logged, all(values[shards:]))
 
     def read_sample_results(self) -> list[tuple[list[Any], ...]]:
         """The losses, labels and predictions of each shard of the latest run, or of none."""

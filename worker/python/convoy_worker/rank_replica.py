@@ -20,6 +20,7 @@ from .heap import Heap
 from .importing import calling_line
 from .local_ranks import LocalRank, LocalRanks
 from .lockstep import Lockstep, Task
+from .logged_values import read_with_values
 from .peers import GroupPeers, MissingRank, Peers
 from .process_group import join_world, warn_of_global_ranks
 from .rank import Call, Rank, World
@@ -32,6 +33,7 @@ from .tensors import Tensors
 
 # A rank's JSON is encoded and sent in each step, so a larger one gets a warning.
 LARGE_JSON_BYTES = 1 << 18
+LARGE_JSON_WARNING = "the state has long lists or arrays, which are saved in each step and slow it down: keep sums or a single tensor instead"
 PENDING_NOTE = (
     "a step leaves gradients that no update has used, so they are saved with the state after each step. "
     "It is faster to accumulate within one step, or to call zero_grad() if they are not needed"
@@ -48,9 +50,12 @@ class Work(NamedTuple):
 
 
 class TrainedStep(NamedTuple):
-    """For each of the worker's ranks, its loss and, where known, its results by sample."""
+    """For each of the worker's ranks, its loss, what it logged and, where known, its results by
+    sample.
+    """
 
     losses: list[float]
+    logged: list[list[tuple[str, float]]]
     samples: list[tuple[list[Any], ...]]
     are_weights_finite: bool
     learning_rate: float
@@ -166,18 +171,20 @@ class RankReplica(Replica):
             results = self.compute(works, step, peers)
         except MissingRank:
             # Only the trial of `convoy validate` has no peers. Its step counts as skipped.
-            return TrainedStep([math.nan], [], False, 0.0, [])
+            return TrainedStep([math.nan], [], [], False, 0.0, [])
         finally:
             first.rank.is_shadow = False
         captured = {work.shard: work.local.state.capture(with_shared=work is works[0]) for work in works}
         if len(captured[works[0].shard].private[JSON_NAME]) > LARGE_JSON_BYTES:
-            self.warn_once("the state has long lists or arrays, which are saved in each step and slow it down: keep sums or a single tensor instead")
+            self.warning_log.warn_once(LARGE_JSON_WARNING)
         self.update = self.ranks.snapshot.prepare(captured, is_shadow, peers)
         # In "fast", a spare's own results may differ from those of rank 0, so it loads them.
         self.stepped = [] if is_shadow and not self.is_bitwise else [work.local for work in works]
         by_sample = [result.samples for result in results if result.samples]
+        losses, logged = read_with_values([result.loss.reshape(1) for result in results], [result.logged for result in results])
         return TrainedStep(
-            losses=[loss for (loss,) in read_vectors([result.loss.reshape(1) for result in results])],
+            losses=[loss for (loss,) in losses],
+            logged=logged,
             samples=[tuple(read_vectors(list(samples))) for samples in by_sample] if len(by_sample) == len(results) else [],
             are_weights_finite=are_weights_finite(first) and all(work.local.state.has_finite_buffers() for work in works),
             learning_rate=first.rank.learning_rate or 0.0,
@@ -230,18 +237,16 @@ class RankReplica(Replica):
         dtype = AUTOCAST_TYPES.get(self.training["precision"])
         # Cached weights would be out of date after an update.
         with torch.autocast(self.device.type, dtype, cache_enabled=False) if dtype else contextlib.nullcontext():
-            return parse_result(self.script.call("step", work.local.state.root, work.batch, progress), work.samples)
+            returned = self.script.call("step", work.local.state.root, work.batch, progress)
+        return parse_result(returned, work.samples, self.warning_log.warn_once)
 
     def before_update(self, optimizer: Any, *_: Any) -> None:
         rank = Rank.current
         rank.note_learning_rate(optimizer)
         if rank.lockstep and self.ranks.built[rank.index].state.lacks_moments_of(optimizer):
             line = calling_line(self.script.path)
-            self.warn_once(f"the {type(optimizer).__name__} in {line} is not saved: if it lasts longer than a step, add it to the dict that setup() returns")
-
-    def warn_once(self, warning: str) -> None:
-        if warning not in self.script.warnings:
-            self.script.warnings.append(warning)
+            cure = "if it lasts longer than a step, add it to the dict that setup() returns"
+            self.warning_log.warn_once(f"the {type(optimizer).__name__} in {line} is not saved: {cure}")
 
     def end_step(self, local: LocalRank) -> None:
         rank = local.rank

@@ -1,6 +1,6 @@
 """What a rank's step takes and returns."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from numbers import Real
 from typing import Any, NamedTuple
@@ -9,6 +9,7 @@ import torch
 from torch import Tensor
 
 from .errors import ScriptError
+from .logged_values import ShardValues
 from .replica import Progress
 from .samples import SampleResults
 
@@ -23,21 +24,25 @@ class StepResult(NamedTuple):
     loss: Tensor
     # If the loss has a value for each sample.
     samples: SampleResults | None
+    logged: ShardValues
 
 
-def parse_result(returned: Any, samples: int) -> StepResult:
+def parse_result(returned: Any, samples: int, warn: Callable[[str], None]) -> StepResult:
     """Of a dict that `step()` returns, the loss is the entry "loss", or else the first."""
-    loss = returned
-    if isinstance(returned, Mapping):
-        loss = returned.get("loss", next(iter(returned.values()), None))
+    entries = returned if isinstance(returned, Mapping) else {"loss": returned}
+    loss, by_sample = parse_loss(entries.get("loss", next(iter(entries.values()), None)), samples)
+    return StepResult(loss, by_sample, ShardValues(entries, warn))
+
+
+def parse_loss(loss: Any, samples: int) -> tuple[Tensor, SampleResults | None]:
     if hasattr(loss, "__array__") and not isinstance(loss, Tensor):
         loss = torch.tensor(loss, device="cpu")
     if loss is None or isinstance(loss, Real):
-        return StepResult(torch.tensor(float(loss or 0), device="cpu"), None)
+        return torch.tensor(float(loss or 0), device="cpu"), None
     if isinstance(loss, Tensor) and loss.shape == (samples,):
         unknown = torch.empty(0, dtype=torch.long)
-        return StepResult(loss.detach().float().mean(), SampleResults(loss.detach(), unknown, unknown))
+        return loss.detach().float().mean(), SampleResults(loss.detach(), unknown, unknown)
     if isinstance(loss, Tensor) and loss.numel() == 1:
-        return StepResult(loss.detach().float().reshape(()), None)
+        return loss.detach().float().reshape(()), None
     found = f"a tensor of shape {list(loss.shape)}" if isinstance(loss, Tensor) else type(loss).__name__
     raise ScriptError(f"step() must return its loss as one number or one for each sample, a dict of such, or None, not {found}")

@@ -21,6 +21,7 @@ from .gpu_tensors import digest_on
 from .handover import Handover
 from .kernel_settings import KernelSettings
 from .loading import Batch, Loader, Request
+from .loss_form import split_result
 from .needed_keys import need
 from .process import importing_torch
 from .read_ahead import ReadAhead
@@ -210,7 +211,8 @@ class Replica(ABC):
         with torch.no_grad(), self.autocast():
             if "evaluate" in script.functions:
                 return script.call("evaluate", model, batch)
-            return {"loss": mean_of(script.call("loss", model, batch, script.provided["progress"]))}
+            loss, _ = split_result(script.call("loss", model, batch, script.provided["progress"]))
+            return {"loss": mean_of(loss)}
 
     def merge_evaluations(self, exports: list[Tensor]) -> list[tuple[str, float]]:
         self.seeder.seed("summarize")

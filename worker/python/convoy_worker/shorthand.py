@@ -7,7 +7,8 @@ import torch
 
 from .gradient_average import GradientAverage, finish_averages
 from .local_ranks import LocalRank
-from .loss_form import average_loss, build_model, uncompiled
+from .logged_values import ShardValues
+from .loss_form import average_loss, build_model, split_result, uncompiled
 from .optimization import Optimization
 from .rank import Rank
 from .rank_state import RankState
@@ -53,7 +54,9 @@ class Shorthand:
         advance_schedulers(optimization, state, progress.step, progress)
         average.broadcast_buffers()
         with replica.autocast():
-            loss, results = average_loss(replica.script.call("loss", state["model"], batch, progress), samples)
+            returned, values = split_result(replica.script.call("loss", state["model"], batch, progress))
+            loss, results = average_loss(returned, samples)
+        logged = ShardValues(values, replica.warning_log.warn_once)
         average.arm()
         # The rank takes part even if its loss reaches no parameter.
         average.begin_pass()
@@ -74,7 +77,7 @@ class Shorthand:
         # The scaler may have skipped the update, which would leave them pending.
         for parameter in optimization.parameters():
             parameter.grad = None
-        return StepResult(loss.detach(), results)
+        return StepResult(loss.detach(), results, logged)
 
 
 def advance_schedulers(optimization: Optimization, state: dict[str, Any], steps: int, progress: RankProgress) -> None:

@@ -19,6 +19,11 @@ class WarningLog:
         else:
             os.write(2, f"{log_line(warning)}\n".encode(errors="replace"))
 
+    def warn_once(self, warning: str) -> None:
+        """For a warning that each step may give."""
+        if warning not in self.warnings:
+            self.warn(warning)
+
     def new_lines(self) -> list[str]:
         """What the worker has not logged yet."""
         # A script with ranks gives the same warnings for each of them.

@@ -17,6 +17,7 @@ use convoy_engine::{
 };
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
+use convoy_step::logged_values::{LoggedNames, NamedValues};
 use convoy_step::reduce::{ReduceTag, Reducer, noop_reducer};
 use convoy_step::report::{EvaluationCounts, OwnShards, StepReport};
 use convoy_step::slice_copy::SliceCopy;
@@ -28,6 +29,7 @@ use crate::exchange::Slots;
 use crate::idle_buckets::IdleBuckets;
 use crate::interpreter::{Object, invoke};
 use crate::rank_step::computed_shards;
+use crate::slot::Slot;
 use crate::spares::PendingChecks;
 use crate::state::{EngineState, digest_of_text};
 use crate::tensor::TensorBuffer;
@@ -53,8 +55,12 @@ pub(crate) struct ScriptEngine {
     /// The next reduction: each gradient's [`magnitude`](convoy_step::scales::magnitude). In a
     /// group with spares the model's flags follow, because `loss` may change them.
     pub(crate) measured: Arc<HostBuffer<i32>>,
-    /// The last reduction of a step: the [`Counts`](convoy_step::counts::Counts).
-    pub(crate) control: Arc<HostBuffer<i64>>,
+    /// The last reduction of a step: the [`Counts`](convoy_step::counts::Counts), and the sums of
+    /// the logged values.
+    pub(crate) control: Arc<Slot>,
+    /// `None` in a group that is too old to log values.
+    pub(crate) logged_names: Option<LoggedNames>,
+    pub(crate) has_dropped_values: bool,
     /// With ranks, these take the place of `sums` and `measured`.
     pub(crate) slots: Slots,
     /// The shards whose batches are being loaded.
@@ -71,6 +77,7 @@ pub(crate) struct ScriptEngine {
 pub(crate) struct LatestStep {
     pub(crate) times: StepTimes,
     pub(crate) learning_rate: f64,
+    pub(crate) logged_values: NamedValues,
     /// Also set by an evaluation.
     pub(crate) skipped_samples: u64,
     pub(crate) own_shards: OwnShards,
@@ -99,8 +106,11 @@ impl Engine for ScriptEngine {
         reductions.chain(self.slots.reductions()).collect()
     }
 
-    fn connect(&mut self, reducer: Arc<dyn Reducer>, _: GroupVersion) {
+    fn connect(&mut self, reducer: Arc<dyn Reducer>, version: GroupVersion) {
         self.reducer = reducer;
+        let logs_values = version >= GroupVersion::LOGGED_VALUES;
+        self.logged_names = logs_values.then(|| LoggedNames::new(self.spec.data_shards()));
+        self.latest.logged_values.clear();
         self.idle_buckets.reset();
         self.pending.compares_step = false;
         self.pending.has_new_owners = false;
@@ -134,6 +144,10 @@ impl Engine for ScriptEngine {
 
     fn learning_rate(&self) -> f64 {
         self.latest.learning_rate
+    }
+
+    fn take_logged_values(&mut self) -> NamedValues {
+        std::mem::take(&mut self.latest.logged_values)
     }
 
     fn skipped_samples(&self) -> Option<u64> {

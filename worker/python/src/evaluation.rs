@@ -12,6 +12,7 @@ use convoy_data::{BatchRequest, Split, evaluation_requests};
 use convoy_engine::{EngineError, Group};
 use convoy_step::activity;
 use convoy_step::counts::Counts;
+use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::EvaluationCounts;
 
@@ -21,8 +22,6 @@ use crate::interpreter::{Object, call, invoke};
 use crate::link::Link;
 use crate::state::to_tensor;
 use crate::tensor::TensorMemory;
-
-type NamedValues = Vec<(String, f64)>;
 
 impl ScriptEngine {
     /// Evaluates one batch to learn the names of the metrics. That also finds mistakes in the

@@ -1,27 +1,23 @@
 //! The all-reduces that the ranks of a script choose in the course of a step.
 //!
-//! A reducer knows its buffers in advance, by their index. So it gets one *slot* for each
-//! operation, which holds the tensor that Python has submitted.
+//! Each operation has a [`Slot`], which holds the tensor that Python has submitted.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use convoy_collective::{Dtype, Elements, HostBuffer, MemoryLocation, ReduceOp, SharedBuffer};
+use convoy_collective::{HostBuffer, ReduceOp};
 use convoy_engine::SharedReduction;
 use convoy_step::reduce::ReduceError;
 use pyo3::prelude::*;
 
 use crate::link::{Link, group_broken};
+use crate::slot::Slot;
 use crate::tensor::TensorBuffer;
 
 /// The positions in [`Slots::reductions`].
 const SUM: usize = 0;
 const MAX: usize = 1;
 const CONFIRMATION: usize = 2;
-
-/// **Invariant:** its tensor changes only while the slot is not submitted.
-#[derive(Default)]
-struct Slot(Mutex<Option<Arc<TensorBuffer>>>);
 
 #[derive(Clone)]
 pub(crate) struct Slots {
@@ -69,10 +65,10 @@ impl Exchange {
         } else {
             (&self.slots.sum, SUM)
         };
-        if slot.tensor().is_some() {
+        if slot.is_filled() {
             self.wait(py)?;
         }
-        *slot.lock() = Some(Arc::new(tensor));
+        slot.fill(Arc::new(tensor));
         let index = self.first_index + position;
         self.link.submit(index).map_err(group_broken)
     }
@@ -112,47 +108,14 @@ impl Exchange {
         let start = Instant::now();
         let outcome = self.link.finish();
         *locked(&self.waited) += start.elapsed();
-        *self.slots.sum.lock() = None;
-        *self.slots.max.lock() = None;
+        self.slots.sum.clear();
+        self.slots.max.clear();
         outcome
     }
 
     /// The time spent waiting for other workers.
     pub(crate) fn waited(&self) -> Duration {
         *locked(&self.waited)
-    }
-}
-
-impl Slot {
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<TensorBuffer>>> {
-        locked(&self.0)
-    }
-
-    fn tensor(&self) -> Option<Arc<TensorBuffer>> {
-        self.lock().clone()
-    }
-}
-
-/// An empty slot has no elements.
-impl SharedBuffer for Slot {
-    fn dtype(&self) -> Dtype {
-        self.tensor().map_or(Dtype::I64, |tensor| tensor.dtype())
-    }
-
-    fn len(&self) -> usize {
-        self.tensor().map_or(0, |tensor| tensor.len())
-    }
-
-    fn location(&self) -> MemoryLocation {
-        let tensor = self.tensor();
-        tensor.map_or(MemoryLocation::Host, |tensor| tensor.location())
-    }
-
-    fn with_elements(&self, visit: &mut dyn FnMut(Elements<'_>)) {
-        match self.tensor() {
-            Some(tensor) => tensor.with_elements(visit),
-            None => visit(Elements::I64(&mut [])),
-        }
     }
 }
 

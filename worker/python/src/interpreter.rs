@@ -59,6 +59,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "loading",
     "local_ranks",
     "lockstep",
+    "logged_values",
     "loss_checks",
     "loss_form",
     "loss_replica",

@@ -8,6 +8,7 @@
 mod batches;
 mod checks;
 mod compilation;
+mod control;
 mod engine;
 mod evaluation;
 mod exchange;
@@ -21,6 +22,7 @@ mod native;
 mod rank_step;
 mod reader_batches;
 mod shard_sizes;
+mod slot;
 mod spares;
 mod stacks;
 mod state;

@@ -13,7 +13,7 @@ use convoy_engine::{
     Engine, EngineError, EngineLoader, JobDescription, JobPlan, ProbesAhead, Readers, data_threads,
 };
 use convoy_step::activity;
-use convoy_step::counts::CONTROL_ELEMENTS;
+use convoy_step::logged_values::LoggedNames;
 use convoy_step::loss_scale::LossScale;
 use convoy_step::reduce::noop_reducer;
 
@@ -157,6 +157,8 @@ impl ScriptEngine {
         let mut engine = Self {
             flag_count: flags.len(),
             checks: call(&module(classes.checks_module)?, classes.checks, (&replica,))?,
+            logged_names: Some(LoggedNames::new(spec.data_shards())),
+            has_dropped_values: false,
             spec,
             on_gpu,
             plan,
@@ -168,7 +170,7 @@ impl ScriptEngine {
             sums: sums.into_iter().map(Arc::new).collect(),
             idle_buckets: IdleBuckets::new(bucket_members),
             measured: Arc::new(HostBuffer::new(vec![0; scaled_parameters])),
-            control: Arc::new(HostBuffer::new(vec![0; CONTROL_ELEMENTS])),
+            control: Arc::default(),
             slots: Slots::new(),
             loaded_shards: Vec::new(),
             reducer: noop_reducer(),

@@ -9,6 +9,7 @@ use convoy_common::ids::ShardIndex;
 use convoy_engine::{EngineError, StepRequest};
 use convoy_step::activity;
 use convoy_step::counts::Counts;
+use convoy_step::logged_values::NamedValues;
 use convoy_step::report::{OwnShards, StepReport};
 use convoy_step::runs::{GradientStatus, StepOutcome, StepRuns};
 use convoy_step::times::Stopwatch;
@@ -27,6 +28,7 @@ use crate::spares::COMPARED_SHARD;
 #[derive(FromPyObject)]
 struct TrainedStep {
     losses: Vec<f64>,
+    logged: Vec<NamedValues>,
     samples: Vec<SampleResults>,
     are_weights_finite: bool,
     learning_rate: f64,
@@ -116,7 +118,7 @@ impl ScriptEngine {
 
     /// Adds up the counts of all members, which decide whether the step is kept.
     fn judge(
-        &self,
+        &mut self,
         request: StepRequest,
         batches: &[Batch],
         step: &TrainedStep,
@@ -125,11 +127,12 @@ impl ScriptEngine {
         let mut counts = Counts::for_member(request.is_writing, request.next_generation);
         counts.comparison = request.comparison;
         // A shadow's batch and results don't count.
-        for (batch, loss) in batches.iter().zip(&step.losses).take(request.shards) {
+        let batches = &batches[..request.shards];
+        for (batch, loss) in batches.iter().zip(&step.losses) {
             batch.add_to(&mut counts, *loss);
             counts.not_finite += u64::from(!step.are_weights_finite);
         }
-        let counts = self.reduce_counts(counts, link)?;
+        let counts = self.reduce_step(counts, batches, step.logged.clone(), link)?;
         let mut runs = StepRuns::new(request.tag.step, self.state.loss_scale);
         let Some(outcome) = runs.finish_run(counts, GradientStatus::Valid)? else {
             unreachable!("only gradients that are not valid make a step run again");

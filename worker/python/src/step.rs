@@ -9,11 +9,13 @@ use convoy_common::spec::Reproducibility;
 use convoy_engine::{EngineError, StepRequest};
 use convoy_step::activity;
 use convoy_step::counts::Counts;
+use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::ReduceError;
 use convoy_step::report::{OwnShards, StepReport};
 use convoy_step::runs::{GradientStatus, StepOutcome, StepRuns};
 use convoy_step::scales::{Scales, magnitude, power_of_two, update_magnitudes};
 use convoy_step::times::Stopwatch;
+use pyo3::FromPyObject;
 
 use crate::batches::Batch;
 use crate::engine::ScriptEngine;
@@ -21,6 +23,15 @@ use crate::inspection::SampleResults;
 use crate::interpreter::{Object, call, invoke};
 use crate::link::Link;
 use crate::spares::COMPARED_SHARD;
+
+/// A `convoy_worker.loss_replica.RunResults`.
+#[derive(FromPyObject)]
+struct RunResults {
+    magnitudes: Vec<f32>,
+    losses: Vec<f64>,
+    are_buffers_finite: bool,
+    logged: Vec<NamedValues>,
+}
 
 /// A step in progress.
 struct Step {
@@ -86,7 +97,7 @@ impl ScriptEngine {
 
         let link = Link::new(Arc::clone(&self.reducer), step.request.tag);
         let counts = match self.compute_shards(step, &link) {
-            Ok(counts) => self.reduce_counts(counts, &link)?,
+            Ok((counts, logged)) => self.reduce_step(counts, &step.batches, logged, &link)?,
             // A worker that goes on needs its buffers back. One that fails waits for nobody.
             Err(error) if error.is_group_failure() => {
                 return link.finish().map_err(Into::into).and(Err(error));
@@ -107,8 +118,13 @@ impl ScriptEngine {
         Ok(step.runs.finish_run(counts, status)?)
     }
 
-    /// Computes this member's shards, and submits all reductions but the counts, which it returns.
-    fn compute_shards(&mut self, step: &mut Step, link: &Link) -> Result<Counts, EngineError> {
+    /// Computes this member's shards, and submits all reductions but the last. Returns its terms:
+    /// the counts, and what each shard logged.
+    fn compute_shards(
+        &mut self,
+        step: &mut Step,
+        link: &Link,
+    ) -> Result<(Counts, Vec<NamedValues>), EngineError> {
         let request = step.request;
         for index in 0..request.shards {
             if index == step.batches.len() {
@@ -120,8 +136,12 @@ impl ScriptEngine {
         if request.shards == 0 {
             self.contribute_zeros(step, link)?;
         }
-        let (magnitudes, losses, are_buffers_finite): (Vec<f32>, Vec<f64>, bool) =
-            call(&self.replica, "read_results", ())?;
+        let RunResults {
+            magnitudes,
+            losses,
+            are_buffers_finite,
+            logged,
+        } = call(&self.replica, "read_results", ())?;
         step.stopwatch.lap(|times| &mut times.backward);
         self.set_measured(&magnitudes, request)?;
         link.submit(self.sums.len())?;
@@ -135,7 +155,7 @@ impl ScriptEngine {
         }
         let are_finite = magnitudes.iter().all(|magnitude| magnitude.is_finite());
         self.latest.own_shards = OwnShards::new(&counts, Some(are_finite));
-        Ok(counts)
+        Ok((counts, logged))
     }
 
     /// Call after the magnitudes were submitted. Waits for them if any bucket was skipped.
@@ -201,22 +221,6 @@ impl ScriptEngine {
         }
         step.stopwatch.lap(|times| &mut times.backward);
         Ok(())
-    }
-
-    /// The reducer's index for [`ScriptEngine::control`].
-    pub(crate) fn control_index(&self) -> usize {
-        self.sums.len() + 1
-    }
-
-    /// Adds up `counts` over the group, and waits for all reductions of `link`.
-    pub(crate) fn reduce_counts(&self, counts: Counts, link: &Link) -> Result<Counts, ReduceError> {
-        if self.reducer.needs_confirmation() {
-            link.finish()?;
-        }
-        self.control.values().copy_from_slice(&counts.to_control());
-        let submitted = link.submit(self.control_index());
-        link.finish().and(submitted)?;
-        Ok(Counts::from_control(&self.control.values()))
     }
 
     fn apply(&mut self, request: StepRequest, outcome: &StepOutcome) -> Result<(), EngineError> {

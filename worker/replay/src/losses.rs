@@ -1,7 +1,8 @@
 //! The *loss files*, to which each worker appends the losses of its samples after every step.
 //!
-//! A file is [`MAGIC`], followed by length-delimited [`StepLosses`] messages. A step that was
-//! repeated is in the files several times; the record with the highest generation counts.
+//! A file is the magic of its [`Version`], followed by length-delimited [`StepLosses`] messages. A
+//! step that was repeated is in the files several times; the record with the highest generation
+//! counts.
 
 use convoy_common::ids::{Generation, WorkerRef};
 use half::f16;
@@ -9,14 +10,37 @@ use prost::Message;
 
 /// The last byte is the version of the format.
 pub const MAGIC: &[u8; 8] = b"CVYLOSS1";
+const MAGIC_WITH_VALUES: &[u8; 8] = b"CVYLOSS2";
 
 const FILE_PREFIX: &str = "losses-g";
 const FILE_SUFFIX: &str = ".bin";
 
-/// The file, in the job's checkpoint folder, of a worker that first trained in `generation`.
-pub fn file_name(generation: Generation, worker: &WorkerRef) -> String {
-    let (id, incarnation) = (worker.worker, worker.incarnation);
-    format!("{FILE_PREFIX}{generation}-worker-{id}.i{incarnation}{FILE_SUFFIX}")
+/// A worker writes the oldest version that holds its records, so that older commands can read them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Version {
+    Plain,
+    /// Records may have [`StepLosses::values`].
+    WithValues,
+}
+
+impl Version {
+    pub fn magic(self) -> &'static [u8; 8] {
+        match self {
+            Self::Plain => MAGIC,
+            Self::WithValues => MAGIC_WITH_VALUES,
+        }
+    }
+}
+
+/// The file, in the job's checkpoint folder, that a worker begins in `generation`.
+pub fn file_name(generation: Generation, worker: &WorkerRef, version: Version) -> String {
+    let id = worker.worker;
+    let incarnation = worker.incarnation;
+    let marker = match version {
+        Version::Plain => "",
+        Version::WithValues => ".v2",
+    };
+    format!("{FILE_PREFIX}{generation}-worker-{id}.i{incarnation}{marker}{FILE_SUFFIX}")
 }
 
 /// Never true for a name with a folder.
@@ -44,6 +68,28 @@ pub struct StepLosses {
     pub accuracy: Option<f32>,
     #[prost(double, tag = "7")]
     pub learning_rate: f64,
+    /// What a script logged in this step.
+    #[prost(message, repeated, tag = "8")]
+    pub values: Vec<StepValue>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct StepValue {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The mean over the samples of all workers.
+    #[prost(double, tag = "2")]
+    pub value: f64,
+}
+
+impl StepLosses {
+    pub fn required_version(&self) -> Version {
+        if self.values.is_empty() {
+            Version::Plain
+        } else {
+            Version::WithValues
+        }
+    }
 }
 
 /// The samples of a data shard. Labels and predictions are empty unless the network classifies.
@@ -120,10 +166,10 @@ pub struct NotALossFile;
 /// may be killed while it writes.
 ///
 /// # Errors
-/// If the file begins with something else than [`MAGIC`].
+/// If the file begins with something else than the magic of a [`Version`].
 pub fn read(file: &[u8]) -> Result<impl Iterator<Item = StepLosses>, NotALossFile> {
     let (header, mut rest) = file.split_at(MAGIC.len().min(file.len()));
-    if !MAGIC.starts_with(header) {
+    if !MAGIC.starts_with(header) && header != MAGIC_WITH_VALUES {
         return Err(NotALossFile);
     }
     let records = std::iter::from_fn(move || StepLosses::decode_length_delimited(&mut rest).ok());

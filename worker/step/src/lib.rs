@@ -7,6 +7,7 @@ pub mod activity;
 pub mod buckets;
 pub mod counts;
 pub mod element_order;
+pub mod logged_values;
 pub mod loss_scale;
 pub mod reduce;
 pub mod report;

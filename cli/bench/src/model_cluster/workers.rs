@@ -221,6 +221,7 @@ fn progress(job: &Job, run: &JobRun) -> Option<Command> {
         skipped_steps: Vec::new(),
         skipped: 0,
         coordinator_waits: 0,
+        values: Vec::new(),
         time: None,
     };
     Some(Command::RecordProgress { by, progress })

@@ -2,10 +2,15 @@
 
 use std::time::Duration;
 
+use convoy_common::logged_values::LEARNING_RATE;
 use convoy_proto::v1;
+use convoy_status::LoggedValue;
 
 use crate::formatting;
 use crate::summary::completed_epochs;
+
+/// With more for a script's values, the line would not fit a wide terminal.
+const MAX_VALUE_COLUMNS: usize = 48;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StepCount {
@@ -92,16 +97,41 @@ fn line(progress: &v1::Progress) -> String {
     parts.join("  ")
 }
 
-/// Loss, accuracy and speed of the newest step, omitting those that were not measured. A non-finite
-/// loss is reported as a skipped step instead.
+/// Loss, accuracy, logged values and speed of the newest step, omitting those that were not
+/// measured. A non-finite loss is reported as a skipped step instead.
 pub fn step_results(progress: &convoy_status::Progress) -> impl Iterator<Item = String> + use<> {
     let loss = progress.loss.map(|loss| format!("loss {loss:.3}"));
     let accuracy = progress.accuracy.map(formatting::percent_roughly);
     let accuracy = accuracy.map(|share| format!("accuracy {share}"));
     let rate = Some(progress.images_per_second).filter(|rate| *rate > 0.0);
-    [loss, accuracy, rate.map(formatting::rate)]
-        .into_iter()
-        .flatten()
+    let results = loss.into_iter().chain(accuracy);
+    results
+        .chain(logged_values(progress))
+        .chain(rate.map(formatting::rate))
+}
+
+/// The first values that a script logs, as far as they fit into the line.
+fn logged_values(progress: &convoy_status::Progress) -> Vec<String> {
+    let mut parts = Vec::new();
+    let mut columns = 0;
+    for LoggedValue { name, value, .. } in &progress.values {
+        if name == LEARNING_RATE {
+            continue;
+        }
+        let name = formatting::one_line(name);
+        let is_plain = *value == 0.0 || (0.01..1e5).contains(&value.abs());
+        let part = if is_plain {
+            format!("{name} {value:.3}")
+        } else {
+            format!("{name} {value:.2e}")
+        };
+        columns += part.chars().count();
+        if columns > MAX_VALUE_COLUMNS && !parts.is_empty() {
+            break;
+        }
+        parts.push(part);
+    }
+    parts
 }
 
 /// Extrapolates from the average speed so far, including evaluations and checkpoints.

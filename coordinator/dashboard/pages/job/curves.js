@@ -1,4 +1,4 @@
-// How a job's loss, accuracy, learning rate and speed go, with what is told between two answers of the coordinators.
+// How a job's loss, accuracy, logged values, learning rate and speed go, with what is told between two answers of the coordinators.
 
 import { now } from '../../api/clock.js';
 import { metricNames, metricPoints } from '../../api/jobs.js';
@@ -17,6 +17,8 @@ export function makeCurves(refresh) {
   /** Null until it is known. */
   let curve = null;
   let fresh = [];
+  /** For a script: the points of its learning rate and of each value that it logs, by name. */
+  let logged = new Map();
   let evaluations = [];
   let series = null;
 
@@ -25,7 +27,9 @@ export function makeCurves(refresh) {
     if (series) return series;
     const points = [...(curve ?? []), ...fresh];
     const of = (value) => points.map((point) => [point.step, point[value]]);
-    const trained = new Map([['loss', of('loss')], ['accuracy', of('accuracy')]]);
+    const trained = new Map([['loss', of('loss')], ['accuracy', of('accuracy')], ...logged]);
+    const rates = logged.get('learning_rate') ?? of('learning_rate');
+    trained.delete('learning_rate');
     const splits = (name) => [
       { name: 'training', color: 'series-1', isNoisy: true, points: trained.get(name) ?? [] },
       { name: 'test', color: 'series-2', dots: true, points: metricPoints(evaluations, name) },
@@ -34,7 +38,7 @@ export function makeCurves(refresh) {
     const names = new Set([...trained.keys(), ...metricNames([{ evaluations }])]);
     series = {
       metrics: [...names].map((name) => ({ name, splits: splits(name) })).filter((one) => one.splits.length > 0),
-      rate: [{ name: 'learning rate', color: 'series-1', points: of('learning_rate').filter(([, value]) => Number.isFinite(value)) }],
+      rate: [{ name: 'learning rate', color: 'series-1', points: rates.filter(([, value]) => Number.isFinite(value)) }],
       speed: [{ name: 'images/s', color: 'series-3', isNoisy: true, points: of('images_per_second') }],
     };
     return series;
@@ -42,8 +46,9 @@ export function makeCurves(refresh) {
 
   return {
     /** The whole curve. */
-    learn({ points }) {
+    learn({ points, values = [] }) {
       curve = points;
+      logged = new Map(values.map(({ name, points: own }) => [name, own.map(({ step, value }) => [step, value])]));
       const last = points.at(-1)?.step ?? -1;
       fresh = fresh.filter((point) => point.step > last);
       series = null;
@@ -60,6 +65,9 @@ export function makeCurves(refresh) {
       fresh = fresh.filter((point) => point.step < progress.step).slice(-MOST_NEW);
       const { step, loss: value, accuracy, images_per_second } = progress;
       if (images_per_second > 0) fresh.push({ step, unix_ms: now(), loss: value, accuracy, images_per_second });
+      for (const { name, step: at, value: latest } of progress.values ?? []) {
+        logged.set(name, [...(logged.get(name) ?? []).filter(([earlier]) => earlier < at).slice(-MOST_NEW), [at, latest]]);
+      }
       series = null;
     },
 

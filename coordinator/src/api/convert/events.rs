@@ -1,7 +1,6 @@
-//! Protobuf conversions for cluster events and training curves.
+//! Protobuf conversions for cluster events.
 
 use convoy_proto::v1;
-use convoy_state_machine::curve::CurvePoint;
 use convoy_state_machine::event::{Event, EventKind};
 use convoy_wire::not_finite::not_finite_step;
 use tonic::Status;
@@ -69,18 +68,5 @@ fn event(number: u64, event: Event) -> v1::Event {
         generation: subject.generation.map(|generation| generation.0),
         step: subject.step.map(|step| step.0),
         not_finite,
-    }
-}
-
-pub(in crate::api) fn curve(points: &[CurvePoint]) -> v1::CurveReply {
-    let point = |point: &CurvePoint| v1::CurvePoint {
-        step: point.step.0,
-        unix_ms: point.unix_ms,
-        loss: point.loss,
-        accuracy: point.accuracy,
-        images_per_second: point.images_per_second,
-    };
-    v1::CurveReply {
-        points: points.iter().map(point).collect(),
     }
 }

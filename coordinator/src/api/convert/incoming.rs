@@ -5,7 +5,6 @@
 
 use convoy_access::gate::Principal;
 use convoy_common::ids::{ClusterEpoch, EpochIndex, Generation, JobId, NodeId, Rank, StepIndex};
-use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
 use convoy_common::owner::OwnerToken;
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
@@ -15,12 +14,12 @@ use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::membership::WorkerState;
 use convoy_state_machine::node::{NodeOffer, WithheldSlots};
 use convoy_state_machine::records::{
-    CheckpointKey, ClassResult, DatasetFingerprint, Digest, Evaluation, Progress, Slice,
-    SliceReport,
+    CheckpointKey, ClassResult, DatasetFingerprint, Digest, Evaluation, Slice, SliceReport,
 };
 use convoy_wire::{self as common_wire};
 use tonic::Status;
 
+use super::progress::parse_progress;
 use super::{chaos, copies, inputs, load, logs, numerics, recovery, sizes, switch};
 use crate::api::callers;
 use crate::leader::{
@@ -211,7 +210,7 @@ pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerR
             step: StepIndex(failed.step),
             reason: failed.reason,
         },
-        FromWorker::Progress(wire) => WorkerReport::Progress(progress(wire)?),
+        FromWorker::Progress(wire) => WorkerReport::Progress(parse_progress(wire)?),
         FromWorker::Pulse(wire) => WorkerReport::Activity(activity(&wire)?),
         FromWorker::Evaluated(evaluated) => WorkerReport::Evaluated {
             generation: Generation(evaluated.generation),
@@ -280,34 +279,6 @@ fn broken(broken: v1::CollectiveBroken) -> Result<WorkerReport, Status> {
         attempt: common_wire::parse_attempt(broken.attempt.as_ref())?,
         reason: broken.reason,
         unreachable: broken.unreachable_ranks.into_iter().map(Rank).collect(),
-    })
-}
-
-fn progress(wire: v1::Progress) -> Result<Progress, Status> {
-    Ok(Progress {
-        position: common_wire::parse_position(wire.position.as_ref())?,
-        epoch: EpochIndex(wire.epoch),
-        epochs: wire.epochs,
-        steps: wire.steps,
-        loss: wire.loss,
-        accuracy: wire.accuracy,
-        images_per_second: wire.images_per_second,
-        samples: wire.samples,
-        step_seconds: wire.step_seconds,
-        other_seconds: wire.other_seconds,
-        skipped_steps: wire
-            .skipped_steps
-            .into_iter()
-            .take(MAX_LISTED_SKIPPED_STEPS)
-            .map(StepIndex)
-            .collect(),
-        skipped: wire.skipped,
-        coordinator_waits: wire.coordinator_waits,
-        time: wire
-            .time
-            .as_ref()
-            .map(common_wire::parse_time_account)
-            .map(Box::new),
     })
 }
 

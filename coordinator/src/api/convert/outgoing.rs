@@ -8,7 +8,7 @@ use convoy_proto::v1::agent_directive::Directive as ToAgent;
 use convoy_proto::v1::worker_directive::Directive as ToWorker;
 use convoy_state_machine::Rejection;
 use convoy_state_machine::job::{JobTimes, PhaseName};
-use convoy_state_machine::records::{ClassResult, Evaluation, Progress};
+use convoy_state_machine::records::{ClassResult, Evaluation};
 use convoy_state_machine::retention::{best_checkpoint, best_step};
 use convoy_state_machine::view::{DataWait, StallView, WorkerView};
 use convoy_wire as common_wire;
@@ -17,6 +17,7 @@ use tonic::Status;
 
 use super::copies::manifest;
 use super::groups::{prepare, prepare_next};
+use super::progress::progress;
 use super::{chaos, copies, inputs, load, logs, numerics, recovery, slices};
 use crate::api::removals;
 use crate::leader::{AgentDirective, DesiredWorker, LeaderError, NumberedView, WorkerDirective};
@@ -347,25 +348,5 @@ pub(super) fn evaluation(evaluation: &Evaluation) -> v1::Evaluation {
         epoch: sums.map(|sums| common_wire::epoch(evaluation.step, sums)),
         skipped_samples: skipped.map(common_wire::metrics::skipped_samples),
         ..common_wire::metrics::evaluation(evaluation.encoded())
-    }
-}
-
-fn progress(progress: &Progress) -> v1::Progress {
-    v1::Progress {
-        position: Some(common_wire::position(progress.position)),
-        epoch: progress.epoch.0,
-        epochs: progress.epochs,
-        steps: progress.steps,
-        loss: progress.loss,
-        accuracy: progress.accuracy,
-        images_per_second: progress.images_per_second,
-        samples: progress.samples,
-        step_seconds: progress.step_seconds,
-        other_seconds: progress.other_seconds,
-        skipped_steps: progress.skipped_steps.iter().map(|step| step.0).collect(),
-        skipped: progress.skipped,
-        coordinator_waits: progress.coordinator_waits,
-        // The job view reports the time account as goodput instead.
-        time: None,
     }
 }

@@ -153,7 +153,7 @@ async fn fetch_job(api: &Api, job: &str, stale: Option<Stale>) -> Result<Job, Ap
     Ok(convert::job_view(&view).into())
 }
 
-/// Get a job's loss, accuracy, learning rate and throughput over time
+/// Get a job's loss, accuracy, learning rate, throughput and logged values over time
 #[utoipa::path(get, path = "/v1/jobs/{job}/curve", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Curve), ErrorResponses))]
 pub(super) async fn curve(
     State(api): State<Api>,
@@ -162,10 +162,10 @@ pub(super) async fn curve(
 ) -> Result<Json<Curve>, ApiError> {
     let schedule = learning_rate_schedule(&api, &job, stale).await?;
     let job = convert::job_id(&job)?;
-    let points = api
+    let curves = api
         .call_leader(|reply| read_source(stale).event(StateRead::Curve { job, reply }))
         .await?;
-    let mut curve = Curve::from(convert::curve(&points));
+    let mut curve = Curve::from(convert::curve(curves));
     for point in &mut curve.points {
         point.learning_rate = schedule
             .as_ref()

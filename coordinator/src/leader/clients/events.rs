@@ -4,7 +4,7 @@
 //! Long polls wait for it outside the leader loop.
 
 use convoy_common::ids::{JobId, NodeId};
-use convoy_state_machine::curve::{Curve, CurvePoint};
+use convoy_state_machine::curve::JobCurves;
 use convoy_state_machine::event::Event;
 
 use crate::command_log::Log;
@@ -95,11 +95,14 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    /// A job's curve, ordered by step. It is denser for the steps that this leader observed.
-    pub(super) fn curve(&self, id: JobId) -> Result<Vec<CurvePoint>, LeaderError> {
+    /// A job's curves, ordered by step. They are denser for the steps that this leader observed.
+    pub(super) fn curve(&self, id: JobId) -> Result<JobCurves, LeaderError> {
         let job = find_job(&self.cluster, &id)?;
-        let empty = Curve::default();
-        let live_curve = self.jobs.get(&id).map_or(&empty, LiveJob::curve);
-        Ok(job.curve.continued_by(live_curve))
+        let empty = Default::default();
+        let live = self.jobs.get(&id).map_or(&empty, LiveJob::curves);
+        Ok(JobCurves {
+            points: job.curve.continued_by(&live.main),
+            values: job.value_curves.continued_by(&live.values),
+        })
     }
 }

@@ -4,7 +4,7 @@ use convoy_common::ids::{JobId, NodeId};
 use convoy_common::scheduling::JobRequest;
 use convoy_common::stacks::StackGroup;
 use convoy_state_machine::command::Origin;
-use convoy_state_machine::curve::CurvePoint;
+use convoy_state_machine::curve::JobCurves;
 use convoy_state_machine::history::JobLedger;
 use convoy_state_machine::spec::StoredSpec;
 use convoy_state_machine::view::JobSummary;
@@ -64,7 +64,7 @@ pub(crate) enum StateRead {
     },
     Curve {
         job: JobId,
-        reply: Reply<Vec<CurvePoint>>,
+        reply: Reply<JobCurves>,
     },
     /// The whole replicated state, which is cheap to clone.
     State {

@@ -5,19 +5,25 @@ use std::collections::BTreeMap;
 
 use convoy_common::ids::{WorkerId, WorkerRef};
 use convoy_state_machine::Command;
-use convoy_state_machine::curve::{Curve, CurvePoint};
+use convoy_state_machine::curve::{Curve, CurvePoint, ValueCurves};
 use convoy_state_machine::records::Progress;
 use convoy_state_machine::time::MonotonicTime;
 
 use super::JobContext;
 use crate::config::ms;
 
+/// The training curves that this leader has observed. They are denser than the replicated ones.
+#[derive(Debug, Default)]
+pub(in crate::leader) struct LiveCurves {
+    pub(in crate::leader) main: Curve,
+    pub(in crate::leader) values: ValueCurves,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct LiveProgress {
     /// The furthest progress, and the worker that reported it.
     newest: Option<(WorkerRef, Progress)>,
-    /// Denser than the replicated curve.
-    curve: Curve,
+    curves: LiveCurves,
     /// How often each worker has had to wait for the coordinators.
     coordinator_waits: BTreeMap<WorkerId, u64>,
     /// The sum of `coordinator_waits`.
@@ -31,8 +37,8 @@ impl LiveProgress {
         self.newest.as_ref().map(|(_, progress)| progress)
     }
 
-    pub(super) fn curve(&self) -> &Curve {
-        &self.curve
+    pub(super) fn curves(&self) -> &LiveCurves {
+        &self.curves
     }
 
     /// Keeps a member's report if it is the furthest so far, and adds it to the curve.
@@ -62,8 +68,9 @@ impl LiveProgress {
         let newest = self.newest().map(|newest| newest.position);
         if newest.is_none_or(|newest| progress.position >= newest) {
             let unix_ms = cx.proposals.unix_ms();
-            self.curve
-                .add(CurvePoint::from_progress(&progress, unix_ms));
+            let point = CurvePoint::from_progress(&progress, unix_ms);
+            self.curves.main.add(point);
+            self.curves.values.add(&progress);
             self.newest = Some((worker.clone(), progress));
             cx.views.mark_for_tick(&cx.job.id);
         }

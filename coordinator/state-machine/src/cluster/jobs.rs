@@ -9,7 +9,7 @@ use super::Cluster;
 use super::continuations::continue_from;
 use super::queue::check_request;
 use crate::command::{CommandResult, Outcome};
-use crate::curve::Curve;
+use crate::curve::{Curve, ValueCurves};
 use crate::hardware::HardwareHistory;
 use crate::job::{Job, JobPhase, JobTimes, SchedulingState};
 use crate::limits::{
@@ -202,6 +202,7 @@ pub(super) fn new_job(
         times: JobTimes::default(),
         began_unix_ms: None,
         curve: Curve::default(),
+        value_curves: ValueCurves::default(),
         file_copies: Vec::new(),
     }
 }

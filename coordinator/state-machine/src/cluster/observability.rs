@@ -83,6 +83,7 @@ impl Cluster {
         if before < JobStage::Over && after == JobStage::Over {
             job.times.ended = Some(unix_ms);
             job.curve.compact();
+            job.value_curves.compact();
             if self.version >= ClusterVersion::OUTCOME_COUNTS {
                 self.endings.record(&job.phase);
             }
@@ -90,6 +91,7 @@ impl Cluster {
         if is_progress && let Some(progress) = &job.progress {
             let point = CurvePoint::from_progress(progress, unix_ms);
             job.curve.add(point);
+            job.value_curves.add(progress);
         }
     }
 

@@ -27,6 +27,9 @@ impl Cluster {
             // Older builds drop this field, and replicas must not diverge.
             progress.time = None;
         }
+        if self.version < ClusterVersion::LOGGED_VALUES {
+            progress.values.clear();
+        }
         let keeps_rate = self.version >= ClusterVersion::SCHEDULING;
         let job = self.job_mut(&fence.worker.job)?;
         if keeps_rate {

@@ -118,7 +118,8 @@ impl Job {
             forgotten_epochs: self.forgotten_epochs,
             numerics: self.numerics.clone(),
             hardware_moves: self.hardware.moves.clone(),
-            progress: self.progress.clone(),
+            // The format of records is released, and has no logged values.
+            progress: self.progress.clone().map(without_values),
             curve: self.curve.points().to_vec(),
         }
     }
@@ -142,7 +143,8 @@ impl Job {
         self.forgotten_epochs = record.forgotten_epochs;
         self.numerics = record.numerics.map(NumericsClass::truncated);
         self.hardware.moves = record.hardware_moves;
-        self.progress = record.progress.map(|last| Progress { time: None, ..last });
+        let progress = record.progress.map(without_values);
+        self.progress = progress.map(|last| Progress { time: None, ..last });
         for point in record.curve {
             self.curve.add(point);
         }
@@ -167,4 +169,11 @@ impl Checkpoint {
 
 pub(crate) fn bucket_node() -> NodeId {
     NodeId::try_from(BUCKET_NODE.to_owned()).expect("the constant is a valid name")
+}
+
+fn without_values(progress: Progress) -> Progress {
+    Progress {
+        values: Vec::new(),
+        ..progress
+    }
 }

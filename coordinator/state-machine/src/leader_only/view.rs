@@ -289,6 +289,9 @@ fn progress(job: &Job, live: LiveState<'_>) -> Option<Progress> {
     if is_rolled_back || (progress.images_per_second == 0.0 && progress.loss == 0.0) {
         (progress.loss, progress.accuracy) = (NO_LOSS, NO_ACCURACY);
     }
+    if is_rolled_back {
+        progress.values.clear();
+    }
     if stall::has_no_speed(job, live) {
         progress.images_per_second = 0.0;
     }

@@ -326,6 +326,7 @@ pub(super) fn progress(step: u64) -> Progress {
         skipped_steps: Vec::new(),
         skipped: 0,
         coordinator_waits: 0,
+        values: Vec::new(),
         time: None,
     }
 }

@@ -1,9 +1,11 @@
 //! Tests of the event log, job timestamps and training curves.
 
 use convoy_common::ids::{NodeId, ReplicaId, SlotIndex, StepIndex, WorkerId};
+use convoy_common::logged_values::{LoggedValue, MAX_REPORTED_VALUES};
 
 use super::fixtures::*;
 use crate::command::{Command, Envelope};
+use crate::curve::ValuePoint;
 use crate::event::{Event, EventKind};
 use crate::job::JobTimes;
 use crate::node::{NodeOffer, WithheldSlots};
@@ -164,6 +166,48 @@ fn no_op_and_frequent_commands_create_no_event() {
     let trained = scenario.cluster.job(&job("digits-1")).unwrap();
     let steps = trained.curve.points().iter().map(|point| point.step);
     assert!(steps.eq([StepIndex(10), StepIndex(20)]));
+}
+
+fn record_values(scenario: &mut TimedScenario, step: u64, values: &[(&str, u64)]) {
+    let logged = |(name, step): &(&str, u64)| LoggedValue {
+        name: (*name).to_owned(),
+        step: StepIndex(*step),
+        value: 0.5,
+    };
+    let mut progress = progress(step);
+    progress.values = values.iter().map(logged).collect();
+    let by = worker0_fence(&job("digits-1"), 1);
+    scenario.apply_ok(Command::RecordProgress { by, progress });
+}
+
+fn value_steps(scenario: &TimedScenario) -> Vec<(String, Vec<u64>)> {
+    let curves = &scenario.cluster.job(&job("digits-1")).unwrap().value_curves;
+    let curves = curves.continued_by(&Default::default()).into_iter();
+    let steps = |points: Vec<ValuePoint>| points.iter().map(|point| point.0.0).collect();
+    curves.map(|(name, points)| (name, steps(points))).collect()
+}
+
+#[test]
+fn logged_values_have_curves_at_their_own_steps_from_version_7_on() {
+    let mut scenario = TimedScenario::training();
+    record_values(&mut scenario, 5, &[("often", 5)]);
+    assert_eq!(value_steps(&scenario), []);
+    let version = ClusterVersion::LOGGED_VALUES;
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    record_values(&mut scenario, 10, &[("often", 10), ("rare", 8)]);
+    record_values(&mut scenario, 12, &[("often", 12), ("rare", 8)]);
+    record_values(&mut scenario, 20, &[("often", 20), ("rare", 16)]);
+    // The job was rolled back.
+    record_values(&mut scenario, 13, &[("often", 13)]);
+    let expected = [
+        ("often".to_owned(), vec![10, 12, 13]),
+        ("rare".to_owned(), vec![8]),
+    ];
+    assert_eq!(value_steps(&scenario), expected);
+    for step in 14..100 {
+        record_values(&mut scenario, step, &[(&format!("new {step}"), step)]);
+    }
+    assert_eq!(value_steps(&scenario).len(), MAX_REPORTED_VALUES);
 }
 
 #[test]

@@ -99,6 +99,7 @@ pub(crate) fn progress(progress: &Progress) -> WireReport {
         skipped: progress.skipped,
         coordinator_waits: progress.coordinator_waits,
         time: Some(common_wire::time_account(&progress.time)),
+        values: common_wire::logged_values::logged_values(&progress.values),
     })
 }
 

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use convoy_common::ids::{Generation, Phase, Position, Rank, StepIndex, WorkerRef};
+use convoy_common::logged_values::{LEARNING_RATE, curve_name};
 use convoy_common::metrics::{ACCURACY, Metric};
 use convoy_tensorboard::{EventWriter, Scalars, SessionStart};
 
@@ -38,12 +39,15 @@ pub(super) struct CurveWriter {
     /// The names of the evaluation metrics.
     metrics: Vec<String>,
     has_validation: bool,
+    is_script: bool,
     /// Started when this worker first becomes rank 0.
     writer: Option<EventWriter>,
     /// The current file name. Set only while this worker is rank 0.
     file: Option<String>,
     /// [`Progress::step_totals`] at the last recorded point.
     last_totals: (u64, Duration),
+    /// The step of that point.
+    last_step: StepIndex,
 }
 
 impl CurveWriter {
@@ -56,8 +60,10 @@ impl CurveWriter {
             total_steps: job.plan.timeline.total_steps(),
             metrics: job.metric_names.clone(),
             has_validation: job.plan.evaluation.validation_samples > 0,
+            is_script: spec.python.is_some(),
             writer: None,
             file: None,
+            last_step: StepIndex(0),
             last_totals: (0, Duration::ZERO),
         }
     }
@@ -87,6 +93,7 @@ impl CurveWriter {
         });
         self.file = Some(file);
         self.last_totals = progress.step_totals();
+        self.last_step = position.step;
     }
 
     pub(super) fn record_step(&mut self, progress: &Progress, learning_rate: f64) {
@@ -113,6 +120,24 @@ impl CurveWriter {
             STEP_CURVES.map(Cow::Borrowed),
             &values,
         );
+        self.record_logged_values(progress);
+    }
+
+    /// A script may log a value only in steps that get no point, so a point has the latest value
+    /// since the previous one.
+    fn record_logged_values(&mut self, progress: &Progress) {
+        let mut names = Vec::new();
+        let mut values = Vec::new();
+        for logged in &progress.values {
+            if logged.step > self.last_step && logged.name != LEARNING_RATE {
+                names.push(Cow::Owned(curve_name(&logged.name)));
+                values.push(logged.value);
+            }
+        }
+        self.last_step = progress.position.step;
+        if !values.is_empty() {
+            self.write(self.last_step, names.into_iter().zip(values));
+        }
     }
 
     pub(super) fn record_evaluation(&self, step: StepIndex, metrics: &[Metric]) {
@@ -148,28 +173,31 @@ impl CurveWriter {
         names.map(move |name| Cow::Owned(format!("{split}/{name}")))
     }
 
-    /// Training accuracy exists only for networks that measure accuracy; all other curves always
-    /// do.
+    /// Convoy measures the training accuracy only of graphs that classify. All other curves always
+    /// exist.
     fn has_curve(&self, curve: &str) -> bool {
-        curve != "train/accuracy" || self.metrics.iter().any(|name| name == ACCURACY)
+        let has_accuracy = !self.is_script && self.metrics.iter().any(|name| name == ACCURACY);
+        curve != "train/accuracy" || has_accuracy
     }
 
-    /// Records one point on each of the named curves. Does nothing unless this worker is rank 0.
+    /// Records one point on each of the named curves that the job has.
     fn add(
         &self,
         step: StepIndex,
         names: impl IntoIterator<Item = Cow<'static, str>>,
         values: &[f64],
     ) {
+        let points = names.into_iter().zip(values.iter().copied());
+        self.write(step, points.filter(|(name, _)| self.has_curve(name)));
+    }
+
+    /// Does nothing unless this worker is rank 0.
+    fn write(&self, step: StepIndex, points: impl Iterator<Item = (Cow<'static, str>, f64)>) {
         if let (Some(writer), Some(_)) = (&self.writer, &self.file) {
             writer.add(Scalars {
                 time: SystemTime::now(),
                 step: step.0,
-                values: names
-                    .into_iter()
-                    .zip(values.iter().copied())
-                    .filter(|(name, _)| self.has_curve(name))
-                    .collect(),
+                values: points.collect(),
             });
         }
     }
@@ -224,6 +252,8 @@ mod tests {
             total_steps,
             metrics: Vec::new(),
             has_validation: false,
+            is_script: false,
+            last_step: StepIndex(0),
             writer: None,
             file: None,
             last_totals: (0, Duration::ZERO),
@@ -314,6 +344,29 @@ mod tests {
         // The curve's name, followed by its value.
         let point = [b"test/f1\x15".as_slice(), &0.25_f32.to_le_bytes()].concat();
         assert!(bytes.windows(point.len()).any(|part| part == point));
+    }
+
+    #[test]
+    fn script_has_only_its_own_accuracy_also_if_it_logs_it_between_two_points() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut curve_writer = curves(folder.path(), 2 * MAX_POINTS);
+        curve_writer.metrics = vec![ACCURACY.to_owned()];
+        curve_writer.is_script = true;
+        let mut progress = Progress::new(1, curve_writer.total_steps);
+        curve_writer.start_generation(Rank(0), position(1, 0, Phase::Train), &progress);
+        for step in 1..=6 {
+            progress.position = position(1, step, Phase::Train);
+            let values = Vec::from_iter((step == 3).then(|| (ACCURACY.to_owned(), 0.25)));
+            progress.record_values(0.1, &values);
+            curve_writer.record_step(&progress, 0.1);
+        }
+        curve_writer.finish();
+        let file = fs::read_dir(folder.path()).unwrap().next().unwrap();
+        let bytes = fs::read(file.unwrap().path()).unwrap();
+        let tag = b"train/accuracy\x15";
+        let parts = bytes.windows(tag.len() + size_of::<f32>());
+        let values = parts.filter_map(|part| part.strip_prefix(tag));
+        assert_eq!(Vec::from_iter(values), [0.25_f32.to_le_bytes()]);
     }
 
     #[test]

@@ -10,7 +10,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use convoy_common::ids::{Generation, WorkerRef};
-use convoy_replay::losses::{MAGIC, ShardLosses, ShardOutputs, StepLosses, file_name};
+use convoy_replay::losses::{ShardLosses, ShardOutputs, StepLosses, StepValue, Version, file_name};
+use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::StepReport;
 use prost::Message;
@@ -29,6 +30,7 @@ pub(super) struct StepRecord {
     pub(super) report: StepReport,
     pub(super) learning_rate: f64,
     pub(super) shards: Vec<ShardOutputs>,
+    pub(super) values: NamedValues,
 }
 
 pub(super) struct LossFile {
@@ -52,11 +54,12 @@ impl LossFile {
             folder: loaded.spec.checkpoints.folder.join(loaded.me.job.as_str()),
             me: loaded.me.clone(),
             file: None,
+            version: Version::Plain,
             failed_in: None,
         };
         let thread = std::thread::Builder::new().name("losses".to_owned());
         let spawned = thread.spawn(move || {
-            queue.into_iter().for_each(|record| writer.write(&record));
+            queue.into_iter().for_each(|record| writer.write(record));
             drop(is_running);
         });
         if let Err(error) = spawned {
@@ -89,18 +92,20 @@ struct Writer {
     folder: PathBuf,
     me: WorkerRef,
     file: Option<File>,
+    version: Version,
     /// A failed write may leave half a record, which ends the file. The next generation starts
     /// another.
     failed_in: Option<Generation>,
 }
 
 impl Writer {
-    fn write(&mut self, record: &StepRecord) {
+    fn write(&mut self, record: StepRecord) {
         let generation = record.tag.generation;
         if self.failed_in == Some(generation) {
             return;
         }
         let encode = |outputs: &ShardOutputs| ShardLosses::new(outputs.shard, &outputs.losses());
+        let values = record.values.into_iter();
         let message = StepLosses {
             generation: generation.0,
             step: record.tag.step.next().0,
@@ -112,8 +117,16 @@ impl Writer {
                 .map(|correct| correct as f32 / record.report.samples.max(1) as f32),
             learning_rate: record.learning_rate,
             shards: record.shards.iter().map(encode).collect(),
+            values: Vec::from_iter(values.map(|(name, value)| StepValue { name, value })),
         };
-        let open = || create(&self.folder, &file_name(generation, &self.me));
+        if message.required_version() > self.version {
+            self.version = message.required_version();
+            self.file = None;
+        }
+        let open = || {
+            let name = file_name(generation, &self.me, self.version);
+            create(&self.folder, &name, self.version)
+        };
         let written = self.file.take().map_or_else(open, Ok).and_then(|mut file| {
             file.write_all(&message.encode_length_delimited_to_vec())?;
             Ok(file)
@@ -128,9 +141,9 @@ impl Writer {
     }
 }
 
-fn create(folder: &Path, name: &str) -> io::Result<File> {
+fn create(folder: &Path, name: &str, version: Version) -> io::Result<File> {
     std::fs::create_dir_all(folder)?;
     let mut file = File::create_new(folder.join(name))?;
-    file.write_all(MAGIC)?;
+    file.write_all(version.magic())?;
     Ok(file)
 }

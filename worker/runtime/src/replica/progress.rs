@@ -6,6 +6,7 @@ use std::time::Duration;
 use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{EpochIndex, Position};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
+use convoy_common::logged_values::{LEARNING_RATE, LoggedValue, MAX_REPORTED_VALUES};
 use convoy_common::metrics::{NO_ACCURACY, NO_LOSS};
 use convoy_common::timeline::JobTimeline;
 use convoy_step::report::StepReport;
@@ -35,6 +36,8 @@ pub(crate) struct Progress {
     /// Mean loss and accuracy of the latest step, measured here or received in a handover.
     pub(crate) loss: f64,
     pub(crate) accuracy: f64,
+    /// Only for a script: its learning rate, and the latest finite value of each name that it logs.
+    pub(crate) values: Vec<LoggedValue>,
     /// Samples in all completed steps, including those before this worker joined.
     pub(crate) samples: u64,
     /// Steps of the job whose gradients were not finite.
@@ -88,6 +91,7 @@ impl Progress {
         // Derive the epoch from the step, since after a restore there is no other source.
         let epoch = step.saturating_sub(1) / self.steps_per_epoch.max(1);
         self.epoch = EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX));
+        self.values.retain(|logged| logged.step.0 <= step);
         // Forget the skipped steps that a rollback has undone.
         if self.first_skipped.iter().any(|skipped| *skipped >= step) {
             Arc::make_mut(&mut self.first_skipped).retain(|skipped| *skipped < step);
@@ -114,6 +118,28 @@ impl Progress {
         if report.skipped && self.first_skipped.len() < MAX_LISTED_SKIPPED_STEPS {
             let step = completed.position.step.0.saturating_sub(1);
             Arc::make_mut(&mut self.first_skipped).push(step);
+        }
+    }
+
+    /// Call after [`Self::record_step`].
+    pub(crate) fn record_values(&mut self, learning_rate: f64, values: &[(String, f64)]) {
+        self.record_value(LEARNING_RATE, learning_rate);
+        for (name, value) in values {
+            self.record_value(name, *value);
+        }
+    }
+
+    fn record_value(&mut self, name: &str, value: f64) {
+        if !value.is_finite() {
+            return;
+        }
+        let step = self.position.step;
+        if let Some(known) = self.values.iter_mut().find(|known| known.name == name) {
+            known.step = step;
+            known.value = value;
+        } else if self.values.len() < MAX_REPORTED_VALUES {
+            let name = name.to_owned();
+            self.values.push(LoggedValue { name, step, value });
         }
     }
 

@@ -12,6 +12,7 @@ use convoy_common::ids::{Attempt, EpochIndex, Phase, Position, ShardIndex};
 use convoy_engine::{Comparison, EngineError, GroupVersion, StepRequest};
 use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
 use convoy_step::activity;
+use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::StepReport;
 
@@ -243,10 +244,14 @@ impl Training {
         if let Some(skipped) = self.loaded.engine.skipped_samples() {
             self.progress.epoch_skips.add(report.samples, skipped);
         }
-        self.curves
-            .record_step(&self.progress, self.loaded.engine.learning_rate());
+        let learning_rate = self.loaded.engine.learning_rate();
+        let values = self.loaded.engine.take_logged_values();
+        if self.loaded.spec.python.is_some() {
+            self.progress.record_values(learning_rate, &values);
+        }
+        self.curves.record_step(&self.progress, learning_rate);
         sender.publish(&self.progress);
-        self.record_losses(request.tag, report, group)?;
+        self.record_losses(request.tag, report, values, group)?;
         if report.skipped {
             self.diagnose(step, group, sender);
         }
@@ -258,6 +263,7 @@ impl Training {
         &mut self,
         tag: ReduceTag,
         report: StepReport,
+        values: NamedValues,
         group: &JoinedGroup,
     ) -> Result<(), EngineError> {
         let shards = self.loaded.engine.take_shard_outputs()?;
@@ -267,6 +273,7 @@ impl Training {
                 report,
                 learning_rate: self.loaded.engine.learning_rate(),
                 shards,
+                values,
             });
         }
         Ok(())

@@ -1,0 +1,71 @@
+//! The curves of the values that a script logs. Each has its own steps, since a script may log a
+//! value only now and then.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use convoy_common::ids::StepIndex;
+use convoy_common::logged_values::MAX_REPORTED_VALUES;
+use serde::{Deserialize, Serialize};
+
+use super::{Curve, Point};
+use crate::limits::{MAX_ENDED_CURVE_POINTS, MAX_ENDED_VALUE_POINTS};
+use crate::records::Progress;
+
+/// Serialized as a tuple to save space.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ValuePoint(pub StepIndex, pub f32);
+
+/// By name. Names beyond the first [`MAX_REPORTED_VALUES`] are ignored.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ValueCurves(BTreeMap<String, Curve<ValuePoint>>);
+
+impl Point for ValuePoint {
+    fn step(&self) -> StepIndex {
+        self.0
+    }
+}
+
+impl ValueCurves {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds the values of a report. Points after its step were rolled back, and are dropped.
+    pub fn add(&mut self, progress: &Progress) {
+        for curve in self.0.values_mut() {
+            let is_valid = |point: &ValuePoint| point.step() <= progress.position.step;
+            curve
+                .points
+                .truncate(curve.points.partition_point(is_valid));
+        }
+        for logged in &progress.values {
+            if self.0.len() < MAX_REPORTED_VALUES || self.0.contains_key(&logged.name) {
+                let curve = self.0.entry(logged.name.clone()).or_default();
+                curve.add(ValuePoint(logged.step, logged.value as f32));
+            }
+        }
+    }
+
+    /// Downsamples the curves of an ended job for long-term storage.
+    pub(crate) fn compact(&mut self) {
+        let points_per_curve = MAX_ENDED_VALUE_POINTS / self.0.len().max(1);
+        for curve in self.0.values_mut() {
+            curve.compact_to(points_per_curve.min(MAX_ENDED_CURVE_POINTS));
+        }
+    }
+
+    /// [`Curve::continued_by`] for each name.
+    #[must_use]
+    pub fn continued_by(&self, finer: &Self) -> Vec<(String, Vec<ValuePoint>)> {
+        let empty = Curve::default();
+        let join = |name: &String| {
+            let own = self.0.get(name).unwrap_or(&empty);
+            let points = own.continued_by(finer.0.get(name).unwrap_or(&empty));
+            (name.clone(), points)
+        };
+        let names = BTreeSet::from_iter(self.0.keys().chain(finer.0.keys()));
+        names.into_iter().map(join).collect()
+    }
+}

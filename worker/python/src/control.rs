@@ -1,0 +1,79 @@
+//! The last all-reduce of a step or an evaluation: its counters, and the values that a step logs.
+
+use std::sync::Arc;
+
+use convoy_collective::HostBuffer;
+use convoy_common::logged_values::MAX_LOGGED_NAMES;
+use convoy_engine::EngineError;
+use convoy_step::counts::Counts;
+use convoy_step::logged_values::{NamedValues, ShardValues};
+use convoy_step::reduce::ReduceError;
+
+use crate::batches::Batch;
+use crate::engine::ScriptEngine;
+use crate::interpreter::invoke;
+use crate::link::Link;
+use crate::slot::Slot;
+
+impl ScriptEngine {
+    /// The reducer's index for [`ScriptEngine::control`].
+    pub(crate) fn control_index(&self) -> usize {
+        self.sums.len() + 1
+    }
+
+    /// Adds up `counts` over the group, and waits for all reductions of `link`.
+    pub(crate) fn reduce_counts(&self, counts: Counts, link: &Link) -> Result<Counts, ReduceError> {
+        let words = counts.to_control().to_vec();
+        let totals = all_reduce(words, &self.control, self.control_index(), link)?;
+        Ok(Counts::from_control(&totals))
+    }
+
+    /// Like [`Self::reduce_counts`], and also averages what the script logged for each of
+    /// `batches`.
+    pub(crate) fn reduce_step(
+        &mut self,
+        counts: Counts,
+        batches: &[Batch],
+        logged: Vec<NamedValues>,
+        link: &Link,
+    ) -> Result<Counts, EngineError> {
+        let index = self.control_index();
+        let Some(names) = &mut self.logged_names else {
+            return Ok(self.reduce_counts(counts, link)?);
+        };
+        let shard_values = |(batch, values): (&Batch, NamedValues)| ShardValues {
+            shard: batch.request.shard,
+            samples: batch.samples(),
+            values,
+        };
+        let shards = Vec::from_iter(batches.iter().zip(logged).map(shard_values));
+        let sum = |words| all_reduce(words, &self.control, index, link);
+        let (totals, means) = names.reduce(counts, &shards, &sum)?;
+        self.latest.logged_values = means;
+        if let Some(name) = names.first_dropped(&shards)
+            && !std::mem::replace(&mut self.has_dropped_values, true)
+        {
+            let warning = format!(
+                "the script logs more than {MAX_LOGGED_NAMES} names, so {name:?} and later ones are not recorded: log fewer, and keep numbers out of the names"
+            );
+            invoke(&self.replica, "warning_log.warn", (warning,))?;
+        }
+        Ok(totals)
+    }
+}
+
+fn all_reduce(
+    words: Vec<i64>,
+    slot: &Slot,
+    index: usize,
+    link: &Link,
+) -> Result<Vec<i64>, ReduceError> {
+    if link.needs_confirmation() {
+        link.finish()?;
+    }
+    let buffer = Arc::new(HostBuffer::new(words));
+    slot.fill(Arc::clone(&buffer) as _);
+    let submitted = link.submit(index);
+    link.finish().and(submitted)?;
+    Ok(buffer.values().to_vec())
+}
