@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use convoy_cli::script_arguments;
 use convoy_common::spec::JobSpec;
 use serde_json::Value;
 
@@ -13,7 +14,12 @@ pub(crate) fn flatten_spec(spec: &JobSpec) -> anyhow::Result<FlatSpec> {
     // Round-trip through text, since `to_value` widens the f32 0.1 to 0.10000000149011612.
     let json = serde_json::to_string(spec)?;
     flatten_into(serde_json::from_str(&json)?, String::new(), &mut keys);
-    if spec.python.is_some() {
+    if let Some(python) = &spec.python {
+        keys.remove("python.arguments");
+        for (name, value) in script_arguments::values_by_name(&python.arguments) {
+            let key = format!("{}{name}", script_arguments::KEY_PREFIX);
+            keys.insert(key, value.into());
+        }
         // These defaults are written only along with other keys of `[model]`, as in a fork.
         keys.remove("model.stem");
         keys.remove("model.dropout");

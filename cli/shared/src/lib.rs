@@ -22,6 +22,7 @@ pub mod profile;
 pub mod queue;
 pub mod result_file;
 mod runtime;
+pub mod script_arguments;
 pub mod settings;
 pub mod spec_file;
 pub mod starting_weights;

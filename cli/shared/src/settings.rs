@@ -10,6 +10,7 @@ use convoy_common::spec::JobSpec;
 use toml_edit::{DocumentMut, Item, Key, TableLike, Value};
 
 use crate::failure::UsageError;
+use crate::script_arguments;
 
 /// A key with its new value.
 #[derive(Clone, Debug)]
@@ -44,6 +45,11 @@ impl Setting {
     }
 
     fn apply(&self, document: &mut DocumentMut) -> Result<(), UsageError> {
+        if self.key().starts_with(script_arguments::KEY_PREFIX) {
+            return self
+                .apply_to_script_arguments(document)
+                .map_err(|reason| UsageError(format!("--set {self}: {reason}")));
+        }
         let mut table: &mut dyn TableLike = document.as_table_mut();
         for name in &self.tables {
             let inner = table
@@ -78,6 +84,25 @@ impl Setting {
             text => text.into(),
         });
         table.insert(&self.name, Item::Value(value));
+        Ok(())
+    }
+
+    /// Changes one option in the list `python.arguments`.
+    fn apply_to_script_arguments(&self, document: &mut DocumentMut) -> Result<(), String> {
+        let python = document.as_table_mut().get_mut("python");
+        let python = python.and_then(Item::as_table_like_mut);
+        let python = python.ok_or("the spec has no [python]")?;
+        let list = python.get("arguments").and_then(Item::as_array);
+        let word = |value: &Value| value.as_str().map(str::to_owned);
+        let words: Option<Vec<String>> = list.into_iter().flatten().map(word).collect();
+        let mut words = words.ok_or("put each word of python.arguments in quotes")?;
+        // Hydra's names have dots.
+        let parts = self.tables.iter().chain([&self.name]).skip(2);
+        let name = Vec::from_iter(parts.map(Key::get)).join(".");
+        let quoted = self.value.parse::<Value>().ok();
+        let value = quoted.as_ref().and_then(Value::as_str);
+        script_arguments::set(&mut words, &name, value.unwrap_or(&self.value))?;
+        python.insert("arguments", Item::Value(Value::from_iter(words)));
         Ok(())
     }
 }

@@ -63,6 +63,9 @@ pub(crate) struct NewArguments {
     /// The Python for a job with a script; by default CONVOY_PYTHON, or else the active one.
     #[arg(long, value_name = "PATH")]
     pub(crate) python: Option<PathBuf>,
+    /// For a script: its own command line, which the spec keeps as python.arguments.
+    #[arg(last = true, value_name = "ARGUMENT")]
+    pub(crate) script_arguments: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::is_default;
 use crate::document::file_path;
 
+/// Far more than any command line has.
+const MAX_ARGUMENTS: usize = 1_000;
+
 /// Your own PyTorch code.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
@@ -23,6 +26,11 @@ pub struct PythonSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     pub project: Option<PathBuf>,
+    /// The script's command line, as `sys.argv[1:]`. `--set python.arguments.lr=0.1` changes the
+    /// value of `--lr`, or of Hydra's `lr=`. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[garde(length(max = MAX_ARGUMENTS))]
+    pub arguments: Vec<String>,
     /// The functions with which the script trains.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]

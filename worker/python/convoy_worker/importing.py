@@ -51,7 +51,7 @@ def is_code_in(file: str, folder: Path) -> bool:
     return f"{file}/".startswith(f"{folder}/") and not is_installed
 
 
-def import_script(path: Path) -> types.ModuleType:
+def import_script(path: Path, argv: list[str]) -> types.ModuleType:
     def find_in(folder: str) -> machinery.FileFinder:
         # The working directory is the original of the pinned copy, which `sys.path.append("src")`
         # means.
@@ -69,7 +69,7 @@ def import_script(path: Path) -> types.ModuleType:
     loader = UncachedLoader(name, str(path))
     spec = importlib.util.spec_from_file_location(name, path, loader=loader)
     assert spec is not None
-    sys.argv = [str(path)]
+    sys.argv = argv
     sys.path_hooks.insert(0, find_in)
     sys.path[:0] = dict.fromkeys([str(path.parent), str(code_folder(path))])
     module = sys.modules[name] = importlib.util.module_from_spec(spec)

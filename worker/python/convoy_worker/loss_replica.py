@@ -57,7 +57,7 @@ class LossReplica(Replica):
         self.buffers = Buffers(plain, self.device)
         self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn)
         self.gradients = GradientSums(self.optimization.trained, self.device, self.is_bitwise)
-        self.state = State(plain, self.optimization, self.device, self.steps_per_epoch, [self.script.parameters, self.steps])
+        self.state = State(plain, self.optimization, self.device, self.steps_per_epoch, self.script.schedule_settings())
         return [*self.gradients.buckets, *(group.sum for group in self.buffers.groups)]
 
     def trained_sizes(self) -> list[int]:

@@ -80,7 +80,7 @@ class RankReplica(Replica):
     def build_model(self) -> dict[str, Any]:
         if self.datasets.validation_samples or self.script.has_data:
             self.require_evaluate()
-        self.ranks = LocalRanks(self.script, self.setup, self.training["seed"], [self.script.parameters, self.steps])
+        self.ranks = LocalRanks(self.script, self.setup, self.training["seed"], self.script.schedule_settings())
         self.script.state_of_rank_zero = lambda: self.ranks.get_as_rank_zero(0).state.root
         first = self.ranks.get(0).state
         self.sizes = [parameter.numel() for parameter in first.optimized_parameters()]

@@ -148,6 +148,7 @@ class Replica(ABC):
         self.steps_per_epoch = script.provided["steps_per_epoch"] = steps_per_epoch
         self.steps = script.steps = steps
         roots = self.build_model()
+        script.warnings.extend(script.command_line.warnings())
         self.evaluation = Evaluation(script, self.device)
         # The script may have changed the settings.
         self.kernels.apply()

@@ -12,6 +12,7 @@ from typing import Any
 
 from torch import nn
 
+from .command_line import CommandLine
 from .errors import ScriptError
 from .importing import import_script, is_job_code
 from .needed_keys import need
@@ -73,7 +74,9 @@ class Script:
         self.state_of_rank_zero: Callable[[], dict[str, Any]] = dict
         # Set by an adapter that saves attributes of the model. Lists them, given a rank's state.
         self.saved_attributes: Callable[[dict[str, Any]], set[str]] | None = None
-        self.module = import_script(path)
+        self.arguments: list[str] = python.get("arguments", [])
+        self.command_line = CommandLine([str(path), *self.arguments])
+        self.module = import_script(path, self.command_line)
         members = vars(self.module).items()
         self.functions: dict[str, Callable[..., Any]] = {name: value for name, value in members if name in self.contract and is_function(value)}
         self.note_unused_functions()
@@ -98,6 +101,10 @@ class Script:
         if not self.has_sampler and not self.has_data and self.defines(SAMPLER_FUNCTION):
             need("python.sampler", True)
             self.warnings.append("Convoy does not call sampler(); if it should, set python.sampler = true")
+
+    def schedule_settings(self) -> list[object]:
+        """What a scheduler may depend on. Released checkpoints have a digest of the first two."""
+        return [self.parameters, self.steps, *self.arguments]
 
     def call(self, name: str, *arguments: Any) -> Any:
         """Calls a function of the contract. One that the script lacks returns None."""

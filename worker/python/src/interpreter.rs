@@ -31,6 +31,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "buffers",
     "checks",
     "collectives",
+    "command_line",
     "compilation",
     "contents",
     "data_parallel",

@@ -39,6 +39,8 @@ struct Template {
     name: String,
     /// The path as a TOML string.
     script: String,
+    /// The script's command line.
+    arguments: Vec<String>,
     /// `[model]` and `[data]`; empty if the script loads its own data.
     data_tables: String,
     data_shards: u32,
@@ -69,6 +71,9 @@ pub(super) fn is_script(arguments: &NewArguments) -> Result<bool, UsageError> {
         false if has_script_flags || !arguments.settings.is_empty() => {
             "--data, --python and --set are for a script: name a .py file, or leave them out"
         }
+        false if !arguments.script_arguments.is_empty() => {
+            "the arguments after -- are for a script: name a .py file, or leave them out"
+        }
         true if arguments.network.is_some() || arguments.all_layers => {
             "a script builds its own model: leave --network and --all-layers out"
         }
@@ -92,6 +97,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let mut template = Template {
         name,
         script: quote_path(&path_in_spec(script, &out)?)?,
+        arguments: arguments.script_arguments.clone(),
         data_tables: String::new(),
         data_shards,
         min_workers: arguments.workers.and_then(|range| range.min),
@@ -287,6 +293,10 @@ folder = "checkpoints"
             ("sampler", "the script's sampler chooses the samples"),
         ];
         let mut lines = String::new();
+        if !self.arguments.is_empty() {
+            let list = to_toml(&Value::from(self.arguments.clone()));
+            lines += &format!("arguments = {list}\n");
+        }
         for (key, comment) in comments {
             if let Some(value) = self.chosen.get(&format!("python.{key}")) {
                 lines += &format!("{key} = {value}   # {comment}\n");

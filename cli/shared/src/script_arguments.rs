@@ -1,0 +1,183 @@
+//! The options in a script's command line, `python.arguments`, by their names.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// `--set` and comparisons of specs put this before the name of an option.
+pub const KEY_PREFIX: &str = "python.arguments.";
+
+/// One option, such as `--lr 0.1`, `--lr=0.1`, `--amp` or Hydra's `lr=0.1`.
+struct ScriptOption<'a> {
+    /// As it is written, without a value.
+    flag: &'a str,
+    /// The value after an equals sign.
+    joined_value: Option<&'a str>,
+    /// The indexes of its words.
+    words: Range<usize>,
+}
+
+impl ScriptOption<'_> {
+    fn name(&self) -> &str {
+        bare_name(self.flag)
+    }
+}
+
+fn bare_name(flag: &str) -> &str {
+    flag.trim_start_matches(['-', '+'])
+}
+
+/// A negative number is a value.
+fn is_flag(word: &str) -> bool {
+    word.starts_with('-') && word.len() > 1 && word.parse::<f64>().is_err()
+}
+
+/// Only the script knows how many values an option takes, so it is taken to have all words up to
+/// the next option. Hydra's options follow no flag with a missing value.
+fn parse(words: &[String]) -> Vec<ScriptOption<'_>> {
+    let mut options: Vec<ScriptOption<'_>> = Vec::new();
+    for (index, word) in words.iter().enumerate() {
+        let open = options
+            .last_mut()
+            .filter(|last| last.joined_value.is_none() && !is_flag(word))
+            .filter(|last| last.words.len() == 1 || !word.contains('='));
+        match (open, word.split_once('=')) {
+            (Some(open), _) => open.words.end = index + 1,
+            (None, Some((flag, value))) => options.push(ScriptOption {
+                flag,
+                joined_value: Some(value),
+                words: index..index + 1,
+            }),
+            (None, None) if is_flag(word) => options.push(ScriptOption {
+                flag: word,
+                joined_value: None,
+                words: index..index + 1,
+            }),
+            (None, None) => {}
+        }
+    }
+    options
+}
+
+/// The value of each option by its name; `true` for a flag without one. Positional arguments have
+/// their position as their name, from 1.
+#[must_use]
+pub fn values_by_name(words: &[String]) -> BTreeMap<String, String> {
+    let options = parse(words);
+    let mut values = BTreeMap::<String, String>::new();
+    for option in &options {
+        let value = match (option.joined_value, &words[option.words.clone()][1..]) {
+            (Some(value), _) => value.to_owned(),
+            (None, []) => "true".to_owned(),
+            (None, following) => following.join(" "),
+        };
+        let entry = values.entry(option.name().to_owned());
+        entry
+            .and_modify(|earlier| *earlier = format!("{earlier} {value}"))
+            .or_insert(value);
+    }
+    for (index, word) in words.iter().enumerate() {
+        if !options.iter().any(|option| option.words.contains(&index)) {
+            values.insert((index + 1).to_string(), word.clone());
+        }
+    }
+    values
+}
+
+/// Gives the option `name` this value, or removes it if the value is empty. A `name` with its
+/// dashes, or Hydra's `+`, may also add an option.
+///
+/// # Errors
+/// The reason, with a cure.
+pub fn set(words: &mut Vec<String>, name: &str, value: &str) -> Result<(), String> {
+    let options = parse(words);
+    let same_name = |option: &&ScriptOption<'_>| {
+        option.name().replace('-', "_") == bare_name(name).replace('-', "_")
+    };
+    let Some(option) = options.iter().rfind(same_name) else {
+        let added = new_option(name, value)?;
+        words.extend(added);
+        return Ok(());
+    };
+    let flag = option.flag.to_owned();
+    let replacement = match (option.joined_value, option.words.len(), value) {
+        (_, _, "") | (None, 1, "false") => Vec::new(),
+        (Some(_), _, _) => vec![format!("{flag}={value}")],
+        (None, 1, "true") => vec![flag],
+        (None, 1 | 2, _) => vec![flag, value.to_owned()],
+        (None, count, _) => {
+            return Err(format!(
+                "{flag} is followed by {} words, and only the script knows which are its values: write it as {flag}=VALUE in python.arguments, or set the whole list",
+                count - 1
+            ));
+        }
+    };
+    let range = option.words.clone();
+    words.splice(range, replacement);
+    Ok(())
+}
+
+fn new_option(name: &str, value: &str) -> Result<Vec<String>, String> {
+    match value {
+        "" => Err(format!("python.arguments has no option {name} to remove")),
+        "true" if name.starts_with('-') => Ok(vec![name.to_owned()]),
+        "false" if name.starts_with('-') => Ok(Vec::new()),
+        _ if name.starts_with(['-', '+']) => Ok(vec![format!("{name}={value}")]),
+        _ => Err(format!(
+            "python.arguments has no option {name}; to add one, write {KEY_PREFIX}--{name}={value}, or for Hydra '{KEY_PREFIX}\"++{name}\"={value}'"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(line: &str) -> Vec<String> {
+        line.split_whitespace().map(str::to_owned).collect()
+    }
+
+    fn edited(line: &str, name: &str, value: &str) -> Result<String, String> {
+        let mut words = words(line);
+        set(&mut words, name, value).map(|()| words.join(" "))
+    }
+
+    #[test]
+    fn option_is_changed_in_the_form_in_which_it_is_written() {
+        for (line, name, value, expected) in [
+            ("data --lr 0.1 --amp", "lr", "1e-3", "data --lr 1e-3 --amp"),
+            ("--lr=0.1 data", "lr", "2", "--lr=2 data"),
+            ("--min-x -1 -b 8", "min_x", "-2", "--min-x -2 -b 8"),
+            ("a=1 +optim.lr=2", "optim.lr", "3", "a=1 +optim.lr=3"),
+            ("-cn big optim.lr=2", "optim.lr", "3", "-cn big optim.lr=3"),
+            ("--amp --lr 1", "amp", "false", "--lr 1"),
+            ("--amp true", "amp", "false", "--amp false"),
+            ("--amp --lr 1", "lr", "", "--amp"),
+            ("--lr 1", "--amp", "true", "--lr 1 --amp"),
+            ("--lr 1", "--decay", "0", "--lr 1 --decay=0"),
+            ("a=1", "++b", "2", "a=1 ++b=2"),
+        ] {
+            assert_eq!(edited(line, name, value).as_deref(), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn unknown_or_ambiguous_option_is_refused() {
+        let unknown = edited("--lr 1", "rate", "2").unwrap_err();
+        assert!(unknown.contains("python.arguments.--rate=2"), "{unknown}");
+        let ambiguous = edited("--lr 1 data", "lr", "2").unwrap_err();
+        assert!(ambiguous.contains("--lr=VALUE"), "{ambiguous}");
+    }
+
+    #[test]
+    fn every_word_is_part_of_some_value() {
+        let values = values_by_name(&words("data --size 3 4 --amp --tag=a --tag=b"));
+        let expected = [
+            ("1", "data"),
+            ("amp", "true"),
+            ("size", "3 4"),
+            ("tag", "a b"),
+        ];
+        let values = values.iter().map(|(name, value)| (&**name, &**value));
+        assert!(values.eq(expected));
+    }
+}

@@ -1,0 +1,30 @@
+"""The script's `sys.argv`, which notices whether the script reads its arguments."""
+
+from collections.abc import Iterator
+from typing import Any
+
+UNREAD_WARNING = (
+    "the script has not read its command line, so python.arguments has no effect: "
+    'parse it outside `if __name__ == "__main__":`, which Convoy runs only with python.main'
+)
+
+
+class CommandLine(list[str]):
+    is_read = False
+
+    def __getitem__(self, index: Any) -> Any:
+        # Libraries ask for the name of the program.
+        self.is_read |= index != 0
+        return super().__getitem__(index)
+
+    def __iter__(self) -> Iterator[str]:
+        self.is_read = True
+        return super().__iter__()
+
+    def __contains__(self, word: object) -> bool:
+        self.is_read = True
+        return super().__contains__(word)
+
+    def warnings(self) -> list[str]:
+        """Call once the script has built its data and its model."""
+        return [UNREAD_WARNING] if len(self) > 1 and not self.is_read else []
