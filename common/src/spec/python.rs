@@ -48,6 +48,11 @@ pub struct PythonSpec {
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub sampler: bool,
+    /// Call the script's `report()` at each evaluation. It returns images or writes files.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub report: bool,
     /// Clip gradients to this 2-norm, taken over all trained weights. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1e-9, max = 1e9))]

@@ -126,6 +126,14 @@ class Checks(ABC):
         kernels = hash_of([torch.backends.cpu.get_cpu_capability(), kernel_digest(), mixed_precision])
         return files, versions, kernels, hash_of(self.start)
 
+    def report(self, steps: int) -> None:
+        """Only one worker runs the script's `report`, so it must leave the state alone."""
+        if "report" in self.replica.script.functions:
+            state = self.state_digests()
+            self.replica.report(steps)
+            if changed := differences(state, self.state_digests()):
+                raise ScriptError(f"report() changes {list_names(changed)}, but only one worker calls it: let it work on a copy")
+
     def require_unchanged(self, state: Snapshot, function: str) -> None:
         if changed := differences(state, self.state_digests()):
             raise ScriptError(f"{function} changes {list_names(changed)}, but workers call it for different batches: do that in model() or after_step()")

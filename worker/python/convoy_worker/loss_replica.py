@@ -4,7 +4,7 @@ after the other.
 
 import contextlib
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -183,11 +183,11 @@ class LossReplica(Replica):
         finally:
             self.roll_back()
 
-    def evaluate_batch(self, batch: Any, shard: int, first_sample: int) -> Any:
-        self.seeder.seed("evaluate", first_sample)
+    def run_in_eval_mode(self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]) -> Any:
+        self.seeder.seed(*seed)
         with self.keeping_state(), torch.no_grad():
             self.model.eval()
-            results = self.call_evaluate(self.model, batch)
+            results = function(self.model)
             # A module may do more in `train` and `eval` than set its flag.
             self.model.train()
         return results

@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import math
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -265,7 +266,7 @@ class RankReplica(Replica):
         super().begin_evaluation(steps)
         self.evaluated = None
 
-    def evaluate_batch(self, batch: Any, shard: int, first_sample: int) -> Any:
+    def run_in_eval_mode(self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]) -> Any:
         """Each shard is evaluated by its own rank, on the model that `convoy fetch` gives."""
         if not self.evaluated or self.evaluated.rank.index != shard:
             self.evaluated = None
@@ -274,8 +275,8 @@ class RankReplica(Replica):
         modes = [(module, module.training) for module in local.state.modules.values()]
         for module, _ in modes:
             module.eval()
-        local.seeder.seed("evaluate", first_sample)
-        work = functools.partial(self.call_evaluate, self.script.select_evaluated(local.state.root), batch)
+        local.seeder.seed(*seed)
+        work = functools.partial(function, self.script.select_evaluated(local.state.root))
         try:
             (results,) = EvaluationLockstep([Task(local.rank, local.seeder, work)], Peers([shard], self.device), self.script.warnings).run()
         except MissingRank as error:

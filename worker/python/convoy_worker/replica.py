@@ -3,7 +3,7 @@
 import contextlib
 import json
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -25,6 +25,7 @@ from .loss_form import split_result
 from .needed_keys import need
 from .process import importing_torch
 from .read_ahead import ReadAhead
+from .reports import save_images
 from .sample_check import Rules, SampleCheck
 from .sampler import Sampler
 from .script import Script
@@ -129,8 +130,10 @@ class Replica(ABC):
         """From now on, steps have only the first of the data shards."""
 
     @abstractmethod
-    def evaluate_batch(self, batch: Any, shard: int, first_sample: int) -> Any:
-        """Returns what the script's `evaluate` does. Leaves the state unchanged."""
+    def run_in_eval_mode(self, function: Callable[[Any], Any], shard: int, seed: tuple[object, ...]) -> Any:
+        """Calls `function` with the first argument of the script's `evaluate`. Leaves the buffers
+        and flags unchanged.
+        """
 
     @abstractmethod
     def finish_epoch(self, steps: int, metrics: dict[str, float]) -> None:
@@ -205,7 +208,17 @@ class Replica(ABC):
         """Adds a validation batch to the evaluation."""
         batch = self.fetch(source)
         self.evaluation.enter_shard(shard)
-        self.evaluation.add(self.evaluate_batch(batch, shard, first_sample), samples)
+        results = self.run_in_eval_mode(lambda model: self.call_evaluate(model, batch), shard, ("evaluate", first_sample))
+        self.evaluation.add(results, samples)
+
+    def report(self, steps: int) -> None:
+        """Runs the script's `report` after `steps` steps."""
+
+        def call_report(model: Any) -> Any:
+            with torch.no_grad(), self.autocast():
+                return self.script.call("report", model, self.progress(max(steps - 1, 0)))
+
+        save_images(self.run_in_eval_mode(call_report, 0, ("report",)), steps, self.warning_log.warn_once)
 
     def call_evaluate(self, model: Any, batch: Any) -> Any:
         script = self.script

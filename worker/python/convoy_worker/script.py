@@ -35,6 +35,7 @@ CONTRACT = {
 STEP_FUNCTIONS = {"setup": (), "step": ("state", "batch", "progress"), "evaluate": ("state", "batch")}
 MODEL_FUNCTIONS = ("model", "loss", "optimizer", "after_step", "evaluate")
 SAMPLER_FUNCTION = {"sampler": ("dataset",)}
+REPORT_FUNCTION = {"report": ("model", "progress")}
 # What a script of each form must define, apart from its data.
 TRAINING_FUNCTIONS = {"loss": ("model", "loss", "optimizer"), "step": ("setup", "step")}
 # Arguments that Convoy fills in. All others are parameters.
@@ -55,6 +56,8 @@ class Script:
             self.contract = {name: arguments for name, arguments in CONTRACT.items() if name not in MODEL_FUNCTIONS} | STEP_FUNCTIONS
         if self.has_sampler:
             self.contract.update(SAMPLER_FUNCTION)
+        if python.get("report", False):
+            self.contract.update(REPORT_FUNCTION)
         # Only the spec's [data] tell the number of classes.
         self.has_data = "classes" in provided
         self.defaults: dict[str, Any] = {}
@@ -101,6 +104,14 @@ class Script:
         if not self.has_sampler and not self.has_data and self.defines(SAMPLER_FUNCTION):
             need("python.sampler", True)
             self.warnings.append("Convoy does not call sampler(); if it should, set python.sampler = true")
+        if "report" not in self.contract and self.defines_report():
+            need("python.report", True)
+            self.warnings.append("Convoy does not call report(); if it should, set python.report = true")
+
+    def defines_report(self) -> bool:
+        """The name is common, so the function counts only with an argument `progress`."""
+        function: Any = vars(self.module).get("report")
+        return accepts(function, REPORT_FUNCTION["report"]) and list(inspect.signature(function).parameters)[1:2] == ["progress"]
 
     def schedule_settings(self) -> list[object]:
         """What a scheduler may depend on. Released checkpoints have a digest of the first two."""
@@ -144,7 +155,7 @@ class Script:
         raise ScriptError(f"{subject}: give the argument a default, or pass `--set python.parameters.{name}=VALUE`")
 
     def check_functions(self) -> None:
-        required = [name for name in ("model", "setup", "dataset", "loss", "step", "optimizer", "sampler") if name in self.contract]
+        required = [name for name in ("model", "setup", "dataset", "loss", "step", "optimizer", "sampler", "report") if name in self.contract]
         if self.has_data:
             required.remove("dataset")
         if missing := [f"{name}({', '.join(self.contract[name])})" for name in required if name not in self.functions]:

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use convoy_checkpoint::{Dtype, TensorView};
 use convoy_common::best::{RankingMetric, direction_warning, is_reserved};
-use convoy_common::ids::{EpochIndex, ShardIndex};
+use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::limits::{MAX_METRIC_NAME_BYTES, MAX_METRICS};
 use convoy_common::metrics::{ACCURACY, LOSS, NO_LOSS};
 use convoy_common::spec::BestIs;
@@ -111,6 +111,10 @@ impl ScriptEngine {
             counts.samples += batch.samples();
             counts.skipped_samples += batch.skipped;
         }
+        // Before the reduction, so that an evaluation is repeated if its report was interrupted.
+        if split == Split::Test && group.shards.contains(&ShardIndex(0)) {
+            self.report(tag.step)?;
+        }
         let totals = self.reduce_counts(counts, &Link::new(Arc::clone(&self.reducer), tag))?;
         self.latest.skipped_samples = totals.skipped_samples;
         let results = match totals.samples {
@@ -135,6 +139,12 @@ impl ScriptEngine {
                 .map(|name| value_of(&results, name).unwrap_or(f64::NAN))
                 .collect(),
         })
+    }
+
+    /// Lets the script write its images and files after `step` steps.
+    pub(crate) fn report(&self, step: StepIndex) -> Result<(), EngineError> {
+        let report = || invoke(&self.checks, "report", (step.0,));
+        activity::during("running report()", report)
     }
 
     /// Returns `None` without validation data. The loader's datasets are set to `epoch`.

@@ -3,7 +3,7 @@
 use convoy_process::Signal;
 use convoy_step::activity;
 use convoy_step::buckets::{BucketLayout, GPU_BUCKET_ELEMENTS, RING_BUCKET_ELEMENTS};
-use pyo3::exceptions::PyOSError;
+use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
 use twox_hash::XxHash3_128;
 
@@ -17,6 +17,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(bucket_layout, module)?)?;
     module.add_function(wrap_pyfunction!(die_with_parent, module)?)?;
     module.add_function(wrap_pyfunction!(digest, module)?)?;
+    module.add_function(wrap_pyfunction!(encode_png, module)?)?;
     module.add_function(wrap_pyfunction!(list_samples, module)?)?;
     module.add_function(wrap_pyfunction!(set_activity, module)?)?;
     module.add_function(wrap_pyfunction!(redirect_library, module)?)?;
@@ -67,6 +68,21 @@ fn digest(tensors: &Bound<'_, PyAny>) -> PyResult<String> {
         hasher.write(tensor?.extract::<TensorMemory>()?.values());
     }
     Ok(format!("{:032x}", hasher.finish_128()))
+}
+
+/// `pixels` has the red, green and blue bytes of each pixel, row by row.
+#[pyfunction]
+fn encode_png(pixels: TensorMemory, width: u32, height: u32) -> PyResult<Vec<u8>> {
+    let mut file = Vec::new();
+    let mut encoder = png::Encoder::new(&mut file, width, height);
+    encoder.set_color(png::ColorType::Rgb);
+    encoder.set_compression(png::Compression::Fast);
+    let written = encoder.write_header().and_then(|mut writer| {
+        writer.write_image_data(pixels.values())?;
+        writer.finish()
+    });
+    written.map_err(|error| PyValueError::new_err(error.to_string()))?;
+    Ok(file)
 }
 
 /// The shared library that is built from `redirect/redirect.c`.

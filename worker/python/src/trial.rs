@@ -101,6 +101,8 @@ fn try_steps(
         // A script may set attributes in the first step of an epoch, so check the one after it.
         engine.check_drift(StepIndex((second.0 + 2).min(timeline.total_steps())))?;
     }
+    invoke(&engine.replica, "begin_evaluation", (second.next().0,))?;
+    engine.report(second.next())?;
     let (parameters, notes, mut warnings): (String, _, Vec<String>) = call(&trial, "report", ())?;
     if !is_finite {
         warnings.push(

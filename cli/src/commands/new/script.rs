@@ -31,7 +31,13 @@ use crate::{ranking, script_check};
 const ASSUMED_GPU_BYTES: u64 = 16 << 30;
 
 /// The keys whose values the check finds out from the script, unless `--set` gives them.
-const CHOSEN_KEYS: [&str; 4] = ["python.form", "python.ranks", "python.sampler", BATCH_KEY];
+const CHOSEN_KEYS: [&str; 5] = [
+    "python.form",
+    "python.ranks",
+    "python.sampler",
+    "python.report",
+    BATCH_KEY,
+];
 const BATCH_KEY: &str = "training.global_batch";
 
 /// The parts of the spec that are known before the check.
@@ -291,6 +297,7 @@ folder = "checkpoints"
             ),
             ("ranks", "each data shard is a rank of torch.distributed"),
             ("sampler", "the script's sampler chooses the samples"),
+            ("report", "the script's report() runs at each evaluation"),
         ];
         let mut lines = String::new();
         if !self.arguments.is_empty() {

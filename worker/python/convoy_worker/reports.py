@@ -1,0 +1,51 @@
+"""Saves the images that `report()` returns among the job's files; see `common/src/output_files.rs`.
+"""
+
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+from .errors import ScriptError
+from .images import ImageTooLarge, encode
+
+# As `OUTPUT_VARIABLE` in `worker/session/src/lib.rs`.
+OUTPUT_FOLDER = Path(os.environ.get("CONVOY_OUTPUT_DIR", "."))
+MAX_IMAGES = 16
+MAX_NAME_BYTES = 64
+
+
+def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
+    """A job goes on if an image exceeds a limit, or can't be written."""
+    if not isinstance(returned, Mapping | None):
+        raise ScriptError(f'report() must return a dict of images, such as {{"samples": tensor}}, or None, not {type(returned).__name__}')
+    images = list((returned or {}).items())
+    if len(images) > MAX_IMAGES:
+        warn(f"report() returns more than {MAX_IMAGES} images, and only the first are saved: return a batch under one name")
+    for name, image in images[:MAX_IMAGES]:
+        if not (isinstance(name, str) and name.isprintable() and 0 < len(name.encode()) <= MAX_NAME_BYTES):
+            raise ScriptError(f"report() returns an image named {name!r:.100}, but a name is a text of 1 to {MAX_NAME_BYTES} printable bytes")
+        try:
+            write_whole(image_path(name, steps), encode(name, image))
+        except ImageTooLarge as error:
+            warn(f"an image of report() is not saved, since {error}: scale it down")
+        except OSError as error:
+            warn(f"an image of report() is not saved in {OUTPUT_FOLDER}: {error.strerror}")
+
+
+def image_path(name: str, steps: int) -> Path:
+    encoded = quote(name, safe="")
+    visible = f"%2E{encoded[1:]}" if encoded.startswith(".") else encoded
+    return OUTPUT_FOLDER / "images" / f"step-{steps:08}" / f"{visible}.png"
+
+
+def write_whole(path: Path, content: bytes) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    # A worker that was evicted may still be writing the same image.
+    temporary = path.with_name(f".{os.urandom(8).hex()}.convoy.tmp")
+    try:
+        temporary.write_bytes(content)
+        temporary.replace(path)
+    finally:
+        temporary.unlink(missing_ok=True)
