@@ -1,6 +1,7 @@
 //! `convoy new`: detects the layout of a dataset and generates a job spec for it, or for a
 //! script.
 
+mod chosen_keys;
 mod data_keys;
 mod network;
 mod recipe;

@@ -31,6 +31,12 @@ pub struct PythonSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[garde(length(max = MAX_ARGUMENTS))]
     pub arguments: Vec<String>,
+    /// Run the script as `__main__`, and take over where it calls `train()` of a Hugging Face
+    /// `Trainer` or `fit()` of a Lightning `Trainer`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub main: bool,
     /// The functions with which the script trains.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]

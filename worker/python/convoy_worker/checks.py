@@ -20,6 +20,7 @@ from .inspection import Inspection
 from .kernel_probe import kernel_digest
 from .kernel_settings import needs_unfused_attention
 from .replica import Replica
+from .reports import save_model_files
 from .sources import MAX_VERSIONS, shorten
 
 Probe = dict[str, str]
@@ -128,6 +129,7 @@ class Checks(ABC):
 
     def report(self, steps: int) -> None:
         """Only one worker runs the script's `report`, so it must leave the state alone."""
+        save_model_files(self.replica.script)
         if "report" in self.replica.script.functions:
             state = self.state_digests()
             self.replica.report(steps)

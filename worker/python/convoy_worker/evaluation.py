@@ -15,6 +15,14 @@ from .script import Script
 from .tensors import digest, pack, unpack
 
 
+class BatchOutputs(dict[str, Any]):
+    """The means of a batch, and outputs from which the script computes metrics of all batches."""
+
+    def __init__(self, means: Mapping[str, Any], outputs: Any) -> None:
+        super().__init__(means)
+        self.outputs = outputs
+
+
 class Evaluation:
     def __init__(self, script: Script, device: torch.device) -> None:
         self.script, self.device = script, device
@@ -37,6 +45,8 @@ class Evaluation:
 
     def reset(self) -> None:
         self.sums: list[tuple[str, Any, Any]] = []
+        # Each batch's first sample, and its `BatchOutputs.outputs`.
+        self.outputs: list[tuple[int, Any]] = []
         for metric in self.named.values():
             metric.reset()
 
@@ -50,10 +60,12 @@ class Evaluation:
                 module.values()
         return [module for module in modules if isinstance(module, sys.modules["torchmetrics"].Metric)]
 
-    def add(self, results: Any, samples: int) -> None:
+    def add(self, results: Any, first_sample: int, samples: int) -> None:
         """Adds what `evaluate` returned for a batch."""
         if not isinstance(results, Mapping | None):
             raise ScriptError(f"evaluate() must return a dict of metrics or None, not {type(results).__name__}")
+        if isinstance(results, BatchOutputs):
+            self.outputs.append((first_sample, results.outputs))
         for name, value in (results or {}).items():
             is_pair = isinstance(value, tuple | list) and len(value) == 2
             total, count = (as_number(name, value[0]), as_number(name, value[1])) if is_pair else (as_number(name, value) * samples, samples)
@@ -63,7 +75,8 @@ class Evaluation:
         """Sets aside the results of the current shard if the next batch belongs to another."""
         if self.shard is not None and self.shard != shard:
             states = [copy_states(metric) for metric in self.all_metrics()]
-            self.shards[self.shard] = add_up(self.sums), states
+            # Workers of older releases, which have no outputs, expect two parts.
+            self.shards[self.shard] = (add_up(self.sums), states, *self.outputs)
             self.reset()
         self.shard = shard
 
@@ -81,11 +94,14 @@ class Evaluation:
     def merge(self, exports: list[Tensor]) -> dict[str, float]:
         """The metrics over the shards of all workers."""
         shards = {shard: result for packed in exports for shard, result in Decoder(unpack(packed), self.device, {}).value.items()}
-        sums, states = zip(*(shards[shard] for shard in sorted(shards)), strict=True)
+        sums, states = zip(*(shards[shard][:2] for shard in sorted(shards)), strict=True)
+        outputs = dict(batch for parts in shards.values() for batch in parts[2:])
         results = {name: total / count if count else float("nan") for name, total, count in add_up([row for rows in sums for row in rows])}
         for metric, *metric_states in zip(self.all_metrics(), *states, strict=True):
             merge_states(metric, metric_states)
         summary = self.script.call("summarize", self.metrics) if "summarize" in self.script.functions else self.scalars()
+        if outputs and self.script.summarize_outputs:
+            summary = self.script.summarize_outputs([outputs[first_sample] for first_sample in sorted(outputs)])
         results.update((name, as_number(name, value)) for name, value in summary.items())
         self.begin()
         return {str(name).lower() if str(name).lower() in ("loss", "accuracy") else str(name): value for name, value in results.items()}

@@ -1,4 +1,6 @@
-"""Imports a script as `python script.py` would run it, except that `__name__` is not "__main__"."""
+"""Imports a script as `python script.py` would run it, except that `__name__` is "__main__" only
+with `python.main`.
+"""
 
 import functools
 import importlib.util
@@ -15,6 +17,7 @@ from torch.optim.optimizer import register_optimizer_step_pre_hook
 from .errors import ScriptError
 from .pins import COPY
 from .process import START_FOLDER
+from .takeover import Takeover, TrainerCall
 
 
 class UncachedLoader(machinery.SourceFileLoader):
@@ -51,7 +54,9 @@ def is_code_in(file: str, folder: Path) -> bool:
     return f"{file}/".startswith(f"{folder}/") and not is_installed
 
 
-def import_script(path: Path, argv: list[str]) -> types.ModuleType:
+def import_script(path: Path, argv: list[str], is_main: bool) -> tuple[types.ModuleType, TrainerCall | None]:
+    """Also returns the call with which the script has started a Trainer, which ends it."""
+
     def find_in(folder: str) -> machinery.FileFinder:
         # The working directory is the original of the pinned copy, which `sys.path.append("src")`
         # means.
@@ -63,9 +68,13 @@ def import_script(path: Path, argv: list[str]) -> types.ModuleType:
         return machinery.FileFinder(folder, (machinery.ExtensionFileLoader, machinery.EXTENSION_SUFFIXES), (UncachedLoader, machinery.SOURCE_SUFFIXES))
 
     def refuse_training(*_: Any) -> None:
-        raise ScriptError(f'{path.name} trains while it is imported: put its training loop below `if __name__ == "__main__":`')
+        if is_main:
+            raise ScriptError(f"{calling_line(path)} trains without a Trainer of Hugging Face or Lightning: port that loop, and remove python.main")
+        raise trains_at_import(path)
 
     name = path.stem if path.stem.isidentifier() and path.stem not in sys.modules else "convoy_script"
+    if is_main:
+        name = "__main__"
     loader = UncachedLoader(name, str(path))
     spec = importlib.util.spec_from_file_location(name, path, loader=loader)
     assert spec is not None
@@ -73,6 +82,11 @@ def import_script(path: Path, argv: list[str]) -> types.ModuleType:
     sys.path_hooks.insert(0, find_in)
     sys.path[:0] = dict.fromkeys([str(path.parent), str(code_folder(path))])
     module = sys.modules[name] = importlib.util.module_from_spec(spec)
-    with register_optimizer_step_pre_hook(refuse_training):
+    takeover = Takeover(is_main, functools.partial(calling_line, path))
+    with register_optimizer_step_pre_hook(refuse_training), takeover.intercepting():
         loader.exec_module(module)
-    return module
+    return module, takeover.call
+
+
+def trains_at_import(path: Path) -> ScriptError:
+    return ScriptError(f'{path.name} trains while it is imported: put its training loop below `if __name__ == "__main__":`')

@@ -20,9 +20,10 @@ from torchmetrics import Metric, MetricCollection
 from .attributes import differences
 from .errors import ScriptError, list_names
 from .lightning_ranks import rank_trainer
-from .lightning_validation import REDUCTIONS, Records, end_validation, own_attributes, reduce_logged
+from .lightning_validation import REDUCTIONS, Records, end_validation, metric_name, own_attributes, reduce_logged
 from .needed_keys import need
 from .rank import Rank
+from .recipe import sampler_of
 from .script import Script, is_function
 
 BATCH_HOOKS = ("on_before_batch_transfer", "transfer_batch_to_device", "on_after_batch_transfer")
@@ -30,7 +31,6 @@ SUPPORTED_HOOKS = (*BATCH_HOOKS, "configure_model", "configure_optimizers", "on_
 # Also run with manual optimization.
 TRAINING_HOOKS = ("on_fit_start", "on_train_start", "on_train_epoch_start", "on_train_epoch_end", "on_train_batch_start", "on_train_batch_end")
 HOOK_NAME = re.compile(r"(on|configure|optimizer)_.*|backward|lr_scheduler_step|teardown|test_step|predict_step")
-LOSS_NAMES = ("val_loss", "val/loss", "valid_loss", "valid/loss", "validation_loss", "validation/loss", "loss_val", "loss/val")
 # What takes the place of a hook or of an argument of the Trainer.
 REPLACEMENTS = {
     "max_epochs": "training.epochs",
@@ -77,10 +77,8 @@ class Adapter:
         packages = [sys.modules[name] for name in ("lightning.pytorch", "pytorch_lightning") if name in sys.modules]
         self.module_types = tuple(package.LightningModule for package in packages)
         self.data_types = tuple(package.LightningDataModule for package in packages)
-        self.calls = [node for node in ast.walk(ast.parse(inspect.getsource(script.module))) if isinstance(node, ast.Call)]
-        self.build_module = self.find_builder("model", self.module_types)
-        self.build_data = self.find_builder("dataset", () if script.has_data else self.data_types)
-        self.build_validation = self.find_builder("validation_dataset", ())
+        self.syncs_batch_norm = False
+        self.find_sources()
         # A DataLoader keeps its collate_fn, which may wrap a function that happens to be named `collate`.
         self.collate = script.bind(script.functions["collate"], 1) if {"dataset", "collate"} <= script.functions.keys() else data.default_collate
         self.utilities = packages[0].utilities
@@ -92,11 +90,19 @@ class Adapter:
         self.logged: list[Any] = []
         # What each rank has logged in the training step that it is in.
         self.training_values: dict[int, dict[str, Any]] = {}
-        self.syncs_batch_norm = False
         for module_type in self.module_types:
             module_type.log = self.log  # On the class, to cover nested and copied modules.
         if script.has_data:
             script.notes.append("the spec's [data] replaces any LightningDataModule, train_dataloader() and val_dataloader()")
+        script.notes.append("Lightning: no Trainer or callback runs, and batch_idx is 0 in validation_step")
+
+    def find_sources(self) -> None:
+        """Sets the functions that build the module and its data, and warns of what they bypass."""
+        script = self.script
+        self.calls = [node for node in ast.walk(ast.parse(inspect.getsource(script.module))) if isinstance(node, ast.Call)]
+        self.build_module = self.find_builder("model", self.module_types)
+        self.build_data = self.find_builder("dataset", () if script.has_data else self.data_types)
+        self.build_validation = self.find_builder("validation_dataset", ())
         for call in self.calls_of("Trainer"):
             if "sync_batchnorm=True" in map(ast.unparse, call.keywords):
                 need("python.ranks", True)
@@ -109,7 +115,6 @@ class Adapter:
         for name, key in LOADER_PARAMETERS.items():
             if name in script.parameters:
                 self.warn(f"python.parameters.{name} does not change how Convoy loads batches; set this instead", [key])
-        script.notes.append("Lightning: no Trainer or callback runs, and batch_idx is 0 in validation_step")
 
     def all_gather(self, tensor: Any, **_: Any) -> Any:
         self.script.note_collective("all_gather")
@@ -238,7 +243,7 @@ class Adapter:
         if source.batch_sampler is None:
             raise ScriptError(f"{hook}() has batch_size=None, but Convoy forms the batches: let the data set return single samples, and set a batch_size")
         if hook == "train_dataloader":
-            self.script.loader_batch_size = source.batch_size
+            self.read_training_loader(source)
         sampler = sampler_of(source)
         if isinstance(sampler, data.SubsetRandomSampler):
             # Ignoring a split by samplers would train on the validation samples.
@@ -256,6 +261,9 @@ class Adapter:
         self.warn(f"Convoy takes every sample of {hook}() once an epoch, and does not run", unused)
         self.script.notes.append(f"{hook}(): only dataset and collate_fn are used; training.global_batch replaces batch_size={source.batch_size}")
         return source
+
+    def read_training_loader(self, loader: Any) -> None:
+        self.script.loader_batch_size = loader.batch_size
 
     @cached_property
     def train_loader(self) -> Any:
@@ -317,7 +325,12 @@ class Adapter:
     def metrics(self) -> dict[str, Any]:
         return {"self.log": self.records, **self.module_metrics}
 
+    def epoch_progress(self, progress: Any) -> Any:
+        """`progress` in the epochs that Lightning would count."""
+        return progress
+
     def enter(self, model: Any, progress: Any, training: bool) -> None:
+        progress = self.epoch_progress(progress)
         # With ranks, the module has a trainer of its own.
         for trainer in (self.trainer, model.trainer):
             vars(trainer).update(current_epoch=progress.epoch, global_step=progress.step + (not training), is_last_batch=progress.ends_epoch)
@@ -340,7 +353,7 @@ class Adapter:
     def loss(self, model: Any, batch: Any, progress: Any) -> Any:
         self.enter(model, progress, training=True)
         with self.collecting_values() as values:
-            output = call_step(model.training_step, self.transfer(model, batch), progress.step % progress.steps_per_epoch)
+            output = call_step(model.training_step, self.transfer(model, batch), progress.step % self.epoch_progress(progress).steps_per_epoch)
         model.trainer.global_step += 1  # As Lightning's schedulers see it.
         self.reset_training_metrics()
         loss = output.get("loss") if isinstance(output, dict) else output
@@ -428,11 +441,6 @@ def call_step(step: Callable[..., Any], batch: Any, index: int) -> Any:
     return step(batch) if len(inspect.signature(step).parameters) == 1 and not takes(step, "args") else step(batch, index)
 
 
-def sampler_of(loader: Any) -> Any:
-    """`training.global_batch` replaces a plain batch sampler."""
-    return loader.batch_sampler.sampler if type(loader.batch_sampler) is data.BatchSampler else loader.batch_sampler
-
-
 def takes_each_sample_once(sampler: Any, dataset: Any) -> bool:
     if type(sampler) is data.DistributedSampler and sampler.num_replicas == torch.distributed.group.WORLD.size():
         return True
@@ -445,10 +453,6 @@ def takes(function: Callable[..., Any], argument: str) -> bool:
 
 def as_list(value: Any) -> list[Any]:
     return list(value) if isinstance(value, list | tuple) else [] if value is None else [value]
-
-
-def metric_name(logged_name: str) -> str:
-    return "loss" if logged_name in LOSS_NAMES else logged_name
 
 
 def with_replacement(name: str, text: str) -> str:

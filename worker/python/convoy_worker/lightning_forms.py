@@ -2,13 +2,14 @@
 
 from .errors import ScriptError
 from .lightning import Adapter
+from .lightning_main import MainAdapter
 from .lightning_manual import ManualOptimization
 from .script import Script
 
 
 def adapt(script: Script) -> None:
     """Adds the functions that `script` lacks. Those that it defines take precedence over hooks."""
-    adapter = Adapter(script)
+    adapter = MainAdapter(script, script.trainer_call) if script.trainer_call else Adapter(script)
     functions = script.functions
     script.select_evaluated = lambda state: state["model"]
     if script.form == "step":

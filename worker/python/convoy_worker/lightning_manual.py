@@ -10,9 +10,10 @@ from torch import Tensor
 from .attributes import global_ids
 from .errors import ScriptError
 from .gradient_average import GradientAverage
-from .lightning import LOSS_NAMES, Adapter, as_list, call_step
+from .lightning import Adapter, as_list, call_step
 from .lightning_attributes import ModuleAttributes
 from .lightning_ranks import lightning_package
+from .lightning_validation import LOSS_NAMES
 from .loss_form import enter_training_mode
 
 

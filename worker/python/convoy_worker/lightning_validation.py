@@ -10,6 +10,7 @@ from .attributes import MODULE_INTERNALS, Attributes, Snapshot, differences
 from .errors import ScriptError
 
 REDUCTIONS: dict[str, Callable[[list[float]], float]] = {"sum": sum, "min": min, "max": max}
+LOSS_NAMES = ("val_loss", "val/loss", "valid_loss", "valid/loss", "validation_loss", "validation/loss", "loss_val", "loss/val")
 
 
 class Records(Metric):
@@ -26,6 +27,10 @@ class Records(Metric):
 
     def compute(self) -> None:
         """Unused: `Adapter.summarize` reads the state."""
+
+
+def metric_name(logged_name: str) -> str:
+    return "loss" if logged_name in LOSS_NAMES else logged_name
 
 
 def own_attributes(module: Any) -> Snapshot:

@@ -58,7 +58,7 @@ class Replica(ABC):
         spec = json.loads(spec_json)
         self.python = spec["python"]
         self.training = spec["training"]
-        self.data_shards = data_shards
+        self.data_shards = self.training["data_shards"] = data_shards
         self.keeps_comparing = spec.get("checks", {}).get("recompute_every_steps") != 0
         self.is_bitwise = self.training["reproducibility"] == "bitwise"
         self.device = torch.device("cuda:0" if on_gpu else "cpu")
@@ -75,13 +75,13 @@ class Replica(ABC):
         self.join_world(path)
         self.seeder.seed("import")
         self.sources = Sources(self.warning_log.warn)
-        self.script = Script(path, self.python, provided | ({"classes": classes} if classes else {}), self.warning_log.warnings)
+        self.script = Script(path, spec, provided | ({"classes": classes} if classes else {}), self.warning_log)
         self.adapt_script()
         self.datasets = Datasets(self.script, self.seeder)
         self.sampler: Sampler | None = None
         if self.script.has_sampler:
             self.sampler = Sampler(self.script, self.datasets.training, self.training, data_shards)
-        if (self.script.has_ranks or self.sampler) and (stated := stated_batch(self.script, data_shards)):
+        if (self.script.has_ranks or self.sampler) and not self.script.is_main and (stated := stated_batch(self.script, data_shards)):
             # Such scripts tend to rely on the size of their batches, so even a check needs it.
             need("training.global_batch", stated + -stated % data_shards)
 
@@ -162,6 +162,7 @@ class Replica(ABC):
             prefer_native_roi_align()
         modules = script.modules()
         self.attributes = Attributes({**roots, "dataset": datasets.training, "validation_dataset": datasets.validation}, modules)
+        self.attributes.skipped_ids.update(map(id, script.ignored_objects))
         self.seeder.find_generators(self.attributes)
         rules = Rules(self.is_bitwise, self.keeps_comparing)
         self.sources.complete()
@@ -209,7 +210,7 @@ class Replica(ABC):
         batch = self.fetch(source)
         self.evaluation.enter_shard(shard)
         results = self.run_in_eval_mode(lambda model: self.call_evaluate(model, batch), shard, ("evaluate", first_sample))
-        self.evaluation.add(results, samples)
+        self.evaluation.add(results, first_sample, samples)
 
     def report(self, steps: int) -> None:
         """Runs the script's `report` after `steps` steps."""

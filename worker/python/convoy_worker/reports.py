@@ -1,4 +1,5 @@
-"""Saves the images that `report()` returns among the job's files; see `common/src/output_files.rs`.
+"""Saves the images that `report()` returns, and a model's configuration, among the job's files; see
+`common/src/output_files.rs`.
 """
 
 import os
@@ -9,6 +10,7 @@ from urllib.parse import quote
 
 from .errors import ScriptError
 from .images import ImageTooLarge, encode
+from .script import Script
 
 # As `OUTPUT_VARIABLE` in `worker/session/src/lib.rs`.
 OUTPUT_FOLDER = Path(os.environ.get("CONVOY_OUTPUT_DIR", "."))
@@ -32,6 +34,16 @@ def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
             warn(f"an image of report() is not saved, since {error}: scale it down")
         except OSError as error:
             warn(f"an image of report() is not saved in {OUTPUT_FOLDER}: {error.strerror}")
+
+
+def save_model_files(script: Script) -> None:
+    """Each worker does that once, since its node may be the only one that outlasts the job."""
+    if script.save_model_files:
+        try:
+            script.save_model_files(OUTPUT_FOLDER)
+            script.save_model_files = None
+        except OSError as error:
+            script.warn_once(f"the model's configuration is not saved in {OUTPUT_FOLDER}: {error.strerror}")
 
 
 def image_path(name: str, steps: int) -> Path:

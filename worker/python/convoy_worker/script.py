@@ -14,8 +14,10 @@ from torch import nn
 
 from .command_line import CommandLine
 from .errors import ScriptError
-from .importing import import_script, is_job_code
+from .importing import import_script, is_job_code, trains_at_import
 from .needed_keys import need
+from .takeover import starts_a_trainer
+from .warning_log import WarningLog
 
 # The functions of the form "loss", with their positional arguments.
 CONTRACT = {
@@ -38,14 +40,18 @@ SAMPLER_FUNCTION = {"sampler": ("dataset",)}
 REPORT_FUNCTION = {"report": ("model", "progress")}
 # What a script of each form must define, apart from its data.
 TRAINING_FUNCTIONS = {"loss": ("model", "loss", "optimizer"), "step": ("setup", "step")}
+# Any one of these shows that a script was written for Convoy.
+PORTED_FUNCTIONS = ("model", "dataset", "loss", "optimizer", "step", "validation_dataset", "after_step")
 # Arguments that Convoy fills in. All others are parameters.
 PROVIDED = ("epochs", "global_batch", "device", "steps_per_epoch", "progress", "metrics")
 
 
 class Script:
-    def __init__(self, path: Path, python: dict[str, Any], provided: dict[str, Any], warnings: list[str]) -> None:
-        """`python` is that table of the job spec."""
+    def __init__(self, path: Path, spec: dict[str, Any], provided: dict[str, Any], warning_log: WarningLog) -> None:
         self.path = path
+        python: dict[str, Any] = spec["python"]
+        self.python = python
+        self.training: dict[str, Any] = spec["training"]
         self.parameters: dict[str, Any] = python.get("parameters", {})
         self.provided = provided
         self.form: str = python.get("form", "loss")
@@ -62,7 +68,8 @@ class Script:
         self.has_data = "classes" in provided
         self.defaults: dict[str, Any] = {}
         self.notes: list[str] = []
-        self.warnings = warnings
+        self.warnings = warning_log.warnings
+        self.warn_once = warning_log.warn_once
         # A spare calls this instead of `loss`.
         self.skip_loss: Callable[[Any], None] = lambda _progress: None
         # Takes the name of a collective that an adapter has replaced.
@@ -79,18 +86,53 @@ class Script:
         self.saved_attributes: Callable[[dict[str, Any]], set[str]] | None = None
         self.arguments: list[str] = python.get("arguments", [])
         self.command_line = CommandLine([str(path), *self.arguments])
-        self.module = import_script(path, self.command_line)
+        # Set by an adapter whose `evaluate` returns outputs. Computes metrics from those of all batches.
+        self.summarize_outputs: Callable[[list[Any]], dict[str, Any]] | None = None
+        # Set by an adapter. Writes what is needed beside the weights to use the model.
+        self.save_model_files: Callable[[Path], None] | None = None
+        # Objects of an adapter's library whose attributes change, but decide no result.
+        self.ignored_objects: list[object] = []
+        self.is_main: bool = python.get("main", False)
+        self.module, self.trainer_call = import_script(path, self.command_line, self.is_main)
+        # The functions of a script with a Trainer may have any names.
+        names = REPORT_FUNCTION.keys() & self.contract if self.is_main else self.contract.keys()
         members = vars(self.module).items()
-        self.functions: dict[str, Callable[..., Any]] = {name: value for name, value in members if name in self.contract and is_function(value)}
+        self.functions: dict[str, Callable[..., Any]] = {name: value for name, value in members if name in names and is_function(value)}
+        self.check_trainer()
         self.note_unused_functions()
-        # Each form has the name of its main function.
-        if self.form not in self.functions and {"lightning", "pytorch_lightning"} & set(sys.modules):
-            from .lightning_forms import adapt
-
-            adapt(self)
+        self.adapt()
         self.check_functions()
         self.bound = {name: self.bind(function, len(self.contract[name])) for name, function in self.functions.items()}
         self.check_parameters()
+
+    def check_trainer(self) -> None:
+        if self.trainer_call and not self.is_main:
+            need("python.main", True)
+            raise ScriptError(f"{trains_at_import(self.path)}, or set python.main = true")
+        if self.trainer_call:
+            self.warnings.append(f"Convoy takes over from the Trainer in {self.trainer_call.line}, and runs none of the code after that call")
+        elif self.is_main:
+            raise ScriptError(f"{self.path.name} ended without calling train() or fit() of a Trainer: check python.arguments for a flag such as --do_train")
+        elif self.may_need_main():
+            need("python.main", True)
+
+    def may_need_main(self) -> bool:
+        """A script that defines a function of Convoy, or has parameters, is ported already."""
+        is_ported = self.has_data or self.parameters or any(self.defines([name]) for name in PORTED_FUNCTIONS)
+        files = [Path(str(module.__file__)) for module in self.modules()]
+        return not is_ported and starts_a_trainer([file.read_bytes() for file in files if file.suffix == ".py"])
+
+    def adapt(self) -> None:
+        """Adds the functions that a library supplies."""
+        if self.trainer_call and not self.trainer_call.is_lightning:
+            from . import hugging_face
+
+            hugging_face.adapt(self, self.trainer_call)
+        # Each form has the name of its main function.
+        elif self.form not in self.functions and {"lightning", "pytorch_lightning"} & set(sys.modules):
+            from . import lightning_forms
+
+            lightning_forms.adapt(self)
 
     def defines(self, names: Iterable[str]) -> bool:
         """Whether the script has all these functions, whatever its spec says."""
@@ -99,14 +141,16 @@ class Script:
 
     def note_unused_functions(self) -> None:
         """Scripts that are older than these functions may use their names for something else."""
+        if "report" not in self.contract and self.defines_report():
+            need("python.report", True)
+            self.warnings.append("Convoy does not call report(); if it should, set python.report = true")
+        if self.is_main:
+            return
         if self.form == "loss" and self.defines(TRAINING_FUNCTIONS["step"]) and not self.defines(TRAINING_FUNCTIONS["loss"]):
             need("python.form", "step")
         if not self.has_sampler and not self.has_data and self.defines(SAMPLER_FUNCTION):
             need("python.sampler", True)
             self.warnings.append("Convoy does not call sampler(); if it should, set python.sampler = true")
-        if "report" not in self.contract and self.defines_report():
-            need("python.report", True)
-            self.warnings.append("Convoy does not call report(); if it should, set python.report = true")
 
     def defines_report(self) -> bool:
         """The name is common, so the function counts only with an argument `progress`."""
@@ -161,13 +205,15 @@ class Script:
         if missing := [f"{name}({', '.join(self.contract[name])})" for name in required if name not in self.functions]:
             other_form = next((form for form, functions in TRAINING_FUNCTIONS.items() if form != self.form and self.defines(functions)), None)
             cure = f'for the functions that it has, set python.form = "{other_form}"' if other_form else "see docs/reference/python.md"
+            if self.may_need_main():
+                cure = "for its Trainer, set python.main = true"
             raise ScriptError(f"{self.path.name} must define {', '.join(missing)}; {cure}")
         if self.has_data and (unused := [name for name in self.functions if name.endswith(("dataset", "collate"))]):
             raise ScriptError(f"{self.path.name} defines {unused[0]}(), but the job spec has [data]: remove one of them")
         for name, function in self.functions.items():
             if not accepts(function, self.contract[name]):
                 raise ScriptError(f"{self.path.name}: {name}() must take the arguments ({', '.join(self.contract[name])})")
-        for name, value in vars(self.module).items():
+        for name, value in () if self.is_main else vars(self.module).items():
             similar = difflib.get_close_matches(name, [known for known in self.contract if known not in self.functions], n=1, cutoff=0.75)
             if similar and name not in self.contract and inspect.isfunction(value) and value.__module__ == self.module.__name__:
                 self.warnings.append(f"Convoy does not call {name}(); if it should, name it {similar[0]}()")

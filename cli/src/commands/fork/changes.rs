@@ -8,9 +8,10 @@ use convoy_common::spec::{JobSpec, Precision};
 use crate::spec_diff::{differing_keys, flatten_spec};
 
 /// Prefixes of the keys that the training state or the sample order depends on.
-const IMMUTABLE_KEYS: [&str; 15] = [
+const IMMUTABLE_KEYS: [&str; 16] = [
     "python.script",
     "python.project",
+    "python.main",
     "python.form",
     "python.ranks",
     "python.sampler",

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::ensure;
 use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::printable;
-use convoy_cli::settings::{Setting, edited_text, parse_spec};
+use convoy_cli::settings::{edited_text, parse_spec};
 use convoy_cli::{spec_file, starting_weights};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::sample_plan::SamplePlan;
@@ -16,6 +16,7 @@ use convoy_common::spec::{ElasticSpec, JobSpec};
 use convoy_output::{eprint_line, print_line};
 use serde_json::Value;
 
+use super::chosen_keys::{self, ChosenKeys, DATA_SHARDS, MAIN};
 use super::data_keys::{DataKeys, to_toml};
 use super::recipe::EPOCHS;
 use super::{
@@ -30,17 +31,8 @@ use crate::{ranking, script_check};
 /// For a machine without GPUs: that of a T4, the smallest that clouds offer.
 const ASSUMED_GPU_BYTES: u64 = 16 << 30;
 
-/// The keys whose values the check finds out from the script, unless `--set` gives them.
-const CHOSEN_KEYS: [&str; 5] = [
-    "python.form",
-    "python.ranks",
-    "python.sampler",
-    "python.report",
-    BATCH_KEY,
-];
-const BATCH_KEY: &str = "training.global_batch";
-
 /// The parts of the spec that are known before the check.
+#[derive(Clone)]
 struct Template {
     name: String,
     /// The path as a TOML string.
@@ -55,8 +47,7 @@ struct Template {
     gpu_bytes: Option<u64>,
     /// The lines for `best_by` and `best_is`, which the check fills in.
     ranking: String,
-    /// The TOML values of those [`CHOSEN_KEYS`] that the script needs.
-    chosen: BTreeMap<String, String>,
+    chosen: ChosenKeys,
 }
 
 /// Whether the argument of `convoy new` is a script. Fails if a flag is for the other kind.
@@ -99,7 +90,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     ensure!(script.is_file(), "there is no file {}", script.display());
     ensure!(!out.exists(), exists_error(&out));
     convoy_cli::result_file::check("--out", &out)?;
-    let (workers, data_shards) = workers_and_shards(arguments);
+    let (mut workers, data_shards) = workers_and_shards(arguments);
     let mut template = Template {
         name,
         script: quote_path(&path_in_spec(script, &out)?)?,
@@ -111,7 +102,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
             .gpus
             .then(|| script_check::gpu_memory_bytes().unwrap_or(ASSUMED_GPU_BYTES)),
         ranking: String::new(),
-        chosen: BTreeMap::new(),
+        chosen: ChosenKeys::default(),
     };
     let mut estimate = None;
     if let Some(data) = &arguments.data {
@@ -123,6 +114,8 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         .check_workers(workers.count)?;
     let (draft, mut report) = template.check(arguments, &out)?;
     script_check::print_report(&report);
+    // The batches of a Trainer may be too small for more data shards.
+    workers.count = workers.count.min(template.data_shards);
     if let Some(estimate) = &estimate {
         report.train_samples = estimate.train_samples;
     }
@@ -135,7 +128,8 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         report.parameters.remove(name);
     }
     let settings = arguments.spares.added_to(&arguments.settings);
-    let is_best_is_given = ranking::has_direction("", &settings);
+    let is_best_is_given =
+        ranking::has_direction("", &settings) || template.chosen.has(chosen_keys::BEST_BY);
     template.ranking = ranking_lines(&draft, &report.metrics, is_best_is_given);
     let text = edited_text(&template.render(&report), &settings)?;
     let spec = JobSpec::parse(&text, &out.display().to_string())?;
@@ -198,34 +192,62 @@ impl Template {
         starting_weights::check(&draft, &workload).map(|_| workload)
     }
 
-    /// Checks the script, and again with each set of keys that it turns out to need. Returns the
-    /// spec that passed.
+    /// Checks the script, and returns the spec that passed. A LightningModule can also train
+    /// without its script's `__main__`, which may fail for lack of arguments.
     fn check(
         &mut self,
         arguments: &NewArguments,
         out: &Path,
     ) -> anyhow::Result<(JobSpec, ScriptReport)> {
-        let given = Vec::from_iter(arguments.settings.iter().map(Setting::key));
+        let fresh = self.clone();
+        let checked = self.choose_keys(arguments, out, &[]);
+        let is_lightning = || {
+            let source = std::fs::read(&arguments.folder).unwrap_or_default();
+            String::from_utf8_lossy(&source).contains("lightning")
+        };
+        let may_omit_main = self.chosen.has(MAIN) && self.arguments.is_empty();
+        if checked.is_ok() || !may_omit_main || !is_lightning() {
+            return checked;
+        }
+        eprint_line(
+            "warning: the script fails as __main__ (see above), so its LightningModule is tried with its defaults, and without the Trainer's settings",
+        );
+        *self = fresh;
+        self.choose_keys(arguments, out, &[MAIN]).or(checked)
+    }
+
+    /// Checks the script, and again with each set of keys that it turns out to need, apart from
+    /// the `excluded` ones.
+    fn choose_keys(
+        &mut self,
+        arguments: &NewArguments,
+        out: &Path,
+        excluded: &[&str],
+    ) -> anyhow::Result<(JobSpec, ScriptReport)> {
         loop {
-            let is_open = |key: &&str| {
-                !self.chosen.contains_key(*key) && !given.iter().any(|given| given == key)
-            };
-            let open_keys = Vec::from_iter(CHOSEN_KEYS.into_iter().filter(is_open));
+            let mut open_keys = self.chosen.open_keys(&arguments.settings);
+            open_keys.retain(|key| !excluded.contains(key));
             let draft = self.draft(arguments, out)?;
             let python = arguments.python.as_deref();
             let mut report =
                 script_check::check_or_choose(&draft, python, arguments.gpus, &open_keys)?;
             // The check ends with fewer open keys each time, whatever the script has reported.
-            report
-                .needed_keys
-                .retain(|key, _| open_keys.contains(&key.as_str()));
-            if report.needed_keys.is_empty() {
+            let needed = &mut report.needed_keys;
+            needed.retain(|key, _| open_keys.contains(&key.as_str()));
+            if needed.is_empty() {
                 return Ok((draft, report));
+            }
+            // All else follows from the Trainer, which has not been built yet.
+            if needed.contains_key(MAIN) {
+                needed.retain(|key, _| key == MAIN);
             }
             for (key, value) in report.needed_keys {
                 eprint_line(printable(&format!(
                     "note: the script needs {key} = {value}"
                 )));
+                if key == DATA_SHARDS {
+                    self.data_shards = value.parse()?;
+                }
                 self.chosen.insert(key, value);
             }
         }
@@ -250,9 +272,9 @@ impl Template {
             ..
         } = self;
         let parameters = commented_parameters(&report.parameters);
-        let chosen_batch = self.chosen.get(BATCH_KEY);
+        let chosen_batch = self.chosen.get(chosen_keys::BATCH);
         let batch = chosen_batch
-            .cloned()
+            .map(str::to_owned)
             .unwrap_or_else(|| script_batch(report, *data_shards, self.gpu_bytes).to_string());
         let is_stated = chosen_batch.is_some() || report.stated_batch.is_some();
         let batch_source = match (is_stated, self.gpu_bytes) {
@@ -268,6 +290,8 @@ impl Template {
         };
         let elastic = self.elastic_table();
         let python_keys = self.python_keys();
+        let (length, precision) = self.default_training_keys();
+        let chosen = self.chosen.lines("training");
         format!(
             r#"name = "{name}"
 
@@ -277,39 +301,38 @@ script = {script}
 [python.parameters]   # override the default arguments of the script's functions
 {parameters}{data_tables}
 [training]
-epochs = {EPOCHS}
-global_batch = {batch}   # samples in a step, over all workers{batch_source}
+{length}global_batch = {batch}   # samples in a step, over all workers{batch_source}
 data_shards = {data_shards}   # the most workers that the job can have; each call of the script gets one
-precision = "pytorch"   # as PyTorch and the script choose; or "bf16"
-{ranking}{elastic}
+{precision}{chosen}{ranking}{elastic}
 [checkpoints]
 folder = "checkpoints"
 {keep_best}"#
         )
     }
 
+    /// The lines for the job's length and its precision, unless the script has chosen these.
+    fn default_training_keys(&self) -> (String, &'static str) {
+        let mut length = String::new();
+        if !self.chosen.has(chosen_keys::EPOCHS) && !self.chosen.has(chosen_keys::STEPS) {
+            length = format!("epochs = {EPOCHS}\n");
+        }
+        let mut precision = "";
+        if !self.chosen.has(chosen_keys::PRECISION) {
+            precision =
+                "precision = \"pytorch\"   # as PyTorch and the script choose; or \"bf16\"\n";
+        }
+        (length, precision)
+    }
+
     /// The lines of `[python]` after the script.
     fn python_keys(&self) -> String {
-        let comments = [
-            (
-                "form",
-                "trains with setup() and step(); each data shard is a rank",
-            ),
-            ("ranks", "each data shard is a rank of torch.distributed"),
-            ("sampler", "the script's sampler chooses the samples"),
-            ("report", "the script's report() runs at each evaluation"),
-        ];
         let mut lines = String::new();
         if !self.arguments.is_empty() {
             let list = to_toml(&Value::from(self.arguments.clone()));
             lines += &format!("arguments = {list}\n");
         }
-        for (key, comment) in comments {
-            if let Some(value) = self.chosen.get(&format!("python.{key}")) {
-                lines += &format!("{key} = {value}   # {comment}\n");
-            }
-        }
-        if !self.chosen.contains_key("python.form") {
+        lines += &self.chosen.lines("python");
+        if !self.chosen.has(chosen_keys::FORM) && !self.chosen.has(chosen_keys::CLIP_NORM) {
             lines += "# clip_norm = 1.0\n";
         }
         lines

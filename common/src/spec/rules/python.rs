@@ -26,6 +26,7 @@ pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
     let mut findings = Vec::from_iter(set_keys.map(|(key, _, hint)| ignored(key, hint)));
     findings.extend(check_step_form(spec));
     findings.extend(check_sampler(spec));
+    findings.extend(check_main(spec));
     findings
 }
 
@@ -51,6 +52,14 @@ fn check_step_form(spec: &JobSpec) -> Vec<Finding> {
 fn check_sampler(spec: &JobSpec) -> Option<Finding> {
     (spec.has_sampler() && spec.data.is_some()).then(|| {
         Finding::key(path("python.sampler"), "needs the script's own dataset()")
+            .note("remove this key, or the table [data]")
+    })
+}
+
+fn check_main(spec: &JobSpec) -> Option<Finding> {
+    let is_main = spec.python.as_ref().is_some_and(|python| python.main);
+    (is_main && spec.data.is_some()).then(|| {
+        Finding::key(path("python.main"), "uses the data of the script's Trainer")
             .note("remove this key, or the table [data]")
     })
 }

@@ -1,0 +1,96 @@
+//! The keys of a script's spec whose values the check of `convoy new` finds out.
+
+use std::collections::BTreeMap;
+
+use convoy_cli::formatting::printable;
+use convoy_cli::settings::Setting;
+
+pub(super) const MAIN: &str = "python.main";
+pub(super) const FORM: &str = "python.form";
+pub(super) const CLIP_NORM: &str = "python.clip_norm";
+pub(super) const EPOCHS: &str = "training.epochs";
+pub(super) const STEPS: &str = "training.steps";
+pub(super) const BATCH: &str = "training.global_batch";
+pub(super) const DATA_SHARDS: &str = "training.data_shards";
+pub(super) const PRECISION: &str = "training.precision";
+pub(super) const BEST_BY: &str = "training.best_by";
+const EVALUATION_INTERVAL: &str = "training.evaluate_every_steps";
+
+const FROM_TRAINER: Option<&str> = Some("from the script's Trainer");
+
+/// Each key, with the comment of its line. Those without one have a line in every spec.
+const KEYS: [(&str, Option<&str>); 17] = [
+    (
+        MAIN,
+        Some("runs as __main__, up to the start of its Trainer"),
+    ),
+    (
+        FORM,
+        Some("trains with setup() and step(); each data shard is a rank"),
+    ),
+    (
+        "python.ranks",
+        Some("each data shard is a rank of torch.distributed"),
+    ),
+    (
+        "python.sampler",
+        Some("the script's sampler chooses the samples"),
+    ),
+    (
+        "python.report",
+        Some("the script's report() runs at each evaluation"),
+    ),
+    (CLIP_NORM, FROM_TRAINER),
+    (EPOCHS, FROM_TRAINER),
+    (STEPS, FROM_TRAINER),
+    (EVALUATION_INTERVAL, FROM_TRAINER),
+    (BATCH, None),
+    (DATA_SHARDS, None),
+    (PRECISION, FROM_TRAINER),
+    ("training.drop_last", FROM_TRAINER),
+    ("training.seed", FROM_TRAINER),
+    ("training.patience", FROM_TRAINER),
+    (BEST_BY, FROM_TRAINER),
+    ("training.best_is", FROM_TRAINER),
+];
+
+/// The TOML values of the keys that the script has asked for.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ChosenKeys(BTreeMap<String, String>);
+
+impl ChosenKeys {
+    pub(super) fn get(&self, key: &str) -> Option<&str> {
+        self.0.get(key).map(String::as_str)
+    }
+
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.0.contains_key(key)
+    }
+
+    pub(super) fn insert(&mut self, key: String, value: String) {
+        self.0.insert(key, value);
+    }
+
+    /// The keys that neither the script nor `settings` have decided.
+    pub(super) fn open_keys(&self, settings: &[Setting]) -> Vec<&'static str> {
+        let is_given = |key: &str| settings.iter().any(|setting| setting.key() == key);
+        let is_open = |key: &&str| {
+            // Steps would override the user's epochs.
+            let conflicts = is_given(EPOCHS) && [STEPS, EVALUATION_INTERVAL].contains(key);
+            // The best direction of another metric says nothing about the user's.
+            let is_void = is_given(BEST_BY) && *key == "training.best_is";
+            !(self.has(key) || is_given(key) || conflicts || is_void)
+        };
+        KEYS.iter().map(|(key, _)| *key).filter(is_open).collect()
+    }
+
+    /// The lines for a table such as `python`.
+    pub(super) fn lines(&self, table: &str) -> String {
+        let line = |(key, comment): &(&str, Option<&str>)| {
+            let name = key.strip_prefix(table)?.strip_prefix('.')?;
+            let value = self.get(key)?;
+            Some(printable(&format!("{name} = {value}   # {}", (*comment)?)) + "\n")
+        };
+        KEYS.iter().filter_map(line).collect()
+    }
+}

@@ -1,0 +1,164 @@
+"""Supplies the functions of a script from its Hugging Face `Trainer`, whose own loop never runs."""
+
+import copy
+import math
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import torch
+import transformers
+from torch.utils import data
+from transformers.trainer_pt_utils import EvalLoopContainer
+
+from .errors import ScriptError
+from .evaluation import BatchOutputs
+from .hugging_face_recipe import metric_name, state_recipe
+from .needed_keys import need
+from .recipe import Recipe, sampler_of
+from .script import Script
+from .takeover import TrainerCall
+
+# The Trainer pads the outputs of batches with this.
+PADDING = -100
+
+
+def adapt(script: Script, call: TrainerCall) -> None:
+    adapter = Adapter(script, call)
+    script.functions.update(
+        model=adapter.model,
+        dataset=lambda: adapter.train_loader.dataset,
+        collate=lambda samples: adapter.train_loader.collate_fn(samples),
+        loss=adapter.loss,
+        optimizer=adapter.optimizer,
+    )
+    if script.has_sampler:
+        script.functions["sampler"] = lambda _dataset: sampler_of(adapter.train_loader)
+    if call.trainer.eval_dataset is not None:
+        loader = call.trainer.get_eval_dataloader()
+        script.functions.update(validation_dataset=lambda: loader.dataset, validation_collate=lambda samples: loader.collate_fn(samples))
+        script.functions["evaluate"] = adapter.evaluate
+        script.summarize_outputs = adapter.compute_metrics if call.trainer.compute_metrics else None
+    script.save_model_files = adapter.save_model_files
+
+
+class Adapter:
+    def __init__(self, script: Script, call: TrainerCall) -> None:
+        check_supported(script, call)
+        self.script = script
+        self.trainer = call.trainer
+        self.ignored_keys = call.arguments.get("ignore_keys_for_eval")
+        # A worker has one GPU, however many the machine has.
+        self.trainer.args._n_gpu = min(self.trainer.args.n_gpu, 1)
+        self.trainer._train_batch_size = self.trainer.args.per_device_train_batch_size
+        self.train_loader = self.trainer.get_train_dataloader()
+        # Generators are searched for among the globals.
+        vars(script.module)["data_collator()"] = self.train_loader.collate_fn
+        script.ignored_objects.append(self.trainer.state)
+        self.logged: dict[str, Any] = {}
+        # On the base class, so that the method of a subclass still runs.
+        transformers.Trainer.log = lambda _trainer, values, *_, **__: self.logged.update(values)
+        if isinstance(self.train_loader.dataset, data.IterableDataset):
+            raise ScriptError("the Trainer's train_dataset is streamed, but workers load samples by index: load it without streaming=True")
+        sampler = sampler_of(self.train_loader)
+        if not isinstance(sampler, data.RandomSampler) or len(sampler) != len(self.train_loader.dataset) or sampler.replacement:
+            need("python.sampler", True)
+            if not script.has_sampler:
+                script.warnings.append(f"the Trainer's {type(sampler).__name__} is not used; if it should be, set python.sampler = true")
+        may_split = sampler is not self.train_loader.batch_sampler
+        state_recipe(Recipe(script), self.trainer, len(self.train_loader.dataset), may_split)
+        if not isinstance(self.trainer.model, transformers.PreTrainedModel):
+            script.warnings.append(f"a {type(self.trainer.model).__name__} can't be fetched for from_pretrained(): use load_state_dict()")
+
+    def model(self) -> Any:
+        model = self.trainer.model
+        # Older versions of the Trainer do this only in their loop.
+        if vars(self.trainer.args).get("gradient_checkpointing") and not model.is_gradient_checkpointing:
+            model.gradient_checkpointing_enable(self.trainer.args.gradient_checkpointing_kwargs)
+        return model.train()
+
+    def optimizer(self, model: Any, steps: int) -> tuple[Any, dict[str, Any]]:
+        trainer = self.trainer
+        trainer.state.max_steps = steps
+        trainer.create_optimizer_and_scheduler(steps)
+        if callable(getattr(trainer.optimizer, "train", None)):
+            raise ScriptError(f"{type(trainer.optimizer).__name__} changes the weights for each evaluation: choose another --optim")
+        if isinstance(trainer.lr_scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
+            return trainer.optimizer, {"scheduler": trainer.lr_scheduler, "monitor": metric_name(trainer.args.metric_for_best_model or "loss")}
+        return trainer.optimizer, {"scheduler": trainer.lr_scheduler, "interval": "step"}
+
+    def set_position(self, steps: int) -> None:
+        """A subclass may schedule its loss by these."""
+        steps_per_pass = math.ceil(len(self.train_loader.dataset) / self.script.training["global_batch"])
+        self.trainer.state.global_step = steps
+        self.trainer.state.epoch = steps / steps_per_pass
+
+    def loss(self, model: Any, batch: Any, progress: Any) -> dict[str, Any]:
+        trainer = self.trainer
+        self.set_position(progress.step)
+        self.logged = {}
+        inputs = trainer._prepare_inputs(batch)
+        _, items = trainer.get_batch_samples(iter([inputs]), 1, trainer.args.device)
+        loss = trainer.compute_loss(model, inputs, num_items_in_batch=items)
+        return self.logged | {"loss": loss}
+
+    def evaluate(self, model: Any, batch: Any, progress: Any) -> Mapping[str, Any]:
+        trainer = self.trainer
+        self.set_position(progress.step + 1)
+        loss, predictions, labels = trainer.prediction_step(model, batch, trainer.compute_metrics is None, ignore_keys=self.ignored_keys)
+        means = {} if loss is None else {"loss": loss}
+        if predictions is None or labels is None:
+            return means
+        if trainer.preprocess_logits_for_metrics:
+            predictions = trainer.preprocess_logits_for_metrics(predictions, labels)
+        return BatchOutputs(means, copy_to_host((predictions, labels)))
+
+    def compute_metrics(self, outputs: list[Any]) -> dict[str, Any]:
+        predictions = EvalLoopContainer(self.trainer.args.eval_do_concat_batches, PADDING)
+        labels = EvalLoopContainer(self.trainer.args.eval_do_concat_batches, PADDING)
+        for batch_predictions, batch_labels in outputs:
+            predictions.add(batch_predictions)
+            labels.add(batch_labels)
+        metrics = self.trainer.compute_metrics(transformers.EvalPrediction(predictions=predictions.get_arrays(), label_ids=labels.get_arrays()))
+        numbers = {metric_name(name): value for name, value in metrics.items() if is_number(value)}
+        if others := [name for name, value in metrics.items() if not is_number(value)]:
+            self.script.warn_once(f"these results of compute_metrics are no single numbers, and are not recorded: {', '.join(others)}")
+        return numbers
+
+    def save_model_files(self, folder: Path) -> None:
+        """What `from_pretrained` needs beside the weights."""
+        model = self.trainer.model
+        if isinstance(model, transformers.PreTrainedModel):
+            config = copy.deepcopy(model.config)
+            config.architectures = [type(model).__name__]
+            config.save_pretrained(folder)
+        if self.trainer.processing_class is not None:
+            self.trainer.processing_class.save_pretrained(folder)
+
+
+def check_supported(script: Script, call: TrainerCall) -> None:
+    trainer = call.trainer
+    if script.has_ranks:
+        raise ScriptError('a Hugging Face Trainer runs without ranks: set python.ranks = false and python.form = "loss"')
+    if call.arguments.get("resume_from_checkpoint"):
+        raise ScriptError(
+            f"{call.line}: Convoy can't continue the Trainer's own checkpoint {call.arguments['resume_from_checkpoint']}: "
+            "remove resume_from_checkpoint or choose an empty --output_dir. To start from its weights, load the model from that folder"
+        )
+    if isinstance(trainer.eval_dataset, dict):
+        raise ScriptError("the Trainer has several evaluation sets, and a job has one: pass one of them as eval_dataset")
+    if trainer.args.batch_eval_metrics:
+        raise ScriptError("with batch_eval_metrics, each worker would see only a part of the batches: turn it off, and compute the metrics of all at once")
+
+
+def copy_to_host(value: Any) -> Any:
+    """Also turns the library's own mappings into dicts, which workers can exchange."""
+    if isinstance(value, Mapping):
+        return {key: copy_to_host(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return (tuple if isinstance(value, tuple) else list)(map(copy_to_host, value))
+    return value.to("cpu", copy=True) if isinstance(value, torch.Tensor) else value
+
+
+def is_number(value: Any) -> bool:
+    return isinstance(value, int | float) or getattr(value, "shape", None) in ((), (1,))

@@ -1,0 +1,76 @@
+"""Takes the module, the data and the recipe of a Lightning script from its call of `fit()`."""
+
+import copy
+import dataclasses
+from typing import Any
+
+from torch.optim.lr_scheduler import ReduceLROnPlateau
+from torch.utils import data
+
+from .errors import ScriptError
+from .lightning import Adapter, as_list
+from .lightning_recipe import LightningRecipe
+from .needed_keys import need
+from .recipe import Recipe
+from .script import Script
+from .takeover import TrainerCall
+
+
+class MainAdapter(Adapter):
+    def __init__(self, script: Script, call: TrainerCall) -> None:
+        self.call = call
+        # Set if the job trains by steps, whose epochs are not the Trainer's.
+        self.steps_per_pass: int | None = None
+        super().__init__(script)
+
+    def find_sources(self) -> None:
+        arguments = self.call.arguments
+        if arguments.get("ckpt_path"):
+            raise ScriptError(
+                f"{self.call.line}: Convoy can't continue Lightning's own checkpoint: remove ckpt_path. To start from its weights, use load_from_checkpoint()"
+            )
+        module = arguments["model"]
+        if not module.automatic_optimization:
+            need("python.form", "step")
+        if self.call.options.get("sync_batchnorm"):
+            need("python.ranks", True)
+            self.syncs_batch_norm = self.script.has_ranks
+            self.warn("without python.ranks, this has no effect", ["sync_batchnorm"] * (not self.script.has_ranks))
+        # Each rank needs a module of its own, and the script has built only one.
+        self.build_module = (lambda: copy.deepcopy(module)) if self.script.has_ranks else (lambda: module)
+        training = only_loader(arguments.get("train_dataloaders"), "train_dataloaders")
+        self.build_data = lambda: arguments.get("datamodule") if training is None else training
+        self.build_validation = lambda: only_loader(arguments.get("val_dataloaders"), "val_dataloaders")
+
+    def read_training_loader(self, loader: Any) -> None:
+        super().read_training_loader(loader)
+        steps_per_pass = LightningRecipe(Recipe(self.script), self.call, self.call.arguments["model"]).state(loader)
+        if "steps" in self.script.training and self.script.form == "loss":
+            self.steps_per_pass = steps_per_pass
+
+    def epoch_progress(self, progress: Any) -> Any:
+        length = self.steps_per_pass
+        if length is None:
+            return progress
+        return dataclasses.replace(progress, epoch=progress.step // length, ends_epoch=(progress.step + 1) % length == 0, steps_per_epoch=length)
+
+    def model(self, steps_per_epoch: int) -> Any:
+        module = super().model(self.steps_per_pass or steps_per_epoch)
+        if self.steps_per_pass:
+            module.trainer.max_epochs = self.call.options.get("max_epochs", -1)
+        return module
+
+    def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
+        optimizer, schedulers = super().optimizer(model, steps)
+        for options in schedulers:
+            if self.steps_per_pass and options["interval"] == "epoch" and not isinstance(options["scheduler"], ReduceLROnPlateau):
+                options.update(interval="step", frequency=options["frequency"] * self.steps_per_pass)
+        return optimizer, schedulers
+
+
+def only_loader(given: Any, name: str) -> Any:
+    """A DataLoader, a LightningDataModule or None."""
+    loaders = as_list(given)
+    if len(loaders) > 1 or any(not isinstance(loader, data.DataLoader) and not hasattr(loader, "train_dataloader") for loader in loaders):
+        raise ScriptError(f"{name} of fit() must be one DataLoader: join several data sets with ConcatDataset or StackDataset")
+    return next(iter(loaders), None)

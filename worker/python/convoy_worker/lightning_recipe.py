@@ -1,0 +1,106 @@
+"""Reads the recipe of a Lightning `Trainer`."""
+
+import math
+from typing import Any
+
+from torch.utils import data
+
+from .lightning_ranks import lightning_package
+from .lightning_validation import metric_name
+from .recipe import Recipe, class_names
+from .takeover import TrainerCall
+
+PRECISIONS = {"16": "f16", "16-mixed": "f16", "bf16": "bf16", "bf16-mixed": "bf16"}
+# These are handled here, or they say how the Trainer logs, saves and uses its hardware.
+HANDLED_OPTIONS = frozenset({
+    "accelerator", "accumulate_grad_batches", "benchmark", "callbacks", "check_val_every_n_epoch", "default_root_dir", "deterministic", "devices",
+    "enable_checkpointing", "enable_model_summary", "enable_progress_bar", "inference_mode", "log_every_n_steps", "max_epochs", "num_nodes",
+    "num_sanity_val_steps", "strategy", "sync_batchnorm", "use_distributed_sampler",
+})  # fmt: skip
+# Without a limit, Lightning trains this long.
+DEFAULT_EPOCHS = 1000
+
+
+class LightningRecipe:
+    def __init__(self, recipe: Recipe, call: TrainerCall, module: Any) -> None:
+        self.recipe = recipe
+        self.call = call
+        self.module = module
+        # What is left of them has no effect.
+        self.options = {name: value for name, value in call.options.items() if name not in HANDLED_OPTIONS}
+
+    def state(self, loader: Any) -> int | None:
+        """Returns the steps in one of the Trainer's epochs, if they are known."""
+        steps_per_pass = self.state_batch(loader)
+        self.state_length(steps_per_pass or 1)
+        self.state_update()
+        self.state_callbacks()
+        unused = [name for name, value in self.options.items() if not (name == "logger" and value is False)]
+        self.recipe.list_unused("these arguments of the Trainer have no effect (for MLflow and W&B, use --track)", unused)
+        return steps_per_pass
+
+    def devices(self) -> int:
+        """One, unless the script states their number."""
+        devices = self.call.options.get("devices", 1)
+        if isinstance(devices, str) and "," in devices:
+            devices = devices.strip(", ").split(",")
+        count = len(devices) if isinstance(devices, list | tuple) else int(devices) if str(devices).isdigit() else 1
+        return max(count, 1) * int(self.call.options.get("num_nodes", 1))
+
+    def state_batch(self, loader: Any) -> int | None:
+        size = getattr(loader.batch_sampler, "batch_size", None)
+        batches_per_step = self.call.trainer.accumulate_grad_batches * self.devices()
+        if size:
+            self.recipe.state_batch(size, batches_per_step, self.module, may_split=type(loader.batch_sampler) is data.BatchSampler)
+        if loader.drop_last:
+            self.recipe.state("training.drop_last", True)
+        return math.ceil(len(loader) / batches_per_step) if hasattr(loader.batch_sampler, "__len__") else None
+
+    def state_length(self, steps_per_pass: int) -> None:
+        epochs = self.call.options.get("max_epochs", None if "max_steps" in self.options else DEFAULT_EPOCHS)
+        max_steps = None
+        interval = None
+        # Manual optimization counts each optimizer's updates, and its hooks need whole epochs.
+        if self.module.automatic_optimization:
+            max_steps = self.options.pop("max_steps", None)
+            interval = self.evaluation_interval(steps_per_pass)
+        self.recipe.state_length(None if epochs == -1 else epochs, max_steps, steps_per_pass, interval)
+
+    def evaluation_interval(self, steps_per_pass: int) -> int | None:
+        interval = self.options.get("val_check_interval")
+        if not isinstance(interval, int | float):
+            return None
+        del self.options["val_check_interval"]
+        steps = int(interval * steps_per_pass) if isinstance(interval, float) else interval // self.call.trainer.accumulate_grad_batches
+        return max(steps, 1)
+
+    def state_update(self) -> None:
+        precision = str(self.options.get("precision", "32"))
+        if precision in ("32", "32-true"):
+            self.options.pop("precision", None)
+        elif precision in PRECISIONS and (self.module.automatic_optimization or PRECISIONS[precision] != "f16"):
+            self.recipe.state("training.precision", PRECISIONS[precision])
+            del self.options["precision"]
+        if self.options.get("gradient_clip_algorithm", "norm") == "norm":
+            self.options.pop("gradient_clip_algorithm", None)
+            if limit := self.options.pop("gradient_clip_val", None):
+                self.recipe.state("python.clip_norm", float(limit))
+
+    def state_callbacks(self) -> None:
+        kinds = lightning_package(self.module).callbacks
+        callbacks = self.call.trainer.callbacks
+        stoppers = [callback for callback in callbacks if isinstance(callback, kinds.EarlyStopping)]
+        savers = [callback for callback in callbacks if isinstance(callback, kinds.ModelCheckpoint) and callback.monitor]
+        # A job has one ranking, for early stopping and for the best checkpoint.
+        rankings = list(dict.fromkeys((callback.monitor, callback.mode) for callback in stoppers + savers))
+        for monitor, mode in rankings[:1]:
+            self.recipe.state_ranking(metric_name(monitor), mode == "max")
+        self.recipe.list_unused("only the first monitored metric ranks the epochs, and these don't", [monitor for monitor, _ in rankings[1:]])
+        for stopper in stoppers[:1]:
+            # Convoy evaluates after each epoch.
+            self.recipe.state("training.patience", max(stopper.patience, 1) * (self.call.trainer.check_val_every_n_epoch or 1))
+            thresholds = [name for name in ("min_delta", "stopping_threshold", "divergence_threshold") if getattr(stopper, name)]
+            self.recipe.list_unused("these arguments of EarlyStopping have no effect", thresholds)
+        replaced = (kinds.EarlyStopping, kinds.ModelCheckpoint, kinds.ProgressBar, kinds.ModelSummary, kinds.LearningRateMonitor)
+        unused = class_names([callback for callback in callbacks if not isinstance(callback, replaced)])
+        self.recipe.list_unused("these callbacks are not run", [name for name in unused if name != "SaveConfigCallback"])

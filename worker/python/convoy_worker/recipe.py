@@ -1,0 +1,82 @@
+"""Carries the settings of a script's Trainer into the job spec, and warns where the two differ."""
+
+import json
+import math
+from typing import Any
+
+from torch import nn
+from torch.utils import data
+
+from .needed_keys import need
+from .script import Script
+
+# As in `common/src/partition.rs`.
+MIN_SHARD_SAMPLES = 2
+# What a spec means that lacks these keys.
+DEFAULTS = {"training.drop_last": False, "training.best_is": "highest"}
+# Convoy knows which way these metrics rank.
+STANDARD_METRICS = ("loss", "accuracy")
+
+
+class Recipe:
+    def __init__(self, script: Script) -> None:
+        self.script = script
+        self.tables = {"python": script.python, "training": script.training}
+
+    def state(self, key: str, value: object) -> None:
+        """`convoy new` writes the value. The spec counts if it has another."""
+        need(key, value)
+        table, name = key.split(".")
+        given = self.tables[table].get(name, DEFAULTS.get(key))
+        if given != value:
+            found = "lacks the key" if given is None else f"has {json.dumps(given)}"
+            self.script.warnings.append(f"the script's Trainer means {key} = {json.dumps(value)}, but the spec {found}, and that counts")
+
+    def list_unused(self, problem: str, subjects: list[str]) -> None:
+        if subjects:
+            self.script.warnings.append(f"{problem}: {', '.join(subjects)}")
+
+    def state_batch(self, size: int, batches_per_step: int, model: nn.Module, may_split: bool = True) -> int:
+        """Each of the Trainer's batches in a step becomes a data shard, or several if the job is to
+        have more workers than that. Returns the global batch size.
+        """
+        shards = self.script.training["data_shards"]
+        divisors = [parts for parts in range(1, max(size // MIN_SHARD_SAMPLES, 1) + 1) if size % parts == 0] if may_split else [1]
+        parts = next((parts for parts in divisors if parts * batches_per_step >= shards), divisors[-1])
+        need("training.data_shards", parts * batches_per_step)
+        self.state("training.global_batch", size * batches_per_step)
+        shard_size = self.script.training["global_batch"] / shards
+        has_batch_norm = any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
+        if shard_size != size and has_batch_norm and not self.script.has_ranks:
+            self.script.warnings.append(
+                f"BatchNorm sees {shard_size:g} samples at a time, and {size} in the script's Trainer. For that, set training.data_shards = {batches_per_step}, "
+                f"or raise training.global_batch to {size * shards} as a Trainer on {shards} devices does"
+            )
+        return size * batches_per_step
+
+    def state_length(self, epochs: float | None, max_steps: int | None, steps_per_pass: int, evaluate_every_steps: int | None) -> None:
+        """Training ends with the first of the two limits."""
+        limits = [limit for limit in (max_steps, epochs and math.ceil(epochs * steps_per_pass)) if limit]
+        if not limits:
+            return
+        steps = min(limits)
+        if steps % steps_per_pass == 0 and evaluate_every_steps in (None, steps_per_pass):
+            if "steps" not in self.script.training:
+                self.state("training.epochs", steps // steps_per_pass)
+                return
+        self.state("training.steps", steps)
+        self.state("training.evaluate_every_steps", evaluate_every_steps or steps_per_pass)
+
+    def state_ranking(self, metric: str, is_highest_best: bool) -> None:
+        self.state("training.best_by", metric)
+        if metric not in STANDARD_METRICS:
+            self.state("training.best_is", "highest" if is_highest_best else "lowest")
+
+
+def sampler_of(loader: Any) -> Any:
+    """`training.global_batch` replaces a plain batch sampler."""
+    return loader.batch_sampler.sampler if type(loader.batch_sampler) is data.BatchSampler else loader.batch_sampler
+
+
+def class_names(objects: list[Any]) -> list[str]:
+    return list(dict.fromkeys(type(entry).__name__ for entry in objects))

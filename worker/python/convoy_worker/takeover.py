@@ -1,0 +1,111 @@
+"""Stops a script where it starts the training loop of a Trainer, and keeps that Trainer."""
+
+import ast
+import contextlib
+import functools
+import sys
+import types
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from importlib import machinery
+from inspect import signature
+from typing import Any
+
+HUGGING_FACE = "transformers.trainer"
+LIGHTNING = ("lightning.pytorch.trainer.trainer", "pytorch_lightning.trainer.trainer")
+# Lightning would refuse hardware that this worker lacks, or start processes of its own.
+LIGHTNING_HARDWARE = {"accelerator": "cpu", "devices": 1, "num_nodes": 1, "strategy": "auto", "precision": None, "sync_batchnorm": False}
+# Names of the calls that start such a loop.
+STARTING_CALLS = {"transformers": ("train",), "lightning": ("fit", "LightningCLI"), "pytorch_lightning": ("fit", "LightningCLI")}
+
+
+@dataclass
+class TrainerCall:
+    is_lightning: bool
+    trainer: Any
+    # Those of the call, by name.
+    arguments: dict[str, Any]
+    # For Lightning: the arguments of the constructor that differ from their defaults.
+    options: dict[str, Any]
+    # Such as `train.py:12`.
+    line: str
+
+
+class TakenOver(BaseException):
+    """Unwinds the script. `except Exception` does not catch it."""
+
+
+class Takeover:
+    def __init__(self, is_main: bool, calling_line: Callable[[], str]) -> None:
+        self.is_main = is_main
+        self.calling_line = calling_line
+        self.call: TrainerCall | None = None
+        self.patches = contextlib.ExitStack()
+
+    @contextlib.contextmanager
+    def intercepting(self) -> Iterator[None]:
+        """Afterwards, `call` is set if the code within has started to train."""
+        sys.meta_path.insert(0, self)
+        try:
+            with self.patches:
+                yield
+        except BaseException:
+            # The script may have caught `TakenOver`, and raised something else.
+            if self.call is None:
+                raise
+        finally:
+            sys.meta_path.remove(self)
+
+    def find_spec(self, name: str, path: Sequence[str] | None, _target: object = None, /) -> machinery.ModuleSpec | None:
+        """Patches a library when the script imports it, which takes seconds."""
+        spec = machinery.PathFinder.find_spec(name, path) if name in (HUGGING_FACE, *LIGHTNING) else None
+        if spec and spec.loader:
+            execute = spec.loader.exec_module
+
+            def execute_and_patch(module: types.ModuleType) -> None:
+                execute(module)
+                self.patch(module.Trainer, is_lightning=name in LIGHTNING)
+
+            vars(spec.loader)["exec_module"] = execute_and_patch
+        return spec
+
+    def patch(self, trainer_type: Any, is_lightning: bool) -> None:
+        # Hugging Face's `train` first runs `model_init`, and prepares the model.
+        method = "fit" if is_lightning else "_inner_training_loop" if hasattr(trainer_type, "_inner_training_loop") else "train"
+        original = getattr(trainer_type, method)
+
+        def take_over(*arguments: Any, **options: Any) -> None:
+            named = dict(signature(original).bind(*arguments, **options).arguments)
+            trainer = named.pop("self")
+            self.call = self.call or TrainerCall(is_lightning, trainer, named, vars(trainer).get("convoy_options", {}), self.calling_line())
+            raise TakenOver
+
+        self.replace(trainer_type, method, take_over)
+        if is_lightning and self.is_main:
+            self.replace(trainer_type, "__init__", without_hardware(trainer_type.__init__))
+
+    def replace(self, owner: Any, name: str, function: Callable[..., Any]) -> None:
+        original = getattr(owner, name)
+        self.patches.callback(setattr, owner, name, original)
+        setattr(owner, name, functools.wraps(original)(function))
+
+
+def without_hardware(construct: Callable[..., None]) -> Callable[..., None]:
+    defaults = {name: parameter.default for name, parameter in signature(construct).parameters.items()}
+
+    def construct_on_cpu(trainer: Any, **options: Any) -> None:
+        trainer.convoy_options = {name: value for name, value in options.items() if name not in defaults or value != defaults[name]}
+        construct(trainer, **options | LIGHTNING_HARDWARE)
+
+    return construct_on_cpu
+
+
+def starts_a_trainer(sources: list[bytes]) -> bool:
+    """Whether this code looks as if its `__main__` called a Trainer."""
+    nodes = [node for source in sources for node in ast.walk(ast.parse(source))]
+    imported = {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
+    imported |= {node.module for node in nodes if isinstance(node, ast.ImportFrom) and node.module}
+    packages = {name.partition(".")[0] for name in imported}
+    calls = {ast.unparse(node.func).rpartition(".")[2] for node in nodes if isinstance(node, ast.Call)}
+    has_trainer = any(b"Trainer" in source or b"LightningCLI" in source for source in sources)
+    return has_trainer and any(package in packages and calls.intersection(names) for package, names in STARTING_CALLS.items())
