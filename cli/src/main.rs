@@ -6,6 +6,7 @@ mod arguments;
 mod checkpoints;
 mod commands;
 mod html;
+mod job_code;
 mod job_history;
 mod job_locator;
 mod job_polling;

@@ -45,7 +45,7 @@ pub use augment::{AugmentPreset, AugmentSpec};
 pub use benchmark::{AllreduceBenchmark, AllreduceReport, MAX_ALLREDUCE_BYTES};
 pub use checks::ChecksSpec;
 pub use data::{DataFiles, DataFormat, DataSpec, IdxPaths};
-pub use fork::{ForkMismatch, ForkSpec};
+pub use fork::{EarlierCode, ForkMismatch, ForkSpec, MAX_EARLIER_CODE};
 pub use images::{
     HeldOutSplit, ImagesSpec, Interpolation, MAX_IMAGE_SIZE_PX, MAX_RESIZE_PX, OnBroken,
     SplitFolders, StreamSpec, is_remote,

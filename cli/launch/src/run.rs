@@ -161,6 +161,9 @@ pub async fn follow_cluster_job(
         &mut screen,
     );
     let mut result = follow_with_warnings(follower.await?, warnings).await;
+    if let Some(spec) = spec {
+        result.add_script_hint(spec, false);
+    }
     if spec.is_some_and(|spec| spec.checkpoints.bucket.is_some()) {
         let host = WorkerHost::Cluster;
         uploads::wait((&jobs, &job), host, &mut interrupts, &screen, &mut result).await;

@@ -23,6 +23,7 @@ pub mod queue;
 pub mod result_file;
 mod runtime;
 pub mod script_arguments;
+pub mod script_failure;
 pub mod settings;
 pub mod spec_file;
 pub mod starting_weights;

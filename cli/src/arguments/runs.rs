@@ -47,6 +47,10 @@ pub(crate) struct ForkArguments {
     /// repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub(crate) settings: Vec<Setting>,
+    /// Continue with the edited script in this folder. By default a cluster's job keeps its code,
+    /// and a run of this machine takes its folder as it is now.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) code: Option<PathBuf>,
     /// Number of workers, or in a cluster a range; defaults to the original job's.
     #[arg(long, value_name = "N|MIN:MAX")]
     pub(crate) workers: Option<WorkerRange>,

@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use super::block_on;
 use crate::arguments::{JobReportArguments, OutputFormat};
+use crate::job_code;
 use crate::job_locator::LocatedJob;
 
 /// The table lists only the newest contributions of a long history.
@@ -24,13 +25,16 @@ const MAX_LISTED_SKIPPED_STEPS: usize = 5;
 
 /// Verifies that each sample was trained on exactly once per epoch, and reports any violations.
 pub(crate) fn audit(arguments: &JobReportArguments) -> anyhow::Result<ExitCode> {
-    let ledger = async |located: &LocatedJob| Ok(located.jobs.ledger(&located.id).await?);
-    let mut reply = block_on(arguments.locator.with_job(&arguments.job, ledger))?;
+    let read = async |job: &LocatedJob| Ok((job.jobs.ledger(&job.id).await?, job.view.clone()));
+    let (mut reply, view) = block_on(arguments.locator.with_job(&arguments.job, read))?;
     let not_finite = std::mem::take(&mut reply.not_finite_steps);
     let (ledger, audit) = audit_ledger(reply)?;
     match arguments.output {
         OutputFormat::Table => {
-            print_line(table(&rows(&arguments.job, &ledger, &audit)));
+            let mut rows = rows(&arguments.job, &ledger, &audit);
+            let code = job_code::history_lines(&view, ledger.fork.as_ref());
+            rows.extend((!code.is_empty()).then(|| ("code", code.join("\n"))));
+            print_line(table(&rows));
             not_finite::warnings(&not_finite)
                 .iter()
                 .for_each(print_line);

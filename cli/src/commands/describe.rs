@@ -1,5 +1,7 @@
 //! `convoy describe`: prints a job's status, progress, checkpoints and workers.
 
+mod script_notes;
+
 use std::fmt::Write;
 use std::io::{IsTerminal, stdout};
 use std::process::ExitCode;
@@ -65,9 +67,9 @@ const WORKER_COLUMNS: [Column<Worker>; 15] = [
 
 /// Shows one job.
 pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode> {
-    let view = async |located: &LocatedJob| Ok(located.view.clone());
-    let view = block_on(arguments.locator.with_job(&arguments.job, view))?;
-    let not_finite = convoy_cli::not_finite::warnings(&view.not_finite_steps);
+    let read = async |job: &LocatedJob| Ok((job.view.clone(), script_notes::read(job).await));
+    let (view, mut notes) = block_on(arguments.locator.with_job(&arguments.job, read))?;
+    notes.extend(convoy_cli::not_finite::warnings(&view.not_finite_steps));
     let early_stop = convoy_cli::early_stop::reason(&view);
     let mut job = Job::from(view);
     match arguments.output {
@@ -75,18 +77,18 @@ pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode
             if let Some(early_stop) = early_stop {
                 job.reason = format!("{early_stop}; {}", job.reason);
             }
-            print_job(job, &not_finite, arguments);
+            print_job(job, &notes, arguments);
         }
         ListFormat::Json => print_line(serde_json::to_string_pretty(&job)?),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn print_job(mut job: Job, not_finite: &[String], arguments: &DescribeArguments) {
+fn print_job(mut job: Job, notes: &[String], arguments: &DescribeArguments) {
     let is_wide = arguments.output == ListFormat::Wide;
     print_line(table(&rows(&job, now_unix_ms())));
     // In the table, file names and the command would be broken across lines.
-    not_finite.iter().for_each(print_line);
+    notes.iter().for_each(print_line);
     if let Some(stall) = job.stall.as_ref().filter(|stall| !stall.stacks.is_empty()) {
         print_line(printable_lines(&stall.stacks));
     }

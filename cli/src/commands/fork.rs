@@ -30,6 +30,7 @@ use super::resubmit::{check_permission, check_uploads, original_request};
 use super::submission::{Wait, check_range, submit_job};
 use crate::arguments::{ForkArguments, RunArguments};
 use crate::checkpoints::{Checkpoint, from_job};
+use crate::job_code;
 use crate::job_locator::{JobSource, LocatedJob};
 
 enum NextAction {
@@ -81,14 +82,18 @@ async fn prepare_run(
     mut spec: JobSpec,
     work_dir: &Path,
 ) -> anyhow::Result<NextAction> {
-    let checkpoint = prepare_fork(arguments, parent, &mut spec).await?;
+    let checkpoint = prepare_fork(arguments, parent, &mut spec, true).await?;
     let folder = spec
         .checkpoints
         .folder
         .join(format!("{}.fork-{}", parent.id, checkpoint.manifest.step));
     convoy_files::ensure_folder(&folder)?;
     write_initial_state(&checkpoint, &folder, &mut spec)?;
-    let (file, text) = (folder.join("job.toml"), spec_text(&spec)?);
+    let file = folder.join("job.toml");
+    if arguments.resume.is_some() {
+        keep_recorded_code(&file, &mut spec);
+    }
+    let text = spec_text(&spec)?;
     // The spec may have secrets in `[env]`.
     convoy_files::replace_private(&file, |file| file.write_all(text.as_bytes()))?;
     if spec.python.is_some() && arguments.resume.is_none() {
@@ -112,6 +117,16 @@ async fn prepare_run(
     run.options.resume.clone_from(&arguments.resume);
     run.options.python.clone_from(&arguments.python);
     Ok(NextAction::Run(run.into()))
+}
+
+/// A run resumes only with the spec that it began with, and older releases wrote no
+/// `fork.earlier_code`.
+fn keep_recorded_code(file: &Path, spec: &mut JobSpec) {
+    let bytes = std::fs::read(file).unwrap_or_default();
+    let recorded = parse_spec(&bytes, "job.toml", &[]).ok();
+    if let (Some(recorded), Some(fork)) = (recorded.and_then(|spec| spec.fork), &mut spec.fork) {
+        fork.earlier_code = recorded.earlier_code;
+    }
 }
 
 async fn submit(
@@ -142,14 +157,15 @@ async fn submit(
         // Uploaded data and code are reused; the weights and graph come from the checkpoint.
         spec.inputs.retain(|kind, _| match kind {
             InputKind::Data => true,
-            InputKind::Network => spec.python.is_some(),
+            InputKind::Network => spec.python.is_some() && arguments.code.is_none(),
             InputKind::Weights => false,
         });
         check_uploads(jobs, id, &spec)
             .await
             .context("a fork needs its parent's inputs: upload them again, and then fork")?;
     }
-    let checkpoint = prepare_fork(arguments, parent, &mut spec).await?;
+    let has_new_code = !spec.inputs.contains_key(&InputKind::Network);
+    let checkpoint = prepare_fork(arguments, parent, &mut spec, has_new_code).await?;
     let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
     write_initial_state(&checkpoint, folder.path(), &mut spec)?;
     let mut fork = JobSpec {
@@ -176,13 +192,17 @@ async fn submit(
     submit_job(jobs, fork.to_json()?, workers, request, wait, None, None).await
 }
 
-/// Validates the overrides, checks and audits the parent, records the fork point in `spec` and
-/// returns the checkpoint.
+/// Validates the overrides, checks and audits the parent, records the fork point and the code in
+/// `spec`, and returns the checkpoint. With `has_new_code`, a script's folder is pinned anew.
 async fn prepare_fork(
     arguments: &ForkArguments,
     parent: &LocatedJob,
     spec: &mut JobSpec,
+    has_new_code: bool,
 ) -> anyhow::Result<Checkpoint> {
+    if let Some(folder) = &arguments.code {
+        job_code::replace(spec, folder)?;
+    }
     let fork = apply_overrides(spec, arguments)?;
     changes::check(spec, &fork)?;
     let checkpoint = from_job::read(parent, arguments.choice, |_| Ok(())).await?;
@@ -200,7 +220,14 @@ async fn prepare_fork(
         changes::check_finished_parent(spec, &fork, checkpoint.manifest.step.0, &audit)
             .map_err(|problem| UsageError(format!("{checkpoint} {problem}")))?;
     }
+    // Clusters of older releases don't know the key, so it is written only if it says something.
+    let has_changed_before = spec.fork.iter().any(|fork| !fork.earlier_code.is_empty());
+    let mut earlier_code = Vec::new();
+    if spec.python.is_some() && (has_new_code || has_changed_before) {
+        earlier_code = job_code::history(&parent.view, spec.fork.as_ref());
+    }
     spec.fork = Some(ForkSpec {
+        earlier_code,
         job: parent.id.to_string(),
         step: checkpoint.manifest.step.0,
         proven_epochs: audit.proven_epochs.min(checkpoint.manifest.epoch.0),

@@ -9,6 +9,8 @@ use super::JobSpec;
 
 /// Upper bound for step and sample counts, far above any real job.
 const MAX_COUNT: u64 = 1_000_000_000_000;
+/// A longer line of forks drops its oldest entries.
+pub const MAX_EARLIER_CODE: usize = 100;
 
 /// The point in the parent job at which a fork starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
@@ -29,6 +31,26 @@ pub struct ForkSpec {
     /// The parent's steps per epoch, which the fork must match.
     #[garde(range(min = 1, max = MAX_COUNT))]
     pub steps_per_epoch: u64,
+    /// For a script, the code that trained the steps up to `step`, oldest first. Default: the
+    /// fork's own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[garde(length(max = MAX_EARLIER_CODE), dive)]
+    pub earlier_code: Vec<EarlierCode>,
+}
+
+/// The code of a job from which a fork descends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
+#[serde(deny_unknown_fields)]
+pub struct EarlierCode {
+    /// That job's id.
+    #[garde(length(min = 1, max = 96))]
+    pub job: String,
+    /// The first step that it trained, from 1.
+    #[garde(range(min = 1, max = MAX_COUNT))]
+    pub first_step: u64,
+    /// The digest of its code, as `convoy describe` shows it.
+    #[garde(length(min = 1, max = 64))]
+    pub digest: String,
 }
 
 /// A fork is incompatible with its parent.

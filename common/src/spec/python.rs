@@ -93,4 +93,17 @@ impl PythonSpec {
         let folder = self.project.as_deref().or(self.script.parent());
         folder.unwrap_or(&self.script)
     }
+
+    /// Makes `folder` the job's code. The script keeps its path within it.
+    pub fn move_to(&mut self, folder: &Path) {
+        let inside = self.script.strip_prefix(self.code_folder()).ok();
+        let name = Path::new(self.script.file_name().unwrap_or_default());
+        // A project may be written as "." beside a script such as "tools/train.py".
+        let relative = Some(self.script.as_path()).filter(|script| script.is_relative());
+        let in_dot = relative.filter(|_| self.code_folder() == Path::new("."));
+        self.script = folder.join(inside.or(in_dot).unwrap_or(name));
+        if let Some(project) = &mut self.project {
+            folder.clone_into(project);
+        }
+    }
 }

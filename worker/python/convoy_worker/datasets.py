@@ -12,7 +12,7 @@ import torch
 from torch.utils.data import ConcatDataset, DataLoader, IterableDataset, Subset, default_collate
 
 from .batch_file import should_pin
-from .errors import ScriptError, explaining_sizes
+from .errors import SAMPLE_ATTRIBUTE, ScriptError, explaining_sizes
 from .loading import Request
 from .samples import Image, file_of, find_images, innermost
 from .script import Script
@@ -88,7 +88,7 @@ class Datasets:
 
 
 def read_samples(dataset: Any, request: Request) -> list[Any]:
-    """Notes each sample for `convoy stack`."""
+    """Notes each sample, for `convoy stack` and for errors."""
     split = "training" if request.is_training else "validation"
     samples = []
     previous = convoy_native.set_activity("")
@@ -96,6 +96,10 @@ def read_samples(dataset: Any, request: Request) -> list[Any]:
         for key in request.keys or request.indexes:
             convoy_native.set_activity(f"reading {split} sample {key}")
             samples.append(dataset[key])
+    except Exception as error:
+        file = file_of(dataset, key) if isinstance(key, int) and 0 <= key < len(dataset) else None
+        vars(error)[SAMPLE_ATTRIBUTE] = f"{split} sample {key}" + (f" ({file})" if file else "")
+        raise
     finally:
         convoy_native.set_activity(previous)
     return samples

@@ -11,9 +11,12 @@ from .pins import explain_missing
 # The cause is stored in the coordinators' state. The log has the whole text.
 MAX_CAUSE_BYTES = 4000
 MAX_SUMMARY_BYTES = 1500
+MAX_SAMPLE_BYTES = 1000
 MAX_LISTED_NAMES = 5
+# Of an exception: describes the sample that a dataset was reading.
+SAMPLE_ATTRIBUTE = "convoy_sample"
 
-# `convoy run` looks for this in a job's cause; see `cli/launch/src/run/run_result.rs`.
+# As in `common/src/script_failure.rs`.
 EXCEPTION_MARKER = "the script raised "
 
 # Failures that another node may not have.
@@ -70,6 +73,8 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
     elif isinstance(error, ModuleNotFoundError):
         summary += f"; install it for {sys.executable}, or choose another Python with --python"
     head = summary.encode(errors="replace")[:MAX_SUMMARY_BYTES] + b"\n"
+    if sample := vars(error).get(SAMPLE_ATTRIBUTE):
+        head += f"While it read {sample}.\n".encode(errors="replace")[:MAX_SAMPLE_BYTES]
     message = f"{type(error).__name__}: {error}"
     if LIBRARY_ERROR.search(message):
         message += pending_gpu_error()

@@ -3,7 +3,7 @@
 import contextlib
 import functools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -86,6 +86,7 @@ class RankReplica(Replica):
         first = self.ranks.get(0).state
         self.sizes = [parameter.numel() for parameter in first.optimized_parameters()]
         self.has_peers = True
+        self.failed_shard: int | None = None
         self.heap = Heap()
         # Of the step that has been computed, until it is committed or rolled back.
         self.update: Update | None = None
@@ -162,7 +163,8 @@ class RankReplica(Replica):
 
     def train(self, step: int, shards: list[tuple[int, BatchSource, int]], is_shadow: bool, traces_rank_zero: bool, exchange: Any) -> TrainedStep:
         """Takes each shard's index, batch and size. `commit`, `skip` or `roll_back` must follow."""
-        works = [Work(self.ranks.get(index), self.fetch(source), index, samples) for index, source, samples in shards]
+        self.failed_shard = None
+        works = [self.fetch_work(index, source, samples) for index, source, samples in shards]
         peers = GroupPeers(exchange, self.data_shards, self.device) if self.has_peers else Peers([0], self.device)
         first = works[0].local
         first.rank.is_shadow = is_shadow
@@ -191,6 +193,23 @@ class RankReplica(Replica):
             learning_rate=first.rank.learning_rate or 0.0,
             trace=trace,
         )
+
+    def fetch_work(self, shard: int, source: BatchSource, samples: int) -> Work:
+        local = self.ranks.get(shard)
+        with self.noting_failure(shard):
+            return Work(local, self.fetch(source), shard, samples)
+
+    @contextlib.contextmanager
+    def noting_failure(self, shard: int) -> Iterator[None]:
+        try:
+            yield
+        except Exception:
+            self.failed_shard = shard
+            raise
+
+    def last_failed_shard(self) -> int | None:
+        """The shard whose exception has ended the latest step."""
+        return self.failed_shard
 
     def commit(self) -> None:
         assert self.update
@@ -233,6 +252,10 @@ class RankReplica(Replica):
     def run_step(self, work: Work, progress: RankProgress) -> StepResult:
         work.local.rank.updated = []
         work.local.seeder.seed("shard", progress.step, work.shard)
+        with self.noting_failure(work.shard):
+            return self.call_step(work, progress)
+
+    def call_step(self, work: Work, progress: RankProgress) -> StepResult:
         if self.shorthand:
             return self.shorthand.step(work.local, work.batch, progress, work.samples)
         dtype = AUTOCAST_TYPES.get(self.training["precision"])

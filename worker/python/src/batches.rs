@@ -47,11 +47,12 @@ impl Batch {
 
     /// The activity that `convoy stack` shows.
     pub(crate) fn describe(&self) -> String {
-        let samples = activity::list_samples(self.request.split == Split::Train, &self.indexes);
-        format!(
-            "working on data shard {} with {samples}",
-            self.request.shard
-        )
+        let shard = self.request.shard;
+        format!("working on data shard {shard} with {}", self.list_samples())
+    }
+
+    pub(crate) fn list_samples(&self) -> String {
+        activity::list_samples(self.request.split == Split::Train, &self.indexes)
     }
 }
 

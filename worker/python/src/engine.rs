@@ -26,6 +26,7 @@ use convoy_step::times::StepTimes;
 
 use crate::batches::Batches;
 use crate::exchange::Slots;
+use crate::failure;
 use crate::idle_buckets::IdleBuckets;
 use crate::interpreter::{Object, invoke};
 use crate::rank_step::computed_shards;
@@ -131,11 +132,12 @@ impl Engine for ScriptEngine {
     }
 
     fn step(&mut self, request: StepRequest) -> Result<StepReport, EngineError> {
-        if self.spec.has_ranks() {
+        let result = if self.spec.has_ranks() {
             self.train_ranks(request)
         } else {
             self.train_step(request)
-        }
+        };
+        result.map_err(|error| failure::in_step(error, request.tag.step, None))
     }
 
     fn times(&self) -> StepTimes {

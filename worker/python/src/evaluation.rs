@@ -18,6 +18,7 @@ use convoy_step::report::EvaluationCounts;
 
 use crate::batches::Batch;
 use crate::engine::ScriptEngine;
+use crate::failure;
 use crate::interpreter::{Object, call, invoke};
 use crate::link::Link;
 use crate::state::to_tensor;
@@ -107,7 +108,8 @@ impl ScriptEngine {
             if group.shards.is_empty() {
                 continue;
             }
-            activity::during(batch.describe(), || self.evaluate_batch(&batch))?;
+            activity::during(batch.describe(), || self.evaluate_batch(&batch))
+                .map_err(|error| failure::in_evaluation(error, tag.step, &batch))?;
             counts.samples += batch.samples();
             counts.skipped_samples += batch.skipped;
         }

@@ -12,6 +12,7 @@ mod control;
 mod engine;
 mod evaluation;
 mod exchange;
+mod failure;
 mod idle_buckets;
 mod inspection;
 mod interpreter;

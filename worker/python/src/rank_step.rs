@@ -19,6 +19,7 @@ use crate::batches::Batch;
 use crate::checks::Snapshot;
 use crate::engine::ScriptEngine;
 use crate::exchange::Exchange;
+use crate::failure;
 use crate::inspection::SampleResults;
 use crate::interpreter::{call, invoke};
 use crate::link::Link;
@@ -113,7 +114,12 @@ impl ScriptEngine {
         );
         let descriptions = Vec::from_iter(batches.iter().map(Batch::describe));
         let train = || call(&self.replica, "train", arguments);
-        activity::during(descriptions.join(", and "), train)
+        activity::during(descriptions.join(", and "), train).map_err(|error| {
+            let shard: Option<u32> = call(&self.replica, "last_failed_shard", ()).unwrap_or(None);
+            let mut batches = batches.iter();
+            let batch = batches.find(|batch| Some(batch.request.shard.0) == shard);
+            failure::in_step(error, request.tag.step, batch)
+        })
     }
 
     /// Adds up the counts of all members, which decide whether the step is kept.

@@ -19,6 +19,7 @@ use pyo3::FromPyObject;
 
 use crate::batches::Batch;
 use crate::engine::ScriptEngine;
+use crate::failure;
 use crate::inspection::SampleResults;
 use crate::interpreter::{Object, call, invoke};
 use crate::link::Link;
@@ -131,7 +132,9 @@ impl ScriptEngine {
                 step.batches.push(self.batches.next()?);
             }
             let description = step.batches[index].describe();
-            activity::during(description, || self.compute_shard(step, index, link))?;
+            let computed = activity::during(description, || self.compute_shard(step, index, link));
+            let batch = Some(&step.batches[index]);
+            computed.map_err(|error| failure::in_step(error, request.tag.step, batch))?;
         }
         if request.shards == 0 {
             self.contribute_zeros(step, link)?;

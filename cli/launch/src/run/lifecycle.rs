@@ -20,7 +20,7 @@ use super::follow::JobFollower;
 use super::job_number::replica_folders;
 use super::preflight::PreparedRun;
 use super::report::Reporter;
-use super::run_result::{RunResult, fork_hint};
+use super::run_result::RunResult;
 use super::script_warnings::{ScriptWarnings, follow_with_warnings};
 use super::submission::{self, NeverStartedError};
 use super::worker_exit::wait_for_workers_to_exit;
@@ -191,9 +191,7 @@ async fn follow(
     let follower = JobFollower::watch(jobs, job.clone(), host, interrupts, screen).await?;
     let follower = follower.with_pause_epoch(prepared.setup.pause_epoch);
     let mut result = follow_with_warnings(follower, warnings).await;
-    if let Some(hint) = fork_hint(&result.view) {
-        result.reason = format!("{}\n{hint}", result.reason);
-    }
+    result.add_script_hint(&prepared.setup.spec, true);
     if prepared.setup.spec.checkpoints.bucket.is_some() {
         let jobs = node.jobs();
         let host = WorkerHost::Node(node);

@@ -1,11 +1,9 @@
 //! The result of following a job in `convoy run` or `convoy submit --wait`.
 
-use convoy_cli::Interrupt;
 use convoy_cli::summary::Outcome;
+use convoy_cli::{Interrupt, script_failure};
+use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
-
-/// Precedes a script's exception in a job's reason; see `worker/python/convoy_worker/errors.py`.
-const EXCEPTION_MARKER: &str = "the script raised ";
 
 pub(crate) struct RunResult {
     /// The last known state of the job.
@@ -34,6 +32,13 @@ impl RunResult {
         }
     }
 
+    /// Says how to continue if the job's script has failed.
+    pub(super) fn add_script_hint(&mut self, spec: &JobSpec, is_local: bool) {
+        if let Some(hint) = script_failure::hint(&self.view, spec, is_local) {
+            self.reason = format!("{}\n{hint}", self.reason);
+        }
+    }
+
     /// Whether the job can't be resumed. A job that failed after training started still can.
     pub(crate) fn is_final(&self) -> bool {
         match self.outcome {
@@ -56,20 +61,6 @@ pub(super) fn resume_hint(view: &v1::JobView) -> String {
         ),
         None => "the same command with --resume begins again, as there is no checkpoint".to_owned(),
     }
-}
-
-/// Says how to continue a run that an exception of its script has ended.
-pub(super) fn fork_hint(view: &v1::JobView) -> Option<String> {
-    if outcome(view) != Some(Outcome::Failed) || !view.reason.contains(EXCEPTION_MARKER) {
-        return None;
-    }
-    Some(match view.checkpoints.last() {
-        Some(newest) => format!(
-            "once the script is corrected, `convoy fork {}` continues with it after step {}; --resume would run the code as it was",
-            view.job_id, newest.step
-        ),
-        None => "correct the script and run it again: there is no checkpoint that `convoy fork` could continue from".to_owned(),
-    })
 }
 
 /// How the job ended, if it has.

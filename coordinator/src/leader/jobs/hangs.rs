@@ -5,6 +5,7 @@
 //! count.
 
 use convoy_common::ids::{Generation, Phase, Position, StepIndex, WorkerRef};
+use convoy_common::script_failure::HANG_MARKER;
 use convoy_common::spec::JobSpec;
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
@@ -140,7 +141,7 @@ impl LiveJob {
 
 fn failure(job: &Job, hang: &Hang, stack_report: &StackReport) -> String {
     let reason = format!(
-        "workers hung {MAX_HANGS} times, last after step {}{}",
+        "{HANG_MARKER}{MAX_HANGS} times, last after step {}{}",
         hang.position.step,
         reader_samples(job, hang).unwrap_or_default()
     );

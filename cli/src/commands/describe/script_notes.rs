@@ -1,0 +1,21 @@
+//! What `convoy describe` adds for a script: which code trained which steps, and how to continue
+//! after a failure.
+
+use convoy_cli::script_failure;
+use convoy_common::spec::JobSpec;
+
+use crate::job_code;
+use crate::job_locator::LocatedJob;
+
+/// Empty if the spec can't be read, since the rest of the description does not need it.
+pub(super) async fn read(job: &LocatedJob) -> Vec<String> {
+    let submitted = job.jobs.spec(&job.id).await.ok();
+    let spec = submitted.and_then(|reply| JobSpec::from_masked_json(&reply.spec_json).ok());
+    let Some(spec) = spec else {
+        return Vec::new();
+    };
+    let history = job_code::history_lines(&job.view, spec.fork.as_ref());
+    let hint = script_failure::hint(&job.view, &spec, job.work_dir.is_some());
+    let history = history.into_iter().map(|line| format!("code {line}"));
+    history.chain(hint).collect()
+}

@@ -1,0 +1,56 @@
+//! Which code trained which steps of a job, and `--code`, which gives a job's spec other code.
+
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::{grouped, printable};
+use convoy_common::inputs::InputKind;
+use convoy_common::spec::{EarlierCode, ForkSpec, JobSpec, MAX_EARLIER_CODE};
+use convoy_proto::v1;
+
+/// Points the script of `spec` into `folder`, which becomes the job's code.
+pub(crate) fn replace(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<()> {
+    let no_script = || UsageError("--code is for a job with a Python script".to_owned());
+    let python = spec.python.as_mut().ok_or_else(no_script)?;
+    let shown = folder.display();
+    let folder = folder.canonicalize();
+    let folder = folder.with_context(|| format!("--code {shown} can't be opened"))?;
+    python.move_to(&folder);
+    let script = python.script.strip_prefix(&folder)?.display();
+    ensure!(
+        python.script.is_file(),
+        UsageError(printable(&format!(
+            "--code {shown}: name the folder that has the job's script, {script}"
+        )))
+    );
+    Ok(())
+}
+
+/// The code of a job's ancestors and then its own, oldest first. `fork` is from its spec.
+pub(crate) fn history(view: &v1::JobView, fork: Option<&ForkSpec>) -> Vec<EarlierCode> {
+    let mut entries = fork.map_or_else(Vec::new, |fork| fork.earlier_code.clone());
+    let mut inputs = view.inputs.iter().cloned().map(convoy_status::Input::from);
+    let code = inputs.find(|input| input.kind == InputKind::Network.to_string());
+    entries.extend(code.map(|code| EarlierCode {
+        job: view.job_id.clone(),
+        first_step: fork.map_or(0, |fork| fork.step) + 1,
+        digest: code.id,
+    }));
+    entries.split_off(entries.len().saturating_sub(MAX_EARLIER_CODE))
+}
+
+/// A line for each code in the history of a fork that may have changed it.
+pub(crate) fn history_lines(view: &v1::JobView, fork: Option<&ForkSpec>) -> Vec<String> {
+    if fork.is_none_or(|fork| fork.earlier_code.is_empty()) {
+        return Vec::new();
+    }
+    let mut entries = history(view, fork);
+    entries.dedup_by(|later, earlier| later.digest == earlier.digest);
+    let line = |code: EarlierCode| {
+        let step = grouped(code.first_step);
+        let EarlierCode { job, digest, .. } = code;
+        printable(&format!("from step {step}: {digest:.12}, of job {job}"))
+    };
+    entries.into_iter().map(line).collect()
+}

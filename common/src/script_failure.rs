@@ -1,0 +1,99 @@
+//! The parts of a failed job's reason that say where its script failed. Workers and coordinators
+//! write them, and commands read them.
+
+use crate::ids::{ShardIndex, StepIndex};
+
+/// Precedes a script's exception; see `worker/python/convoy_worker/errors.py`.
+pub const EXCEPTION_MARKER: &str = "the script raised ";
+/// Precedes the number of hangs that have failed a job.
+pub const HANG_MARKER: &str = "workers hung ";
+
+const STEP_MARKER: &str = "\nIn step ";
+const SHARD_MARKER: &str = ", data shard ";
+
+/// A training step in which a script raised an exception.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FailedStep {
+    /// From 1.
+    pub step: StepIndex,
+    /// `None` if it failed in the update.
+    pub shard: Option<ShardIndex>,
+}
+
+impl FailedStep {
+    /// Adds a line with this step and `samples` below the first line of `message`, unless that is
+    /// no exception or names a step already.
+    #[must_use]
+    pub fn added_to(self, message: String, samples: Option<&str>) -> String {
+        let mut line = format!("{STEP_MARKER}{}", self.step);
+        if let Some(shard) = self.shard {
+            line += &format!("{SHARD_MARKER}{shard}");
+        }
+        if let Some(samples) = samples {
+            line += &format!(", with {samples}");
+        }
+        if message.contains(STEP_MARKER) {
+            return message;
+        }
+        with_second_line(message, line.trim_start())
+    }
+
+    #[must_use]
+    pub fn from_reason(reason: &str) -> Option<Self> {
+        let (_, exception) = reason.split_once(EXCEPTION_MARKER)?;
+        let (_, rest) = exception.split_once(STEP_MARKER)?;
+        let (step, rest) = split_number(rest)?;
+        let shard = rest.strip_prefix(SHARD_MARKER).and_then(split_number);
+        let shard = shard.and_then(|(shard, _)| u32::try_from(shard).ok());
+        Some(Self {
+            step: StepIndex(step),
+            shard: shard.map(ShardIndex),
+        })
+    }
+}
+
+/// Adds `line` below the summary of an exception. Other messages stay as they are.
+#[must_use]
+pub fn with_second_line(message: String, line: &str) -> String {
+    match message.split_once('\n') {
+        Some((summary, rest)) if summary.contains(EXCEPTION_MARKER) => {
+            format!("{summary}\n{line}.\n{rest}")
+        }
+        Some(_) | None => message,
+    }
+}
+
+fn split_number(text: &str) -> Option<(u64, &str)> {
+    let rest = text.trim_start_matches(|character: char| character.is_ascii_digit());
+    let number = text.strip_suffix(rest)?.parse().ok()?;
+    Some((number, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn innermost_location_is_added_once_and_read_back() {
+        let in_shard = FailedStep {
+            step: StepIndex(1_200),
+            shard: Some(ShardIndex(3)),
+        };
+        let in_update = FailedStep {
+            shard: None,
+            ..in_shard
+        };
+        let exception = || "the script raised KeyError: 7\nTraceback".to_owned();
+        let message = in_shard.added_to(exception(), Some("training samples 4, 9"));
+        let message = in_update.added_to(message, None);
+        let line = message.lines().nth(1).unwrap();
+        assert_eq!(
+            line,
+            "In step 1200, data shard 3, with training samples 4, 9."
+        );
+        assert_eq!(FailedStep::from_reason(&message), Some(in_shard));
+        let message = in_update.added_to(exception(), None);
+        assert_eq!(FailedStep::from_reason(&message), Some(in_update));
+        assert_eq!(in_shard.added_to("a rule\n".to_owned(), None), "a rule\n");
+    }
+}
