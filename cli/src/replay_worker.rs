@@ -1,17 +1,17 @@
 //! Runs a worker in `replay` mode on this machine, with the spec and the inputs of an existing job.
 
 mod inputs;
+mod process;
 mod progress;
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use convoy_checkpoint::write_weights;
-use convoy_cli::formatting::{grouped, printable_lines};
+use convoy_cli::formatting::grouped;
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability_note;
@@ -20,7 +20,9 @@ use convoy_process::python::{find_python, python_worker_command};
 use convoy_process::{PARENT_PID_FLAG, job_environment};
 use convoy_proto::v1;
 use convoy_replay::inspection::SampleDescription;
-use convoy_replay::protocol::{LoadedJob, Reply, Request, StateComparison, StepInspection};
+use convoy_replay::protocol::{
+    LoadedJob, PartDigest, Reply, Request, StateComparison, StepInspection,
+};
 use convoy_session::OUTPUT_VARIABLE;
 use tempfile::TempDir;
 
@@ -29,10 +31,8 @@ use crate::job_locator::LocatedJob;
 use crate::script_check::has_gpu;
 use crate::trust::{Author, TrustFlag};
 use inputs::LocalInputs;
-use progress::StepProgress;
-
-/// Enough for the pictures of a batch of 10,000 samples.
-const MAX_REPLY_BYTES: u64 = 1 << 30;
+use process::WorkerProcess;
+pub(crate) use progress::StepProgress;
 
 const UNEXPECTED_REPLY: &str =
     "the worker's reply does not fit the request: install all programs of Convoy from one release";
@@ -61,6 +61,8 @@ pub(crate) struct ReplayFlags {
 /// A worker that has loaded a job, and has the state with which the job began.
 pub(crate) struct ReplayWorker {
     pub(crate) loaded: LoadedJob,
+    /// The completed steps of that state: 0, unless the job is a fork.
+    pub(crate) start_step: u64,
     /// Why this worker can't be expected to compute the job's bits, if it can't.
     pub(crate) inexact_reason: Option<String>,
     /// Possible causes of a mismatch, apart from a faulty node.
@@ -73,6 +75,15 @@ pub(crate) struct ReplayWorker {
 impl ReplayWorker {
     /// Fails if the data differ from those of the job.
     pub(crate) async fn start(job: &LocatedJob, flags: &ReplayFlags) -> anyhow::Result<Self> {
+        Self::start_with_code(job, flags, None).await
+    }
+
+    /// The script in the folder `code`, if it is given, takes the place of the job's.
+    pub(crate) async fn start_with_code(
+        job: &LocatedJob,
+        flags: &ReplayFlags,
+        code: Option<&Path>,
+    ) -> anyhow::Result<Self> {
         let submitted = job.jobs.spec(&job.id).await?;
         let ledger = job.jobs.ledger(&job.id).await?;
         let mut spec = JobSpec::from_masked_json(&submitted.spec_json)?;
@@ -82,7 +93,7 @@ impl ReplayWorker {
         }
         let author = Author::from_job(job).await?.with_flag(flags.trust);
         author.check_spec(&spec)?;
-        let mut inputs = LocalInputs::stage(job, flags, &mut spec).await?;
+        let mut inputs = LocalInputs::stage(job, flags, code, &mut spec).await?;
         if let Some(path) = &spec.model.file {
             author.check_network(path)?;
         }
@@ -108,6 +119,7 @@ impl ReplayWorker {
             .with_context(|| format!("these are not the data of job {}", job.id))?;
         Ok(Self {
             inexact_reason: inexact_reason(&spec, &loaded, &ledger),
+            start_step: spec.fork.as_ref().map_or(0, |fork| fork.step),
             loaded,
             other_causes,
             process,
@@ -142,7 +154,16 @@ impl ReplayWorker {
     /// Trains from `completed` to `until` steps, and shows the progress. Returns the loss of the
     /// last step, which is NaN if it is not finite, and whether that step was skipped.
     pub(crate) fn train(&mut self, completed: u64, until: u64) -> anyhow::Result<(f64, bool)> {
-        let (mut progress, mut last) = (StepProgress::start(completed, until), (f64::NAN, false));
+        self.train_showing(until, &mut StepProgress::start(completed, until))
+    }
+
+    /// Like [`Self::train`], as a part of longer work.
+    pub(crate) fn train_showing(
+        &mut self,
+        until: u64,
+        progress: &mut StepProgress,
+    ) -> anyhow::Result<(f64, bool)> {
+        let mut last = (f64::NAN, false);
         let mut reply = self.process.call(&Request::Train { until })?;
         while let Reply::Stepped {
             step,
@@ -179,6 +200,14 @@ impl ReplayWorker {
         let is_equal = comparison.different_tensors.is_empty()
             && comparison.weights_sha256 == checkpoint.manifest.weights_sha256.0;
         Ok((is_equal, comparison))
+    }
+
+    /// Runs the evaluation if one is due, and digests each part of a script's state.
+    pub(crate) fn digest(&mut self) -> anyhow::Result<Vec<PartDigest>> {
+        let Reply::Digested(parts) = self.process.call(&Request::Digest)? else {
+            bail!(UNEXPECTED_REPLY);
+        };
+        Ok(parts)
     }
 
     /// What could explain a mismatch although [`Self::inexact_reason`] is `None`.
@@ -233,6 +262,8 @@ fn worker_command(
             convoy_files::ensure_folder(&output)?;
             command.current_dir(script_folder);
             command.env(OUTPUT_VARIABLE, output);
+            // A `breakpoint()` would wait for the worker's requests.
+            command.env("PYTHONBREAKPOINT", "0");
             command
         }
     };
@@ -275,52 +306,4 @@ fn inexact_reason(spec: &JobSpec, loaded: &LoadedJob, ledger: &v1::LedgerReply) 
         let (here, there) = (&loaded.numerics, &class.declared);
         format!("this machine ({here}) computes other bits than the job's nodes ({there})")
     })
-}
-
-/// Killed when it is dropped.
-struct WorkerProcess {
-    child: Child,
-    replies: BufReader<ChildStdout>,
-}
-
-impl WorkerProcess {
-    fn spawn(mut command: Command) -> anyhow::Result<Self> {
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().context("cannot start the worker")?;
-        let replies = BufReader::new(child.stdout.take().expect("it is piped"));
-        Ok(Self { child, replies })
-    }
-
-    /// Returns the first reply to `request`.
-    fn call(&mut self, request: &Request) -> anyhow::Result<Reply> {
-        let line = serde_json::to_string(request)? + "\n";
-        // If the worker has ended, `receive` says how.
-        if let Some(requests) = &mut self.child.stdin {
-            let _ = requests.write_all(line.as_bytes());
-        }
-        self.receive()
-    }
-
-    fn receive(&mut self) -> anyhow::Result<Reply> {
-        loop {
-            let (mut line, mut replies) = (Vec::new(), (&mut self.replies).take(MAX_REPLY_BYTES));
-            if replies.read_until(b'\n', &mut line)? == 0 {
-                bail!("the worker ended with {}", self.child.wait()?);
-            }
-            ensure!(replies.limit() > 0, "the worker's reply is too long");
-            match serde_json::from_slice(&line) {
-                Ok(Reply::Failed(reason)) => bail!("{}", printable_lines(&reason)),
-                Ok(reply) => return Ok(reply),
-                // Libraries may print to the standard output too.
-                Err(_) => {}
-            }
-        }
-    }
-}
-
-impl Drop for WorkerProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }

@@ -42,6 +42,14 @@ pub(crate) struct VerifyArguments {
     /// Verify all intervals, from the start of the job to its newest checkpoint.
     #[arg(long, conflicts_with = "step")]
     pub(crate) all: bool,
+    /// Check whether the edited script in this folder, or another --python, trains to the job's
+    /// bits.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) code: Option<PathBuf>,
+    /// With --code, the steps to train from the job's start and from its last checkpoint but one,
+    /// or from the checkpoint before --step.
+    #[arg(long, value_name = "N", default_value_t = 50, requires = "code", conflicts_with = "all", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) steps: u64,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
     pub(crate) output: OutputFormat,

@@ -1,6 +1,6 @@
 //! `convoy replay`: computes one step of a job again, from the nearest checkpoint before it.
 
-mod recorded;
+pub(super) mod recorded;
 mod report;
 
 use std::process::ExitCode;

@@ -1,5 +1,8 @@
 //! `convoy verify`: trains the steps between checkpoints again, and compares the states.
 
+mod edited_code;
+mod ranges;
+
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
@@ -45,7 +48,10 @@ struct Interval {
 }
 
 pub(crate) fn verify(arguments: &VerifyArguments) -> anyhow::Result<ExitCode> {
-    let verify = async |job: &LocatedJob| verify_job(job, arguments).await;
+    let verify = async |job: &LocatedJob| match &arguments.code {
+        Some(folder) => edited_code::verify(job, arguments, folder).await,
+        None => verify_job(job, arguments).await,
+    };
     block_on(arguments.locator.with_job(&arguments.job, verify))
 }
 

@@ -21,6 +21,7 @@ use tempfile::TempDir;
 
 use super::{ReplayFlags, write_state};
 use crate::checkpoints::{CheckpointChoice, from_job};
+use crate::job_code;
 use crate::job_locator::LocatedJob;
 
 /// The inputs stay in place until this is dropped.
@@ -59,10 +60,12 @@ struct Stager<'a> {
 }
 
 impl LocalInputs {
-    /// Points the unresolved paths of `spec` to the inputs.
+    /// Points the unresolved paths of `spec` to the inputs, and its script into `code` if that is
+    /// given.
     pub(super) async fn stage(
         job: &LocatedJob,
         flags: &ReplayFlags,
+        code: Option<&Path>,
         spec: &mut JobSpec,
     ) -> anyhow::Result<Self> {
         let named_folder = flags.spec_folder.as_ref().map(absolute).transpose()?;
@@ -80,6 +83,11 @@ impl LocalInputs {
         spec.resolve_paths(&stager.base);
         spec.inputs.clear();
         for kind in spec.input_kinds() {
+            if let Some(folder) = code.filter(|_| kind == InputKind::Network) {
+                job_code::replace(spec, folder)?;
+                stager.staged.script_folder = Some(absolute(folder)?);
+                continue;
+            }
             let (noun, id) = (kind.noun(spec), &job.id);
             let staged = stager.stage(kind, spec).await;
             staged.with_context(|| format!("the {noun} of job {id} can't be used"))?;

@@ -10,7 +10,7 @@ const FIRST_LINE_PERIOD: Duration = Duration::from_secs(2);
 /// A long replay must not fill a log: the pause between lines doubles up to this.
 const MAX_LINE_PERIOD: Duration = Duration::from_secs(30);
 
-pub(super) struct StepProgress {
+pub(crate) struct StepProgress {
     bar: ProgressBar,
     completed: u64,
     until: u64,
@@ -19,7 +19,7 @@ pub(super) struct StepProgress {
 }
 
 impl StepProgress {
-    pub(super) fn start(completed: u64, until: u64) -> Self {
+    pub(crate) fn start(completed: u64, until: u64) -> Self {
         let bar = ProgressBar::new(until.saturating_sub(completed));
         Self {
             bar: bar.with_finish(ProgressFinish::AndClear),
@@ -30,7 +30,7 @@ impl StepProgress {
         }
     }
 
-    pub(super) fn update(&mut self, step: u64) {
+    pub(crate) fn update(&mut self, step: u64) {
         self.bar.set_position(step.saturating_sub(self.completed));
         if self.bar.is_hidden() && self.last_line.elapsed() >= self.line_period {
             self.line_period = MAX_LINE_PERIOD.min(2 * self.line_period);

@@ -12,6 +12,7 @@ use convoy_common::stacks::ProcessStack;
 use convoy_data::{Files, Split};
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
+use convoy_replay::protocol::PartDigest;
 use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::{ReduceTag, Reducer};
 use convoy_step::report::{EvaluationCounts, OwnShards, StepReport};
@@ -154,6 +155,11 @@ pub trait Engine {
     /// The digest of the whole replicated state, including its counts.
     fn state_digest(&mut self) -> Result<StateDigest, EngineError>;
 
+    /// A digest of each part of a script's state, beginning with the weights.
+    fn part_digests(&mut self) -> Result<Vec<PartDigest>, EngineError> {
+        Err(only_for_scripts())
+    }
+
     /// A size that must be equal on members that exchange their state.
     fn state_len(&self) -> u64;
 
@@ -190,6 +196,10 @@ pub trait Engine {
     /// Takes the state from the tensors of a checkpoint. After [`EngineError::Restore`], nothing
     /// has changed.
     fn restore(&mut self, tensors: Vec<TensorView<'_>>) -> Result<(), EngineError>;
+}
+
+fn only_for_scripts() -> EngineError {
+    EngineError::fatal("this is only for jobs with a Python script")
 }
 
 /// A member's part in a step.

@@ -57,6 +57,9 @@ class Checks(ABC):
     def review_first_batches(self) -> None:
         """Runs after the probes of two different batches."""
 
+    def part_digests(self) -> list[tuple[str, int]]:
+        return [(name, int(digest[:16], 16)) for name, digest in self.state_digests().items()]
+
     def attribute_snapshot(self) -> Snapshot:
         return self.attributes.snapshot()
 

@@ -17,6 +17,7 @@ use convoy_engine::{
 };
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
+use convoy_replay::protocol::PartDigest;
 use convoy_step::logged_values::{LoggedNames, NamedValues};
 use convoy_step::reduce::{ReduceTag, Reducer, noop_reducer};
 use convoy_step::report::{EvaluationCounts, OwnShards, StepReport};
@@ -28,7 +29,7 @@ use crate::batches::Batches;
 use crate::exchange::Slots;
 use crate::failure;
 use crate::idle_buckets::IdleBuckets;
-use crate::interpreter::{Object, invoke};
+use crate::interpreter::{Object, call, invoke};
 use crate::rank_step::computed_shards;
 use crate::slot::Slot;
 use crate::spares::PendingChecks;
@@ -237,6 +238,12 @@ impl Engine for ScriptEngine {
 
     fn state_digest(&mut self) -> Result<StateDigest, EngineError> {
         self.digest_of_tensors(&self.state_tensors()?)
+    }
+
+    fn part_digests(&mut self) -> Result<Vec<PartDigest>, EngineError> {
+        let parts: Vec<(String, u64)> = call(&self.checks, "part_digests", ())?;
+        let part = |(name, digest)| PartDigest { name, digest };
+        Ok(parts.into_iter().map(part).collect())
     }
 
     fn state_len(&self) -> u64 {

@@ -3,6 +3,7 @@
 //! The worker first sends [`Reply::Loaded`]. It then answers each [`Request`] on its standard
 //! input, and exits at the end of that input or after [`Reply::Failed`].
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,8 @@ pub enum Request {
     Inspect { with_pictures: bool },
     /// Compares the state with a file like that of [`Request::Restore`].
     Compare { state: PathBuf },
+    /// Runs the evaluation if one is due, and then digests each part of a script's state.
+    Digest,
     /// Describes these samples of the training split, without augmentation where possible.
     Describe {
         samples: Vec<u64>,
@@ -41,6 +44,8 @@ pub enum Reply {
     Done,
     Inspected(Box<StepInspection>),
     Compared(StateComparison),
+    /// The weights come first, and the metrics of a new evaluation last.
+    Digested(Vec<PartDigest>),
     Described(Vec<SampleDescription>),
     Failed(String),
 }
@@ -58,6 +63,15 @@ pub struct LoadedJob {
     pub canary: [u8; 16],
     /// In label order; empty if the data have no names.
     pub class_names: Vec<String>,
+    /// For a script: those of Python and of the imported packages, by name.
+    pub versions: BTreeMap<String, String>,
+}
+
+/// A tensor, or another part of the state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartDigest {
+    pub name: String,
+    pub digest: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -16,15 +16,15 @@ use crate::loss_files::for_each_record;
 const SPIKE_WINDOW: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct RecordedLoss {
-    pub(super) loss: f64,
+pub(crate) struct RecordedLoss {
+    pub(crate) loss: f64,
     /// `None` for a point of the coordinators' curve, which has only 32 bits.
     generation: Option<u64>,
 }
 
 impl RecordedLoss {
     /// Returns whether `loss` has the recorded bits, and a phrase that says so.
-    pub(super) fn compare(self, loss: f64) -> (bool, String) {
+    pub(crate) fn compare(self, loss: f64) -> (bool, String) {
         let (loss, bits) = match self.generation {
             Some(_) => (loss, "all 64 bits"),
             None => (f64::from(loss as f32), "the 32 bits that the curve keeps"),
@@ -39,14 +39,14 @@ impl RecordedLoss {
 }
 
 #[derive(Default)]
-pub(super) struct RecordedLosses {
+pub(crate) struct RecordedLosses {
     steps: BTreeMap<u64, RecordedLoss>,
     /// The first steps that were skipped. An overflow that f16 expects skips none.
     skipped: BTreeSet<u64>,
 }
 
 impl RecordedLosses {
-    pub(super) async fn read(job: &LocatedJob, history: &JobHistory) -> anyhow::Result<Self> {
+    pub(crate) async fn read(job: &LocatedJob, history: &JobHistory) -> anyhow::Result<Self> {
         let mut steps = BTreeMap::new();
         let points = job.jobs.curve(&job.id).await?.points.into_iter();
         for point in points.filter(|point| f64::from(point.loss) != NO_LOSS) {
@@ -75,22 +75,22 @@ impl RecordedLosses {
     }
 
     /// Whether the job skipped `step`; `None` if that is not known.
-    pub(super) fn was_skipped(&self, step: u64) -> Option<bool> {
+    pub(crate) fn was_skipped(&self, step: u64) -> Option<bool> {
         let is_listed = self.skipped.contains(&step);
         let is_complete = self.skipped.len() < MAX_LISTED_SKIPPED_STEPS && step <= self.last_step();
         (is_listed || is_complete).then_some(is_listed)
     }
 
-    pub(super) fn get(&self, step: u64) -> Option<RecordedLoss> {
+    pub(crate) fn get(&self, step: u64) -> Option<RecordedLoss> {
         self.steps.get(&step).copied()
     }
 
-    pub(super) fn last_step(&self) -> u64 {
+    pub(crate) fn last_step(&self) -> u64 {
         self.steps.keys().next_back().copied().unwrap_or(0)
     }
 
     /// The first step that was not finite, or else the worst spike, with the reason for the choice.
-    pub(super) fn most_suspect_step(&self) -> Option<(u64, String)> {
+    pub(crate) fn most_suspect_step(&self) -> Option<(u64, String)> {
         let (steps, losses): (Vec<u64>, Vec<f64>) = self
             .steps
             .iter()

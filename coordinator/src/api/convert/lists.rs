@@ -83,7 +83,10 @@ pub(in crate::api) fn ledger(ledger: JobLedger) -> v1::LedgerReply {
             on_gpu: Some(class.is_on_gpu()),
             declared: class.declared,
             canary_digest: class.canary.0,
-            script: None,
+            script: class.script.map(|script| v1::ScriptFingerprint {
+                versions: script.versions,
+                ..Default::default()
+            }),
         }),
         dataset: ledger.dataset.map(|dataset| v1::DatasetFingerprint {
             train_samples: dataset.train_samples,

@@ -8,13 +8,15 @@ use anyhow::ensure;
 use convoy_checkpoint::{Dtype, MODEL_PREFIX, TensorView, WeightsFile};
 use convoy_common::ids::{EpochIndex, Generation, Phase, Rank, ShardIndex, StepIndex, WorkerRef};
 use convoy_common::ledger::EpochSums;
+use convoy_common::metrics::Metric;
+use convoy_common::order::mix;
 use convoy_common::spec::JobSpec;
 use convoy_data::{Files, Split};
 use convoy_engine::{EngineError, EngineLoader, Group, GroupVersion, StepRequest};
 use convoy_membership::Agenda;
 use convoy_replay::diagnosis::Diagnosis;
 use convoy_replay::inspection::{InspectionRequest, layer_sizes};
-use convoy_replay::protocol::{self, Reply, Request, StateComparison, StepInspection};
+use convoy_replay::protocol::{self, PartDigest, Reply, Request, StateComparison, StepInspection};
 use convoy_step::reduce::{ReduceTag, noop_reducer};
 use convoy_step::slice_copy::SliceCopy;
 
@@ -29,6 +31,8 @@ pub(crate) struct Replay {
     shards: Vec<ShardIndex>,
     /// Whether the engine loads the batches from the current position on.
     is_prefetching: bool,
+    /// Those of the latest evaluation, until they are digested.
+    new_metrics: Vec<Metric>,
 }
 
 impl Replay {
@@ -46,11 +50,13 @@ impl Replay {
             shards: (0..loaded.spec.data_shards()).map(ShardIndex).collect(),
             loaded,
             is_prefetching: false,
+            new_metrics: Vec::new(),
         })
     }
 
     pub(crate) fn describe_job(&self) -> protocol::LoadedJob {
         let LoadedJob { job, numerics, .. } = &self.loaded;
+        let script = numerics.script.as_ref();
         protocol::LoadedJob {
             train_samples: job.dataset.train_samples,
             test_samples: job.dataset.test_samples,
@@ -59,6 +65,7 @@ impl Replay {
             numerics: numerics.description.clone(),
             canary: numerics.canary.0,
             class_names: job.class_names.clone(),
+            versions: script.map_or_else(BTreeMap::new, |script| script.versions.clone()),
         }
     }
 
@@ -83,6 +90,7 @@ impl Replay {
                 Reply::Inspected(Box::new(self.inspect(with_pictures)?))
             }
             Request::Compare { state } => Reply::Compared(self.compare(&state)?),
+            Request::Digest => Reply::Digested(self.digest()?),
             Request::Describe {
                 samples,
                 with_pictures,
@@ -187,10 +195,20 @@ impl Replay {
                 hash_sum: 0,
             },
         };
-        self.loaded.finish_epoch(&end)?;
+        self.new_metrics = self.loaded.finish_epoch(&end)?;
         self.agenda
             .on_evaluated(self.loaded.engine.state_counts().best);
         Ok(())
+    }
+
+    fn digest(&mut self) -> Result<Vec<PartDigest>, EngineError> {
+        self.evaluate_if_due()?;
+        let mut parts = self.loaded.engine.part_digests()?;
+        parts.extend(self.new_metrics.drain(..).map(|metric| PartDigest {
+            name: format!("the metric {}", metric.name),
+            digest: mix(metric.value.to_bits()) ^ metric.validation.map_or(0, f64::to_bits),
+        }));
+        Ok(parts)
     }
 
     fn inspect(&mut self, with_pictures: bool) -> anyhow::Result<StepInspection> {
