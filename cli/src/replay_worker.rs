@@ -12,6 +12,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use convoy_checkpoint::write_weights;
 use convoy_cli::formatting::grouped;
+use convoy_cli::result_file;
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability_note;
@@ -21,7 +22,7 @@ use convoy_process::{PARENT_PID_FLAG, job_environment};
 use convoy_proto::v1;
 use convoy_replay::inspection::SampleDescription;
 use convoy_replay::protocol::{
-    LoadedJob, PartDigest, Reply, Request, StateComparison, StepInspection,
+    LoadedJob, OperatorCost, PartDigest, Reply, Request, StateComparison, StepInspection,
 };
 use convoy_session::OUTPUT_VARIABLE;
 use tempfile::TempDir;
@@ -208,6 +209,34 @@ impl ReplayWorker {
             bail!(UNEXPECTED_REPLY);
         };
         Ok(parts)
+    }
+
+    /// Runs a script's next step in a debugger, which reads this process's standard input.
+    pub(crate) fn debug(&mut self, shard: u32) -> anyhow::Result<()> {
+        let terminal = Path::new("/proc/self").canonicalize()?.join("fd/0");
+        let reply = self.process.call(&Request::Debug { shard, terminal })?;
+        ensure!(matches!(reply, Reply::Done), UNEXPECTED_REPLY);
+        Ok(())
+    }
+
+    pub(crate) fn start_profile(&mut self) -> anyhow::Result<()> {
+        let reply = self.process.call(&Request::StartProfile)?;
+        ensure!(matches!(reply, Reply::Done), UNEXPECTED_REPLY);
+        Ok(())
+    }
+
+    /// Writes the trace to `file`.
+    pub(crate) fn finish_profile(&mut self, file: &Path) -> anyhow::Result<Vec<OperatorCost>> {
+        let trace = self.folder.path().join("trace.json");
+        let request = Request::FinishProfile {
+            trace: trace.clone(),
+        };
+        let Reply::Profiled(operators) = self.process.call(&request)? else {
+            bail!(UNEXPECTED_REPLY);
+        };
+        let content = std::fs::read(trace).context("the profiler wrote no trace")?;
+        result_file::write_text(file, &String::from_utf8_lossy(&content))?;
+        Ok(operators)
     }
 
     /// What could explain a mismatch although [`Self::inexact_reason`] is `None`.

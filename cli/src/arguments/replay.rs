@@ -16,12 +16,22 @@ pub(crate) struct ReplayArguments {
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
     /// The step, counted from 1. By default the first that was not finite, or else the worst spike
-    /// of the loss.
+    /// of the loss. With --pdb, a step that raised an exception comes first.
     #[arg(long)]
     pub(crate) step: Option<u64>,
     /// Also write a page with the step's images, their losses and the sizes of all layers.
     #[arg(long, value_name = "FILE.html")]
     pub(crate) report: Option<PathBuf>,
+    /// For a script: stop in its code with Python's debugger, and again after an exception.
+    #[arg(long, conflicts_with_all = ["report", "profile", "output"])]
+    pub(crate) pdb: bool,
+    /// The data shard in which --pdb stops; by default the one that failed, or else 0.
+    #[arg(long, value_name = "N", requires = "pdb")]
+    pub(crate) shard: Option<u32>,
+    /// For a script: write a trace of the step for Perfetto, by default JOB-step-N.trace.json, and
+    /// list the costliest operators.
+    #[arg(long, value_name = "FILE.json", num_args = 0..=1)]
+    pub(crate) profile: Option<Option<PathBuf>>,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
     pub(crate) output: OutputFormat,

@@ -1,14 +1,18 @@
 //! `convoy replay`: computes one step of a job again, from the nearest checkpoint before it.
 
+mod profile;
 pub(super) mod recorded;
 mod report;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use convoy_cli::failure::{EXIT_FAILURE, UsageError};
 use convoy_cli::formatting::{grouped, one_line};
 use convoy_cli::result_file;
+use convoy_common::script_failure::FailedStep;
+use convoy_common::spec::JobSpec;
 use convoy_output::{eprint_line, print_line};
 use convoy_replay::protocol::StateComparison;
 use serde::Serialize;
@@ -19,6 +23,7 @@ use crate::checkpoints::{Checkpoint, CheckpointChoice, from_job};
 use crate::job_history::JobHistory;
 use crate::job_locator::LocatedJob;
 use crate::replay_worker::ReplayWorker;
+use profile::Profile;
 use recorded::{RecordedLoss, RecordedLosses};
 use report::StepReport;
 
@@ -34,28 +39,92 @@ enum Outcome {
     NotRecorded,
 }
 
+/// A worker that is about to compute the chosen step.
+struct ReadyStep {
+    history: JobHistory,
+    losses: RecordedLosses,
+    worker: ReplayWorker,
+    step: u64,
+    /// The completed steps with which the worker began.
+    from_step: u64,
+    /// Why the step was chosen, unless the user has named it.
+    choice: Option<String>,
+}
+
 pub(crate) fn replay(arguments: &ReplayArguments) -> anyhow::Result<ExitCode> {
+    if arguments.pdb {
+        let debug = async |job: &LocatedJob| debug_step(job, arguments).await;
+        return block_on(arguments.locator.with_job(&arguments.job, debug));
+    }
     if let Some(file) = &arguments.report {
         result_file::check("--report", file)?;
     }
+    if let Some(Some(file)) = &arguments.profile {
+        result_file::check("--profile", file)?;
+    }
     let replay = async |job: &LocatedJob| replay_step(job, arguments).await;
-    let report = block_on(arguments.locator.with_job(&arguments.job, replay))?;
+    let (report, profile) = block_on(arguments.locator.with_job(&arguments.job, replay))?;
     if let Some(file) = &arguments.report {
         result_file::write_text(file, &report.html())?;
         eprint_line(format_args!("report: {}", file.display()));
     }
-    print_line(match arguments.output {
-        OutputFormat::Table => report.text(),
-        OutputFormat::Json => serde_json::to_string_pretty(&report.json())?,
+    print_line(match (arguments.output, profile) {
+        (OutputFormat::Table, None) => report.text(),
+        (OutputFormat::Table, Some(profile)) => format!("{}\n\n{}", report.text(), profile.text()),
+        (OutputFormat::Json, profile) => {
+            let mut json = report.json();
+            if let Some(profile) = profile {
+                json["profile"] = serde_json::to_value(profile)?;
+            }
+            serde_json::to_string_pretty(&json)?
+        }
     });
     let has_failed = report.outcome == Outcome::Different;
     Ok(ExitCode::from(if has_failed { EXIT_FAILURE } else { 0 }))
 }
 
-async fn replay_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::Result<StepReport> {
+async fn script_spec(job: &LocatedJob, flag: &str) -> anyhow::Result<JobSpec> {
+    let spec = JobSpec::from_masked_json(&job.jobs.spec(&job.id).await?.spec_json)?;
+    ensure!(
+        spec.python.is_some(),
+        UsageError(format!("{flag} is for a job with a Python script"))
+    );
+    Ok(spec)
+}
+
+async fn debug_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::Result<ExitCode> {
+    let shards = script_spec(job, "--pdb").await?.data_shards();
+    let failed = FailedStep::from_reason(&job.view.reason);
+    let failed = failed.filter(|failed| arguments.step.is_none_or(|step| step == failed.step.0));
+    let failed_shard = failed.and_then(|failed| Some(failed.shard?.0));
+    let shard = arguments.shard.or(failed_shard).unwrap_or(0);
+    ensure!(
+        shard < shards,
+        UsageError(format!(
+            "--shard {shard}: job {} has the data shards 0 to {}",
+            job.id,
+            shards - 1
+        ))
+    );
+    let step = failed.map(|failed| failed.step.0).or(arguments.step);
+    let mut ready = reach_step(job, arguments, step).await?;
+    eprint_line(format_args!(
+        "step {}, data shard {shard}: `c` continues, up to any exception; `q` quits",
+        grouped(ready.step)
+    ));
+    ready.worker.debug(shard)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Trains up to `step`, or else up to the most suspect one.
+async fn reach_step(
+    job: &LocatedJob,
+    arguments: &ReplayArguments,
+    step: Option<u64>,
+) -> anyhow::Result<ReadyStep> {
     let history = JobHistory::read(job).await?;
     let losses = RecordedLosses::read(job, &history).await?;
-    let (step, choice) = match arguments.step {
+    let (step, choice) = match step {
         Some(step) => (step, None),
         None => {
             let hint = || format!("job {} has no recorded loss: name a --step", job.id);
@@ -80,8 +149,45 @@ async fn replay_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::R
     let steps = (grouped(from_step + 1), grouped(step));
     eprint_line(format_args!("replaying steps {} to {}", steps.0, steps.1));
     worker.train(from_step, step - 1)?;
+    Ok(ReadyStep {
+        history,
+        losses,
+        worker,
+        step,
+        from_step,
+        choice,
+    })
+}
+
+async fn replay_step(
+    job: &LocatedJob,
+    arguments: &ReplayArguments,
+) -> anyhow::Result<(StepReport, Option<Profile>)> {
+    if arguments.profile.is_some() {
+        script_spec(job, "--profile").await?;
+    }
+    let ReadyStep {
+        history,
+        losses,
+        mut worker,
+        step,
+        from_step,
+        choice,
+    } = reach_step(job, arguments, arguments.step).await?;
+    // This also warms the worker up for a profile.
     let inspection = worker.inspect(arguments.report.is_some())?;
+    let default_trace = || PathBuf::from(format!("{}-step-{step}.trace.json", job.id));
+    let trace = arguments.profile.clone();
+    let trace = trace.map(|file| file.unwrap_or_else(default_trace));
+    if trace.is_some() {
+        worker.start_profile()?;
+    }
     let (loss, is_skipped) = worker.train(step - 1, step)?;
+    let mut profile = None;
+    if let Some(trace) = trace {
+        let operators = worker.finish_profile(&trace)?;
+        profile = Some(Profile::new(trace, operators));
+    }
     let mut state = None;
     if history.checkpoints.contains(&step)
         && let Some(checkpoint) = read_checkpoint(job, step).await
@@ -92,7 +198,7 @@ async fn replay_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::R
     let (outcome, details) = compare_skipping(losses.was_skipped(step), is_skipped)
         .unwrap_or_else(|| compare(loss, recorded, state, worker.inexact_reason.is_some()));
     let explanation = explain(outcome, &details, &worker, &history.nodes(from_step, step));
-    Ok(StepReport {
+    let report = StepReport {
         job: job.id.clone(),
         step,
         from_step,
@@ -103,7 +209,8 @@ async fn replay_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::R
         explanation,
         inspection: report::highest_loss_first(inspection),
         loaded: worker.loaded,
-    })
+    };
+    Ok((report, profile))
 }
 
 fn check_step(
@@ -113,7 +220,10 @@ fn check_step(
     step: u64,
 ) -> anyhow::Result<()> {
     let ledger = &history.ledger;
-    let reached = ledger.reached.0.max(losses.last_step());
+    // The last records of a failed job may be missing.
+    let failed = FailedStep::from_reason(&job.view.reason);
+    let before_failure = failed.map_or(0, |failed| failed.step.0.saturating_sub(1));
+    let reached = ledger.reached.0.max(losses.last_step()).max(before_failure);
     let planned = history.audit.total_steps;
     // The step in which a job failed was never completed.
     let last = planned.min(reached + u64::from(!ledger.is_finished));

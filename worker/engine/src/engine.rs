@@ -1,5 +1,6 @@
 //! The trait that engines implement, and its parameters.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use convoy_checkpoint::TensorView;
@@ -12,7 +13,7 @@ use convoy_common::stacks::ProcessStack;
 use convoy_data::{Files, Split};
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
-use convoy_replay::protocol::PartDigest;
+use convoy_replay::protocol::{OperatorCost, PartDigest};
 use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::{ReduceTag, Reducer};
 use convoy_step::report::{EvaluationCounts, OwnShards, StepReport};
@@ -131,6 +132,27 @@ pub trait Engine {
     /// Computes one shard again and observes it, whichever member owns it. Leaves the state
     /// unchanged.
     fn inspect(&mut self, request: InspectionRequest<'_>) -> Result<ShardInspection, EngineError>;
+
+    /// Runs a script's step in a debugger, which stops in `shard` and reads its commands from the
+    /// file `terminal`. The state is undefined afterwards.
+    fn debug_step(
+        &mut self,
+        _request: StepRequest,
+        _shard: ShardIndex,
+        _terminal: &Path,
+    ) -> Result<(), EngineError> {
+        Err(only_for_scripts())
+    }
+
+    /// Records what a script computes until [`Engine::finish_profile`].
+    fn start_profile(&mut self) -> Result<(), EngineError> {
+        Err(only_for_scripts())
+    }
+
+    /// Writes the record to `trace`.
+    fn finish_profile(&mut self, _trace: &Path) -> Result<Vec<OperatorCost>, EngineError> {
+        Err(only_for_scripts())
+    }
 
     /// Describes a sample of the training split.
     fn describe_sample(

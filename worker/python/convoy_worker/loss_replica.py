@@ -99,7 +99,9 @@ class LossReplica(Replica):
         self.state.flags.restore()
         self.seeder.seed("shard", step, shard)
         with self.autocast(), self.kernels.strict_determinism(), self.collectives.in_loss(), explaining_sizes(self.datasets.size_hint):
-            loss, values = split_result(self.script.call("loss", self.model, batch, self.progress(step)))
+            with self.debugging(shard):
+                returned = self.script.call("loss", self.model, batch, self.progress(step))
+        loss, values = split_result(returned)
         self.latest_values = ShardValues(values, self.warning_log.warn_once)
         mean, self.latest_results = average_loss(loss, samples)
         return mean
@@ -159,7 +161,7 @@ class LossReplica(Replica):
                 self.buffer_check.compare_with_mean(step, self.progress(step).ends_epoch)
             self.optimization.update()
         self.optimization.advance("step", step + 1, {})
-        with torch.no_grad():
+        with torch.no_grad(), self.debugging(None):
             self.script.call("after_step", self.model, self.progress(step))
         self.state.steps = step + 1
         self.state.flags.save()

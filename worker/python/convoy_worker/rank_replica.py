@@ -252,7 +252,7 @@ class RankReplica(Replica):
     def run_step(self, work: Work, progress: RankProgress) -> StepResult:
         work.local.rank.updated = []
         work.local.seeder.seed("shard", progress.step, work.shard)
-        with self.noting_failure(work.shard):
+        with self.noting_failure(work.shard), self.debugging(work.shard):
             return self.call_step(work, progress)
 
     def call_step(self, work: Work, progress: RankProgress) -> StepResult:

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import torch
 from torch import Tensor
@@ -14,7 +14,7 @@ from torch import Tensor
 from .attributes import Attributes
 from .compilation import never_run_uncompiled, prefer_native_roi_align
 from .datasets import BatchSource, Datasets
-from .errors import ScriptError
+from .errors import ConvoyError, ScriptError
 from .evaluation import Evaluation
 from .fork_hazards import fork_warnings
 from .gpu_tensors import digest_on
@@ -35,6 +35,9 @@ from .stated_batch import stated_batch
 from .tensors import Tensors
 from .warning_log import WarningLog
 
+if TYPE_CHECKING:
+    from .debugger import Debugger
+
 AUTOCAST_TYPES = {"bf16": torch.bfloat16, "f16": torch.float16}
 
 
@@ -51,6 +54,9 @@ class Progress:
 
 
 class Replica(ABC):
+    # Set for one step of `convoy replay --pdb`.
+    debugger: "Debugger | None" = None
+
     def __init__(self, spec_json: str, on_gpu: bool, classes: int | None, data_shards: int) -> None:
         """Imports the script and opens its datasets. `classes` is given if Convoy's readers replace
         them.
@@ -187,7 +193,26 @@ class Replica(ABC):
         return batch
 
     def fetch(self, source: BatchSource) -> Any:
-        return self.read_ahead.fetch(source)
+        try:
+            return self.read_ahead.fetch(source)
+        except ConvoyError:
+            if self.debugger and isinstance(source, Batch):
+                # The exception was raised in a loader process.
+                with self.debugger.watching(None, "the dataset"):
+                    self.datasets.load(source.request)
+            raise
+
+    def attach_debugger(self, shard: int, terminal: str) -> None:
+        # `pdb` changes how Python reads its input, and only this command needs it.
+        from .debugger import Debugger
+
+        self.debugger = Debugger(self.script.path, shard, terminal)
+
+    def debugging(self, shard: int | None) -> contextlib.AbstractContextManager[None]:
+        """Surrounds the script's work for a data shard, or with None its update."""
+        if self.debugger is None:
+            return contextlib.nullcontext()
+        return self.debugger.watching(shard, "the update" if shard is None else f"data shard {shard}")
 
     def digest(self, tensors: Iterable[Tensor]) -> str:
         return digest_on(self.device, tensors)

@@ -1,6 +1,7 @@
 //! Implements [`Engine`] with a user's script.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use convoy_checkpoint::TensorView;
@@ -17,7 +18,7 @@ use convoy_engine::{
 };
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
-use convoy_replay::protocol::PartDigest;
+use convoy_replay::protocol::{OperatorCost, PartDigest};
 use convoy_step::logged_values::{LoggedNames, NamedValues};
 use convoy_step::reduce::{ReduceTag, Reducer, noop_reducer};
 use convoy_step::report::{EvaluationCounts, OwnShards, StepReport};
@@ -29,7 +30,7 @@ use crate::batches::Batches;
 use crate::exchange::Slots;
 use crate::failure;
 use crate::idle_buckets::IdleBuckets;
-use crate::interpreter::{Object, call, invoke};
+use crate::interpreter::{Object, call, invoke, module};
 use crate::rank_step::computed_shards;
 use crate::slot::Slot;
 use crate::spares::PendingChecks;
@@ -73,6 +74,8 @@ pub(crate) struct ScriptEngine {
     pub(crate) canary: Option<StateDigest>,
     pub(crate) pending: PendingChecks,
     pub(crate) latest: LatestStep,
+    /// A `convoy_worker.profiler.Profiler`, while it records.
+    pub(crate) profiler: Option<Object>,
 }
 
 #[derive(Default)]
@@ -205,6 +208,38 @@ impl Engine for ScriptEngine {
 
     fn inspect(&mut self, request: InspectionRequest<'_>) -> Result<ShardInspection, EngineError> {
         self.inspect_shard(request)
+    }
+
+    fn debug_step(
+        &mut self,
+        request: StepRequest,
+        shard: ShardIndex,
+        terminal: &Path,
+    ) -> Result<(), EngineError> {
+        let arguments = (shard.0, terminal.as_os_str());
+        invoke(&self.replica, "attach_debugger", arguments)?;
+        let result = self.step(request).map(drop);
+        let has_ended: bool = call(&self.replica, "debugger.close", ())?;
+        if has_ended { Ok(()) } else { result }
+    }
+
+    fn start_profile(&mut self) -> Result<(), EngineError> {
+        self.profiler = Some(call(&module("profiler")?, "Profiler", (self.on_gpu,))?);
+        Ok(())
+    }
+
+    fn finish_profile(&mut self, trace: &Path) -> Result<Vec<OperatorCost>, EngineError> {
+        let Some(profiler) = self.profiler.take() else {
+            return Err(EngineError::fatal("no profile was started"));
+        };
+        let rows: Vec<(String, u64, f64, f64)> = call(&profiler, "finish", (trace.as_os_str(),))?;
+        let cost = |(name, calls, cpu_us, gpu_us)| OperatorCost {
+            name,
+            calls,
+            cpu_us,
+            gpu_us,
+        };
+        Ok(rows.into_iter().map(cost).collect())
     }
 
     fn describe_sample(

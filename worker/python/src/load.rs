@@ -178,6 +178,7 @@ impl ScriptEngine {
             canary: None,
             pending: PendingChecks::default(),
             latest: LatestStep::default(),
+            profiler: None,
         };
         engine.metric_names = engine.find_metric_names()?;
         Ok(engine)

@@ -24,6 +24,13 @@ pub enum Request {
     Compare { state: PathBuf },
     /// Runs the evaluation if one is due, and then digests each part of a script's state.
     Digest,
+    /// Runs a script's next step in a debugger, which stops in `shard` and reads its commands from
+    /// the file `terminal`. The state is undefined afterwards.
+    Debug { shard: u32, terminal: PathBuf },
+    /// Records what a script computes until [`Request::FinishProfile`].
+    StartProfile,
+    /// Writes the record to `trace`.
+    FinishProfile { trace: PathBuf },
     /// Describes these samples of the training split, without augmentation where possible.
     Describe {
         samples: Vec<u64>,
@@ -40,12 +47,13 @@ pub enum Reply {
         loss: Option<f64>,
         is_skipped: bool,
     },
-    /// Ends the answer to [`Request::Restore`] and [`Request::Train`].
+    /// Ends the answer to a request that has no result.
     Done,
     Inspected(Box<StepInspection>),
     Compared(StateComparison),
     /// The weights come first, and the metrics of a new evaluation last.
     Digested(Vec<PartDigest>),
+    Profiled(Vec<OperatorCost>),
     Described(Vec<SampleDescription>),
     Failed(String),
 }
@@ -65,6 +73,15 @@ pub struct LoadedJob {
     pub class_names: Vec<String>,
     /// For a script: those of Python and of the imported packages, by name.
     pub versions: BTreeMap<String, String>,
+}
+
+/// All calls of one operator. Its times exclude the operators that it calls.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct OperatorCost {
+    pub name: String,
+    pub calls: u64,
+    pub cpu_us: f64,
+    pub gpu_us: f64,
 }
 
 /// A tensor, or another part of the state.

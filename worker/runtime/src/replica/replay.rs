@@ -91,6 +91,22 @@ impl Replay {
             }
             Request::Compare { state } => Reply::Compared(self.compare(&state)?),
             Request::Digest => Reply::Digested(self.digest()?),
+            Request::Debug { shard, terminal } => {
+                self.enter_step()?;
+                self.prefetch()?;
+                let request = self.step_request();
+                let engine = &mut self.loaded.engine;
+                engine.debug_step(request, ShardIndex(shard), &terminal)?;
+                Reply::Done
+            }
+            Request::StartProfile => {
+                self.enter_step()?;
+                self.loaded.engine.start_profile()?;
+                Reply::Done
+            }
+            Request::FinishProfile { trace } => {
+                Reply::Profiled(self.loaded.engine.finish_profile(&trace)?)
+            }
             Request::Describe {
                 samples,
                 with_pictures,
@@ -150,14 +166,19 @@ impl Replay {
         Ok(step)
     }
 
-    fn step(&mut self) -> anyhow::Result<Reply> {
-        let step = self.enter_step()?;
-        self.prefetch()?;
-        let report = self.loaded.engine.step(StepRequest {
+    fn step_request(&self) -> StepRequest {
+        StepRequest {
             tag: self.tag(),
             shards: self.shards.len(),
             ..StepRequest::default()
-        })?;
+        }
+    }
+
+    fn step(&mut self) -> anyhow::Result<Reply> {
+        let step = self.enter_step()?;
+        self.prefetch()?;
+        let request = self.step_request();
+        let report = self.loaded.engine.step(request)?;
         self.agenda.on_step_completed(0);
         Ok(Reply::Stepped {
             step: step.next().0,

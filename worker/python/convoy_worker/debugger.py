@@ -1,0 +1,91 @@
+"""Runs `pdb` in the user's code for one data shard of a replayed step, and after an exception."""
+
+import contextlib
+import os
+import pdb
+import sys
+import traceback
+import types
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from .compilation import without_compilation
+from .errors import ConvoyError, ScriptError
+from .importing import is_job_code
+
+# Where the step of a script begins that has none of its own code in it.
+LIBRARY_ENTRIES = ("compute_loss", "training_step")
+SKIPPED_MODULES = ("convoy_worker*", "contextlib")
+
+
+class Debugger:
+    def __init__(self, script: Path, shard: int, terminal: str) -> None:
+        """`terminal` is the path of the command's standard input."""
+        self.script = script
+        # None once it has stopped there, since a step may be run twice.
+        self.shard: int | None = shard
+        self.has_ended = False
+        self.exits = contextlib.ExitStack()
+        # The worker's own standard input carries its requests.
+        try:
+            commands = os.open(terminal, os.O_RDONLY)
+        except OSError as error:
+            raise ScriptError(f"the debugger can't read the standard input ({error.strerror}): run this in a terminal, or pipe commands into it") from None
+        self.exits.callback(os.dup2, os.dup(0), 0)
+        os.dup2(commands, 0)
+        self.exits.enter_context(without_compilation())
+        self.session: Any = pdb.Pdb(skip=SKIPPED_MODULES, nosigint=True)
+        self.session.reset()
+
+    def close(self) -> bool:
+        """Returns whether the user has ended the step, or has seen its exception."""
+        self.exits.close()
+        return self.has_ended
+
+    @contextlib.contextmanager
+    def watching(self, shard: int | None, subject: str) -> Iterator[None]:
+        """Stops at the first call of the user's code within, if this is the chosen shard."""
+        if shard is not None and shard == self.shard:
+            self.shard = None
+            sys.settrace(self.stop_at_entry)
+        try:
+            try:
+                yield
+            finally:
+                sys.settrace(None)
+        except (Exception, SystemExit) as error:
+            self.examine(error, subject)
+            raise
+
+    def stop_at_entry(self, frame: types.FrameType, _event: str, _argument: object) -> Any:
+        code = frame.f_code
+        if not is_job_code(code.co_filename, self.script) and code.co_name not in LIBRARY_ENTRIES:
+            return None
+        self.session.set_trace(frame)
+        return self.session.trace_dispatch
+
+    def examine(self, error: BaseException, subject: str) -> None:
+        # An exception passes through several contexts.
+        if self.has_ended or isinstance(error, ConvoyError):
+            return
+        self.has_ended = True
+        if self.session.quitting:
+            return
+        print(f"{subject} raised {''.join(traceback.format_exception_only(error)).strip()}", flush=True)
+        pdb.post_mortem(until_job_code(error.__traceback__, self.script))
+
+
+def until_job_code(first: types.TracebackType | None, script: Path) -> types.TracebackType | None:
+    """Cuts off Convoy's calls, and those within libraries, so that the debugger opens in the user's
+    line.
+    """
+    entries = []
+    while first:
+        entries.append(first)
+        first = first.tb_next
+    own = [index for index, entry in enumerate(entries) if is_job_code(entry.tb_frame.f_code.co_filename, script)]
+    chain = None
+    for entry in reversed(entries[own[0] : own[-1] + 1] if own else entries):
+        chain = types.TracebackType(chain, entry.tb_frame, entry.tb_lasti, entry.tb_lineno)
+    return chain
