@@ -1,8 +1,8 @@
 //! Describes the samples of Convoy's readers for reports.
 
-use convoy_common::task::{BOX_VALUES, FieldKind, Task};
-use convoy_data::Drawing;
-use convoy_replay::inspection::SampleDescription;
+use convoy_common::task::{FieldKind, Task};
+use convoy_data::{Batch, Drawing};
+use convoy_replay::inspection::{InspectedSample, SampleDescription};
 use convoy_replay::picture::Picture;
 
 use crate::Readers;
@@ -18,38 +18,88 @@ impl Readers {
         }
     }
 
-    /// The image without augmentation, under its masks and boxes.
-    fn draw(&self, index: usize) -> Option<Picture> {
-        let (sample, shape) = (
-            self.splits.train.get(index, None).ok()?,
-            self.splits.train.shape(),
-        );
-        let pixels = Vec::from_iter(sample.pixels.to_bytes().iter().copied().map(f32::from));
-        if pixels.is_empty() {
-            return None;
+    /// Adds the boxes and masks of `batch` to the pictures of its `samples`, which are in its
+    /// order. The batch has them as augmentation left them.
+    pub fn annotate(&self, batch: &Batch, samples: &mut [InspectedSample]) {
+        if let Some(task) = &self.task {
+            annotate_rows(task, &batch.fields, samples);
         }
+    }
+
+    /// The image without augmentation, with its masks and boxes.
+    fn draw(&self, index: usize) -> Option<Picture> {
+        let sample = self.splits.train.get(index, None).ok()?;
+        let shape = self.splits.train.shape();
+        let pixels = Vec::from_iter(sample.pixels.to_bytes().iter().copied().map(f32::from));
         let sides = [shape.channels, shape.height, shape.width];
-        let mut drawing = Drawing::from_normalised(&pixels, sides, &[], &[1.0 / 255.0; 3]);
+        let mut picture = Picture::from_planes(&pixels, sides)?;
         for (field, values) in self.task.iter().flat_map(Task::fields).zip(&sample.fields) {
-            match field.kind {
-                FieldKind::Mask { .. } | FieldKind::Instances { .. } => {
-                    drawing.draw_mask(values, shape.width)
-                }
-                FieldKind::Boxes { .. } => {
-                    // Empty rows have a negative class.
-                    let rows = values.as_chunks::<BOX_VALUES>().0.iter();
-                    for &[edges @ .., class, _] in rows.filter(|row| row[4] >= 0.0) {
-                        drawing.draw_box(edges.map(f64::from), class as usize);
-                    }
-                }
-                FieldKind::Class
-                | FieldKind::Classes
-                | FieldKind::Text { .. }
-                | FieldKind::Numbers { .. }
-                | FieldKind::Image
-                | FieldKind::View => {}
+            add_field(&mut picture, &field.kind, values);
+        }
+        Some(picture)
+    }
+}
+
+/// Each of `fields` has the concatenated values of all samples.
+fn annotate_rows(task: &Task, fields: &[Vec<f32>], samples: &mut [InspectedSample]) {
+    for (field, values) in task.fields().zip(fields) {
+        let rows = values.chunks(task.value_count(&field.kind).max(1));
+        for (sample, row) in samples.iter_mut().zip(rows) {
+            if let Some(picture) = &mut sample.description.picture {
+                add_field(picture, &field.kind, row);
             }
         }
-        Picture::from_planes(&drawing.to_planes(), [3, shape.height, shape.width])
+    }
+}
+
+fn add_field(picture: &mut Picture, kind: &FieldKind, values: &[f32]) {
+    match kind {
+        FieldKind::Mask { .. } => picture.add_class_mask(values, Drawing::mask_colour),
+        FieldKind::Instances { .. } => picture.add_mask(values, Drawing::mask_colour),
+        FieldKind::Boxes { .. } => picture.add_boxes(Drawing::labelled_boxes(values)),
+        FieldKind::Class
+        | FieldKind::Classes
+        | FieldKind::Text { .. }
+        | FieldKind::Numbers { .. }
+        | FieldKind::Image
+        | FieldKind::View => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use convoy_common::task::{Field, MISSING};
+
+    use super::*;
+
+    #[test]
+    fn each_sample_of_a_batch_gets_its_own_boxes_and_mask() {
+        let field = |kind| Field {
+            name: String::new(),
+            kind,
+        };
+        let boxes = FieldKind::Boxes {
+            length: 1,
+            nms_iou: 0.5,
+        };
+        let task = Task {
+            images: [1, 2, 2],
+            targets: vec![field(boxes), field(FieldKind::Mask { ignore: None })],
+            ..Task::default()
+        };
+        let mut sample = InspectedSample::default();
+        sample.description.picture = Picture::from_planes(&[0.0; 4], task.images);
+        let mut samples = [sample.clone(), sample];
+        let boxes = [[MISSING; 6], [1.0, 0.0, 2.0, 1.0, 3.0, 0.0]].concat();
+        let masks = [[0.0, 2.0, 2.0, MISSING], [0.0; 4]].concat();
+
+        annotate_rows(&task, &[boxes, masks], &mut samples);
+
+        let [first, second] = samples.map(|sample| sample.description.picture.unwrap());
+        assert!(first.boxes().is_empty());
+        assert_eq!(Vec::from_iter(first.mask_classes()), [2]);
+        assert_eq!(second.boxes()[0].edges, [0.5, 0.0, 1.0, 0.5]);
+        assert_eq!(second.boxes()[0].class, 3);
+        assert_eq!(second.mask_urls().count(), 0);
     }
 }

@@ -153,6 +153,7 @@ impl Engine for GraphEngine {
         let samples = self.plan.batch_samples(request.step);
         let inspection = self.trainer.inspect(request, &batch, samples);
         let mut inspection = inspection.map_err(engine_error)?;
+        self.readers.annotate(&batch, &mut inspection.samples);
         for sample in &mut inspection.samples {
             let description = &mut sample.description;
             description.file = self.readers.describe_sample(description.index, false).file;

@@ -72,7 +72,8 @@ class Inspection(ABC):
         return lambda: tree_map(lambda tensor: tensor[rows], self.source())
 
     def images(self) -> list[Image]:
-        return find_images(self.source(), self.samples)
+        # The task declares the targets of Convoy's readers, so those need no guessing.
+        return find_images(self.source(), self.samples, with_targets=isinstance(self.source, Batch))
 
     def largest_inputs(self, rows: list[int]) -> list[tuple[str, float]]:
         with contextlib.suppress(ConvoyError):

@@ -1,4 +1,4 @@
-"""Finds what users know a sample by: its file, its image, its label and the prediction for it."""
+"""Finds what users know a sample by: its file, its image, its targets and its prediction."""
 
 import bisect
 import dataclasses
@@ -14,9 +14,19 @@ from torch.utils.data import ConcatDataset, Subset
 MAX_IMAGE_SIDE = 160
 # Label smoothing puts a few nodes between the loss and the likelihood.
 MAX_SEARCHED_NODES = 8
+# The value of unlabelled pixels in Pascal VOC, Cityscapes and torchvision's references.
+IGNORED_PIXEL = 255
 
-# Its shape, and its planar values.
-Image = tuple[list[int], list[float]]
+
+class Image(NamedTuple):
+    """A shrunken image with its targets. `boxes` and `mask` are empty unless they were found."""
+
+    shape: list[int]
+    planes: list[float]
+    # Left, top, right, bottom, class and 0 for each box, as in the batches of Convoy's readers.
+    boxes: list[float]
+    # The class of each pixel, or -1 where the picture stays clear.
+    mask: list[float]
 
 
 class SampleResults(NamedTuple):
@@ -53,20 +63,81 @@ def named_tensors(value: Any, path: str) -> Iterator[tuple[str, Tensor]]:
             yield from named_tensors(getattr(value, field.name), f"{path}.{field.name}")
 
 
-def find_images(batch: Any, samples: int) -> list[Image]:
+def find_images(batch: Any, samples: int, with_targets: bool = True) -> list[Image]:
     """The first tensor that is a batch of images, or else the first image of each sample."""
     tensors = [tensor for _, tensor in named_tensors(batch, "") if tensor.numel()]
     stacked = next((tensor for tensor in tensors if tensor.ndim == 4 and len(tensor) == samples), None)
     single = [tensor for tensor in tensors if tensor.ndim == 3 and len(tensor) <= 4 and tensor.is_floating_point()]
-    return [to_image(image) for image in (stacked if stacked is not None else single[:samples] if len(single) >= samples else [])]
+    if stacked is None and len(single) < samples:
+        return []
+    images = single[:samples] if stacked is None else list(stacked)
+    others = [tensor for tensor in tensors if tensor is not stacked]
+    targets = find_targets(batch, others, samples) if with_targets else [{}] * samples
+    return [to_image(image, target) for image, target in zip(images, targets, strict=True)]
 
 
-def to_image(image: Tensor) -> Image:
+def find_targets(batch: Any, tensors: list[Tensor], samples: int) -> list[Mapping[str, Any]]:
+    """Each sample's detection target, or else its row of the first batch of integer masks."""
+    detections = list(detection_targets(batch))
+    if len(detections) == samples:
+        return detections
+    for tensor in tensors:
+        masks = tensor.squeeze(1) if tensor.ndim == 4 else tensor
+        if masks.ndim == 3 and len(masks) == samples and not masks.is_floating_point():
+            return [{"class_mask": mask} for mask in masks]
+    return [{}] * samples
+
+
+def detection_targets(value: Any) -> Iterator[Mapping[str, Any]]:
+    """The dicts that torchvision's detectors take: `boxes` [N, 4], `labels` [N], maybe `masks`."""
+    if isinstance(value, Mapping):
+        boxes = value.get("boxes")
+        labels = value.get("labels")
+        if isinstance(boxes, Tensor) and isinstance(labels, Tensor):
+            is_empty = boxes.numel() == labels.numel() == 0
+            if labels.ndim == 1 and (is_empty or boxes.shape == (len(labels), 4)):
+                yield value
+            return
+        value = list(value.values())
+    if isinstance(value, list | tuple):
+        for item in value:
+            yield from detection_targets(item)
+
+
+def to_image(image: Tensor, target: Mapping[str, Any]) -> Image:
     is_channels_last = image.shape[2] <= 4 < image.shape[0]
     planes = (image.permute(2, 0, 1) if is_channels_last else image)[:3].detach().cpu().float()
     factor = -(-max(planes.shape[1:]) // MAX_IMAGE_SIDE)
     small = torch.nn.functional.avg_pool2d(planes, factor, ceil_mode=True)
-    return list(small.shape), small.flatten().tolist()
+    boxes = shrunken_boxes(target, factor)
+    mask = shrunken_mask(target, planes.shape[1:], factor)
+    return Image(list(small.shape), small.flatten().tolist(), boxes, mask)
+
+
+def shrunken_boxes(target: Mapping[str, Any], factor: int) -> list[float]:
+    boxes = target.get("boxes")
+    # torchvision's `BoundingBoxes` know their format; plain tensors are taken to be corners.
+    format_name = getattr(getattr(boxes, "format", None), "name", "XYXY")
+    if boxes is None or format_name != "XYXY":
+        return []
+    values: list[float] = []
+    for edges, label in zip(boxes.tolist(), target["labels"].tolist(), strict=False):
+        values += [edge / factor for edge in edges] + [float(label), 0.0]
+    return values
+
+
+def shrunken_mask(target: Mapping[str, Any], size: torch.Size, factor: int) -> list[float]:
+    """Gives the pixels of an instance its class. Masks of another size than the image are left out."""
+    classes = target.get("class_mask")
+    instances = target.get("masks")
+    if isinstance(classes, Tensor) and classes.shape == size:
+        mask = classes[::factor, ::factor].cpu().float()
+        return mask.masked_fill((mask == 0) | (mask == IGNORED_PIXEL), -1).flatten().tolist()
+    if isinstance(instances, Tensor) and instances.numel() and instances.shape == (len(target["labels"]), *size):
+        is_covered = instances[:, ::factor, ::factor].cpu().float() > 0.5
+        labels = target["labels"].cpu().float().view(-1, 1, 1)
+        return torch.where(is_covered, labels, -1.0).amax(0).flatten().tolist()
+    return []
 
 
 def innermost(dataset: Any, index: int) -> tuple[Any, int]:

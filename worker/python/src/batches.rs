@@ -9,7 +9,7 @@ use convoy_common::ids::{EpochIndex, Phase, Position, ShardIndex, StepIndex};
 use convoy_common::order::{SampleOrder, sample_hash};
 use convoy_data::{BatchRequest, Split};
 use convoy_engine::{BATCHES_AHEAD_PER_SHARD, EngineError, JobPlan, ProbesAhead};
-use convoy_replay::inspection::SampleDescription;
+use convoy_replay::inspection::{InspectedSample, SampleDescription};
 use convoy_step::activity;
 use convoy_step::counts::Counts;
 
@@ -85,6 +85,11 @@ pub(crate) trait Batches {
         index: u64,
         with_picture: bool,
     ) -> Result<SampleDescription, EngineError>;
+
+    /// Adds the boxes and masks of Convoy's readers to the pictures of a batch's samples.
+    fn annotate(&self, _: &Batch, _: &mut [InspectedSample]) -> Result<(), EngineError> {
+        Ok(())
+    }
 
     /// In label order; empty if the data have no names.
     fn class_names(&self) -> Result<Vec<String>, EngineError>;

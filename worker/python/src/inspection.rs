@@ -1,6 +1,7 @@
 //! Computes a script's data shard again and observes it, through `convoy_worker.inspection`.
 
 use convoy_common::spec::Precision;
+use convoy_data::Drawing;
 use convoy_engine::EngineError;
 use convoy_replay::inspection::{
     InspectedSample, InspectionRequest, LargestValue, Magnitude, Operation, SampleDescription,
@@ -14,13 +15,23 @@ use crate::batches::Batch;
 use crate::engine::ScriptEngine;
 use crate::interpreter::{Object, call};
 
-/// The shape and the planar values of an image.
+/// A `convoy_worker.samples.Image`.
 #[derive(FromPyObject)]
-pub(crate) struct Image([usize; 3], Vec<f32>);
+pub(crate) struct Image {
+    shape: [usize; 3],
+    planes: Vec<f32>,
+    boxes: Vec<f32>,
+    mask: Vec<f32>,
+}
 
 impl Image {
     pub(crate) fn into_picture(self) -> Option<Picture> {
-        Picture::from_planes(&self.1, self.0)
+        let mut picture = Picture::from_planes(&self.planes, self.shape)?;
+        picture.add_boxes(Drawing::labelled_boxes(&self.boxes));
+        // Instances may have class 0, so Python marks the background as negative.
+        let colour = |class: f32| (class >= 0.0).then(|| Drawing::colour(class as usize));
+        picture.add_class_mask(&self.mask, colour);
+        Some(picture)
     }
 }
 
@@ -108,6 +119,9 @@ impl ScriptEngine {
                 ..self.batches.describe_sample(*index, false)?
             };
             samples.push(InspectedSample::new(description, losses.get(row)));
+        }
+        if request.with_pictures {
+            self.batches.annotate(&batch, &mut samples)?;
         }
 
         let failure = || {

@@ -6,7 +6,7 @@ use bytemuck::Pod;
 use convoy_common::ids::{Position, ShardIndex, StepIndex};
 use convoy_data::{BatchRequest, DataError, Pipeline, Split};
 use convoy_engine::{EngineError, JobPlan, ProbesAhead, Readers};
-use convoy_replay::inspection::SampleDescription;
+use convoy_replay::inspection::{InspectedSample, SampleDescription};
 use convoy_step::activity;
 use convoy_step::reduce::ReduceError;
 use pyo3::prelude::*;
@@ -145,6 +145,15 @@ impl Batches for ReaderBatches {
         with_picture: bool,
     ) -> Result<SampleDescription, EngineError> {
         Ok(self.readers.describe_sample(index, with_picture))
+    }
+
+    /// Reads the batch again, since only Python has its values.
+    fn annotate(&self, batch: &Batch, samples: &mut [InspectedSample]) -> Result<(), EngineError> {
+        if self.readers.task.is_some() {
+            let pipeline = self.readers.start_one(&self.plan, batch.request.clone())?;
+            self.readers.annotate(&wait_for_batch(&pipeline)?, samples);
+        }
+        Ok(())
     }
 
     fn class_names(&self) -> Result<Vec<String>, EngineError> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use convoy_cli::formatting::printable;
 use convoy_common::spec::DataSpec;
-use convoy_common::task::{self, BOX_VALUES, Field, FieldKind, MISSING, Task};
+use convoy_common::task::{self, Field, FieldKind, MISSING, Task};
 use convoy_data::{Batch, Dataset, Drawing, mean_and_std};
 
 /// Small images are upscaled by an integer factor, to at most this longer side.
@@ -141,16 +141,13 @@ impl<'a> TilePainter<'a> {
     /// Returns the number of boxes drawn.
     fn draw_boxes(&mut self, values: &[f32], drawing: &mut Drawing) -> usize {
         let scale = f64::from(drawing.size().0) / self.dataset.shape().width as f64;
-        let (rows, _) = values.as_chunks::<BOX_VALUES>();
-        // `row[4]` is the class, which padding rows lack.
-        let rows = rows.iter().filter(|row| row[4] != MISSING);
-        for &[edges @ .., class, _] in rows.clone() {
-            let (edges, class) = (edges.map(|edge| f64::from(edge) * scale), class as usize);
+        for (edges, class) in Drawing::labelled_boxes(values) {
+            let edges = edges.map(|edge| edge * scale);
             self.legend_classes.insert(class);
             drawing.draw_box(edges, class);
             drawing.label_box(&self.class_label(class), edges, class);
         }
-        rows.count()
+        Drawing::labelled_boxes(values).count()
     }
 
     fn class_label(&mut self, class: usize) -> String {

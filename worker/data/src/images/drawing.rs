@@ -6,6 +6,7 @@ mod text;
 use std::io::{self, Cursor};
 use std::path::Path;
 
+use convoy_common::task::BOX_VALUES;
 use image::{ImageFormat, Rgb, RgbImage};
 
 use super::error::ImagesError;
@@ -106,11 +107,18 @@ impl Drawing {
         })
     }
 
-    /// The red, green and blue planes, from 0 to 255.
+    /// The colour of a mask's class or instance. Index 0 and unlabelled pixels have none.
     #[must_use]
-    pub fn to_planes(&self) -> Vec<f32> {
-        let plane = |colour: usize| self.0.pixels().map(move |pixel| f32::from(pixel[colour]));
-        (0..3).flat_map(plane).collect()
+    pub fn mask_colour(index: f32) -> Option<[u8; 3]> {
+        (index >= 1.0).then(|| Self::colour(index as usize))
+    }
+
+    /// The edges and the class of each box in the values of a field, without its padding rows.
+    pub fn labelled_boxes(values: &[f32]) -> impl Iterator<Item = ([f64; 4], usize)> {
+        let (rows, _) = values.as_chunks::<BOX_VALUES>();
+        // `row[4]` is the class, which is negative in padding rows.
+        let rows = rows.iter().filter(|row| row[4] >= 0.0);
+        rows.map(|&[edges @ .., class, _]| (edges.map(f64::from), class as usize))
     }
 
     /// Width and height.
@@ -122,9 +130,7 @@ impl Drawing {
     /// Overlays a mask of class indexes, `width` wide and stretched over the image. Index 0 is
     /// transparent.
     pub fn draw_mask(&mut self, mask: &[f32], width: usize) {
-        self.overlay(mask, width, |index| {
-            (index >= 1.0).then(|| Self::colour(index as usize))
-        });
+        self.overlay(mask, width, Self::mask_colour);
     }
 
     /// Colours each pixel by a value from 0 (blue) to 1 (red).
