@@ -98,8 +98,9 @@ checkpoints = {{ folder = "checkpoints" }}
     assert!(report["layers"][0]["gradient_rms"].as_f64() > Some(0.0));
     let page = fs::read_to_string(root.join("step.html")).unwrap();
     assert_eq!(page.matches("<img").count(), 6);
-    assert_eq!(page.matches("&lt;script&gt;").count(), 6);
-    assert!(!page.contains("<script") && !page.contains("<i>"));
+    assert_eq!(page.matches("<summary>&lt;i&gt;").count(), 6);
+    assert_eq!(page.matches("href=\"file:///").count(), 6);
+    assert!(!page.contains("<script>") && !page.contains("<i>"));
 
     bench.expect("replay photos-1", 0, "the worst spike");
     bench.expect("replay photos-1 --step 9", 2, "has steps 1 to 8");

@@ -167,3 +167,35 @@ def loss(model, batch, progress):
     let counts = json!([list["recorded_share"], rows(&list)[0]["times_seen"]]);
     assert_eq!(counts, json!([1.0, 4]), "{list:#}");
 }
+
+#[test]
+#[ignore = "starts PyTorch three times"]
+fn long_pages_of_a_script_draw_the_boxes_and_masks_of_torchvision_targets() {
+    let detector = "
+def collate(samples):
+    target = {
+        'boxes': torch.tensor([[4.0, 0.0, 8.0, 4.0]]),
+        'labels': torch.tensor([0]),
+        'masks': torch.ones(1, 8, 8, dtype=torch.bool),
+    }
+    return [point.repeat(3, 8, 1) for point, _, _ in samples], [target] * len(samples)
+
+def validation_collate(samples):
+    return torch.utils.data.default_collate(samples)
+
+def loss(model, batch, progress):
+    return model.layers(torch.stack(batch[0])[:, 0, 0]).square().mean(1)";
+    let Some(job) = ScriptJob::tiny(detector) else {
+        return;
+    };
+    job.train("--workers 1");
+    for command in ["samples train-1", "replay train-1 --step 1"] {
+        job.expect(&format!("{command} --report page.html"), 0, &[]);
+        let page = fs::read_to_string(job.path("page.html")).unwrap();
+        let samples = page.matches("<figure").count();
+        assert!(samples > 0, "{command}");
+        for part in ["inset: 0.0% 0.0% 50.0% 50.0%", "<img class=\"mask\""] {
+            assert_eq!(page.matches(part).count(), samples, "{command}: {part}");
+        }
+    }
+}

@@ -22,6 +22,7 @@ use convoy_replay::losses::ShardLosses;
 
 use super::block_on;
 use crate::arguments::SamplesArguments;
+use crate::html::gallery::is_wrong;
 use crate::job_locator::LocatedJob;
 use crate::loss_files::for_each_record;
 use crate::replay_worker::ReplayWorker;
@@ -104,6 +105,7 @@ async fn find_suspects(
         epochs: expected_visits / train_samples as f64,
         recorded_share: visits.sum::<u64>() as f64 / expected_visits,
         samples: indexes.into_iter().map(suspect).collect(),
+        class_names,
     })
 }
 
@@ -203,6 +205,7 @@ fn new_suspect(
         times_seen: history.visits,
         times_correct: prediction.and(Some(history.correct)),
         times_forgotten: prediction.and(Some(history.forgotten)),
+        is_mispredicted: is_wrong(history.label, prediction),
         picture: description.picture,
     }
 }

@@ -1,5 +1,10 @@
 //! The result of a replay as text, JSON and an HTML page.
 
+mod layer_table;
+mod page;
+#[cfg(test)]
+mod tests;
+
 use convoy_cli::display::{plain_table, table};
 use convoy_cli::formatting::{grouped, printable};
 use convoy_common::ids::JobId;
@@ -8,11 +13,8 @@ use convoy_replay::protocol::{LoadedJob, StepInspection};
 use serde_json::{Value, json};
 
 use super::Outcome;
-use crate::html::{escape, page};
 
 const MAX_PRINTED_SAMPLES: usize = 10;
-/// Keeps the page at a few megabytes.
-const MAX_PAGE_SAMPLES: usize = 256;
 const NOT_FINITE: &str = "not finite";
 
 const SAMPLE_COLUMNS: [&str; 5] = ["SAMPLE", "LOSS", "LABEL", "PREDICTION", "FILE"];
@@ -41,10 +43,7 @@ pub(super) struct StepReport {
 
 /// Losses that are not finite come first, and missing ones last.
 pub(super) fn highest_loss_first(mut inspection: StepInspection) -> StepInspection {
-    let key = |sample: &InspectedSample| match sample.loss {
-        Some(loss) => loss.finite.unwrap_or(f64::INFINITY),
-        None => f64::NEG_INFINITY,
-    };
+    let key = |sample: &InspectedSample| sample.loss.map_or(f64::NEG_INFINITY, sort_value);
     inspection.samples.sort_by(|a, b| key(b).total_cmp(&key(a)));
     inspection
 }
@@ -95,50 +94,6 @@ impl StepReport {
         })
     }
 
-    pub(super) fn html(&self) -> String {
-        let item =
-            |(name, text): &(&str, String)| format!("<p><b>{name}:</b> {}</p>", escape(text));
-        let summary = String::from_iter(self.summary().iter().map(item));
-        let samples = self.inspection.samples.iter().zip(self.sample_rows());
-        let figures = samples.take(MAX_PAGE_SAMPLES).map(|(sample, row)| {
-            let [index, loss, label, prediction, file] = row.map(|cell| escape(&cell));
-            let url = sample
-                .description
-                .picture
-                .as_ref()
-                .and_then(|picture| picture.data_url());
-            let image = url.map(|url| format!("<img alt=\"sample {index}\" src=\"{url}\">"));
-            let classes = sample
-                .label
-                .map(|_| format!("label {label}, predicted {prediction}"));
-            let (image, classes) = (image.unwrap_or_default(), classes.unwrap_or_default());
-            format!(
-                "<figure>{image}<figcaption><b>loss {loss}</b><small>{classes}</small>\
-                 <small>sample {index}</small><small>{file}</small></figcaption></figure>"
-            )
-        });
-        let header = LAYER_COLUMNS
-            .map(|name| format!("<th>{}", name.to_lowercase()))
-            .concat();
-        let rows = self.layer_rows().map(|[layer, sizes @ ..]| {
-            let cells = sizes.map(|size| match size == NOT_FINITE {
-                true => format!("<td class=\"wrong\" style=\"--share: 1\">{size}"),
-                false => format!("<td>{size}"),
-            });
-            format!("<tr><th>{}{}", escape(&layer), cells.concat())
-        });
-        let (figures, rows) = (String::from_iter(figures), String::from_iter(rows));
-        let body = format!(
-            "{summary}<h2>{}</h2><div class=\"suspects\">{figures}</div><h2>Layers</h2>\
-             <div class=\"scrolls\"><table><thead><tr>{header}<tbody>{rows}</table></div>",
-            self.heading(MAX_PAGE_SAMPLES)
-        );
-        page(
-            &format!("Step {} of job {}", grouped(self.step), self.job),
-            &body,
-        )
-    }
-
     fn summary(&self) -> Vec<(&'static str, String)> {
         let choice = self.choice.as_ref().map(|choice| format!(": {choice}"));
         let step = format!("{} of job {}", grouped(self.step), self.job);
@@ -164,11 +119,14 @@ impl StepReport {
         format!("{shown} of the step's {all} samples, {order}")
     }
 
+    fn class_name(&self, class: u32) -> String {
+        let name = self.loaded.class_names.get(class as usize);
+        name.map_or_else(|| class.to_string(), |name| printable(name))
+    }
+
     fn sample_rows(&self) -> impl Iterator<Item = [String; 5]> {
         let class = |class: Option<u32>| {
-            let name = class.and_then(|class| self.loaded.class_names.get(class as usize));
-            let number = || class.map_or_else(|| "-".to_owned(), |class| class.to_string());
-            name.map_or_else(number, |name| printable(name))
+            class.map_or_else(|| "-".to_owned(), |class| self.class_name(class))
         };
         self.inspection.samples.iter().map(move |sample| {
             [
@@ -192,6 +150,11 @@ impl StepReport {
             ]
         })
     }
+}
+
+/// A number that is not finite sorts above all others.
+fn sort_value(number: Number) -> f64 {
+    number.finite.unwrap_or(f64::MAX)
 }
 
 fn format_number(number: Option<Number>) -> String {

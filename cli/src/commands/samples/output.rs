@@ -1,5 +1,7 @@
 //! The list of `convoy samples` as a table, JSON, CSV and a page of pictures.
 
+mod page;
+
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, list, or_dash};
 use convoy_cli::formatting::{count, grouped, percent_roughly, printable};
@@ -10,7 +12,6 @@ use serde::Serialize;
 
 use crate::arguments::ResultFormat;
 use crate::commands::predict::csv_table::CsvTable;
-use crate::html::{escape, page};
 
 /// Keeps a page of photographs at some tens of megabytes.
 pub(super) const MAX_PAGE_SAMPLES: usize = 500;
@@ -39,6 +40,8 @@ pub(super) struct SuspectList {
     pub(super) recorded_share: f64,
     /// The most suspect first.
     pub(super) samples: Vec<Suspect>,
+    #[serde(skip)]
+    pub(super) class_names: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -55,6 +58,9 @@ pub(super) struct Suspect {
     /// `None` without predictions.
     pub(super) times_correct: Option<u32>,
     pub(super) times_forgotten: Option<u32>,
+    /// Whether the usual prediction is not the label. Two classes may have the same name.
+    #[serde(skip)]
+    pub(super) is_mispredicted: bool,
     #[serde(skip)]
     pub(super) picture: Option<Picture>,
 }
@@ -71,24 +77,6 @@ impl Suspect {
             (_, 0) => "learned".to_owned(),
             (_, times) => format!("forgotten {}", count(times.into(), "time")),
         })
-    }
-
-    fn figure(&self) -> String {
-        let url = self.picture.as_ref().and_then(Picture::data_url);
-        let image = url.map(|url| format!("<img alt=\"Sample {}\" src=\"{url}\">", self.index));
-        let class = |role: &str, name: &Option<String>| {
-            Some(format!("{role} <b>{}</b><br>", escape(name.as_ref()?)))
-        };
-        format!(
-            "\n<figure>{}<figcaption>{}{}{}<small>mean loss {}, last {}</small><small>{}</small></figcaption></figure>",
-            image.unwrap_or_default(),
-            class("labelled", &self.label).unwrap_or_default(),
-            class("predicted", &self.usual_prediction).unwrap_or_default(),
-            self.history().unwrap_or_default(),
-            format_loss(self.mean_loss),
-            format_loss(self.last_loss),
-            escape(&self.name()),
-        )
     }
 }
 
@@ -131,14 +119,6 @@ impl SuspectList {
             table.add_row(cells.map(|cell| cell.clone().unwrap_or_default()), &numbers)?;
         }
         table.print()
-    }
-
-    pub(super) fn render_page(&self) -> String {
-        let shown = self.samples.iter().take(MAX_PAGE_SAMPLES);
-        let summary = self.summary(shown.len());
-        let figures = String::from_iter(shown.map(Suspect::figure));
-        let body = format!("<p>These are {summary}.</p><div class=\"suspects\">{figures}</div>");
-        page(&format!("Suspect samples of {}", self.job), &body)
     }
 
     fn summary(&self, shown: usize) -> String {

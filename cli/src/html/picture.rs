@@ -1,0 +1,77 @@
+//! A sample's picture under its masks and boxes, in the colours of `convoy data show`.
+
+use std::collections::BTreeMap;
+
+use convoy_data::Drawing;
+use convoy_replay::picture::{LabelledBox, Picture};
+
+use super::escape;
+
+/// More names would hide the picture. The legend and the tooltips still have them.
+const MAX_NAMED_BOXES: usize = 8;
+
+pub(super) fn has_targets(picture: &Picture) -> bool {
+    !picture.boxes().is_empty() || picture.mask_urls().next().is_some()
+}
+
+pub(super) fn render(picture: &Picture, sample: u64, class_names: &[String]) -> Option<String> {
+    let url = picture.data_url()?;
+    let mut layers = format!("<img alt=\"Sample {sample}\" src=\"{url}\">");
+    for url in picture.mask_urls() {
+        layers += &format!("<img class=\"mask\" alt=\"\" src=\"{url}\">");
+    }
+    let is_named = picture.boxes().len() <= MAX_NAMED_BOXES;
+    for labelled in picture.boxes() {
+        layers += &render_box(labelled, class_names, is_named);
+    }
+    let ratio = picture.aspect_ratio();
+    Some(format!(
+        "<div class=\"frame\"><div class=\"picture\" style=\"--ratio: {ratio:.4}\">{layers}</div></div>"
+    ))
+}
+
+fn render_box(labelled: &LabelledBox, class_names: &[String], is_named: bool) -> String {
+    let [left, top, right, bottom] = labelled.edges.map(|share| 100.0 * share);
+    let style = format!(
+        "inset: {top:.1}% {:.1}% {:.1}% {left:.1}%; --colour: {}",
+        100.0 - right,
+        100.0 - bottom,
+        colour(labelled.class)
+    );
+    let name = class_name(labelled.class, class_names);
+    let tag = is_named.then(|| format!("<span>{name}</span>"));
+    let tag = tag.unwrap_or_default();
+    format!("<div class=\"box\" style=\"{style}\" title=\"{name}\">{tag}</div>")
+}
+
+/// The colour and name of each class in the picture, with its number of boxes.
+pub(super) fn legend(picture: &Picture, class_names: &[String]) -> String {
+    let mut box_counts = BTreeMap::from_iter(picture.mask_classes().map(|class| (class, 0_usize)));
+    for labelled in picture.boxes() {
+        *box_counts.entry(labelled.class).or_default() += 1;
+    }
+    if box_counts.is_empty() {
+        return String::new();
+    }
+    let entry = |(class, boxes): (usize, usize)| {
+        let times = (boxes > 1).then(|| format!(" × {boxes}"));
+        format!(
+            "<span class=\"label\"><span class=\"swatch\" style=\"background: {}\"></span>{}{}</span>",
+            colour(class),
+            class_name(class, class_names),
+            times.unwrap_or_default()
+        )
+    };
+    let entries = String::from_iter(box_counts.into_iter().map(entry));
+    format!("<p>{entries}</p>")
+}
+
+fn colour(class: usize) -> String {
+    let [red, green, blue] = Drawing::colour(class);
+    format!("rgb({red} {green} {blue})")
+}
+
+fn class_name(class: usize, class_names: &[String]) -> String {
+    let name = class_names.get(class);
+    name.map_or_else(|| format!("class {class}"), |name| escape(name))
+}
