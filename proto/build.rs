@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "inputs.proto",
             "networks.proto",
             "nodes.proto",
+            "outputs.proto",
             "queue.proto",
             "removal.proto",
             "chaos.proto",
@@ -40,6 +41,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".convoy.v1.SyncBucket.checkpoint")
         .boxed(".convoy.v1.Heartbeat.not_finite")
         .boxed(".convoy.v1.ReadLog.losses")
+        .boxed(".convoy.v1.ReadLog.outputs")
         .boxed(".convoy.v1.InputOrders.job_files")
         .boxed(".convoy.v1.InputReport.copied")
         // `Bytes` lets Raft entries be passed around without copying.

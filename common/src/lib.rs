@@ -26,6 +26,7 @@ pub mod metrics;
 mod nearest;
 pub mod not_finite;
 pub mod order;
+pub mod output_files;
 pub mod owner;
 pub mod panics;
 pub mod partition;

@@ -18,6 +18,7 @@ mod jobs;
 mod leader_calls;
 mod networks;
 mod nodes;
+mod outputs;
 mod queue;
 mod removals;
 mod rotation;
@@ -48,6 +49,7 @@ use convoy_proto::v1::coordinators_server::CoordinatorsServer;
 use convoy_proto::v1::jobs_server::JobsServer;
 use convoy_proto::v1::networks_server::NetworksServer;
 use convoy_proto::v1::nodes_server::NodesServer;
+use convoy_proto::v1::outputs_server::OutputsServer;
 use convoy_proto::v1::queue_server::QueueServer;
 use convoy_proto::v1::removals_server::RemovalsServer;
 use convoy_proto::v1::tunnels_server::TunnelsServer;
@@ -69,6 +71,7 @@ use confirmations::Confirmations;
 pub(crate) use convert::status_event;
 use forwarding::Forwarder;
 use networks::NetworkStore;
+pub use outputs::LocalOutputs;
 use tunnels::TunnelService;
 
 /// A dead peer is detected after `PING_PERIOD + PING_TIMEOUT`.
@@ -98,6 +101,7 @@ pub(crate) struct ServeParams {
     /// Stores the networks that users upload.
     pub(crate) networks_folder: PathBuf,
     pub(crate) webhooks: Webhooks,
+    pub(crate) local_outputs: Option<Arc<dyn LocalOutputs>>,
 }
 
 /// The HTTP/2 flow control window of a stream: enough for a few full Raft messages.
@@ -120,18 +124,20 @@ pub(crate) async fn serve(params: ServeParams, shutdown: oneshot::Receiver<()>) 
         chaos: params.chaos,
         newest_event: params.newest_event,
         stream_permits: Arc::new(Semaphore::new(http::MAX_STREAMS)),
+        image_permits: Arc::new(Semaphore::new(http::MAX_IMAGE_REQUESTS)),
         webhooks: params.webhooks,
+        local_outputs: params.local_outputs,
     };
     let limit = MAX_MESSAGE_BYTES;
     let incoming = params.acceptor.incoming(params.listener);
     let forwarder = Forwarder::new(api.directory.clone(), api.gate.access().credentials());
+    let networks = NetworkStore::new(params.networks_folder);
     let grpc_routes = Routes::from(Router::new())
         .add_service(JobsServer::new(api.clone()).max_decoding_message_size(limit))
         .add_service(QueueServer::new(api.clone()))
         .add_service(NodesServer::new(api.clone()))
-        .add_service(NetworksServer::new(NetworkStore::new(
-            params.networks_folder,
-        )))
+        .add_service(OutputsServer::new(api.clone()))
+        .add_service(NetworksServer::new(networks))
         .add_service(AgentsServer::new(api.clone()).max_decoding_message_size(limit))
         .add_service(WorkersServer::new(api.clone()).max_decoding_message_size(limit))
         .add_service(AccountsServer::new(api.clone()))
@@ -187,7 +193,10 @@ struct Api {
     newest_event: watch::Receiver<u64>,
     /// Limits the number of concurrent event streams.
     stream_permits: Arc<Semaphore>,
+    /// Limits the number of concurrent requests for images.
+    image_permits: Arc<Semaphore>,
     webhooks: Webhooks,
+    local_outputs: Option<Arc<dyn LocalOutputs>>,
 }
 
 /// The caller's socket address.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::env;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use convoy_access::Access;
@@ -16,6 +17,7 @@ use convoy_journal::JournalLimits;
 use convoy_process::{HEARTBEAT_TIMEOUT, STARTUP_TIMEOUT};
 use tokio::sync::mpsc;
 
+use crate::api::LocalOutputs;
 use crate::certificates::CertificateSettings;
 
 /// The cluster number of every coordinator that runs inside another process.
@@ -45,6 +47,8 @@ pub struct CoordinatorSettings {
     /// feature.
     pub collector: Option<String>,
     pub webhooks: Vec<WebhookConfig>,
+    /// If set, output files are read through this instead of from agents.
+    pub local_outputs: Option<Arc<dyn LocalOutputs>>,
     pub replica: ReplicaSettings,
     /// Receives fatal errors. If `None`, a fatal error is printed to standard error and exits the
     /// process, which suits a standalone coordinator.
@@ -102,6 +106,7 @@ impl CoordinatorSettings {
             allow_chaos: false,
             collector: collector(),
             webhooks: Vec::new(),
+            local_outputs: None,
             replica: ReplicaSettings {
                 id: ReplicaId(1),
                 cluster: EMBEDDED_CLUSTER,
@@ -163,6 +168,7 @@ impl CoordinatorSettings {
             allow_chaos: file.allow_chaos,
             collector: collector(),
             webhooks: file.webhooks.clone(),
+            local_outputs: None,
             replica: ReplicaSettings {
                 id: ReplicaId(file.id),
                 cluster: file.cluster_id(),

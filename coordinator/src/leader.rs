@@ -57,9 +57,9 @@ pub(crate) use checkpoint_search::CheckpointQuery;
 use checkpoint_search::CheckpointSearches;
 use clients::Clients;
 pub(crate) use clients::{
-    CleanDirective, CleanOptions, CleanupRequest, EventPage, EventQuery, JobFilter, JobQuery,
-    ListedNode, LogPart, LogQuery, LogStart, LossesQuery, LossesRead, Page, RemovedJob, SliceFile,
-    SliceQuery, SubmittedSpec, WireFault,
+    CleanDirective, CleanOptions, CleanupRequest, EventPage, EventQuery, FolderPart, FolderQuery,
+    FolderRead, JobFilter, JobQuery, ListedNode, LogPart, LogQuery, LogStart, Page, RemovedJob,
+    SliceFile, SliceQuery, SubmittedSpec, WireFault,
 };
 use clock::{ClockReading, LeaderClock};
 use coordinators::Coordinators;

@@ -23,7 +23,7 @@ mod replication;
 mod traces;
 mod webhooks;
 
-pub use api::simulation;
+pub use api::{LocalOutputs, simulation};
 pub use certificates::CertificateSettings;
 pub use config::{CoordinatorSettings, ReplicaSettings, StartMode, Timings};
 pub use convoy_consensus::{ReplicaId, ReplicaLimits};

@@ -1,10 +1,13 @@
 //! The archive of ended `convoy run` runs. Each run leaves a backup of its coordinator's state; an
 //! in-process coordinator serves the backups, so commands can query them like a cluster's jobs.
 
+mod outputs;
+
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -19,6 +22,8 @@ use convoy_coordinator::{Coordinator, CoordinatorSettings};
 use convoy_files::FileError;
 use convoy_output::eprint_line;
 use tempfile::TempDir;
+
+use outputs::RunOutputs;
 
 /// For requests to an in-process coordinator.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,7 +46,7 @@ impl Archive {
             let warn = |error: &anyhow::Error| eprint_line(format_args!("warning: {error:#}"));
             read(work_dir, &job).inspect_err(warn).ok()
         });
-        Self::start(readable.collect()).await
+        Self::start(readable.collect(), Some(work_dir)).await
     }
 
     /// Opens a single run.
@@ -51,14 +56,19 @@ impl Archive {
             "{} has no run {job} that has ended; `convoy runs` lists them",
             work_dir.display()
         );
-        Self::start(vec![read(work_dir, job)?]).await
+        Self::start(vec![read(work_dir, job)?], Some(work_dir)).await
     }
 
-    pub(crate) async fn start(runs: Vec<Backup>) -> anyhow::Result<Self> {
+    /// `work_dir` is where the runs have their work folders, unless they come from a bucket.
+    pub(crate) async fn start(runs: Vec<Backup>, work_dir: Option<&Path>) -> anyhow::Result<Self> {
         let data = tempfile::tempdir().context("cannot make a temporary folder")?;
         let mut settings = CoordinatorSettings::embedded_reopened(data.path().join("log"));
         let key = ClusterKey::generate().context("cannot generate a key")?;
         settings.access = Access::Keyed(key.clone());
+        if let Some(work_dir) = work_dir {
+            let work_dir = work_dir.to_owned();
+            settings.local_outputs = Some(Arc::new(RunOutputs { work_dir }));
+        }
         archive_runs(runs, &settings.replica)?;
         let coordinator = Coordinator::start(settings).await?;
         let address = CoordinatorAddress::from(coordinator.address());

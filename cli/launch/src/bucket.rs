@@ -285,7 +285,7 @@ impl StoredJob {
             .address
             .rsplit_once('/')
             .map(|(root, _)| root.to_owned());
-        Archive::start(vec![Backup::from_record(self.record.clone(), &spec)?]).await
+        Archive::start(vec![Backup::from_record(self.record.clone(), &spec)?], None).await
     }
 }
 

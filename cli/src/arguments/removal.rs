@@ -16,6 +16,9 @@ pub(crate) struct RmArguments {
     /// In a bucket, also delete checkpoints that another job needs, or that may be the best.
     #[arg(long)]
     pub(crate) force: bool,
+    /// Delete the files and images that the jobs' scripts wrote too.
+    #[arg(long)]
+    pub(crate) files: bool,
     #[command(flatten)]
     pub(crate) options: RemovalOptions,
 }

@@ -21,8 +21,21 @@ use crate::job_locator::JobSource;
 #[derive(Clone, Copy)]
 enum Selection<'a> {
     /// If one of them can't be removed, none is.
-    Named(&'a [JobId]),
+    Named {
+        jobs: &'a [JobId],
+        /// Whether the files of their scripts go too. Only those of named jobs ever do.
+        with_outputs: bool,
+    },
     OlderThan(Duration),
+}
+
+impl Selection<'_> {
+    fn includes_outputs(self) -> bool {
+        match self {
+            Self::Named { with_outputs, .. } => with_outputs,
+            Self::OlderThan(_) => false,
+        }
+    }
 }
 
 /// Frees the files of the named jobs.
@@ -39,11 +52,19 @@ pub(crate) fn rm(arguments: &RmArguments) -> anyhow::Result<ExitCode> {
             !arguments.force,
             UsageError("--force needs an address in a bucket".to_owned())
         );
-        return remove(Selection::Named(&ids), &arguments.options);
+        let selection = Selection::Named {
+            jobs: &ids,
+            with_outputs: arguments.files,
+        };
+        return remove(selection, &arguments.options);
     }
     ensure!(
         ids.is_empty(),
         UsageError("name either jobs or addresses".to_owned())
+    );
+    ensure!(
+        !arguments.files,
+        UsageError("a bucket has no files of scripts: leave out --files".to_owned())
     );
     bucket::remove(&addresses, arguments)?;
     Ok(ExitCode::SUCCESS)

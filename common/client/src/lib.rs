@@ -30,6 +30,7 @@ mod logs;
 mod losses;
 mod networks;
 mod nodes;
+mod outputs;
 mod own_host;
 mod queue;
 mod random;

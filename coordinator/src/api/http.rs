@@ -15,6 +15,7 @@ mod events;
 mod extract;
 mod forward;
 mod guard;
+mod images;
 mod jobs;
 mod metrics;
 mod nodes;
@@ -38,6 +39,7 @@ use super::Api;
 use super::forwarding::Forwarder;
 pub(super) use events::MAX_STREAMS;
 use guard::AccessGuard;
+pub(super) use images::MAX_IMAGE_REQUESTS;
 use problem::ApiError;
 
 /// The largest body is a submission: a spec plus its envelope.
@@ -76,6 +78,8 @@ pub(super) fn routes(api: Api, forwarder: Forwarder) -> Router {
         .routes(routes!(jobs::spec))
         .routes(routes!(jobs::checkpoints))
         .routes(routes!(jobs::log))
+        .routes(routes!(images::images))
+        .routes(routes!(images::image))
         .routes(routes!(events::job_events))
         .routes(routes!(events::live))
         .routes(routes!(commands::cancel))

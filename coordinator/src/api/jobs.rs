@@ -204,7 +204,7 @@ impl Jobs for Api {
     ) -> Result<Response<v1::SlicePart>, Status> {
         let query = convert::parse_losses_query(request.into_inner())?;
         let part = self
-            .call_leader(|reply| Event::client(LiveRequest::ReadLosses { query, reply }))
+            .call_leader(|reply| Event::client(LiveRequest::ReadFolder { query, reply }))
             .await?;
         Ok(Response::new(v1::SlicePart { bytes: part.bytes }))
     }

@@ -48,6 +48,7 @@ impl Removals for Api {
                 forgotten_idle_s: options.forgotten_idle_s,
                 list_after: options.list_after,
                 uploads_idle_s: options.uploads_idle_s,
+                output_files: options.output_files,
             },
         };
         // These options delete files of no known job, so there is no owner to check.
@@ -114,6 +115,7 @@ pub(super) fn directive(
             forgotten_idle_s: options.forgotten_idle_s,
             list_after: options.list_after,
             uploads_idle_s: options.uploads_idle_s,
+            output_files: options.output_files,
         }),
         known_inputs: known_inputs.iter().map(|id| id.0.to_vec()).collect(),
     }

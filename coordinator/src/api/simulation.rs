@@ -88,6 +88,8 @@ impl<D: Disk> Coordinator<D> {
             replica: handle,
             newest_event: newest_event_rx,
             stream_permits: Arc::new(Semaphore::new(0)),
+            image_permits: Arc::new(Semaphore::new(0)),
+            local_outputs: None,
             webhooks: Webhooks::new("", &[]),
         };
         // The receiver isn't needed: every reported failure also panics.

@@ -83,14 +83,14 @@ impl Components {
         let (stopping, stopping_rx) = watch::channel(false);
         let (newest_event, newest_event_rx) = watch::channel(0);
         let (accounts, accounts_rx) = watch::channel(Default::default());
-        let fatal_error_handler = FatalErrorHandler::new(settings.failures);
+        let on_failure = FatalErrorHandler::new(settings.failures);
         let networks_folder = settings.replica.data_dir.join("networks");
         let started = ReplicationParams {
             settings: settings.replica,
             initial: initial_state(settings.first_job),
             advertised: settings.advertised.unwrap_or_else(|| address.into()),
             credentials: settings.access.credentials(),
-            failure: fatal_error_handler.clone(),
+            failure: on_failure.clone(),
             leader_inbox: events.clone(),
             stopping: stopping_rx,
         }
@@ -104,7 +104,7 @@ impl Components {
             timings: settings.timings.clone(),
             shutdown_stops_agents: settings.shutdown_stops_agents,
             is_ephemeral: settings.first_job.is_some(),
-            failure: fatal_error_handler.clone(),
+            failure: on_failure.clone(),
             newest_event,
             accounts,
         });
@@ -124,15 +124,15 @@ impl Components {
             newest_event: newest_event_rx.clone(),
             networks_folder,
             webhooks,
+            local_outputs: settings.local_outputs,
         };
         Ok(Self {
             address,
             events,
             stopping,
             stop_server,
-            leader: fatal_error_handler
-                .supervise("leader loop", run(leader, started.events, inbox)),
-            server: fatal_error_handler.supervise("server", api::serve(serve_params, stopped)),
+            leader: on_failure.supervise("leader loop", run(leader, started.events, inbox)),
+            server: on_failure.supervise("server", api::serve(serve_params, stopped)),
             replication: started.replication,
             directory,
             newest_event: newest_event_rx,

@@ -37,7 +37,7 @@ pub(crate) use events::{EventPage, EventQuery};
 pub(crate) use lists::{JobFilter, JobQuery, ListedNode, Page, SubmittedSpec};
 pub(crate) use logs::{LogPart, LogQuery, LogStart};
 pub(crate) use removals::{CleanDirective, CleanOptions, CleanupRequest, RemovedJob};
-pub(crate) use slices::{LossesQuery, LossesRead, SliceFile, SliceQuery};
+pub(crate) use slices::{FolderPart, FolderQuery, FolderRead, SliceFile, SliceQuery};
 
 /// The client requests that are waiting for the log or for an agent.
 #[derive(Debug, Default)]
@@ -208,9 +208,9 @@ impl<L: Log> Leader<L> {
                 let files = &mut self.clients.files;
                 files.read_slice(query, reply, &self.cluster, &self.sessions, now);
             }
-            LiveRequest::ReadLosses { query, reply } => {
+            LiveRequest::ReadFolder { query, reply } => {
                 let files = &mut self.clients.files;
-                files.read_losses(query, reply, &self.cluster, &self.sessions, now);
+                files.read_folder(query, reply, &self.cluster, &self.sessions, now);
             }
             LiveRequest::Stacks { job, reply } => reply.send(match self.job_context(&job) {
                 Some((live, mut cx)) => Ok(live.stack_groups(&mut cx)),

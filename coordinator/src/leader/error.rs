@@ -75,6 +75,12 @@ pub(crate) enum LeaderError {
         job: JobId,
         reason: String,
     },
+    #[error("the files of job {job} can't be read from node {node}: {reason}")]
+    NoOutputs {
+        node: NodeId,
+        job: JobId,
+        reason: String,
+    },
     #[error("{0}")]
     CleanupFailed(String),
     #[error("node {node} was not disturbed: {reason}")]

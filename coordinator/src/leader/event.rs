@@ -28,8 +28,8 @@ use convoy_state_machine::records::{
 use convoy_state_machine::replica::Replica;
 
 use super::{
-    Activity, CheckpointQuery, CheckpointRef, CopyReport, DirectiveSender, LeaderError, LogPart,
-    LogQuery, LossesRead, RingSecurity, SessionId, ShardDigestReport, SliceFile, StateDigestReport,
+    Activity, CheckpointQuery, CheckpointRef, CopyReport, DirectiveSender, FolderRead, LeaderError,
+    LogPart, LogQuery, RingSecurity, SessionId, ShardDigestReport, SliceFile, StateDigestReport,
     SwitchReport, WireFault,
 };
 use crate::command_log::LogEvent;
@@ -225,7 +225,7 @@ pub(crate) enum AgentDirective {
         request: u64,
         file: SliceFile,
     },
-    ReadLosses(Box<LossesRead>),
+    ReadFolder(Box<FolderRead>),
     InjectFault {
         request: u64,
         fault: WireFault,

@@ -29,7 +29,8 @@ const METHODS: [(&str, &str); 10] = [
     (
         VIEWERS,
         "Jobs/Describe Jobs/Watch Jobs/ListJobs Jobs/ListNodes Jobs/JobSpec Jobs/ReadLog Jobs/ReadSlice Jobs/Ledger \
-        Jobs/ReadLosses Jobs/Events Jobs/Curve Jobs/Stacks Nodes/DescribeNode Coordinators/Status Accounts/Identify Accounts/IssueToken Probes/Clock Queue/Usage",
+        Jobs/ReadLosses Jobs/Events Jobs/Curve Jobs/Stacks Outputs/FindOutputs Outputs/ReadOutputs \
+        Nodes/DescribeNode Coordinators/Status Accounts/Identify Accounts/IssueToken Probes/Clock Queue/Usage",
     ),
     (
         MEMBERS,
@@ -66,6 +67,7 @@ const ROUTES: [(&str, &str); 3] = [
         "viewer member admin",
         "GET/metrics GET/v1/cluster GET/v1/events GET/v1/nodes GET/v1/nodes/{node} GET/v1/jobs GET/v1/jobs/{job} \
         GET/v1/jobs/{job}/curve GET/v1/jobs/{job}/history GET/v1/jobs/{job}/spec GET/v1/jobs/{job}/checkpoints \
+        GET/v1/jobs/{job}/images GET/v1/jobs/{job}/images/{step} \
         GET/v1/jobs/{job}/logs/{worker} GET/v1/jobs/{job}/events GET/v1/jobs/{job}/live GET/v1/usage",
     ),
     (
@@ -198,6 +200,7 @@ async fn each_http_route_admits_exactly_its_allowed_callers() {
         let path = pattern
             .replace("{job}", "none-1")
             .replace("{node}", "none")
+            .replace("{step}", "0")
             .replace("{worker}", "0");
         let mut authorized = BTreeSet::new();
         for (name, credentials) in &callers {

@@ -22,6 +22,7 @@ mod journal;
 mod loss_files;
 pub mod mutation;
 mod networks;
+mod output_files;
 #[expect(dead_code, reason = "the seeds name their codecs")]
 #[path = "../../../cli/datasets/src/tests/layouts/parquet_writer.rs"]
 mod parquet_writer;
@@ -104,7 +105,7 @@ const fn new_target(
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 48] = [
+pub const TARGETS: [Target; 49] = [
     new_target(
         "backup",
         "an operator's file; a state that is read can be recovered, and then has one form",
@@ -392,5 +393,11 @@ pub const TARGETS: [Target; 48] = [
         "what workers record of their steps; a truncated file has the first records of the whole",
         loss_files::fuzz_loss_file,
         loss_files::loss_file_seeds,
+    ),
+    new_target(
+        "output-file",
+        "the path or content of a script's file; the name of an image is short and printable",
+        output_files::fuzz_output_file,
+        output_files::output_file_seeds,
     ),
 ];

@@ -47,7 +47,10 @@ pub(crate) fn clean(context: &WorkerContext, directive: &v1::Clean) -> Report {
 /// the jobs that were handled.
 fn execute(context: &WorkerContext, directive: &v1::Clean) -> anyhow::Result<v1::CleanNodeReply> {
     let options = directive.options.clone().unwrap_or_default();
-    let mut reply = v1::CleanNodeReply::default();
+    let mut reply = v1::CleanNodeReply {
+        includes_output_files: options.output_files,
+        ..v1::CleanNodeReply::default()
+    };
     // A directive without jobs either frees uploads, or asks for a page of idle jobs' ids.
     if directive.jobs.is_empty() {
         if let Some(idle) = options.uploads_idle_s.map(Duration::from_secs) {
@@ -76,7 +79,7 @@ fn execute(context: &WorkerContext, directive: &v1::Clean) -> anyhow::Result<v1:
             job_id: job.job_id.clone(),
             ..v1::JobFiles::default()
         };
-        match cleanup_plans(context, job, &forgotten, options.models) {
+        match cleanup_plans(context, job, &forgotten, &options) {
             Ok(plans) => {
                 for plan in &plans {
                     clean_folders(plan, options.dry_run, &mut files);
@@ -204,19 +207,29 @@ fn idle_folders(
     Ok(folders)
 }
 
+fn plan_for_forgotten_job(
+    folder: &WorkFolder,
+    options: &v1::CleanOptions,
+) -> anyhow::Result<CleanupPlan> {
+    Ok(CleanupPlan {
+        deletes_outputs: options.output_files,
+        ..folder.plan(options.models, None)?
+    })
+}
+
 /// Returns one plan for a job that the coordinators know, or else one per work folder with the
 /// job's id.
 fn cleanup_plans(
     context: &WorkerContext,
     job: &v1::JobToClean,
     forgotten: &[WorkFolder],
-    delete_models: bool,
+    options: &v1::CleanOptions,
 ) -> anyhow::Result<Vec<CleanupPlan>> {
     let id = parse_job_id(&job.job_id)?;
     let Some(known) = &job.known else {
         let job_folders = forgotten.iter().filter(|folder| folder.job == id);
         return job_folders
-            .map(|folder| Ok(folder.plan(delete_models, None)?))
+            .map(|folder| plan_for_forgotten_job(folder, options))
             .collect();
     };
     let spec = context.spec(&known.spec_json)?;
@@ -259,6 +272,7 @@ fn cleanup_plans(
             }
             false => KeepCheckpoints::Nothing,
         },
+        deletes_outputs: options.output_files,
         owns_unmarked_logs: known.adopts_logs,
         unmarked_checkpoints: OwnershipEvidence::Recorded {
             folders: known.checkpoint_folders.iter().map(Into::into).collect(),

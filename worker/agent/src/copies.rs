@@ -30,6 +30,7 @@ use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
 
 pub(crate) use job_files::copy_job_files;
+pub(crate) use job_folder::find as find_job_folder;
 pub(crate) use serving::CheckpointServer;
 pub(crate) use verification::verify;
 

@@ -39,6 +39,7 @@ mod memory;
 mod newest_checkpoint;
 mod node_health;
 mod oom_kills;
+mod output_files;
 mod preflight;
 mod renewal;
 mod sandbox;

@@ -333,6 +333,7 @@ impl CheckpointBucket {
             is_kept: kind == FileKind::Model,
             // All nodes see the same folder.
             folder_id: 1,
+            ..FileGroup::default()
         });
         Ok(groups.filter(|group| group.bytes > 0).collect())
     }

@@ -6,8 +6,9 @@
 //! files belong to the job.
 
 mod checkpoints;
+mod outputs;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use convoy_checkpoint::{OWNER_FILE, fallback_root_name, owner_of};
 use convoy_files::FileError;
@@ -27,6 +28,7 @@ pub fn clean(plan: &CleanupPlan, dry_run: bool) -> JobFiles {
         plan,
         dry_run,
         keeps_model: false,
+        output_folder: None,
         report: JobFiles {
             job_id: plan.job.to_string(),
             ..JobFiles::default()
@@ -57,6 +59,8 @@ struct Cleaner<'a> {
     dry_run: bool,
     /// Set once a checkpoint or a loss file has been kept.
     keeps_model: bool,
+    /// The canonical path of the job's checkpoint folder, if that is marked as its own.
+    output_folder: Option<PathBuf>,
     report: JobFiles,
 }
 
@@ -115,10 +119,7 @@ impl<'a> Cleaner<'a> {
         // Remove the folder itself once only the owner file is left.
         let remaining = job.folder.entries()?;
         if let Some(other) = remaining.iter().find(|entry| !names::is_known(&entry.name)) {
-            self.note_skipped(
-                &job.folder,
-                &format!("Convoy did not write {:?}", other.name),
-            );
+            self.note_unknown_entry(&job.folder, &other.name);
         }
         if !self.dry_run && remaining.iter().all(|entry| entry.name == OWNER_FILE) {
             job.folder.remove_file(OWNER_FILE)?;
@@ -242,6 +243,18 @@ impl<'a> Cleaner<'a> {
         }
     }
 
+    fn note_unknown_entry(&mut self, folder: &Folder, name: &str) {
+        let mut reason = format!("Convoy did not write {name:?}");
+        let path = folder.path.canonicalize().ok();
+        let has_outputs = path.is_some() && path == self.output_folder;
+        if has_outputs && !self.plan.deletes_outputs {
+            reason.push_str("; `convoy rm --files` deletes them as long as the job is known");
+        } else if has_outputs && self.dry_run {
+            return;
+        }
+        self.note_skipped(folder, &reason);
+    }
+
     fn note_skipped(&mut self, folder: &Folder, reason: &str) {
         let note = format!("files stay in {}: {reason}", folder.path.display());
         push_message(&mut self.report.notes, note);
@@ -252,9 +265,9 @@ fn file_group(kind: FileKind, folder: &Folder, is_kept: bool) -> FileGroup {
     FileGroup {
         kind: kind.into(),
         folder: folder.path.display().to_string(),
-        bytes: 0,
         is_kept,
         folder_id: folder.id(),
+        ..FileGroup::default()
     }
 }
 

@@ -1,14 +1,18 @@
-//! Deletes the files of a job that has ended. Used by agents and the CLI.
+//! Deletes the files of a job that has ended, and reads those that its script wrote. Used by agents
+//! and the CLI.
 //!
 //! A [`CleanupPlan`] is built from the replicated state, or from a [`WorkFolder`] if no coordinator
 //! knows the job. [`clean`] executes it, and can be rerun after an interruption.
 //!
-//! **Invariants.** Only files with [`names`] that Convoy creates are deleted, and only in folders
-//! that belong to the job. Nothing is deleted recursively. No symlink below a root is followed.
+//! **Invariants.** Files are deleted only in folders that belong to the job. Unless the plan asks
+//! for the script's files, only those with [`names`] that Convoy creates are deleted, and nothing
+//! recursively. No symlink below a root is followed.
 
 mod cleaner;
 mod folder;
 pub mod names;
+pub mod open_folder;
+mod outputs;
 #[cfg(test)]
 mod tests;
 mod work_folder;
@@ -21,6 +25,8 @@ use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::owner::OwnerToken;
 
 pub use cleaner::clean;
+pub use open_folder::OpenFolder;
+pub use outputs::OutputFolder;
 pub use work_folder::WorkFolder;
 
 /// Where a job's files may be, and which to delete. Each path is a root with one folder per job.
@@ -39,6 +45,8 @@ pub struct CleanupPlan {
     /// The spec's `checkpoints.folder`.
     pub checkpoints: Option<PathBuf>,
     pub keep: KeepCheckpoints,
+    /// Whether to delete the files that the job's script wrote beside its checkpoints.
+    pub deletes_outputs: bool,
     /// Whether logs, TensorBoard files and records in a folder without an owner file count as the
     /// job's.
     pub owns_unmarked_logs: bool,

@@ -1,7 +1,8 @@
-//! Names of the files that Convoy creates in a job's folders. Cleanup deletes only these.
+//! Names of the files that Convoy creates in a job's folders. All others are a script's.
 
 use std::path::Path;
 
+pub use convoy_common::output_files::DRAINED_NODES_FOLDER;
 pub(crate) use convoy_replay::losses::is_file_name as is_loss_file;
 
 /// In the work folder: the spec that workers read.
@@ -18,8 +19,6 @@ pub const SPEC_FOLDER_FILE: &str = "spec-folder";
 pub const COORDINATOR_FOLDER: &str = "coordinator";
 /// Beside the work folders: the store of inputs, unless the agent has an `input_dir`.
 pub const INPUTS_FOLDER: &str = ".inputs";
-/// Beside the checkpoints: a folder for each drained node, with a script's files from there.
-pub const DRAINED_NODES_FOLDER: &str = "drained-nodes";
 /// Among the logs of a `convoy run`.
 pub const AGENT_LOG: &str = "agent.log";
 
@@ -100,6 +99,13 @@ pub fn is_copied_by_drains(path: &Path, is_work_folder: bool) -> bool {
         }
     };
     !is_convoys
+}
+
+/// Whether the entry at `path` in a job's checkpoint folder is the script's, or may hold its files.
+pub(crate) fn is_output(path: &Path, is_work_folder: bool) -> bool {
+    let is_state_of_run = is_work_folder && path.starts_with(COORDINATOR_FOLDER);
+    let is_losses = path.to_str().is_some_and(is_loss_file);
+    is_copied_by_drains(path, is_work_folder) && !is_state_of_run && !is_losses
 }
 
 #[cfg(test)]

@@ -119,6 +119,7 @@ impl Disk {
             tensorboard_dir: None,
             checkpoints: Some(self.path("saved")),
             keep,
+            deletes_outputs: false,
             owns_unmarked_logs: false,
             unmarked_checkpoints: OwnershipEvidence::Nothing,
         }
@@ -395,4 +396,52 @@ fn cleaning_a_copied_run_leaves_the_original_intact() {
     }
     clean_ok(&copy.work_folders()[0].plan(true, None).unwrap());
     assert_eq!((original.files(), copy.files()), (before, BTreeSet::new()));
+}
+
+#[test]
+fn files_of_a_script_are_named_and_kept_until_the_plan_asks_for_them() {
+    for checkpoints in ["saved", "work"] {
+        let disk = Disk::new();
+        disk.write_job_files(Some(OWN_TOKEN), checkpoints, "");
+        let mut plan = disk.plan(KeepCheckpoints::FinalAnd(Vec::new()));
+        plan.checkpoints = Some(disk.path(checkpoints));
+        let folder = disk.path(checkpoints).join("mine-1");
+        write(&disk.path("outside/file"), "stays");
+        write(&folder.join("plots/a/b.txt"), "mine");
+        write(&folder.join("step-00000003/grid.png"), "mine");
+        symlink(disk.path("outside"), folder.join("plots/link")).unwrap();
+        let notes = clean_ok(&plan).notes;
+        assert!(
+            notes.len() == 1 && notes[0].contains("--files"),
+            "{notes:?}"
+        );
+        let after_plain_removal = disk.files();
+
+        plan.deletes_outputs = true;
+        let dry_run = clean(&plan, true);
+        let expected = ["plots/a/b.txt", "plots/link", "step-00000003/grid.png"];
+        assert_eq!(dry_run.groups[0].paths, expected);
+        assert_eq!(dry_run.notes, [""; 0]);
+        assert_eq!(disk.files(), after_plain_removal);
+        assert_eq!(freed_bytes(&clean_ok(&plan)), freed_bytes(&dry_run));
+        assert_eq!(disk.files().len(), after_plain_removal.len() - 3);
+        assert!(!folder.join("plots").exists());
+        assert_eq!(disk.names("outside"), ["file"]);
+    }
+}
+
+#[test]
+fn files_of_a_script_are_deleted_only_in_the_jobs_own_folder() {
+    for token in [None, Some(OTHER_TOKEN), Some(OWN_TOKEN)] {
+        let disk = Disk::new();
+        let folder = disk.claim("saved", token).join("mine-1");
+        write(&folder.join("notes.txt"), "text");
+        let nested = disk.claim("saved/mine-1/nested", Some(OTHER_TOKEN));
+        write(&nested.join("mine-1/notes.txt"), "another job's");
+        let mut plan = disk.plan(KeepCheckpoints::Nothing);
+        plan.deletes_outputs = true;
+        clean_ok(&plan);
+        assert_eq!(folder.join("notes.txt").exists(), token != Some(OWN_TOKEN));
+        assert!(nested.join("mine-1/notes.txt").exists());
+    }
 }

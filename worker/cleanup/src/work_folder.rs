@@ -152,6 +152,7 @@ impl WorkFolder {
             tensorboard_dir: tensorboard_dir.map(current_root),
             checkpoints: spec.map(|spec| current_root(&spec.checkpoints.folder)),
             keep,
+            deletes_outputs: false,
             owns_unmarked_logs: token.is_none(),
             unmarked_checkpoints: match token {
                 // A job that wrote an owner file in one folder wrote one in all its folders.

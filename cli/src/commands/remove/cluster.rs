@@ -72,6 +72,7 @@ pub(super) async fn remove(
                 dry_run: options.dry_run,
                 models: options.models,
                 forgotten_idle_s: options.forgotten.then_some(min_idle.as_secs()),
+                output_files: selection.includes_outputs(),
                 ..v1::CleanOptions::default()
             },
         };
@@ -108,8 +109,8 @@ fn select(
         job_and_user.is_some_and(|(job, user)| job.owner != user)
     };
     match selection {
-        Selection::Named(requested) => {
-            let ids = check_removable(requested, known_jobs, options.forgotten)?;
+        Selection::Named { jobs, .. } => {
+            let ids = check_removable(jobs, known_jobs, options.forgotten)?;
             if let Some(job) = ids.iter().find(|id| has_other_owner(id)) {
                 bail!("job {job} is not yours, so nothing was removed: ask its owner or an admin");
             }
@@ -212,7 +213,8 @@ impl NodeCleanup<'_> {
                 MAX_CLEANED_JOBS
             };
             let batch = &self.pending[..self.pending.len().min(limit)];
-            let cleaned = self.request_cleanup(batch).await?.jobs;
+            let reply = self.request_cleanup(batch).await?;
+            let cleaned = reply.jobs;
             // The agent may handle only the first jobs of a batch.
             ensure!(
                 (1..=batch.len()).contains(&cleaned.len()),
@@ -221,6 +223,10 @@ impl NodeCleanup<'_> {
             for files in &cleaned {
                 report.add(Some(&self.node), files);
             }
+            ensure!(
+                reply.includes_output_files || !self.options.output_files,
+                "its agent or the coordinators are too old for --files: upgrade them"
+            );
             self.pending.drain(..cleaned.len());
         }
         Ok(())

@@ -57,6 +57,7 @@ impl RemovalReport {
             print_line(format_args!(
                 "{job}: {verb} {bytes} of {kind} in {folder}{location}"
             ));
+            print_paths(group);
         }
         for note in &files.notes {
             eprint_line(format_args!("{job}{location}: {}", one_line(note)));
@@ -119,6 +120,17 @@ impl RemovalReport {
     }
 }
 
+/// Lists the files that a dry run has named.
+fn print_paths(group: &FileGroup) {
+    for path in &group.paths {
+        print_line(format_args!("  {}", one_line(path)));
+    }
+    let unnamed = group.file_count.saturating_sub(group.paths.len() as u64);
+    if !group.paths.is_empty() && unnamed > 0 {
+        print_line(format_args!("  and {}", count(unnamed, "more file")));
+    }
+}
+
 fn kind_name(kind: FileKind) -> &'static str {
     match kind {
         FileKind::Logs => "logs",
@@ -127,6 +139,7 @@ fn kind_name(kind: FileKind) -> &'static str {
         FileKind::Model => "the final model",
         FileKind::Inputs => "inputs",
         FileKind::Records => "records",
+        FileKind::Outputs => "the script's files",
     }
 }
 

@@ -38,7 +38,7 @@ pub(super) fn remove(
         "there is no folder {path}: name the --work-dir of `convoy run`"
     );
     let is_selected = |job: &JobId| match selection {
-        Selection::Named(requested) => requested.contains(job),
+        Selection::Named { jobs, .. } => jobs.contains(job),
         Selection::OlderThan(_) => true,
     };
     let mut folders = WorkFolder::list(work_dir, None, is_selected)?;
@@ -46,8 +46,8 @@ pub(super) fn remove(
     folders.retain(|folder| folder.is_run);
     match selection {
         Selection::OlderThan(age) => folders.retain(|folder| folder.is_idle_for(age)),
-        Selection::Named(requested) => {
-            if let Some(job) = requested
+        Selection::Named { jobs, .. } => {
+            if let Some(job) = jobs
                 .iter()
                 .find(|job| folders.iter().all(|folder| folder.job != **job))
             {
@@ -63,7 +63,7 @@ pub(super) fn remove(
     }
     let mut removed = Vec::new();
     for folder in &folders {
-        match remove_run(folder, options, report) {
+        match remove_run(folder, selection, options, report) {
             Ok(is_removed) => removed.extend(is_removed.then_some(folder)),
             Err(error) => report.fail(&format!("{}: {error:#}", folder.job)),
         }
@@ -139,6 +139,7 @@ fn check_removable(folder: &WorkFolder, allow_unfinished: bool) -> Result<Remova
 /// Returns `false` if the run was skipped.
 fn remove_run(
     folder: &WorkFolder,
+    selection: Selection<'_>,
     options: &RemovalOptions,
     report: &mut RemovalReport,
 ) -> anyhow::Result<bool> {
@@ -149,7 +150,8 @@ fn remove_run(
             return Ok(false);
         }
     };
-    let plan = folder.plan(options.models, convoy_launch::run::best_step(&folder.path))?;
+    let mut plan = folder.plan(options.models, convoy_launch::run::best_step(&folder.path))?;
+    plan.deletes_outputs = selection.includes_outputs();
     // Remove this first, so that the run can't be resumed while its checkpoints are being deleted.
     let journal = remove_coordinator_data(&folder.path, options.dry_run)?;
     drop(lock);

@@ -55,6 +55,7 @@ pub fn method_policy(path: &str) -> Option<MethodPolicy> {
         ("Jobs", "Describe" | "Watch" | "ListJobs" | "ListNodes" | "JobSpec" | "ReadLog")
         | ("Jobs", "ReadSlice" | "ReadLosses" | "Ledger" | "Events" | "Curve" | "Stacks")
         | ("Nodes", "DescribeNode")
+        | ("Outputs", "FindOutputs" | "ReadOutputs")
         | ("Queue", "Usage")
         | ("Coordinators", "Status") => (VIEWER, Route::Leader),
         ("Jobs", "Submit" | "Cancel" | "Pause" | "Resume" | "Annotate")

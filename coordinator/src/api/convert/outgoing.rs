@@ -61,6 +61,7 @@ pub(in crate::api) fn status(error: &LeaderError) -> Status {
         | LeaderError::CleanupFailed(_)
         | LeaderError::NoLog { .. }
         | LeaderError::NoLosses { .. }
+        | LeaderError::NoOutputs { .. }
         | LeaderError::NoSlice { .. } => Status::failed_precondition(text),
     }
 }
@@ -106,7 +107,7 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
         AgentDirective::ReadSlice { request, file } => {
             ToAgent::ReadLog(slices::read_slice(request, file))
         }
-        AgentDirective::ReadLosses(read) => ToAgent::ReadLog(slices::read_losses(*read)),
+        AgentDirective::ReadFolder(read) => ToAgent::ReadLog(slices::read_folder(*read)),
         AgentDirective::InjectFault { request, fault } => ToAgent::Disturb(v1::Disturb {
             request,
             fault: Some(chaos::wire_fault(&fault)),

@@ -1,11 +1,12 @@
-//! Protobuf conversions for reading slices (one worker's file of a checkpoint) and loss files.
+//! Protobuf conversions for reading slices (one worker's file of a checkpoint), loss files and
+//! output files.
 
 use convoy_common::ids::{Rank, StepIndex};
 use convoy_proto::v1;
 use tonic::Status;
 
 use super::incoming::{job_id, node_id};
-use crate::leader::{LossesQuery, LossesRead, SliceFile, SliceQuery};
+use crate::leader::{FolderPart, FolderQuery, FolderRead, SliceFile, SliceQuery};
 
 /// The longest file name on Linux.
 const MAX_NAME_BYTES: usize = 255;
@@ -37,36 +38,56 @@ pub(super) fn read_slice(request: u64, file: SliceFile) -> v1::ReadLog {
 
 pub(in crate::api) fn parse_losses_query(
     request: v1::ReadLossesRequest,
-) -> Result<LossesQuery, Status> {
+) -> Result<FolderQuery, Status> {
     let part = request.part.unwrap_or_default();
     if part.file.len().max(part.list_after.len()) > MAX_NAME_BYTES {
         let reason = format!("a file name has at most {MAX_NAME_BYTES} bytes");
         return Err(Status::invalid_argument(reason));
     }
-    Ok(LossesQuery {
+    Ok(FolderQuery {
         job: job_id(&request.job_id)?,
         node: node_id(request.node_id)?,
-        file: part.file,
-        offset: part.offset,
-        list_after: part.list_after,
+        part: FolderPart::Losses {
+            file: part.file,
+            offset: part.offset,
+            list_after: part.list_after,
+        },
     })
 }
 
-pub(super) fn read_losses(read: LossesRead) -> v1::ReadLog {
-    let query = read.query;
-    let losses = v1::LossesWanted {
-        job_id: query.job.to_string(),
-        spec_json: read.spec_json.to_string(),
-        part: Some(v1::LossesPart {
-            file: query.file,
-            offset: query.offset,
-            list_after: query.list_after,
-        }),
-    };
-    v1::ReadLog {
+pub(super) fn read_folder(read: FolderRead) -> v1::ReadLog {
+    let job_id = read.query.job.to_string();
+    let spec_json = read.spec_json.to_string();
+    let mut directive = v1::ReadLog {
         request: read.request,
-        losses: Some(Box::new(losses)),
         owner: Some(convoy_wire::owner::job_owner(read.owner)),
         ..Default::default()
+    };
+    match read.query.part {
+        FolderPart::Losses {
+            file,
+            offset,
+            list_after,
+        } => {
+            let part = v1::LossesPart {
+                file,
+                offset,
+                list_after,
+            };
+            directive.losses = Some(Box::new(v1::LossesWanted {
+                job_id,
+                spec_json,
+                part: Some(part),
+            }));
+        }
+        FolderPart::Outputs(part) => {
+            let folder = Some(v1::JobFolder {
+                job_id,
+                spec_json,
+                owner_token: read.owner.token.0,
+            });
+            directive.outputs = Some(Box::new(v1::OutputsWanted { folder, part }));
+        }
     }
+    directive
 }

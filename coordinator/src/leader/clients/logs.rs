@@ -55,6 +55,7 @@ pub(super) enum ReadTarget {
     Log { worker: WorkerRef, has_ended: bool },
     Slice { job: JobId, step: StepIndex },
     Losses { job: JobId },
+    Outputs { job: JobId },
 }
 
 /// The error with which an older agent, which can only read logs, responds to any other read.
@@ -96,7 +97,9 @@ impl ReadTarget {
                 worker,
                 reason,
             },
-            Self::Slice { .. } | Self::Losses { .. } => self.read_error(node, reason),
+            Self::Slice { .. } | Self::Losses { .. } | Self::Outputs { .. } => {
+                self.read_error(node, reason)
+            }
         }
     }
 
@@ -108,6 +111,12 @@ impl ReadTarget {
                     "its agent is of an older build; upgrade it".clone_into(&mut reason);
                 }
                 LeaderError::NoLosses { node, job, reason }
+            }
+            Self::Outputs { job } => {
+                if reason == OLD_AGENT_ERROR {
+                    "its agent is of an older build; upgrade it".clone_into(&mut reason);
+                }
+                LeaderError::NoOutputs { node, job, reason }
             }
             Self::Log { worker, .. } => LeaderError::NoLog {
                 node,
@@ -134,7 +143,7 @@ impl ReadTarget {
         match self {
             Self::Log { has_ended, .. } => *has_ended,
             Self::Slice { .. } => true,
-            Self::Losses { .. } => false,
+            Self::Losses { .. } | Self::Outputs { .. } => false,
         }
     }
 }

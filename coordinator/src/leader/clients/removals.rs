@@ -1,7 +1,7 @@
 //! Asks agents to delete the files of removed jobs.
 //!
 //! **Invariant:** the replicated state determines which files are deleted; a client only names the
-//! node and the jobs.
+//! node and the jobs, and whether their output files go too.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,6 +43,7 @@ pub(crate) struct CleanOptions {
     pub(crate) forgotten_idle_s: Option<u64>,
     pub(crate) list_after: String,
     pub(crate) uploads_idle_s: Option<u64>,
+    pub(crate) output_files: bool,
 }
 
 /// What the state knows of a job's files; see `RemovedJob` in `removal.proto`.

@@ -1,8 +1,9 @@
 //! Relays reads of checkpoint slices (one worker's file of a checkpoint), and of the loss files
-//! beside them, from the nodes that have them. Shares its mechanism and its limits with log reads.
+//! and output files beside them, from the nodes that have them. Shares its mechanism and its limits
+//! with log reads.
 //!
 //! **Invariant:** a slice's folder and file name come from a committed checkpoint; a client only
-//! selects the checkpoint and the node. The agent checks the name of a loss file.
+//! selects the checkpoint and the node. The agent checks the paths of the other files.
 
 use std::sync::Arc;
 
@@ -40,30 +41,40 @@ pub(crate) struct SliceFile {
     pub(crate) offset: u64,
 }
 
-/// A request for part of a loss file or, if `file` is empty, for the names after `list_after`.
+/// A request for files beside a job's checkpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LossesQuery {
+pub(crate) struct FolderQuery {
     pub(crate) job: JobId,
     pub(crate) node: NodeId,
-    pub(crate) file: String,
-    pub(crate) offset: u64,
-    pub(crate) list_after: String,
+    pub(crate) part: FolderPart,
 }
 
-/// A [`LossesQuery`], with what an agent needs to find the job's folder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum FolderPart {
+    /// Part of a loss file or, if `file` is empty, the names after `list_after`.
+    Losses {
+        file: String,
+        offset: u64,
+        list_after: String,
+    },
+    /// An encoded `OutputsPart`.
+    Outputs(Vec<u8>),
+}
+
+/// A [`FolderQuery`], with what an agent needs to find the job's folder.
 #[derive(Clone, Debug)]
-pub(crate) struct LossesRead {
+pub(crate) struct FolderRead {
     pub(crate) request: u64,
-    pub(crate) query: LossesQuery,
+    pub(crate) query: FolderQuery,
     pub(crate) spec_json: Arc<str>,
     pub(crate) owner: JobOwner,
 }
 
 impl FileReads {
     /// Like [`Self::read_slice`].
-    pub(super) fn read_losses(
+    pub(super) fn read_folder(
         &mut self,
-        query: LossesQuery,
+        query: FolderQuery,
         reply: Reply<LogPart>,
         cluster: &Cluster,
         sessions: &Sessions,
@@ -74,14 +85,18 @@ impl FileReads {
             Ok(record) => (record.spec.json().clone(), record.owner_on(&node)),
             Err(error) => return reply.send(Err(error)),
         };
+        let subject = match query.part {
+            FolderPart::Losses { .. } => ReadTarget::Losses { job },
+            FolderPart::Outputs(_) => ReadTarget::Outputs { job },
+        };
         let call = AgentCall {
-            subject: ReadTarget::Losses { job },
+            subject,
             node,
             sent_at: now,
             reply,
         };
         let directive = |request| {
-            AgentDirective::ReadLosses(Box::new(LossesRead {
+            AgentDirective::ReadFolder(Box::new(FolderRead {
                 request,
                 query,
                 spec_json,

@@ -12,8 +12,8 @@ use convoy_state_machine::{Cluster, Command};
 use tokio::sync::watch;
 
 use super::super::{
-    CleanupRequest, EventPage, EventQuery, JobQuery, LeaderError, ListedNode, LogPart, LogQuery,
-    LossesQuery, NumberedView, Page, SliceQuery, SubmittedSpec, WireFault,
+    CleanupRequest, EventPage, EventQuery, FolderQuery, JobQuery, LeaderError, ListedNode, LogPart,
+    LogQuery, NumberedView, Page, SliceQuery, SubmittedSpec, WireFault,
 };
 use super::Reply;
 
@@ -97,8 +97,8 @@ pub(crate) enum LiveRequest {
         query: SliceQuery,
         reply: Reply<LogPart>,
     },
-    ReadLosses {
-        query: LossesQuery,
+    ReadFolder {
+        query: FolderQuery,
         reply: Reply<LogPart>,
     },
     /// The response is `None` while workers are being asked. The client then repeats the request.
@@ -161,7 +161,7 @@ impl LiveRequest {
             Self::Watch { reply, .. } => reply.send(Err(error)),
             Self::ReadLog { reply, .. } => reply.send(Err(error)),
             Self::ReadSlice { reply, .. } => reply.send(Err(error)),
-            Self::ReadLosses { reply, .. } => reply.send(Err(error)),
+            Self::ReadFolder { reply, .. } => reply.send(Err(error)),
             Self::Stacks { reply, .. } => reply.send(Err(error)),
             Self::InjectFault { reply, .. } => reply.send(Err(error)),
             Self::Clean { reply, .. } => reply.send(Err(error)),

@@ -33,7 +33,7 @@ fn take_request_ids<L: Log>(fixture: &mut Fixture<L>) -> Vec<u64> {
         | AgentDirective::FindCheckpoint(_)
         | AgentDirective::Desired { .. }
         | AgentDirective::ReadSlice { .. }
-        | AgentDirective::ReadLosses(_)
+        | AgentDirective::ReadFolder(_)
         | AgentDirective::InjectFault { .. }
         | AgentDirective::Clean(_)
         | AgentDirective::ClearFaults

@@ -38,7 +38,7 @@ fn take_slice_request(fixture: &mut Fixture<InMemoryLog>) -> Option<(u64, SliceF
         | AgentDirective::FindCheckpoint(_)
         | AgentDirective::Desired { .. }
         | AgentDirective::ReadLog { .. }
-        | AgentDirective::ReadLosses(_)
+        | AgentDirective::ReadFolder(_)
         | AgentDirective::InjectFault { .. }
         | AgentDirective::Clean(_)
         | AgentDirective::ClearFaults

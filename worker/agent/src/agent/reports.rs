@@ -16,15 +16,15 @@ use crate::log_part::{self, LogPart};
 use crate::slice_part;
 use crate::wire;
 use crate::worker_process::WorkerContext;
-use crate::{cleaning, copies, loss_files};
+use crate::{cleaning, copies, loss_files, output_files};
 
 /// Timeout for queueing a report, so that a coordinator that stops reading can't block signal
 /// handling. Dropping a report is safe, because a new session resends everything.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Agent {
-    /// Reads part of a log, checkpoint slice or loss file on a blocking thread, since the disk may
-    /// be slow, and reports it when done.
+    /// Reads part of a log, checkpoint slice, loss file or output file on a blocking thread, since
+    /// the disk may be slow, and reports it when done.
     pub(super) fn handle_read(
         &self,
         v1::ReadLog {
@@ -32,6 +32,7 @@ impl Agent {
             what: log_request,
             slice,
             losses,
+            outputs,
             owner,
         }: v1::ReadLog,
     ) {
@@ -41,10 +42,11 @@ impl Agent {
         };
         self.spawn_blocking(move |context| {
             let describe = |error| format!("{error:#}");
-            let part = match (slice, losses) {
-                (Some(slice), _) => slice_part::read(slice).map_err(describe),
-                (_, Some(losses)) => loss_files::read(context, *losses, owner).map_err(describe),
-                (None, None) => read_log(context, log_request, owner),
+            let part = match (slice, losses, outputs) {
+                (Some(slice), ..) => slice_part::read(slice).map_err(describe),
+                (_, Some(losses), _) => loss_files::read(context, *losses, owner).map_err(describe),
+                (.., Some(outputs)) => output_files::read(context, *outputs).map_err(describe),
+                (None, None, None) => read_log(context, log_request, owner),
             };
             let report = wire::log_read(request, part);
             Event::LogRead { report, permit }

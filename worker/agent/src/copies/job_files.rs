@@ -16,10 +16,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, anyhow, ensure};
 use convoy_access::grpc::AuthenticatedChannel;
 use convoy_cleanup::names::DRAINED_NODES_FOLDER;
+use convoy_cleanup::open_folder::{MAX_ENTRIES, OpenFolder};
 use convoy_client::agents;
 use convoy_client::inputs::run_on_thread;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::inputs::{CopiedJobFiles, InputSource, JobFilesOrder};
+use convoy_common::output_files::MAX_PATH_BYTES;
 use convoy_common::units::size;
 use convoy_files::CreateOutcome;
 use convoy_proto::v1;
@@ -28,7 +30,7 @@ use tonic::Streaming;
 use tonic::transport::Channel;
 
 use super::download::{check_space_for_copy, receive, within_timeout};
-use super::job_folder::{MAX_FILES, MAX_PATH_BYTES, OpenFolder, describe};
+use super::job_folder::describe;
 use crate::folder_tree::INODE_BYTES;
 use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
@@ -96,7 +98,7 @@ impl RemoteFolder {
         let mut entries = response.into_inner();
         let mut files = Vec::new();
         while let Some(file) = within_timeout(entries.message()).await? {
-            let is_within_limits = files.len() < MAX_FILES && file.path.len() <= MAX_PATH_BYTES;
+            let is_within_limits = files.len() < MAX_ENTRIES && file.path.len() <= MAX_PATH_BYTES;
             ensure!(is_within_limits, "the list of the job's files is too long");
             files.push(file);
         }
@@ -189,7 +191,7 @@ impl LocalFolder {
     fn has(&self, file: &v1::JobFile) -> bool {
         let target = self.target(file);
         let opened = self.folder.open_file(&target);
-        let Ok(metadata) = opened.and_then(|copy| Ok(copy.metadata()?)) else {
+        let Ok(metadata) = opened.and_then(|copy| copy.metadata()) else {
             return false;
         };
         let copy = describe(&target, &metadata);

@@ -27,7 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use super::job_folder::SourceFolder;
+use super::job_folder;
 use crate::inputs::StoreService;
 use crate::links::LinkMeter;
 use crate::slice_part::SliceRequest;
@@ -151,8 +151,8 @@ impl Copies for CopyService {
         request: Request<v1::JobFolder>,
     ) -> Result<Response<Self::ListJobFilesStream>, Status> {
         let context = Arc::clone(&self.context);
-        let list = move || match SourceFolder::find(&context, request.get_ref())? {
-            Some(source) => source.list(),
+        let list = move || match job_folder::find(&context, request.get_ref())? {
+            Some(source) => anyhow::Ok(job_folder::list(&source)?),
             None => Ok(Vec::new()),
         };
         let files = run_on_thread(list).await.map_err(unreadable)?;
@@ -167,10 +167,10 @@ impl Copies for CopyService {
         let context = Arc::clone(&self.context);
         let wanted = request.into_inner();
         let open = move || {
-            let source = SourceFolder::find(&context, &wanted.folder.unwrap_or_default())?;
+            let source = job_folder::find(&context, &wanted.folder.unwrap_or_default())?;
             let source = source.context("the job has no folder here")?;
             let path = OsStr::from_bytes(&wanted.path);
-            source.folder.open_file(path.as_ref())
+            anyhow::Ok(source.folder.open_file(path.as_ref())?)
         };
         let file = run_on_thread(open).await.map_err(unreadable)?;
         self.stream(move |parts| send_job_file(&file, parts)).await

@@ -54,6 +54,13 @@ impl StepFolder {
 
 impl Cleaner<'_> {
     pub(super) fn clean_checkpoints(&mut self, job: &JobFolder) -> Result<(), FileError> {
+        if job.has_owner {
+            self.output_folder = job.folder.path.canonicalize().ok();
+        }
+        // These go first, since a script may have written into the folders of checkpoints.
+        if job.has_owner && self.plan.deletes_outputs {
+            self.clean_outputs(&job.folder)?;
+        }
         let mut steps = self.list_steps(&job.folder)?;
         let total = steps.len();
         steps.retain(|step| job.has_owner || self.owns_unmarked(&job.folder, step));

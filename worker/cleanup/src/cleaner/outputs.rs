@@ -1,0 +1,95 @@
+//! Deletes the files that a job's script wrote into its checkpoint folder.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use convoy_checkpoint::OWNER_FILE;
+use convoy_files::FileError;
+use convoy_proto::v1::{FileGroup, FileKind};
+
+use super::{Cleaner, file_group};
+use crate::folder::Folder;
+use crate::names;
+use crate::open_folder::{OpenFolder, WalkEntry};
+use crate::outputs::OutputFolder;
+
+/// The paths that a dry run names. With the longest ones, a reply still stays below 64 KiB.
+const MAX_NAMED_PATHS: usize = 50;
+
+impl Cleaner<'_> {
+    /// `job` must be marked as the job's own folder.
+    pub(super) fn clean_outputs(&mut self, job: &Folder) -> Result<(), FileError> {
+        let is_kept = false;
+        let mut group = file_group(FileKind::Outputs, job, is_kept);
+        let result = self.delete_outputs(job, &mut group);
+        if group.file_count > 0 {
+            self.report.groups.push(group);
+        }
+        result.map_err(|error| FileError::new("delete the script's files in", &job.path, error))
+    }
+
+    fn delete_outputs(&mut self, job: &Folder, group: &mut FileGroup) -> io::Result<()> {
+        let plan = self.plan;
+        let work_roots = plan.log_dir.iter().chain([&plan.work_dir]);
+        let work_roots: Vec<&Path> = work_roots.map(PathBuf::as_path).collect();
+        let claimed = job.path.parent().unwrap_or(&job.path);
+        let outputs = OutputFolder::open(claimed, &plan.job, &work_roots)?;
+        let root = &outputs.folder;
+        let is_output = |path: &Path| names::is_output(path, outputs.is_work_folder);
+        let mut walk = root.walk(Path::new(""), is_output);
+        // The folders that the walk is in. Each is removed once the walk has left it.
+        let mut entered: Vec<PathBuf> = Vec::new();
+        while let Some(entry) = walk.next_entry()? {
+            while let Some(left) = entered.pop_if(|folder| !entry.path.starts_with(folder)) {
+                self.remove_if_empty(root, &left);
+            }
+            if !entry.metadata.is_dir() {
+                self.delete_output(root, &entry, group)?;
+            } else if root.open_file(&entry.path.join(OWNER_FILE)).is_ok() {
+                walk.skip_folder();
+                self.note_skipped(job, &format!("{:?} is the folder of a job", entry.path));
+            } else {
+                entered.push(entry.path);
+            }
+        }
+        while let Some(left) = entered.pop() {
+            self.remove_if_empty(root, &left);
+        }
+        Ok(())
+    }
+
+    /// Deletes a link itself, not its target.
+    fn delete_output(
+        &self,
+        root: &OpenFolder,
+        entry: &WalkEntry,
+        group: &mut FileGroup,
+    ) -> io::Result<()> {
+        let path = entry.path.to_string_lossy();
+        // Someone may have moved a checkpoint or the logs to another disk.
+        if entry.metadata.is_symlink() && names::is_known(&path) {
+            return Ok(());
+        }
+        if !self.dry_run {
+            match root.with_entry(&entry.path, false, |file| fs::remove_file(file)) {
+                Ok(()) => {}
+                // Another node shares the folder.
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+                Err(error) => return Err(io::Error::other(format!("{path:?}: {error}"))),
+            }
+        } else if group.paths.len() < MAX_NAMED_PATHS {
+            group.paths.push(path.into_owned());
+        }
+        group.file_count += 1;
+        group.bytes = group.bytes.saturating_add(entry.metadata.len());
+        Ok(())
+    }
+
+    /// A folder that stays is named later, like any other entry that Convoy did not write.
+    fn remove_if_empty(&self, root: &OpenFolder, path: &Path) {
+        if !self.dry_run {
+            let _ = root.with_entry(path, false, |folder| fs::remove_dir(folder));
+        }
+    }
+}

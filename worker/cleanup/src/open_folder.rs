@@ -1,0 +1,181 @@
+//! Lists, opens and creates files below a folder that a script may write to.
+//!
+//! **Invariant:** no link is followed and no path leaves the folder. Only regular files are read.
+
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
+use std::path::{Component, Path, PathBuf};
+
+use convoy_common::output_files::MAX_PATH_BYTES;
+use rustix::fs::{Mode, OFlags};
+
+/// A walk holds the entries of its current folders in memory, and so does a drain its whole list.
+pub const MAX_ENTRIES: usize = 100_000;
+
+/// An open folder. It stays the same even if a link takes its name.
+pub struct OpenFolder(File);
+
+impl OpenFolder {
+    /// Follows links in all components of `path` but the last.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        open_without_following(path, OFlags::DIRECTORY).map(Self)
+    }
+
+    /// A path that leads to this folder while it is open.
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
+        PathBuf::from(format!("/proc/self/fd/{}", self.0.as_raw_fd()))
+    }
+
+    /// Opens the folder at a relative path. With `create`, adds the folders that are missing.
+    pub fn descend(&self, path: &Path, create: bool) -> io::Result<Self> {
+        let mut folder = Self(self.0.try_clone()?);
+        for component in path.components() {
+            let Component::Normal(name) = component else {
+                return Err(io::Error::other("the path leaves the job's folder"));
+            };
+            let child = folder.path().join(name);
+            if create {
+                convoy_files::ensure_folder(&child).map_err(io::Error::other)?;
+            }
+            folder = Self::open(&child)?;
+        }
+        Ok(folder)
+    }
+
+    /// Calls `action` with a path to the entry at the relative `path`, in which only the last
+    /// component can be a link. With `create`, adds the folders that are missing.
+    pub fn with_entry<T>(
+        &self,
+        path: &Path,
+        create: bool,
+        action: impl FnOnce(&Path) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let name = path.file_name();
+        let name = name.ok_or_else(|| io::Error::other("the path names no file"))?;
+        let folder = self.descend(&path.with_file_name(""), create)?;
+        action(&folder.path().join(name))
+    }
+
+    /// Opens the regular file at a relative path.
+    pub fn open_file(&self, path: &Path) -> io::Result<File> {
+        // `NONBLOCK` keeps a FIFO from blocking the call.
+        let open = |entry: &Path| open_without_following(entry, OFlags::NONBLOCK);
+        let file = self.with_entry(path, false, open)?;
+        if !file.metadata()?.is_file() {
+            return Err(io::Error::other("it is not a regular file"));
+        }
+        Ok(file)
+    }
+
+    /// Visits the entries whose paths sort after `after`, each folder before its content. An entry
+    /// for which `is_wanted` is false is skipped with all that is below it.
+    pub fn walk<'a, F: Fn(&Path) -> bool>(&'a self, after: &'a Path, is_wanted: F) -> Walk<'a, F> {
+        Walk {
+            root: self,
+            after,
+            is_wanted,
+            unread: Some(PathBuf::new()),
+            pending: Vec::new(),
+        }
+    }
+}
+
+/// A file, folder or link. For a link, `metadata` is that of the link itself.
+pub struct WalkEntry {
+    /// Relative to the root of the walk.
+    pub path: PathBuf,
+    pub metadata: Metadata,
+}
+
+/// See [`OpenFolder::walk`]. Entries that disappear meanwhile are skipped, since a job that trains
+/// deletes checkpoints.
+pub struct Walk<'a, F> {
+    root: &'a OpenFolder,
+    after: &'a Path,
+    is_wanted: F,
+    /// The folder that was visited last, if its entries are not in `pending` yet.
+    unread: Option<PathBuf>,
+    /// The next entry is at the end.
+    pending: Vec<PathBuf>,
+}
+
+impl<F: Fn(&Path) -> bool> Walk<'_, F> {
+    /// The next entry, or `None` at the end.
+    ///
+    /// # Errors
+    /// If a folder can't be read or exceeds a limit.
+    pub fn next_entry(&mut self) -> io::Result<Option<WalkEntry>> {
+        loop {
+            if let Some(folder) = self.unread.take() {
+                unless_gone(self.read_folder(&folder), &folder)?;
+            }
+            let Some(path) = self.pending.pop() else {
+                return Ok(None);
+            };
+            let metadata = self.root.with_entry(&path, false, Path::symlink_metadata);
+            let Some(metadata) = unless_gone(metadata, &path)? else {
+                continue;
+            };
+            if metadata.is_dir() {
+                self.unread = Some(path.clone());
+            }
+            if path.as_path() > self.after {
+                return Ok(Some(WalkEntry { path, metadata }));
+            }
+        }
+    }
+
+    /// Skips the content of the folder that [`Self::next_entry`] has just returned.
+    pub fn skip_folder(&mut self) {
+        self.unread = None;
+    }
+
+    fn read_folder(&mut self, folder: &Path) -> io::Result<()> {
+        let opened = self.root.descend(folder, false)?;
+        let start = self.pending.len();
+        for entry in fs::read_dir(opened.path())? {
+            let path = folder.join(entry?.file_name());
+            let is_ahead = path.as_path() > self.after || self.after.starts_with(&path);
+            if !is_ahead || !(self.is_wanted)(&path) {
+                continue;
+            }
+            if self.pending.len() == MAX_ENTRIES {
+                return Err(too_many_entries());
+            }
+            if path.as_os_str().len() > MAX_PATH_BYTES {
+                return Err(io::Error::other(format!(
+                    "the job's folder has a path of over {MAX_PATH_BYTES} bytes: shorten it"
+                )));
+            }
+            self.pending.push(path);
+        }
+        self.pending[start..].sort_unstable_by(|one, other| other.cmp(one));
+        Ok(())
+    }
+}
+
+/// The error for more than [`MAX_ENTRIES`] entries.
+#[must_use]
+pub fn too_many_entries() -> io::Error {
+    io::Error::other(format!(
+        "the job's folder has over {MAX_ENTRIES} entries: pack or delete some"
+    ))
+}
+
+fn unless_gone<T>(result: io::Result<T>, path: &Path) -> io::Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => {
+            let path = Path::new(".").join(path);
+            Err(io::Error::other(format!("cannot list {path:?}: {error}")))
+        }
+    }
+}
+
+fn open_without_following(path: &Path, flags: OFlags) -> io::Result<File> {
+    let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(File::from(rustix::fs::open(path, flags, Mode::empty())?))
+}

@@ -1,0 +1,158 @@
+//! Lists and reads a job's output files, on a node or in the folder of a run that has ended.
+//!
+//! **Invariant:** only files for which [`is_output`] holds are listed or read. The same folder may
+//! hold the job's spec and the state of its coordinator, which have secrets.
+
+#[cfg(test)]
+mod tests;
+
+use std::ffi::OsStr;
+use std::fs::Metadata;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use convoy_checkpoint::{FolderClaim, configured_root};
+use convoy_common::ids::JobId;
+use convoy_common::output_files::{
+    DRAINED_NODES_FOLDER, IMAGES_FOLDER, ImageId, MAX_OUTPUT_PART_BYTES, is_plain_path,
+    parse_image_step, split_drained,
+};
+use convoy_common::owner::{Adoption, OwnerToken};
+use convoy_proto::v1;
+
+use crate::names::{is_output, is_temporary};
+use crate::open_folder::{MAX_ENTRIES, OpenFolder, too_many_entries};
+
+/// More than an encoded `OutputFile` needs besides its path.
+const FILE_OVERHEAD_BYTES: usize = 48;
+
+/// The checkpoint folder of a job.
+pub struct OutputFolder {
+    pub folder: OpenFolder,
+    /// Whether the job's logs and records are in the same folder.
+    pub is_work_folder: bool,
+}
+
+impl OutputFolder {
+    /// `None` if no folder below `root` is marked with the job's token. `work_roots` are the roots
+    /// of work folders and logs.
+    pub fn find(
+        root: &Path,
+        job: &JobId,
+        token: OwnerToken,
+        work_roots: &[&Path],
+    ) -> io::Result<Option<Self>> {
+        let claim = FolderClaim {
+            root,
+            job,
+            token,
+            adoption: Adoption::Never,
+        };
+        let Some(claimed) = claim.find().map_err(io::Error::other)? else {
+            return Ok(None);
+        };
+        Self::open(&claimed, job, work_roots).map(Some)
+    }
+
+    /// `claimed` is the parent of the job's folder.
+    pub(crate) fn open(claimed: &Path, job: &JobId, work_roots: &[&Path]) -> io::Result<Self> {
+        let configured = configured_root(claimed).canonicalize()?;
+        let is_same = |root: &&Path| root.canonicalize().is_ok_and(|root| root == configured);
+        Ok(Self {
+            folder: OpenFolder::open(&claimed.join(job.as_str()))?,
+            is_work_folder: work_roots.iter().any(is_same),
+        })
+    }
+
+    /// Responds to a client. A job without a `folder` has no files.
+    pub fn respond(folder: Option<&Self>, part: &v1::OutputsPart) -> io::Result<v1::OutputsReply> {
+        let path = Path::new(OsStr::from_bytes(&part.path));
+        match folder {
+            None if part.path.is_empty() => Ok(v1::OutputsReply::default()),
+            None => Err(io::Error::other("the job has no folder there")),
+            Some(folder) if part.path.is_empty() => folder.list(part),
+            Some(folder) => folder
+                .read(path, part.offset)
+                .map_err(|error| io::Error::other(format!("cannot read {path:?}: {error}"))),
+        }
+    }
+
+    fn list(&self, part: &v1::OutputsPart) -> io::Result<v1::OutputsReply> {
+        let after = Path::new(OsStr::from_bytes(&part.list_after));
+        let is_wanted = |path: &Path| {
+            let is_in_range = part.images.is_none_or(|steps| leads_to_image(path, steps));
+            is_in_range && self.is_readable(path)
+        };
+        let mut walk = self.folder.walk(after, is_wanted);
+        let mut page = v1::OutputsReply::default();
+        let mut page_bytes = 0;
+        for _ in 0..MAX_ENTRIES {
+            let Some(entry) = walk.next_entry()? else {
+                return Ok(page);
+            };
+            let is_selected = part.images.is_none() || ImageId::from_path(&entry.path).is_some();
+            if !entry.metadata.is_file() || !is_selected {
+                continue;
+            }
+            page_bytes += entry.path.as_os_str().len() + FILE_OVERHEAD_BYTES;
+            if page_bytes > MAX_OUTPUT_PART_BYTES {
+                page.has_more = true;
+                return Ok(page);
+            }
+            page.files.push(describe(&entry.path, &entry.metadata));
+        }
+        Err(too_many_entries())
+    }
+
+    fn read(&self, path: &Path, offset: u64) -> io::Result<v1::OutputsReply> {
+        if !is_plain_path(path) || !self.is_readable(path) {
+            return Err(io::Error::other("that is not the path of an output file"));
+        }
+        let mut file = self.folder.open_file(path)?;
+        file.seek(SeekFrom::Start(offset))?;
+        let mut bytes = Vec::new();
+        let mut part = (&file).take(MAX_OUTPUT_PART_BYTES as u64);
+        part.read_to_end(&mut bytes)?;
+        Ok(v1::OutputsReply {
+            // Described after the read, so that a write during it shows in the version.
+            files: vec![describe(path, &file.metadata()?)],
+            has_more: false,
+            bytes,
+        })
+    }
+
+    /// A temporary file is incomplete, and is about to get another name.
+    fn is_readable(&self, path: &Path) -> bool {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        is_output(path, self.is_work_folder) && !is_temporary(&name)
+    }
+}
+
+/// Whether `path` is an image of these steps, or a folder that may hold one.
+fn leads_to_image(path: &Path, steps: v1::StepRange) -> bool {
+    let (node, original) = split_drained(path);
+    if node.is_none() && path.starts_with(DRAINED_NODES_FOLDER) {
+        return true;
+    }
+    let is_in_range = |step: u64| (steps.first..=steps.last).contains(&step);
+    let names: Vec<_> = original.iter().map(OsStr::to_str).collect();
+    match names[..] {
+        [Some(IMAGES_FOLDER)] => true,
+        [Some(IMAGES_FOLDER), Some(folder)] => parse_image_step(folder).is_some_and(is_in_range),
+        _ => ImageId::from_path(path).is_some(),
+    }
+}
+
+fn describe(path: &Path, metadata: &Metadata) -> v1::OutputFile {
+    // The device number is left out, since it differs between the hosts that mount a folder.
+    let changed_s = metadata.ctime().cast_unsigned();
+    let changed = changed_s.rotate_left(30) ^ metadata.ctime_nsec().cast_unsigned();
+    v1::OutputFile {
+        path: path.as_os_str().as_bytes().to_vec(),
+        bytes: metadata.len(),
+        modified_unix_s: u64::try_from(metadata.mtime()).unwrap_or(0),
+        version: metadata.ino().rotate_left(32) ^ changed,
+    }
+}
