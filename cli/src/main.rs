@@ -13,6 +13,7 @@ mod job_polling;
 mod loss_files;
 mod metric_rows;
 mod not_found;
+mod output_files;
 mod ranking;
 mod replay_worker;
 mod script_check;

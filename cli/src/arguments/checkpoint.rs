@@ -67,12 +67,16 @@ pub(crate) struct FetchArguments {
     /// Job id, as `convoy ps` prints it, or s3://BUCKET/FOLDER/JOB.
     pub(crate) job: JobSource,
     /// Output file, or a folder in which to name it after the job and step; defaults to the current
-    /// folder.
+    /// folder. With --files, the folder to write; defaults to JOB-files.
     #[arg(long, value_name = "FILE|FOLDER")]
     pub(crate) out: Option<PathBuf>,
+    /// Write a folder with the files and images of the job's script, and with the model as
+    /// model.safetensors.
+    #[arg(long)]
+    pub(crate) files: bool,
     #[command(flatten)]
     pub(crate) choice: CheckpointChoice,
-    /// Overwrite an existing file.
+    /// Overwrite existing files.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]

@@ -1,9 +1,14 @@
 //! `convoy fetch`: saves a job's model to a local file, wherever its checkpoint is stored.
 
+mod files;
+mod layout;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::ensure;
 use convoy_checkpoint::CheckpointError;
+use convoy_cli::failure::UsageError;
 use convoy_cli::result_file;
 use convoy_common::ids::JobId;
 use convoy_output::print_line;
@@ -12,9 +17,19 @@ use super::block_on;
 use super::checkpoint::{export_summary, warn_about_extension};
 use crate::arguments::FetchArguments;
 use crate::checkpoints::from_job;
-use crate::job_locator::LocatedJob;
+use crate::job_locator::{JobSource, LocatedJob};
 
 pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
+    if arguments.files {
+        let hint = "a bucket has no files of scripts: name the job by its id, or leave out --files";
+        ensure!(
+            matches!(arguments.job, JobSource::Id(_)),
+            UsageError(hint.to_owned())
+        );
+        let save = async |job: &LocatedJob| files::fetch(job, arguments).await;
+        block_on(arguments.locator.with_source(&arguments.job, save))?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let read = async |job: &LocatedJob| {
         let check = |step| check_output(&output_path(arguments, &job.id, step), arguments.force);
         from_job::read(job, arguments.choice, check).await

@@ -1,0 +1,262 @@
+//! `convoy fetch --files`: saves a job's output files and its model in one folder.
+//!
+//! **Invariant:** each file appears whole or not at all, and no link in the folder is followed.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Seek};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use convoy_cleanup::OpenFolder;
+use convoy_cli::display::TransferBar;
+use convoy_cli::formatting::{count, one_line, size};
+use convoy_files::{CreateOutcome, FileError};
+use convoy_inputs::Progress;
+use convoy_output::{eprint_line, print_line};
+
+use super::layout::{self, PlannedFile};
+use crate::arguments::FetchArguments;
+use crate::checkpoints::from_job;
+use crate::commands::checkpoint::export_summary;
+use crate::job_locator::LocatedJob;
+use crate::output_files::{Listing, node_failure};
+
+/// The name under which `from_pretrained` looks for weights.
+const MODEL_FILE: &str = "model.safetensors";
+/// Limit on the notes about single files, and separately on their errors.
+const MAX_MESSAGES: u64 = 10;
+
+/// Saves all that can be read, and then fails if anything on a reachable node could not.
+pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyhow::Result<()> {
+    let default_folder = || PathBuf::from(format!("{}-files", job.id));
+    let out = arguments.out.clone().unwrap_or_else(default_folder);
+    let listing = Listing::read(job, None).await?;
+    let is_chosen = arguments.choice.step.is_some() || arguments.choice.best;
+    let has_checkpoint = !job.view.checkpoints.is_empty() || !job.view.lost_checkpoints.is_empty();
+    let model = (is_chosen || has_checkpoint).then_some(Path::new(MODEL_FILE));
+    let planned = layout::plan(&listing, model);
+    if !arguments.force {
+        let targets = planned.iter().flat_map(|file| &file.targets);
+        let paths = targets.map(|target| target.path.as_path());
+        check_nothing_is_replaced(&out, paths.chain(model))?;
+    }
+    // A wrong --step must fail before a long download, but a lost model must not withhold files.
+    let checkpoint = match from_job::read(job, arguments.choice, |_| Ok(())).await {
+        Err(error) if is_chosen => return Err(error),
+        result => result,
+    };
+    let mut folder = Destination::create(out, arguments.force)?;
+    match checkpoint {
+        Ok(checkpoint) => {
+            folder.remove_link(MODEL_FILE.as_ref())?;
+            let report = checkpoint.export(&folder.path.join(MODEL_FILE), arguments.force)?;
+            print_line(export_summary(&report));
+        }
+        Err(error) if has_checkpoint => folder.fail(&format!("{MODEL_FILE} is missing: {error:#}")),
+        Err(_) => eprint_line(format_args!(
+            "note: job {} has no checkpoint, so only its script's files are fetched",
+            job.id
+        )),
+    }
+    for error in &listing.errors {
+        folder.fail(error);
+    }
+    folder.save_all(job, &planned).await?;
+    folder.finish(&listing)
+}
+
+fn check_nothing_is_replaced<'a>(
+    out: &Path,
+    paths: impl Iterator<Item = &'a Path>,
+) -> anyhow::Result<()> {
+    let mut paths = paths.map(|path| out.join(path));
+    if let Some(existing) = paths.find(|path| path.symlink_metadata().is_ok()) {
+        bail!(
+            "{existing:?} exists already: add --force to replace it, or name another folder with --out"
+        );
+    }
+    Ok(())
+}
+
+/// The folder that is written, and what has happened so far.
+struct Destination {
+    path: PathBuf,
+    folder: OpenFolder,
+    may_replace: bool,
+    saved_files: u64,
+    saved_bytes: u64,
+    /// Files that did not get the path at which the script wrote them.
+    moved_files: u64,
+    failures: u64,
+}
+
+impl Destination {
+    fn create(path: PathBuf, may_replace: bool) -> anyhow::Result<Self> {
+        convoy_files::ensure_folder(&path)?;
+        // The user may name the folder itself through a link.
+        let opened = path.canonicalize().and_then(|path| OpenFolder::open(&path));
+        Ok(Self {
+            folder: opened.map_err(|error| FileError::new("open folder", &path, error))?,
+            path,
+            may_replace,
+            saved_files: 0,
+            saved_bytes: 0,
+            moved_files: 0,
+            failures: 0,
+        })
+    }
+
+    async fn save_all(
+        &mut self,
+        job: &LocatedJob,
+        files: &[PlannedFile<'_>],
+    ) -> anyhow::Result<()> {
+        let targets = files.iter().flat_map(|file| &file.targets);
+        let sizes = targets.map(|target| target.version.bytes);
+        let bar = TransferBar::start(false);
+        let progress = bar.progress();
+        progress.start_stage("fetching the files", sizes.fold(0, u64::saturating_add));
+        // It has no name, so an interruption leaves nothing behind.
+        let spool = tempfile::tempfile_in(&self.path);
+        let mut spool = spool.map_err(|error| FileError::new("write to", &self.path, error))?;
+        for file in files {
+            self.save_versions(job, file, &mut spool, progress).await?;
+        }
+        Ok(())
+    }
+
+    /// Saves each distinct content once.
+    async fn save_versions(
+        &mut self,
+        job: &LocatedJob,
+        file: &PlannedFile<'_>,
+        spool: &mut File,
+        progress: &Progress,
+    ) -> anyhow::Result<()> {
+        let path = file.path;
+        let mut contents = BTreeSet::new();
+        for target in &file.targets {
+            let origin = &target.version.origin;
+            if let Err(error) = target.version.download(job, spool, progress).await {
+                let reason = node_failure(error)?;
+                self.fail(&format!("{path:?} of node {origin} is missing: {reason}"));
+                continue;
+            }
+            if file.targets.len() > 1 && !contents.insert(content_hash(spool)?) {
+                continue;
+            }
+            let written = self.path.join(&target.path);
+            self.write(&target.path, spool)
+                .with_context(|| format!("cannot write {written:?}"))?;
+            if target.path != path {
+                self.moved_files += 1;
+                if self.moved_files <= MAX_MESSAGES {
+                    eprint_line(format_args!(
+                        "note: another file has the path {path:?}, so that of node {origin} is {written:?}"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, path: &Path, spool: &mut File) -> io::Result<()> {
+        self.remove_link(path)?;
+        let mut bytes = 0;
+        let copy = |writer: &mut dyn io::Write| {
+            bytes = io::copy(spool, writer)?;
+            Ok(())
+        };
+        self.folder.with_entry(path, true, |entry| {
+            if self.may_replace {
+                return convoy_files::replace(entry, copy).map_err(io::Error::other);
+            }
+            match convoy_files::create_new(entry, copy).map_err(io::Error::other)? {
+                CreateOutcome::New => Ok(()),
+                CreateOutcome::AlreadyExists => Err(ErrorKind::AlreadyExists.into()),
+            }
+        })?;
+        self.saved_files += 1;
+        self.saved_bytes += bytes;
+        Ok(())
+    }
+
+    /// Replacing a link would otherwise write to its target, which may be outside the folder.
+    fn remove_link(&self, path: &Path) -> io::Result<()> {
+        self.folder.with_entry(path, true, |entry| {
+            if self.may_replace && entry.is_symlink() {
+                fs::remove_file(entry)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn fail(&mut self, reason: &str) {
+        self.failures += 1;
+        if self.failures <= MAX_MESSAGES {
+            eprint_line(one_line(reason));
+        }
+    }
+
+    fn finish(self, listing: &Listing) -> anyhow::Result<()> {
+        let folder = self.path.display();
+        let files = count(self.saved_files, "file");
+        let bytes = size(self.saved_bytes);
+        print_line(format_args!("{folder}: {files} of the script, {bytes}"));
+        if self.moved_files > MAX_MESSAGES {
+            let moved = count(self.moved_files, "file");
+            eprint_line(format_args!("note: in all, {moved} are below from-NODE/"));
+        }
+        for node in &listing.absent_nodes {
+            eprint_line(format_args!(
+                "warning: node {node} is away, so the files that only it has are missing"
+            ));
+        }
+        ensure!(
+            self.failures == 0,
+            "{folder} is incomplete because of {}: run the command again with --force once that is fixed",
+            count(self.failures, "problem")
+        );
+        ensure!(
+            listing.has_response || listing.absent_nodes.is_empty(),
+            "{folder} has none of the script's files, since all nodes of the job are away: run the command again with --force when one is back"
+        );
+        Ok(())
+    }
+}
+
+fn content_hash(spool: &mut File) -> io::Result<[u8; 32]> {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update_reader(&*spool)?;
+    spool.rewind()?;
+    Ok(hasher.finalize().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn forced_write_follows_no_link_out_of_the_folder() {
+        let root = tempfile::tempdir().unwrap();
+        let outside = root.path().join("outside");
+        fs::write(&outside, "old").unwrap();
+        let out = root.path().join("out");
+        let mut folder = Destination::create(out.clone(), true).unwrap();
+        symlink(&outside, out.join("file")).unwrap();
+        symlink(root.path(), out.join("folder")).unwrap();
+        let mut spool = tempfile::tempfile().unwrap();
+        spool.write_all(b"new").unwrap();
+        spool.rewind().unwrap();
+        folder.write("file".as_ref(), &mut spool).unwrap();
+        for path in ["folder/outside", "../outside"] {
+            folder.write(path.as_ref(), &mut spool).unwrap_err();
+        }
+        assert_eq!(fs::read(out.join("file")).unwrap(), b"new");
+        assert_eq!(fs::read(outside).unwrap(), b"old");
+    }
+}

@@ -1,0 +1,265 @@
+//! Lists and downloads the files that a job's script has written, on whichever nodes they are.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{Seek, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{anyhow, bail, ensure};
+use convoy_client::ClientError;
+use convoy_common::ids::NodeId;
+use convoy_common::output_files::{MAX_OUTPUT_PART_BYTES, is_plain_path, split_drained};
+use convoy_inputs::Progress;
+use convoy_proto::v1;
+use futures::{StreamExt, TryStreamExt, stream};
+
+use crate::job_locator::LocatedJob;
+
+/// Per node. The list is held in memory, and a faulty agent might never end it.
+const MAX_FILES: usize = 1_000_000;
+/// More than one to hide round trips, but small because an agent serves few requests at once.
+const MAX_PARTS_IN_FLIGHT: usize = 2;
+/// A script that is running may write a file while it is read.
+const MAX_ATTEMPTS: u32 = 3;
+
+/// The output files of a job.
+#[derive(Default)]
+pub(crate) struct Listing {
+    /// By the path at which the script wrote them. The newest version of each comes first.
+    pub(crate) files: BTreeMap<PathBuf, Vec<Version>>,
+    pub(crate) absent_nodes: Vec<String>,
+    /// Why nodes that are not away could not list their files.
+    pub(crate) errors: Vec<String>,
+    /// Whether any node has listed its files.
+    pub(crate) has_response: bool,
+}
+
+/// A file as one node wrote it. The versions of a path may still have the same content.
+pub(crate) struct Version {
+    /// The node that wrote it.
+    pub(crate) origin: String,
+    pub(crate) bytes: u64,
+    modified_unix_s: u64,
+    /// There are several in a shared folder, and after a drain.
+    sources: Vec<Source>,
+}
+
+struct Source {
+    node: String,
+    file: v1::OutputFile,
+}
+
+impl Listing {
+    /// With `images`, lists only the images of these steps.
+    ///
+    /// # Errors
+    /// If the coordinators can't be asked. Nodes that can't be asked are part of the result.
+    pub(crate) async fn read(
+        job: &LocatedJob,
+        images: Option<v1::StepRange>,
+    ) -> anyhow::Result<Self> {
+        let nodes = job.jobs.find_outputs(&job.id).await?;
+        let mut listing = Self {
+            absent_nodes: nodes.absent_node_ids,
+            ..Self::default()
+        };
+        for node in nodes.node_ids {
+            match list_node(job, &node, images).await {
+                Ok(files) => listing.add(&node, files),
+                Err(error) => listing.errors.push(node_failure(error)?),
+            }
+        }
+        Ok(listing)
+    }
+
+    pub(crate) fn add(&mut self, node: &str, files: Vec<v1::OutputFile>) {
+        self.has_response = true;
+        for file in files {
+            let (origin, path) = origin_and_path(node, &file);
+            let versions = self.files.entry(path).or_default();
+            let is_same_file = |version: &Version| {
+                let is_shared = version.sources.iter().any(|source| source.file == file);
+                // A drain keeps the size and the time of what it copies.
+                let is_copy = version.origin == origin
+                    && version.bytes == file.bytes
+                    && version.modified_unix_s == file.modified_unix_s;
+                is_shared || is_copy
+            };
+            let index = versions.iter().position(is_same_file).unwrap_or_else(|| {
+                let is_newer = |other: &Version| other.modified_unix_s >= file.modified_unix_s;
+                let index = versions.partition_point(is_newer);
+                let version = Version {
+                    origin,
+                    bytes: file.bytes,
+                    modified_unix_s: file.modified_unix_s,
+                    sources: Vec::new(),
+                };
+                versions.insert(index, version);
+                index
+            });
+            let node = node.to_owned();
+            versions[index].sources.push(Source { node, file });
+        }
+    }
+}
+
+/// The node on which the script wrote `file`, and its path there.
+fn origin_and_path(node: &str, file: &v1::OutputFile) -> (String, PathBuf) {
+    let path = path_of(file);
+    let (drained, original) = split_drained(path);
+    let drained = drained.and_then(OsStr::to_str);
+    match drained.filter(|name| NodeId::try_from((*name).to_owned()).is_ok()) {
+        Some(drained) => (drained.to_owned(), original.to_owned()),
+        None => (node.to_owned(), path.to_owned()),
+    }
+}
+
+fn path_of(file: &v1::OutputFile) -> &Path {
+    Path::new(OsStr::from_bytes(&file.path))
+}
+
+async fn list_node(
+    job: &LocatedJob,
+    node: &str,
+    images: Option<v1::StepRange>,
+) -> anyhow::Result<Vec<v1::OutputFile>> {
+    let mut files: Vec<v1::OutputFile> = Vec::new();
+    while files.len() <= MAX_FILES {
+        let list_after = files.last().map(|last| last.path.clone());
+        let part = v1::OutputsPart {
+            list_after: list_after.unwrap_or_default(),
+            images,
+            ..Default::default()
+        };
+        let page = job.jobs.read_outputs(&job.id, node, part).await?;
+        let has_plain_paths = page.files.iter().map(path_of).all(is_plain_path);
+        let is_stuck = page.has_more && page.files.is_empty();
+        ensure!(
+            has_plain_paths && !is_stuck,
+            "the list of node {node} is malformed"
+        );
+        files.extend(page.files);
+        if !page.has_more {
+            return Ok(files);
+        }
+    }
+    bail!("node {node} has over {MAX_FILES} files of the job: pack or delete some")
+}
+
+/// Describes an error that concerns one node or file. Fails if no other request can work either.
+pub(crate) fn node_failure(error: anyhow::Error) -> anyhow::Result<String> {
+    match error.downcast_ref() {
+        Some(ClientError::Rejected { message, .. }) => Ok(message.clone()),
+        Some(_) => Err(error),
+        None => Ok(format!("{error:#}")),
+    }
+}
+
+impl Version {
+    /// Replaces the content of `spool` with the whole file, from the first node that can send it.
+    pub(crate) async fn download(
+        &self,
+        job: &LocatedJob,
+        spool: &mut File,
+        progress: &Progress,
+    ) -> anyhow::Result<()> {
+        let mut result = Err(anyhow!("no node has it"));
+        for source in &self.sources {
+            result = source.download(job, spool, progress).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+}
+
+impl Source {
+    async fn download(
+        &self,
+        job: &LocatedJob,
+        spool: &mut File,
+        progress: &Progress,
+    ) -> anyhow::Result<()> {
+        for _ in 0..MAX_ATTEMPTS {
+            spool.set_len(0)?;
+            spool.rewind()?;
+            if self.download_if_unchanged(job, spool, progress).await? {
+                return Ok(spool.rewind()?);
+            }
+        }
+        bail!("it keeps changing; try again when the job is paused or has ended")
+    }
+
+    /// Returns whether the file stayed the same from its first part to its last.
+    async fn download_if_unchanged(
+        &self,
+        job: &LocatedJob,
+        spool: &mut File,
+        progress: &Progress,
+    ) -> anyhow::Result<bool> {
+        let read = |offset| {
+            let part = v1::OutputsPart {
+                path: self.file.path.clone(),
+                offset,
+                ..Default::default()
+            };
+            job.jobs.read_outputs(&job.id, &self.node, part)
+        };
+        let first = read(0).await?;
+        let bytes = first.files.first().map_or(0, |file| file.bytes);
+        spool.write_all(&first.bytes)?;
+        progress.advance(first.bytes.len() as u64)?;
+        let offsets = (0..bytes).step_by(MAX_OUTPUT_PART_BYTES).skip(1);
+        let parts = stream::iter(offsets).map(read);
+        let mut parts = parts.buffered(MAX_PARTS_IN_FLIGHT);
+        while let Some(part) = parts.try_next().await? {
+            if part.files != first.files {
+                return Ok(false);
+            }
+            spool.write_all(&part.bytes)?;
+            progress.advance(part.bytes.len() as u64)?;
+        }
+        Ok(spool.stream_position()? == bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file(path: &str, modified_unix_s: u64, version: u64) -> v1::OutputFile {
+        v1::OutputFile {
+            path: path.into(),
+            bytes: 1,
+            modified_unix_s,
+            version,
+        }
+    }
+
+    fn origins(listing: &Listing) -> Vec<&str> {
+        let versions = listing.files[Path::new("a.txt")].iter();
+        versions.map(|version| version.origin.as_str()).collect()
+    }
+
+    #[test]
+    fn shared_file_and_its_copy_from_a_drain_are_one_version() {
+        let mut listing = Listing::default();
+        listing.add("n1", vec![file("a.txt", 5, 1)]);
+        listing.add("n2", vec![file("a.txt", 5, 1)]);
+        listing.add("n3", vec![file("drained-nodes/n1/a.txt", 5, 2)]);
+        assert_eq!(listing.files.len(), 1);
+        assert_eq!(origins(&listing), ["n1"]);
+    }
+
+    #[test]
+    fn files_of_separate_disks_are_versions_even_with_equal_size_and_time() {
+        let mut listing = Listing::default();
+        listing.add("n1", vec![file("a.txt", 5, 1)]);
+        listing.add("n2", vec![file("a.txt", 5, 2)]);
+        listing.add("n3", vec![file("a.txt", 6, 3)]);
+        assert_eq!(origins(&listing), ["n3", "n1", "n2"]);
+    }
+}
