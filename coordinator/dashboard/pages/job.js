@@ -23,7 +23,7 @@ import { workersPanel } from './job/workers.js';
 const MAX_NOT_FINITE_SHOWN = 2;
 
 const SECTIONS = [
-  ['curves', 'Curves'], ['goodput', 'Goodput'], ['generations', 'Generations'], ['recoveries', 'Recoveries'], ['workers', 'Workers'],
+  ['curves', 'Curves'], ['images', 'Images'], ['goodput', 'Goodput'], ['generations', 'Generations'], ['recoveries', 'Recoveries'], ['workers', 'Workers'],
   ['shards', 'Shards'], ['checkpoints', 'Checkpoints'], ['classes', 'Classes'], ['logs', 'Logs'], ['events', 'Events'],
 ];
 
@@ -133,13 +133,16 @@ function heading(job, { cancel, pause, resume }) {
 }
 
 /** What there is to see of a job that trains, has trained, or is about to. */
-function training({ job, history, curves, interruptions, wentOn }, workerList) {
+function training({ job, history, curves, images, interruptions, wentOn }, workerList) {
+  const imagesPanel = images.view();
+  const isAbsent = { classes: job.classes.length === 0, images: !imagesPanel };
   return [
     job.staging && h('div', { class: 'journey' }, staging(job)),
     journey(job),
     figures(summary(job)),
-    h('nav', { class: 'sections', 'aria-label': 'Parts of this page' }, SECTIONS.filter(([to]) => to !== 'classes' || job.classes.length > 0).map(([to, name]) => h('a', { href: `#${to}` }, name))),
+    h('nav', { class: 'sections', 'aria-label': 'Parts of this page' }, SECTIONS.filter(([to]) => !isAbsent[to]).map(([to, name]) => h('a', { href: `#${to}` }, name))),
     h('section', { id: 'curves', class: 'panel', 'aria-label': 'Curves' }, curves.view(history?.generations ?? [])),
+    imagesPanel,
     h('div', { class: 'columns' }, h('div', null, goodputPanel(job), ledgerPanel(history, job.job)), recoveryPanel(job, interruptions, wentOn)),
     workersPanel(job, workerList),
     barred(job),

@@ -5,6 +5,7 @@ import { newestEvents } from '../../api/events.js';
 import { follow, watch } from '../../api/live.js';
 import { isOver } from '../../parts/state.js';
 import { makeCurves } from './curves.js';
+import { makeImages } from './images.js';
 import { TELLING } from './outages.js';
 
 /** Curves and generations grow slowly; what is new stands in the job itself. */
@@ -12,11 +13,12 @@ const EVERY_MS = 5_000;
 const MOST_EVENTS = 500;
 
 /**
- * Keeps `{ job, history, curves, happened, interruptions, refused }` up to date until `signal` ends it, and calls `changed` each time; what has
+ * Keeps `{ job, history, curves, images, happened, interruptions, refused }` up to date until `signal` ends it, and calls `changed` each time; what has
  * not come yet is null. `wentOn(event)` says whether steps ended after an event, `look()` asks for the job at once.
  */
 export function followJob({ id, path, signal, changed }) {
   const known = { job: null, history: null, curves: makeCurves(changed), refused: null };
+  known.images = makeImages({ path, signal, changed });
   known.happened = newestEvents({ signal, changed, job: id, most: MOST_EVENTS });
   known.interruptions = newestEvents({ signal, changed, job: id, kinds: TELLING, most: MOST_EVENTS });
   /** The newest of these events that was known when steps were seen to end, the last two times: once may be news from before it. */
@@ -27,6 +29,7 @@ export function followJob({ id, path, signal, changed }) {
     if (known.job && job.progress?.step > (known.job.progress?.step ?? 0)) moves = [moves[1], known.interruptions.events?.at(-1)?.number ?? 0];
     known.job = job;
     known.curves.follow(job);
+    known.images.follow(job);
     changed();
     return !isOver(job);
   };
