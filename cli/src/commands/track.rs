@@ -2,11 +2,12 @@
 //! That file describes the messages, which are lines of JSON.
 
 pub(super) mod background;
+mod images;
 
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Child, Command, ExitCode, Stdio};
 
 use anyhow::{Context, ensure};
 use convoy_checkpoint::owner_of;
@@ -18,6 +19,7 @@ use convoy_output::eprint_line;
 use convoy_status::JobState;
 use serde_json::{Value, json};
 
+use self::images::ImageMerger;
 use super::block_on;
 use crate::arguments::{TrackArguments, Tracker};
 use crate::checkpoints::{CheckpointChoice, from_job};
@@ -45,26 +47,35 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
     let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
     let (mut reader, mut tags, mut last_event) = (RowReader::default(), BTreeMap::new(), 0);
     let (mut has_header, mut model_attempts) = (false, 0);
+    // Only scripts have images.
+    let mut merger = None;
     let poll = async |job: &LocatedJob, is_over: bool| {
         if job.view.generation == 0 && !is_over {
             return Ok(false);
         }
         if !has_header {
-            send(header(job, arguments.new_run).await?)?;
+            let header = header(job, arguments.new_run).await?;
+            let is_script = header["spec"]["python"].is_object();
+            merger = is_script.then(ImageMerger::default);
+            send(header)?;
             has_header = true;
         }
         update_tags(job, &mut tags, &mut last_event).await?;
-        send(json!({"rows": reader.read(job, true).await?, "tags": tags}))?;
-        if !is_over || reader.is_waiting {
+        let mut rows = reader.read(job, true).await?;
+        if let Some(merger) = &mut merger {
+            merger.push(std::mem::take(&mut rows));
+            merger.send_ready(job, is_over, &mut send).await?;
+        }
+        send(json!({"rows": rows, "tags": tags}))?;
+        if !is_over || reader.is_waiting || merger.as_ref().is_some_and(ImageMerger::has_rows) {
             return Ok(false);
         }
         let (state, mut model) = (JobState::from(job.view.state()), None);
         if state == JobState::Finished {
-            let checkpoint = from_job::read(job, CheckpointChoice::default(), |_| Ok(())).await;
-            match checkpoint {
+            match from_job::read(job, CheckpointChoice::default(), |_| Ok(())).await {
                 Ok(checkpoint) => {
-                    checkpoint
-                        .export(model.insert(folder.path().join("model.safetensors")), true)?;
+                    let path = folder.path().join("model.safetensors");
+                    checkpoint.export(model.insert(path), true)?;
                 }
                 Err(error) => {
                     model_attempts += 1;
@@ -83,12 +94,18 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
     let followed = block_on(poll_job(&arguments.locator, &arguments.job, poll));
     drop(input);
     // Python's own message explains more than a broken pipe.
-    let (status, name) = (python.wait()?, arguments.to.name());
+    wait_for_success(&mut python, arguments.to)?;
+    followed.map(|()| ExitCode::SUCCESS)
+}
+
+fn wait_for_success(python: &mut Child, tracker: Tracker) -> anyhow::Result<()> {
+    let status = python.wait()?;
+    let name = tracker.name();
     ensure!(
         status.success(),
         "sending to {name} failed ({status}); fix the cause and run the command again to send the rest"
     );
-    followed.map(|()| ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// With an empty input, the command only checks the tracker's library and its configuration.

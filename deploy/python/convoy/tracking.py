@@ -2,8 +2,11 @@
 
 The input is lines of JSON: a `Job`; then any number of {"rows", "tags"}, with the rows of
 `convoy metrics` from the first step on; and {"state", "model"} once there is no more to follow.
+Each {"image"} comes after the rows of earlier steps, and before the row of its own step.
 """
 
+import base64
+import io
 import json
 import math
 import os
@@ -13,6 +16,7 @@ import signal
 import socket
 import sys
 import time
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, TypedDict
@@ -21,7 +25,7 @@ MAX_RETRY_SECONDS = 30
 # About 13 minutes. The libraries report wrong addresses, certificates and deleted runs as they report outages.
 MAX_ATTEMPTS_BEFORE_SUCCESS = 30
 # About 5 minutes. Each follows a request that succeeded, so only the artifact store can be away.
-MAX_MODEL_ATTEMPTS = 15
+MAX_UPLOAD_ATTEMPTS = 15
 
 
 class Job(TypedDict):
@@ -29,6 +33,13 @@ class Job(TypedDict):
     job: str
     submitted_ms: int
     spec: dict[str, Any]
+
+
+class Image(TypedDict):
+    step: int
+    name: str
+    # The file, in Base64.
+    png: str
 
 
 class RetryError(Exception):
@@ -54,6 +65,28 @@ def points(row: dict[str, Any]) -> dict[str, float]:
     return values | {"epoch": row["epoch"]}
 
 
+def as_path(name: str) -> str:
+    """Both trackers use names as paths, so these must be relative and have only one spelling."""
+    if not name.startswith("..") and {"", ".", ".."}.isdisjoint(name.split("/")):
+        return name
+    # Only the group stays a folder: in MLflow's file store, a name can't also be a folder of others.
+    group = re.match(r"\w+/(?=.)", name)
+    start = group.end() if group else 0
+    return name[:start] + re.sub("[./]", "_", name[start:])
+
+
+def image_key(name: str) -> str:
+    """A name that has to be changed gets a checksum, which keeps it apart from similar ones."""
+    key = as_path(re.sub(r"[^A-Za-z0-9_./ -]", "_", name))
+    return key if key == name else f"{key}-{zlib.crc32(name.encode()):08x}"
+
+
+def decode(image: Image) -> Any:
+    import PIL.Image
+
+    return PIL.Image.open(io.BytesIO(base64.b64decode(image["png"])), formats=["PNG"])
+
+
 class Mlflow:
     # On a run that has ended without its model.
     MODEL_ERROR_TAG = "convoy.model_error"
@@ -68,6 +101,8 @@ class Mlflow:
             raise ValueError("set MLFLOW_TRACKING_URI to your server's address, such as http://localhost:5000")
         self.entities, self.client = mlflow.entities, mlflow.MlflowClient()
         self.model_attempts = 0
+        # The keys and steps of the run's images; None until the server has been asked.
+        self.images: set[tuple[str, int]] | None = None
 
     def open(self, job: Job) -> int | None:
         """Finds or creates the run. Returns its last step, or None if it has all of a finished job."""
@@ -83,6 +118,7 @@ class Mlflow:
         if not runs and len(client.search_runs([experiment], query)) > 1:
             client.delete_run(self.run)
             raise RetryError("an exporter on another host has just created the run")
+        self.images = None
         self.lacks_model = self.MODEL_ERROR_TAG in run.data.tags
         if run.info.status == "FINISHED" and not self.lacks_model:
             return None
@@ -95,6 +131,21 @@ class Mlflow:
         # With a fixed time, the server drops a point that arrives twice, as from two hosts.
         metrics = [self.entities.Metric(self.key(name), value, self.timestamp, row["step"]) for row in rows for name, value in points(row).items()]
         self.client.log_batch(self.run, metrics, tags=[self.entities.RunTag(*tag) for tag in tags.items()], synchronous=True)
+
+    def log_image(self, image: Image) -> None:
+        if self.images is None:
+            self.images = self.list_images()
+        key = image_key(image["name"])
+        if (key, image["step"]) not in self.images:
+            self.client.log_image(self.run, decode(image), key=key, step=image["step"], timestamp=self.timestamp, synchronous=True)
+            self.images.add((key, image["step"]))
+
+    def list_images(self) -> set[tuple[str, int]]:
+        """Each upload gets a random file name, so a repeated one would not replace the first."""
+        # The separators, and what stands for a slash, depend on the version of MLflow.
+        pattern = re.compile(r"images/(.+)[+%]step[+%](\d+)[+%]timestamp[+%].*\.png")
+        matches = [pattern.fullmatch(file.path) for file in self.client.list_artifacts(self.run, "images")]
+        return {(re.sub("[~#]", "/", match[1]), int(match[2])) for match in matches if match}
 
     def close(self, state: str, model: str | None) -> None:
         problem = self.upload_model(model) if model else None
@@ -115,14 +166,14 @@ class Mlflow:
         except ImportError as error:
             return f"{error}; the artifact store needs it, so install its package for {sys.executable}"
         except Exception as error:
-            if self.is_transient(error) and self.model_attempts < MAX_MODEL_ATTEMPTS:
+            if self.is_transient(error) and self.model_attempts < MAX_UPLOAD_ATTEMPTS:
                 raise
             return describe(error)
         return None
 
     @staticmethod
     def key(name: str) -> str:
-        return re.sub(r"[^\w./ -]", "_", name)
+        return as_path(re.sub(r"[^\w./ -]", "_", name))
 
     @staticmethod
     def is_transient(error: Exception) -> bool:
@@ -164,12 +215,19 @@ class Wandb:
             resume=None if self.is_offline else "allow",
             settings=settings,
         )
-        return self.run.step - 1
+        self.first_step = self.run.step
+        return self.first_step - 1
 
     def log(self, rows: list[dict[str, Any]], tags: dict[str, str]) -> None:
         for row in rows:
             self.run.log(points(row), step=row["step"], commit=True)
         self.run.summary.update(tags)
+
+    def log_image(self, image: Image) -> None:
+        if image["step"] >= self.first_step:
+            media = self.wandb.Image(decode(image), caption=image["name"])
+            # The row of the step commits it.
+            self.run.log({f"images/{image_key(image['name'])}": media}, step=image["step"], commit=False)
 
     def close(self, state: str, model: str | None) -> None:
         folder = Path(self.run.dir).parent
@@ -186,6 +244,31 @@ class Wandb:
     def is_transient(self, error: Exception) -> bool:
         # Only `init` fails: afterwards the library queues and retries.
         return isinstance(error, self.wandb.errors.CommError) and not isinstance(error, self.wandb.errors.AuthenticationError)
+
+
+class ImageSender:
+    """Leaves out the images that a tracker does not take, so that they don't hold up the curves."""
+
+    def __init__(self, tracker: Mlflow | Wandb) -> None:
+        self.tracker = tracker
+        # Since the last image that arrived.
+        self.failures = 0
+        self.lacks_package = False
+
+    def send(self, image: Image) -> None:
+        if self.lacks_package:
+            return
+        try:
+            self.tracker.log_image(image)
+            self.failures = 0
+        except ImportError as error:
+            self.lacks_package = True
+            print(f"warning: images are left out: {error}; they need Pillow and NumPy for {sys.executable}", file=sys.stderr)
+        except Exception as error:
+            self.failures += 1
+            if self.tracker.is_transient(error) and self.failures < MAX_UPLOAD_ATTEMPTS:
+                raise
+            print(f"warning: image {image['name']!r} of step {image['step']} is left out: {describe(error)}", file=sys.stderr)
 
 
 def history_bytes(folder: Path) -> int:
@@ -210,6 +293,7 @@ def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]
     has_opened = False
     failures = 0
     sent_tags: dict[str, str] = {}
+    images = ImageSender(tracker)
     for message in messages:
         delay = 1
         while os.getppid() == parent:
@@ -223,6 +307,9 @@ def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]
                 if "state" in message:
                     tracker.close(message["state"], message["model"])
                     return print(f"job {job['job']} is sent: {message['state']}", file=sys.stderr)
+                if "image" in message:
+                    images.send(message["image"])
+                    break
                 tags = {name: text for name, text in message["tags"].items() if sent_tags.get(name) != text}
                 if (rows := [row for row in message["rows"] if row["step"] > last_step]) or tags:
                     tracker.log(rows, tags)

@@ -1,5 +1,6 @@
 """Runs the exporter against libraries whose calls fail. The argument is the exporter's file."""
 
+import posixpath
 import runpy
 import sys
 import time
@@ -82,9 +83,43 @@ def server_that_has_worked_is_waited_for():
     assert (run.info.status, run.data.tags) == ("FINISHED", {})
 
 
+def image_is_sent_once_after_an_outage_and_a_restart():
+    client, _ = mlflow_client()
+    sys.modules["PIL"] = sys.modules["PIL.Image"] = mock.Mock()
+    files = client.list_artifacts.return_value = []
+
+    def store_and_lose_the_response(*_, key, step, **__):
+        files.append(SimpleNamespace(path=f"images/{key.replace('/', '~')}+step+{step}+timestamp+0+id.png"))
+        raise ServerError
+
+    client.log_image.side_effect = store_and_lose_the_response
+    messages = [{"image": {"step": 5, "name": name, "png": ""}} for name in ["a/b", "<a>", "[a]"]]
+    for _ in range(2):
+        assert failure(exporter.Mlflow(), messages) is None
+    assert len(files) == 3
+
+
+def images_that_never_arrive_do_not_hold_up_the_curves():
+    client, _ = mlflow_client()
+    client.list_artifacts.side_effect = ServerError()
+    rows = {"rows": [{"step": 5, "epoch": 1}], "tags": {}}
+    assert failure(exporter.Mlflow(), [{"image": {"step": 5, "name": "a", "png": ""}}, rows]) is None
+    client.log_batch.assert_called_with("1", [mock.ANY], tags=[], synchronous=True)
+
+
+def every_name_becomes_a_path_that_mlflow_accepts():
+    for name in ["train/a//b", "train/../x", "train/a/", "train/.", "..x", "/a", "."]:
+        key = exporter.Mlflow.key(name)
+        assert key == posixpath.normpath(key) and not key.startswith(("..", "/")) and key != ".", key
+    assert exporter.Mlflow.key("test/top.5 a") == "test/top.5 a"
+
+
 time.sleep = mock.Mock(side_effect=[None] * 1000)
 missing_module = ModuleNotFoundError("No module named 'boto3'")
 run_ends_without_its_model_and_gets_it_later(missing_module, "boto3")
 run_ends_without_its_model_and_gets_it_later(ServerError("413. Response text: secret"), "413")
 server_that_never_works_is_given_up()
 server_that_has_worked_is_waited_for()
+image_is_sent_once_after_an_outage_and_a_restart()
+images_that_never_arrive_do_not_hold_up_the_curves()
+every_name_becomes_a_path_that_mlflow_accepts()

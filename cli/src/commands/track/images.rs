@@ -1,0 +1,208 @@
+//! Puts the images of a script between the rows of `convoy track`.
+//!
+//! W&B accepts nothing for a step after it has that step's row. So the row of an evaluation waits
+//! until its images are written, and follows them.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+
+use anyhow::ensure;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use convoy_cli::formatting::one_line;
+use convoy_common::output_files::{ImageId, MAX_IMAGE_BYTES, check_png};
+use convoy_inputs::Progress;
+use convoy_output::eprint_line;
+use convoy_proto::v1;
+use convoy_status::JobState;
+use serde_json::{Value, json};
+
+use crate::job_locator::LocatedJob;
+use crate::metric_rows::Row;
+use crate::output_files::{Listing, Version, node_failure};
+
+/// One attempt per second: enough for a restart of an agent.
+const MAX_ATTEMPTS: u32 = 30;
+
+/// Sends rows and images in the order of their steps.
+#[derive(Default)]
+pub(super) struct ImageMerger {
+    /// The rows that have not been sent, in order.
+    rows: Vec<Row>,
+    /// The images before this step have been sent.
+    next_step: u64,
+    /// Lists in a row that lacked a node. Only the first few are repeated, since the node may never
+    /// return.
+    incomplete_lists: u32,
+}
+
+impl ImageMerger {
+    pub(super) fn push(&mut self, rows: Vec<Row>) {
+        self.rows.extend(rows);
+    }
+
+    pub(super) fn has_rows(&self) -> bool {
+        !self.rows.is_empty()
+    }
+
+    /// Sends the rows whose images are complete, and these images. Can be repeated after an error.
+    pub(super) async fn send_ready(
+        &mut self,
+        job: &LocatedJob,
+        is_over: bool,
+        send: &mut impl FnMut(Value) -> io::Result<()>,
+    ) -> anyhow::Result<()> {
+        let ready = self.rows.iter().map(|row| row.step);
+        let ready = ready.take_while(|step| is_over || has_all_images(&job.view, *step));
+        let Some(last) = ready.last() else {
+            return Ok(());
+        };
+        let first = self.next_step;
+        let mut evaluations = job.view.evaluations.iter();
+        if evaluations.any(|evaluation| (first..=last).contains(&evaluation.step)) {
+            let Some(listing) = self.list(job, v1::StepRange { first, last }).await? else {
+                return Ok(());
+            };
+            for (step, images) in newest_by_step(&listing) {
+                self.send_rows_before(step, send)?;
+                for (name, version) in images {
+                    if let Some(png) = download(job, step, &name, version).await? {
+                        send(json!({"image": {"step": step, "name": name, "png": png}}))?;
+                    }
+                }
+                self.next_step = step.saturating_add(1);
+            }
+        }
+        self.next_step = last.saturating_add(1);
+        Ok(self.send_rows_before(self.next_step, send)?)
+    }
+
+    fn send_rows_before(
+        &mut self,
+        step: u64,
+        send: &mut impl FnMut(Value) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let count = self.rows.partition_point(|row| row.step < step);
+        let rows = Vec::from_iter(self.rows.drain(..count));
+        send(json!({"rows": rows, "tags": {}}))
+    }
+
+    /// `None` if a later attempt may be more complete.
+    async fn list(
+        &mut self,
+        job: &LocatedJob,
+        steps: v1::StepRange,
+    ) -> anyhow::Result<Option<Listing>> {
+        let listing = match Listing::read(job, Some(steps)).await {
+            Ok(listing) => listing,
+            Err(error) => Listing {
+                errors: vec![node_failure(error)?],
+                ..Listing::default()
+            },
+        };
+        let absent = listing.absent_nodes.iter();
+        let absent = absent.map(|node| format!("node {node} is away"));
+        let Some(reason) = absent.chain(listing.errors.iter().cloned()).next() else {
+            self.incomplete_lists = 0;
+            return Ok(Some(listing));
+        };
+        self.incomplete_lists = self.incomplete_lists.saturating_add(1);
+        if self.incomplete_lists == MAX_ATTEMPTS {
+            let reason = one_line(&reason);
+            eprint_line(format_args!("warning: images may be left out: {reason}"));
+        }
+        Ok((self.incomplete_lists >= MAX_ATTEMPTS).then_some(listing))
+    }
+}
+
+/// A script reports at evaluations, and is done with that when it has completed another step.
+fn has_all_images(view: &v1::JobView, step: u64) -> bool {
+    let state = JobState::from(view.state());
+    let is_resting = state.has_ended() || state == JobState::Paused;
+    let is_newest_evaluation = view
+        .evaluations
+        .last()
+        .is_some_and(|last| last.step == step);
+    let position = view.progress.as_ref().and_then(|now| now.position);
+    let has_moved_on = position.is_some_and(|position| position.step > step);
+    is_resting || !is_newest_evaluation || has_moved_on
+}
+
+fn newest_by_step(listing: &Listing) -> BTreeMap<u64, Vec<(String, &Version)>> {
+    let mut steps = BTreeMap::<u64, Vec<_>>::new();
+    for (path, versions) in &listing.files {
+        if let Some(ImageId { step, name }) = ImageId::from_path(path)
+            && let Some(newest) = versions.first()
+        {
+            steps.entry(step).or_default().push((name, newest));
+        }
+    }
+    steps
+}
+
+/// The image in Base64, or `None` after a warning.
+async fn download(
+    job: &LocatedJob,
+    step: u64,
+    name: &str,
+    version: &Version,
+) -> anyhow::Result<Option<String>> {
+    match read_png(job, version).await {
+        Ok(bytes) => Ok(Some(BASE64_STANDARD.encode(bytes))),
+        Err(error) => {
+            let reason = one_line(&node_failure(error)?);
+            eprint_line(format_args!(
+                "warning: image {name:?} of step {step} is left out: {reason}"
+            ));
+            Ok(None)
+        }
+    }
+}
+
+async fn read_png(job: &LocatedJob, version: &Version) -> anyhow::Result<Vec<u8>> {
+    let check_size = |bytes: u64| {
+        ensure!(
+            bytes <= MAX_IMAGE_BYTES,
+            "it has {bytes} bytes, and the limit is {MAX_IMAGE_BYTES}"
+        );
+        Ok(())
+    };
+    check_size(version.bytes)?;
+    let mut spool = tempfile::tempfile()?;
+    let progress = Progress::default();
+    version.download(job, &mut spool, &progress).await?;
+    // The script may have replaced it since it was listed.
+    check_size(spool.metadata()?.len())?;
+    let mut bytes = Vec::new();
+    spool.read_to_end(&mut bytes)?;
+    check_png(&bytes)?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn row_of_an_evaluation_waits_for_the_next_step_or_the_end() {
+        let view = |state: v1::JobState, step| v1::JobView {
+            state: state.into(),
+            evaluations: vec![v1::Evaluation {
+                step: 5,
+                ..Default::default()
+            }],
+            progress: Some(v1::Progress {
+                position: Some(v1::Position {
+                    step,
+                    ..Default::default()
+                }),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        assert!(has_all_images(&view(v1::JobState::Training, 5), 4));
+        assert!(!has_all_images(&view(v1::JobState::Training, 5), 5));
+        assert!(has_all_images(&view(v1::JobState::Training, 6), 5));
+        assert!(has_all_images(&view(v1::JobState::Finished, 5), 5));
+    }
+}
