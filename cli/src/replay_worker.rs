@@ -70,7 +70,7 @@ pub(crate) struct ReplayWorker {
     other_causes: Vec<String>,
     process: WorkerProcess,
     folder: TempDir,
-    _inputs: LocalInputs,
+    inputs: LocalInputs,
 }
 
 impl ReplayWorker {
@@ -125,8 +125,13 @@ impl ReplayWorker {
             other_causes,
             process,
             folder,
-            _inputs: inputs,
+            inputs,
         })
+    }
+
+    /// Otherwise a script is taken from its folder as it is now.
+    pub(crate) fn has_pinned_code(&self) -> bool {
+        self.inputs.has_pinned_code
     }
 
     /// Describes these samples of the training split.

@@ -1,6 +1,7 @@
 //! `convoy verify`: trains the steps between checkpoints again, and compares the states.
 
 mod edited_code;
+mod job_results;
 mod ranges;
 
 use std::process::ExitCode;

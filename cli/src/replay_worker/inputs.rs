@@ -33,6 +33,7 @@ pub(super) struct LocalInputs {
     pub(super) script_folder: Option<PathBuf>,
     /// A phrase for each input that is not known to be what the job pinned.
     pub(super) unpinned: Vec<String>,
+    pub(super) has_pinned_code: bool,
     cache: Option<BlockServer>,
     claims: Vec<Arc<Claim>>,
     parent_state: Option<TempDir>,
@@ -238,6 +239,7 @@ impl Stager<'_> {
                 let present = Some(original.clone()).filter(|folder| folder.is_dir());
                 let copy = claim.stage_code(&files, present.as_deref(), self.progress)?;
                 copy.apply(python);
+                self.staged.has_pinned_code = true;
                 self.staged.environment.extend(copy.environment(&original));
                 self.staged.script_folder = present.or(Some(copy.folder));
             }

@@ -3,13 +3,16 @@
 //! The worker first sends [`Reply::Loaded`]. It then answers each [`Request`] on its standard
 //! input, and exits at the end of that input or after [`Reply::Failed`].
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use convoy_common::script::ScriptFingerprint;
 use serde::{Deserialize, Serialize};
 
 use crate::diagnosis::Diagnosis;
 use crate::inspection::{InspectedSample, LayerSizes, SampleDescription};
+
+/// Begins the name of a [`PartDigest`] that is of an evaluation.
+pub const METRIC_PREFIX: &str = "the metric ";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
@@ -71,8 +74,8 @@ pub struct LoadedJob {
     pub canary: [u8; 16],
     /// In label order; empty if the data have no names.
     pub class_names: Vec<String>,
-    /// For a script: those of Python and of the imported packages, by name.
-    pub versions: BTreeMap<String, String>,
+    /// `None` for a graph.
+    pub script: Option<ScriptFingerprint>,
 }
 
 /// All calls of one operator. Its times exclude the operators that it calls.

@@ -85,6 +85,8 @@ pub(in crate::api) fn ledger(ledger: JobLedger) -> v1::LedgerReply {
             canary_digest: class.canary.0,
             script: class.script.map(|script| v1::ScriptFingerprint {
                 versions: script.versions,
+                kernels: script.kernels,
+                cpu_model: script.cpu_model,
                 ..Default::default()
             }),
         }),

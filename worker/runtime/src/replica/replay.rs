@@ -16,7 +16,9 @@ use convoy_engine::{EngineError, EngineLoader, Group, GroupVersion, StepRequest}
 use convoy_membership::Agenda;
 use convoy_replay::diagnosis::Diagnosis;
 use convoy_replay::inspection::{InspectionRequest, layer_sizes};
-use convoy_replay::protocol::{self, PartDigest, Reply, Request, StateComparison, StepInspection};
+use convoy_replay::protocol::{
+    self, METRIC_PREFIX, PartDigest, Reply, Request, StateComparison, StepInspection,
+};
 use convoy_step::reduce::{ReduceTag, noop_reducer};
 use convoy_step::slice_copy::SliceCopy;
 
@@ -56,7 +58,6 @@ impl Replay {
 
     pub(crate) fn describe_job(&self) -> protocol::LoadedJob {
         let LoadedJob { job, numerics, .. } = &self.loaded;
-        let script = numerics.script.as_ref();
         protocol::LoadedJob {
             train_samples: job.dataset.train_samples,
             test_samples: job.dataset.test_samples,
@@ -65,7 +66,7 @@ impl Replay {
             numerics: numerics.description.clone(),
             canary: numerics.canary.0,
             class_names: job.class_names.clone(),
-            versions: script.map_or_else(BTreeMap::new, |script| script.versions.clone()),
+            script: numerics.script.clone(),
         }
     }
 
@@ -226,7 +227,7 @@ impl Replay {
         self.evaluate_if_due()?;
         let mut parts = self.loaded.engine.part_digests()?;
         parts.extend(self.new_metrics.drain(..).map(|metric| PartDigest {
-            name: format!("the metric {}", metric.name),
+            name: format!("{METRIC_PREFIX}{}", metric.name),
             digest: mix(metric.value.to_bits()) ^ metric.validation.map_or(0, f64::to_bits),
         }));
         Ok(parts)

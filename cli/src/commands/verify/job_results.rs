@@ -1,0 +1,208 @@
+//! Compares edited code with a job's recorded losses and checkpoints, and words the verdict of
+//! `convoy verify --code`.
+
+use anyhow::{Context, ensure};
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::{grouped, printable, short_list};
+use convoy_common::spec::{JobSpec, Reproducibility};
+use convoy_output::eprint_line;
+use serde::Serialize;
+
+use super::format_steps;
+use super::ranges::{StepRange, TrainedSteps};
+use crate::arguments::VerifyArguments;
+use crate::checkpoints::{Checkpoint, CheckpointChoice, from_job};
+use crate::commands::replay::recorded::RecordedLosses;
+use crate::job_history::JobHistory;
+use crate::job_locator::LocatedJob;
+use crate::replay_worker::ReplayWorker;
+
+pub(super) const LOSS: &str = "the loss";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Reference {
+    /// The job's own code, on this machine.
+    Code,
+    /// The job's recorded losses and checkpoints.
+    Record,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Difference {
+    pub(super) step: u64,
+    pub(super) from: Reference,
+    /// In the order of the model; other parts of the state follow.
+    pub(super) tensors: Vec<String>,
+}
+
+/// What the job itself has computed.
+pub(super) struct JobResults {
+    losses: RecordedLosses,
+    history: JobHistory,
+    /// Why they are not compared, if they aren't.
+    skip_reason: Option<String>,
+    /// Such as "torch 2.11.0 instead of 2.10.0".
+    changed_versions: Vec<String>,
+    /// The job's own code may not give its bits here, and its losses have too few for a proof.
+    needs_checkpoint: bool,
+}
+
+impl JobResults {
+    /// `original` has loaded the job's own code.
+    pub(super) async fn new(
+        job: &LocatedJob,
+        spec: &JobSpec,
+        history: JobHistory,
+        losses: RecordedLosses,
+        original: &ReplayWorker,
+    ) -> anyhow::Result<Self> {
+        let numerics = job.jobs.ledger(&job.id).await?.numerics;
+        let recorded = numerics.and_then(|class| class.script);
+        let mut changed_versions = Vec::new();
+        let mut has_other_hardware = false;
+        if let Some((there, here)) = recorded.zip(original.loaded.script.as_ref()) {
+            has_other_hardware = there.kernels != here.kernels || there.cpu_model != here.cpu_model;
+            for (name, old) in &there.versions {
+                let new = here.versions.get(name).filter(|new| *new != old);
+                changed_versions.extend(new.map(|new| format!("{name} {new} instead of {old}")));
+            }
+        }
+        let is_repeatable = spec.training.reproducibility == Reproducibility::Bitwise
+            && history.ledger.comparable_until.is_none();
+        let id = &job.id;
+        // Nothing but the job's results can show that other versions are harmless.
+        ensure!(
+            is_repeatable || changed_versions.is_empty(),
+            "other versions ({}) can't be checked against job {id}, whose own bits can't be repeated: use its Python, with --python",
+            printable(&short_list(&changed_versions))
+        );
+        let may_skip = !is_repeatable || (has_other_hardware && changed_versions.is_empty());
+        let skip_reason = original.inexact_reason.clone().filter(|_| may_skip);
+        ensure!(
+            skip_reason.is_none() || original.has_pinned_code(),
+            "there is nothing to compare with: the code of job {id} is not available, and this machine can't repeat its bits"
+        );
+        Ok(Self {
+            losses,
+            history,
+            skip_reason,
+            changed_versions,
+            needs_checkpoint: original.inexact_reason.is_some() || !original.has_pinned_code(),
+        })
+    }
+
+    pub(super) fn choose_ranges(
+        &self,
+        job: &LocatedJob,
+        arguments: &VerifyArguments,
+    ) -> anyhow::Result<Vec<StepRange>> {
+        let trained = TrainedSteps {
+            start: self.history.start,
+            end: self.history.ledger.reached.0.max(self.losses.last_step()),
+            checkpoints: &self.history.checkpoints,
+        };
+        let id = &job.id;
+        ensure!(trained.end > trained.start, "job {id} has no step yet");
+        let mut ranges = match arguments.step {
+            Some(step) => {
+                let steps = format_steps(trained.start, trained.end);
+                ensure!(
+                    trained.start < step && step <= trained.end,
+                    UsageError(format!("--step {step}: job {id} has {steps}"))
+                );
+                trained.around(step, arguments.steps)
+            }
+            None if arguments.all => vec![trained.all()],
+            None => trained.first_and_late(arguments.steps),
+        };
+        if self.needs_checkpoint && self.skip_reason.is_none() {
+            trained.extend_to_checkpoint(&mut ranges);
+        }
+        if !self.changed_versions.is_empty() {
+            let versions = printable(&short_list(&self.changed_versions));
+            eprint_line(format_args!("note: this Python has {versions}"));
+        }
+        Ok(ranges)
+    }
+
+    /// The names of what differs from the record after `step`.
+    pub(super) async fn compare(
+        &self,
+        job: &LocatedJob,
+        worker: &mut ReplayWorker,
+        step: u64,
+        loss: f64,
+    ) -> anyhow::Result<Vec<String>> {
+        let mut different = Vec::new();
+        if self.skip_reason.is_some() {
+            return Ok(different);
+        }
+        if self.history.checkpoints.contains(&step) {
+            let (_, comparison) = worker.compare(&read_checkpoint(job, step).await?)?;
+            different = comparison.different_tensors;
+        }
+        let recorded = self.losses.get(step);
+        let comparable = recorded.filter(|recorded| recorded.loss.is_finite() || loss.is_finite());
+        if comparable.is_some_and(|recorded| !recorded.compare(loss).0) {
+            different.push(LOSS.to_owned());
+        }
+        Ok(different)
+    }
+
+    pub(super) fn describe_equality(&self, job: &LocatedJob, ranges: &[StepRange]) -> String {
+        let steps = |range: &StepRange| format_steps(range.from_step, range.to_step);
+        let steps = Vec::from_iter(ranges.iter().map(steps)).join(" and ");
+        let id = &job.id;
+        let has_checkpoint = |range: &StepRange| {
+            let steps = range.from_step + 1..=range.to_step;
+            self.history.checkpoints.range(steps).next().is_some()
+        };
+        let evidence = match &self.skip_reason {
+            Some(reason) => format!("its record is not compared, as {reason}"),
+            None if ranges.iter().any(has_checkpoint) => {
+                "they match its recorded losses and checkpoints".to_owned()
+            }
+            None => "they match its recorded losses".to_owned(),
+        };
+        format!("the bits are the same as with the code of job {id}, in {steps}; {evidence}")
+    }
+
+    pub(super) fn describe(
+        &self,
+        job: &LocatedJob,
+        difference: &Difference,
+        ranges: &[StepRange],
+        edited: &ReplayWorker,
+    ) -> String {
+        let id = &job.id;
+        let step = grouped(difference.step);
+        let tensors = short_list(&difference.tensors);
+        let mut text = match difference.from {
+            Reference::Code => {
+                format!("the edited code differs from that of job {id} in step {step}: {tensors}")
+            }
+            Reference::Record => format!(
+                "the bits differ from the record of job {id} in step {step}: {tensors}. The job's own code differs here in the same way. {}",
+                match (&edited.inexact_reason, &self.changed_versions[..]) {
+                    (_, [_, ..]) =>
+                        format!("This Python has {}", short_list(&self.changed_versions)),
+                    (Some(reason), []) => format!("That is because {reason}"),
+                    (None, []) => edited.explain_mismatch(&[]),
+                }
+            ),
+        };
+        if difference.step > ranges[0].to_step {
+            text += ". Some earlier steps were not checked; --all checks them";
+        }
+        text
+    }
+}
+
+pub(super) async fn read_checkpoint(job: &LocatedJob, step: u64) -> anyhow::Result<Checkpoint> {
+    let read = from_job::read(job, CheckpointChoice::at(step), |_| Ok(())).await;
+    let step = grouped(step);
+    read.with_context(|| {
+        format!("the checkpoint after step {step} can't be read; a running job replaces its checkpoints, so pause it first")
+    })
+}
