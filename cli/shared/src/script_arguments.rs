@@ -103,6 +103,11 @@ pub fn set(words: &mut Vec<String>, name: &str, value: &str) -> Result<(), Strin
         (_, _, "") | (None, 1, "false") => Vec::new(),
         (Some(_), _, _) => vec![format!("{flag}={value}")],
         (None, 1, "true") => vec![flag],
+        (None, 2, "true" | "false") if !is_boolean(&words[option.words.start + 1]) => {
+            return Err(format!(
+                "the word after {flag} may be its value or another argument: set the whole list"
+            ));
+        }
         (None, 1 | 2, _) => vec![flag, value.to_owned()],
         (None, count, _) => {
             return Err(format!(
@@ -116,11 +121,14 @@ pub fn set(words: &mut Vec<String>, name: &str, value: &str) -> Result<(), Strin
     Ok(())
 }
 
+fn is_boolean(word: &str) -> bool {
+    word.eq_ignore_ascii_case("true") || word.eq_ignore_ascii_case("false")
+}
+
 fn new_option(name: &str, value: &str) -> Result<Vec<String>, String> {
     match value {
         "" => Err(format!("python.arguments has no option {name} to remove")),
         "true" if name.starts_with('-') => Ok(vec![name.to_owned()]),
-        "false" if name.starts_with('-') => Ok(Vec::new()),
         _ if name.starts_with(['-', '+']) => Ok(vec![format!("{name}={value}")]),
         _ => Err(format!(
             "python.arguments has no option {name}; to add one, write {KEY_PREFIX}--{name}={value}, or for Hydra '{KEY_PREFIX}\"++{name}\"={value}'"
@@ -154,6 +162,7 @@ mod tests {
             ("--amp --lr 1", "lr", "", "--amp"),
             ("--lr 1", "--amp", "true", "--lr 1 --amp"),
             ("--lr 1", "--decay", "0", "--lr 1 --decay=0"),
+            ("--lr 1", "--shuffle", "false", "--lr 1 --shuffle=false"),
             ("a=1", "++b", "2", "a=1 ++b=2"),
         ] {
             assert_eq!(edited(line, name, value).as_deref(), Ok(expected));
@@ -164,6 +173,7 @@ mod tests {
     fn unknown_or_ambiguous_option_is_refused() {
         let unknown = edited("--lr 1", "rate", "2").unwrap_err();
         assert!(unknown.contains("python.arguments.--rate=2"), "{unknown}");
+        assert!(edited("--amp data", "amp", "false").is_err());
         let ambiguous = edited("--lr 1 data", "lr", "2").unwrap_err();
         assert!(ambiguous.contains("--lr=VALUE"), "{ambiguous}");
     }

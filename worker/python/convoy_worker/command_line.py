@@ -25,6 +25,10 @@ class CommandLine(list[str]):
         self.is_read = True
         return super().__contains__(word)
 
+    def __reduce_ex__(self, _protocol: object) -> tuple[Any, ...]:
+        """A spawned process gets `sys.argv`, and can't import this class."""
+        return list, (self.copy(),)
+
     def warnings(self) -> list[str]:
         """Call once the script has built its data and its model."""
         return [UNREAD_WARNING] if len(self) > 1 and not self.is_read else []
