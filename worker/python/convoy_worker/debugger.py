@@ -2,7 +2,7 @@
 
 import contextlib
 import os
-import pdb
+import pdb  # noqa: T100 - running it is the purpose of this module
 import sys
 import traceback
 import types
@@ -44,16 +44,21 @@ class Debugger:
         return self.has_ended
 
     @contextlib.contextmanager
-    def watching(self, shard: int | None, subject: str) -> Iterator[None]:
+    def watching_shard(self, shard: int) -> Iterator[None]:
         """Stops at the first call of the user's code within, if this is the chosen shard."""
-        if shard is not None and shard == self.shard:
-            self.shard = None
-            sys.settrace(self.stop_at_entry)
-        try:
+        with self.examining_exceptions(f"data shard {shard}"):
+            if shard == self.shard:
+                self.shard = None
+                sys.settrace(self.stop_at_entry)
             try:
                 yield
             finally:
                 sys.settrace(None)
+
+    @contextlib.contextmanager
+    def examining_exceptions(self, subject: str) -> Iterator[None]:
+        try:
+            yield
         except (Exception, SystemExit) as error:
             self.examine(error, subject)
             raise

@@ -98,9 +98,8 @@ class LossReplica(Replica):
         self.clear_gradients()
         self.state.flags.restore()
         self.seeder.seed("shard", step, shard)
-        with self.autocast(), self.kernels.strict_determinism(), self.collectives.in_loss(), explaining_sizes(self.datasets.size_hint):
-            with self.debugging(shard):
-                returned = self.script.call("loss", self.model, batch, self.progress(step))
+        with self.autocast(), self.kernels.strict_determinism(), self.collectives.in_loss(), explaining_sizes(self.datasets.size_hint), self.debugging(shard):
+            returned = self.script.call("loss", self.model, batch, self.progress(step))
         loss, values = split_result(returned)
         self.latest_values = ShardValues(values, self.warning_log.warn_once)
         mean, self.latest_results = average_loss(loss, samples)
@@ -161,7 +160,7 @@ class LossReplica(Replica):
                 self.buffer_check.compare_with_mean(step, self.progress(step).ends_epoch)
             self.optimization.update()
         self.optimization.advance("step", step + 1, {})
-        with torch.no_grad(), self.debugging(None):
+        with torch.no_grad(), self.debugging_exceptions("after_step()"):
             self.script.call("after_step", self.model, self.progress(step))
         self.state.steps = step + 1
         self.state.flags.save()

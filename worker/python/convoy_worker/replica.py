@@ -198,7 +198,7 @@ class Replica(ABC):
         except ConvoyError:
             if self.debugger and isinstance(source, Batch):
                 # The exception was raised in a loader process.
-                with self.debugger.watching(None, "the dataset"):
+                with self.debugger.examining_exceptions("the dataset"):
                     self.datasets.load(source.request)
             raise
 
@@ -208,11 +208,12 @@ class Replica(ABC):
 
         self.debugger = Debugger(self.script.path, shard, terminal)
 
-    def debugging(self, shard: int | None) -> contextlib.AbstractContextManager[None]:
-        """Surrounds the script's work for a data shard, or with None its update."""
-        if self.debugger is None:
-            return contextlib.nullcontext()
-        return self.debugger.watching(shard, "the update" if shard is None else f"data shard {shard}")
+    def debugging(self, shard: int) -> contextlib.AbstractContextManager[None]:
+        """Surrounds the script's work for a data shard."""
+        return self.debugger.watching_shard(shard) if self.debugger else contextlib.nullcontext()
+
+    def debugging_exceptions(self, subject: str) -> contextlib.AbstractContextManager[None]:
+        return self.debugger.examining_exceptions(subject) if self.debugger else contextlib.nullcontext()
 
     def digest(self, tensors: Iterable[Tensor]) -> str:
         return digest_on(self.device, tensors)
