@@ -50,6 +50,9 @@ class Evaluation:
         for metric in self.named.values():
             metric.reset()
 
+    def summarizes_outputs(self) -> bool:
+        return self.script.summarize_outputs is not None
+
     def all_metrics(self) -> list[Any]:
         """Including those inside collections and wrappers."""
         modules = [module for metric in self.named.values() for module in metric.modules()]

@@ -65,8 +65,7 @@ class Adapter:
             need("python.sampler", True)
             if not script.has_sampler:
                 script.warnings.append(f"the Trainer's {type(sampler).__name__} is not used; if it should be, set python.sampler = true")
-        may_split = sampler is not self.train_loader.batch_sampler
-        state_recipe(Recipe(script), self.trainer, len(self.train_loader.dataset), may_split)
+        state_recipe(Recipe(script), self.trainer, self.train_loader)
         if not isinstance(self.trainer.model, transformers.PreTrainedModel):
             script.warnings.append(f"a {type(self.trainer.model).__name__} can't be fetched for from_pretrained(): use load_state_dict()")
 
@@ -83,6 +82,8 @@ class Adapter:
         trainer.create_optimizer_and_scheduler(steps)
         if callable(getattr(trainer.optimizer, "train", None)):
             raise ScriptError(f"{type(trainer.optimizer).__name__} changes the weights for each evaluation: choose another --optim")
+        if type(trainer.lr_scheduler).__name__ == "GreedyLR":
+            raise ScriptError("Convoy does not run GreedyLR: choose another --lr_scheduler_type, such as reduce_lr_on_plateau")
         if isinstance(trainer.lr_scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
             return trainer.optimizer, {"scheduler": trainer.lr_scheduler, "monitor": metric_name(trainer.args.metric_for_best_model or "loss")}
         return trainer.optimizer, {"scheduler": trainer.lr_scheduler, "interval": "step"}

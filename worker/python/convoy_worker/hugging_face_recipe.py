@@ -6,7 +6,7 @@ from typing import Any
 import transformers
 
 from .needed_keys import need
-from .recipe import Recipe, class_names
+from .recipe import Recipe, batch_count, class_names, sampler_of
 
 UNUSED_ARGUMENTS = (
     "auto_find_batch_size",
@@ -25,21 +25,22 @@ UNUSED_METHODS = ("training_step", "evaluate", "evaluation_loop", "save_model", 
 REPLACED_CALLBACKS = ("DefaultFlowCallback", "EarlyStoppingCallback", "NotebookProgressCallback", "PrinterCallback", "ProgressCallback")
 
 
-def state_recipe(recipe: Recipe, trainer: Any, samples: int, may_split: bool) -> None:
+def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
     arguments = trainer.args
-    global_batch = recipe.state_batch(arguments.per_device_train_batch_size, arguments.gradient_accumulation_steps, trainer.model, may_split)
-    steps_per_pass = max((math.floor if arguments.dataloader_drop_last else math.ceil)(samples / global_batch), 1)
-    has_steps = arguments.max_steps > 0
-    steps = arguments.max_steps if has_steps else math.ceil(arguments.num_train_epochs * steps_per_pass)
-    recipe.state_length(None, steps, steps_per_pass, evaluation_interval(arguments, steps))
+    accumulation = arguments.gradient_accumulation_steps
+    size = getattr(loader.batch_sampler, "batch_size", None) or arguments.per_device_train_batch_size
+    recipe.state_batch(size, accumulation, trainer.model, may_split=sampler_of(loader) is not loader.batch_sampler)
+    recipe.state_drop_last(getattr(loader.batch_sampler, "drop_last", False), size)
+    batches = batch_count(loader) or len(loader.dataset) / size
+    steps_per_pass = math.ceil(batches / accumulation)
+    steps = arguments.max_steps if arguments.max_steps > 0 else math.ceil(arguments.num_train_epochs * steps_per_pass)
+    recipe.state_length(steps, steps_per_pass, evaluation_interval(arguments, steps))
     # The script has used its seed already, so another one in the spec is no contradiction.
     need("training.seed", arguments.seed)
-    if arguments.dataloader_drop_last:
-        recipe.state("training.drop_last", True)
-    if arguments.bf16 or arguments.fp16:
-        recipe.state("training.precision", "bf16" if arguments.bf16 else "f16")
-    if arguments.max_grad_norm and arguments.max_grad_norm > 0:
-        recipe.state("python.clip_norm", arguments.max_grad_norm)
+    precisions = {"bf16": arguments.bf16, "f16": arguments.fp16}
+    recipe.state_optional("training.precision", next((name for name, is_on in precisions.items() if is_on), None))
+    clips = arguments.max_grad_norm is not None and arguments.max_grad_norm > 0
+    recipe.state_optional("python.clip_norm", arguments.max_grad_norm if clips else None)
     if arguments.metric_for_best_model and trainer.eval_dataset is not None:
         recipe.state_ranking(metric_name(arguments.metric_for_best_model), arguments.greater_is_better)
     state_callbacks(recipe, trainer.callback_handler.callbacks)
@@ -58,10 +59,10 @@ def evaluation_interval(arguments: Any, steps: int) -> int | None:
 
 
 def state_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
-    for callback in callbacks:
-        if isinstance(callback, transformers.EarlyStoppingCallback):
-            recipe.state("training.patience", callback.early_stopping_patience)
-            recipe.list_unused("any improvement counts, so this has no effect", ["early_stopping_threshold"] * bool(callback.early_stopping_threshold))
+    stopper = next((callback for callback in callbacks if isinstance(callback, transformers.EarlyStoppingCallback)), None)
+    recipe.state_optional("training.patience", stopper.early_stopping_patience if stopper else None)
+    if stopper and stopper.early_stopping_threshold:
+        recipe.script.warnings.append("early_stopping_threshold has no effect: any improvement counts")
     unused = [name for name in class_names(callbacks) if name not in REPLACED_CALLBACKS]
     recipe.list_unused("these callbacks are not run (for MLflow and W&B, use --track)", unused)
 

@@ -54,7 +54,7 @@ def is_code_in(file: str, folder: Path) -> bool:
     return f"{file}/".startswith(f"{folder}/") and not is_installed
 
 
-def import_script(path: Path, argv: list[str], is_main: bool) -> tuple[types.ModuleType, TrainerCall | None]:
+def import_script(path: Path, argv: list[str], is_main: bool, on_gpu: bool) -> tuple[types.ModuleType, TrainerCall | None]:
     """Also returns the call with which the script has started a Trainer, which ends it."""
 
     def find_in(folder: str) -> machinery.FileFinder:
@@ -82,7 +82,7 @@ def import_script(path: Path, argv: list[str], is_main: bool) -> tuple[types.Mod
     sys.path_hooks.insert(0, find_in)
     sys.path[:0] = dict.fromkeys([str(path.parent), str(code_folder(path))])
     module = sys.modules[name] = importlib.util.module_from_spec(spec)
-    takeover = Takeover(is_main, functools.partial(calling_line, path))
+    takeover = Takeover(is_main, on_gpu, functools.partial(calling_line, path))
     with register_optimizer_step_pre_hook(refuse_training), takeover.intercepting():
         loader.exec_module(module)
     return module, takeover.call

@@ -9,7 +9,7 @@ from torch.utils import data
 
 from .errors import ScriptError
 from .lightning import Adapter, as_list
-from .lightning_recipe import LightningRecipe
+from .lightning_recipe import LightningRecipe, devices_per_node, node_count
 from .needed_keys import need
 from .recipe import Recipe
 from .script import Script
@@ -22,6 +22,12 @@ class MainAdapter(Adapter):
         # Set if the job trains by steps, whose epochs are not the Trainer's.
         self.steps_per_pass: int | None = None
         super().__init__(script)
+        if not script.has_ranks:
+            # A module may derive the length of its schedule from these.
+            self.trainer.accumulate_grad_batches = call.trainer.accumulate_grad_batches
+            self.trainer.num_devices = devices_per_node(call)
+            self.trainer.num_nodes = node_count(call)
+            self.trainer.world_size = self.trainer.num_devices * self.trainer.num_nodes
 
     def find_sources(self) -> None:
         arguments = self.call.arguments
@@ -35,7 +41,8 @@ class MainAdapter(Adapter):
         if self.call.options.get("sync_batchnorm"):
             need("python.ranks", True)
             self.syncs_batch_norm = self.script.has_ranks
-            self.warn("without python.ranks, this has no effect", ["sync_batchnorm"] * (not self.script.has_ranks))
+            if not self.script.has_ranks:
+                self.script.warnings.append("sync_batchnorm has no effect; for that, set python.ranks = true")
         # Each rank needs a module of its own, and the script has built only one.
         self.build_module = (lambda: copy.deepcopy(module)) if self.script.has_ranks else (lambda: module)
         training = only_loader(arguments.get("train_dataloaders"), "train_dataloaders")
@@ -56,15 +63,24 @@ class MainAdapter(Adapter):
 
     def model(self, steps_per_epoch: int) -> Any:
         module = super().model(self.steps_per_pass or steps_per_epoch)
+        module.trainer.num_training_batches *= module.trainer.accumulate_grad_batches
         if self.steps_per_pass:
             module.trainer.max_epochs = self.call.options.get("max_epochs", -1)
         return module
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
         optimizer, schedulers = super().optimizer(model, steps)
+        evaluation_steps = self.script.provided["steps_per_epoch"]
+        epoch_steps = self.steps_per_pass or evaluation_steps
         for options in schedulers:
-            if self.steps_per_pass and options["interval"] == "epoch" and not isinstance(options["scheduler"], ReduceLROnPlateau):
-                options.update(interval="step", frequency=options["frequency"] * self.steps_per_pass)
+            period = options["frequency"] * (epoch_steps if options["interval"] == "epoch" else 1)
+            if isinstance(options["scheduler"], ReduceLROnPlateau):
+                options.update(interval="epoch", frequency=max(round(period / evaluation_steps), 1))
+                if period % evaluation_steps:
+                    actual = options["frequency"] * evaluation_steps
+                    self.script.warn_once(f"ReduceLROnPlateau follows evaluations, so it advances every {actual} steps instead of every {period}")
+            elif self.steps_per_pass:
+                options.update(interval="step", frequency=period)
         return optimizer, schedulers
 
 

@@ -7,7 +7,7 @@ from torch.utils import data
 
 from .lightning_ranks import lightning_package
 from .lightning_validation import metric_name
-from .recipe import Recipe, class_names
+from .recipe import Recipe, batch_count, class_names
 from .takeover import TrainerCall
 
 PRECISIONS = {"16": "f16", "16-mixed": "f16", "bf16": "bf16", "bf16-mixed": "bf16"}
@@ -32,39 +32,43 @@ class LightningRecipe:
     def state(self, loader: Any) -> int | None:
         """Returns the steps in one of the Trainer's epochs, if they are known."""
         steps_per_pass = self.state_batch(loader)
-        self.state_length(steps_per_pass or 1)
+        self.state_length(steps_per_pass)
         self.state_update()
         self.state_callbacks()
         unused = [name for name, value in self.options.items() if not (name == "logger" and value is False)]
         self.recipe.list_unused("these arguments of the Trainer have no effect (for MLflow and W&B, use --track)", unused)
         return steps_per_pass
 
-    def devices(self) -> int:
-        """One, unless the script states their number."""
-        devices = self.call.options.get("devices", 1)
-        if isinstance(devices, str) and "," in devices:
-            devices = devices.strip(", ").split(",")
-        count = len(devices) if isinstance(devices, list | tuple) else int(devices) if str(devices).isdigit() else 1
-        return max(count, 1) * int(self.call.options.get("num_nodes", 1))
-
     def state_batch(self, loader: Any) -> int | None:
         size = getattr(loader.batch_sampler, "batch_size", None)
-        batches_per_step = self.call.trainer.accumulate_grad_batches * self.devices()
+        batches_per_step = self.call.trainer.accumulate_grad_batches * devices_per_node(self.call) * node_count(self.call)
         if size:
             self.recipe.state_batch(size, batches_per_step, self.module, may_split=type(loader.batch_sampler) is data.BatchSampler)
-        if loader.drop_last:
-            self.recipe.state("training.drop_last", True)
-        return math.ceil(len(loader) / batches_per_step) if hasattr(loader.batch_sampler, "__len__") else None
+        self.recipe.state_drop_last(loader.drop_last, size)
+        batches = batch_count(loader)
+        return math.ceil(batches / batches_per_step) if batches else None
 
-    def state_length(self, steps_per_pass: int) -> None:
-        epochs = self.call.options.get("max_epochs", None if "max_steps" in self.options else DEFAULT_EPOCHS)
-        max_steps = None
-        interval = None
+    def state_length(self, steps_per_pass: int | None) -> None:
+        """Training ends with the first of its two limits."""
         # Manual optimization counts each optimizer's updates, and its hooks need whole epochs.
-        if self.module.automatic_optimization:
-            max_steps = self.options.pop("max_steps", None)
-            interval = self.evaluation_interval(steps_per_pass)
-        self.recipe.state_length(None if epochs == -1 else epochs, max_steps, steps_per_pass, interval)
+        has_steps = self.module.automatic_optimization and "max_steps" in self.options
+        limits = [self.options.pop("max_steps")] if has_steps else []
+        epochs = self.call.options.get("max_epochs", -1)
+        if epochs == -1 and not limits:
+            epochs = DEFAULT_EPOCHS
+            self.recipe.script.notes.append(f"the Trainer has no limit that Convoy can use, which means {DEFAULT_EPOCHS} epochs")
+        if steps_per_pass is None and not limits:
+            self.recipe.state("training.epochs", epochs)
+            return
+        if steps_per_pass and epochs != -1:
+            limits.append(epochs * steps_per_pass)
+        steps = min(limits)
+        interval = self.evaluation_interval(steps_per_pass or steps) if self.module.automatic_optimization else None
+        if steps_per_pass:
+            self.recipe.state_length(steps, steps_per_pass, interval)
+        else:
+            self.recipe.state("training.steps", steps)
+            self.recipe.state("training.evaluate_every_steps", interval or steps)
 
     def evaluation_interval(self, steps_per_pass: int) -> int | None:
         interval = self.options.get("val_check_interval")
@@ -77,25 +81,31 @@ class LightningRecipe:
     def state_update(self) -> None:
         precision = str(self.options.get("precision", "32"))
         if precision in ("32", "32-true"):
+            self.recipe.state_optional("training.precision", None)
             self.options.pop("precision", None)
         elif precision in PRECISIONS and (self.module.automatic_optimization or PRECISIONS[precision] != "f16"):
             self.recipe.state("training.precision", PRECISIONS[precision])
             del self.options["precision"]
         if self.options.get("gradient_clip_algorithm", "norm") == "norm":
             self.options.pop("gradient_clip_algorithm", None)
-            if limit := self.options.pop("gradient_clip_val", None):
-                self.recipe.state("python.clip_norm", float(limit))
+            limit = self.options.pop("gradient_clip_val", None)
+            self.recipe.state_optional("python.clip_norm", float(limit) if limit else None)
 
     def state_callbacks(self) -> None:
         kinds = lightning_package(self.module).callbacks
         callbacks = self.call.trainer.callbacks
-        stoppers = [callback for callback in callbacks if isinstance(callback, kinds.EarlyStopping)]
-        savers = [callback for callback in callbacks if isinstance(callback, kinds.ModelCheckpoint) and callback.monitor]
+        monitoring = [callback for callback in callbacks if isinstance(callback, kinds.EarlyStopping | kinds.ModelCheckpoint) and callback.monitor]
+        of_validation = [callback for callback in monitoring if self.is_validation_metric(callback.monitor)]
+        of_training = [callback.monitor for callback in monitoring if callback not in of_validation]
+        self.recipe.list_unused("only metrics of the validation can rank epochs or stop a job, and these don't", of_training)
+        stoppers = [callback for callback in of_validation if isinstance(callback, kinds.EarlyStopping)]
         # A job has one ranking, for early stopping and for the best checkpoint.
-        rankings = list(dict.fromkeys((callback.monitor, callback.mode) for callback in stoppers + savers))
+        rankings = list(dict.fromkeys((callback.monitor, callback.mode) for callback in stoppers + of_validation))
         for monitor, mode in rankings[:1]:
             self.recipe.state_ranking(metric_name(monitor), mode == "max")
         self.recipe.list_unused("only the first monitored metric ranks the epochs, and these don't", [monitor for monitor, _ in rankings[1:]])
+        if not stoppers:
+            self.recipe.state_optional("training.patience", None)
         for stopper in stoppers[:1]:
             # Convoy evaluates after each epoch.
             self.recipe.state("training.patience", max(stopper.patience, 1) * (self.call.trainer.check_val_every_n_epoch or 1))
@@ -104,3 +114,22 @@ class LightningRecipe:
         replaced = (kinds.EarlyStopping, kinds.ModelCheckpoint, kinds.ProgressBar, kinds.ModelSummary, kinds.LearningRateMonitor)
         unused = class_names([callback for callback in callbacks if not isinstance(callback, replaced)])
         self.recipe.list_unused("these callbacks are not run", [name for name in unused if name != "SaveConfigCallback"])
+
+    def is_validation_metric(self, name: str) -> bool:
+        """The names of the metrics are not known yet, so this goes by convention."""
+        has_validation = type(self.module).validation_step is not lightning_package(self.module).LightningModule.validation_step
+        return has_validation and "train" not in name.lower() and name not in ("step", "epoch", "global_step")
+
+
+def devices_per_node(call: TrainerCall) -> int:
+    """One, unless the script states their number."""
+    devices = call.options.get("devices", 1)
+    if isinstance(devices, str) and "," in devices:
+        devices = devices.strip(", ").split(",")
+    if isinstance(devices, list | tuple):
+        return len(devices)
+    return int(devices) if str(devices).isdigit() else 1
+
+
+def node_count(call: TrainerCall) -> int:
+    return int(call.options.get("num_nodes", 1))

@@ -1,7 +1,6 @@
 """Carries the settings of a script's Trainer into the job spec, and warns where the two differ."""
 
 import json
-import math
 from typing import Any
 
 from torch import nn
@@ -14,6 +13,7 @@ from .script import Script
 MIN_SHARD_SAMPLES = 2
 # What a spec means that lacks these keys.
 DEFAULTS = {"training.drop_last": False, "training.best_is": "highest"}
+OFF_VALUES = (None, "pytorch", "f32")
 # Convoy knows which way these metrics rank.
 STANDARD_METRICS = ("loss", "accuracy")
 
@@ -32,13 +32,27 @@ class Recipe:
             found = "lacks the key" if given is None else f"has {json.dumps(given)}"
             self.script.warnings.append(f"the script's Trainer means {key} = {json.dumps(value)}, but the spec {found}, and that counts")
 
+    def state_optional(self, key: str, value: object | None) -> None:
+        """None means that the Trainer has this setting turned off."""
+        if value is not None:
+            self.state(key, value)
+            return
+        table, name = key.split(".")
+        given = self.tables[table].get(name)
+        if given not in OFF_VALUES:
+            self.script.warnings.append(f"the script's Trainer does not mean {key} = {json.dumps(given)}, but the spec has that, and it counts")
+
+    def state_drop_last(self, drops_last: bool, size: int | None) -> None:
+        """Only with this key may a data shard have one sample."""
+        self.state_optional("training.drop_last", True if drops_last or size == 1 else None)
+
     def list_unused(self, problem: str, subjects: list[str]) -> None:
         if subjects:
             self.script.warnings.append(f"{problem}: {', '.join(subjects)}")
 
-    def state_batch(self, size: int, batches_per_step: int, model: nn.Module, may_split: bool = True) -> int:
+    def state_batch(self, size: int, batches_per_step: int, model: nn.Module, may_split: bool) -> None:
         """Each of the Trainer's batches in a step becomes a data shard, or several if the job is to
-        have more workers than that. Returns the global batch size.
+        have more workers than that.
         """
         shards = self.script.training["data_shards"]
         divisors = [parts for parts in range(1, max(size // MIN_SHARD_SAMPLES, 1) + 1) if size % parts == 0] if may_split else [1]
@@ -46,24 +60,20 @@ class Recipe:
         need("training.data_shards", parts * batches_per_step)
         self.state("training.global_batch", size * batches_per_step)
         shard_size = self.script.training["global_batch"] / shards
-        has_batch_norm = any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
-        if shard_size != size and has_batch_norm and not self.script.has_ranks:
+        if shard_size != size:
+            has_batch_norm = any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
+            effect = "changes BatchNorm" if has_batch_norm else "matters only for a loss that compares samples"
             self.script.warnings.append(
-                f"BatchNorm sees {shard_size:g} samples at a time, and {size} in the script's Trainer. For that, set training.data_shards = {batches_per_step}, "
-                f"or raise training.global_batch to {size * shards} as a Trainer on {shards} devices does"
+                f"the model gets {shard_size:g} samples at a time instead of the Trainer's {size}, which {effect}. "
+                f"To undo that, set training.global_batch = {size * shards}, as for a Trainer on more devices, "
+                f"or training.data_shards = {batches_per_step} with a global batch of {size * batches_per_step}"
             )
-        return size * batches_per_step
 
-    def state_length(self, epochs: float | None, max_steps: int | None, steps_per_pass: int, evaluate_every_steps: int | None) -> None:
-        """Training ends with the first of the two limits."""
-        limits = [limit for limit in (max_steps, epochs and math.ceil(epochs * steps_per_pass)) if limit]
-        if not limits:
+    def state_length(self, steps: int, steps_per_pass: int, evaluate_every_steps: int | None) -> None:
+        has_whole_epochs = steps % steps_per_pass == 0 and evaluate_every_steps in (None, steps_per_pass)
+        if has_whole_epochs and "steps" not in self.script.training:
+            self.state("training.epochs", steps // steps_per_pass)
             return
-        steps = min(limits)
-        if steps % steps_per_pass == 0 and evaluate_every_steps in (None, steps_per_pass):
-            if "steps" not in self.script.training:
-                self.state("training.epochs", steps // steps_per_pass)
-                return
         self.state("training.steps", steps)
         self.state("training.evaluate_every_steps", evaluate_every_steps or steps_per_pass)
 
@@ -76,6 +86,14 @@ class Recipe:
 def sampler_of(loader: Any) -> Any:
     """`training.global_batch` replaces a plain batch sampler."""
     return loader.batch_sampler.sampler if type(loader.batch_sampler) is data.BatchSampler else loader.batch_sampler
+
+
+def batch_count(loader: Any) -> int | None:
+    """None for an endless sampler."""
+    try:
+        return len(loader)
+    except TypeError:
+        return None
 
 
 def class_names(objects: list[Any]) -> list[str]:

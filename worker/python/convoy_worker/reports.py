@@ -37,7 +37,7 @@ def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
 
 
 def save_model_files(script: Script) -> None:
-    """Each worker does that once, since its node may be the only one that outlasts the job."""
+    """Each worker that reports does that once, since the nodes of earlier ones may be gone."""
     if script.save_model_files:
         try:
             script.save_model_files(OUTPUT_FOLDER)

@@ -93,7 +93,7 @@ class Script:
         # Objects of an adapter's library whose attributes change, but decide no result.
         self.ignored_objects: list[object] = []
         self.is_main: bool = python.get("main", False)
-        self.module, self.trainer_call = import_script(path, self.command_line, self.is_main)
+        self.module, self.trainer_call = import_script(path, self.command_line, self.is_main, provided["device"].type != "cpu")
         # The functions of a script with a Trainer may have any names.
         names = REPORT_FUNCTION.keys() & self.contract if self.is_main else self.contract.keys()
         members = vars(self.module).items()
@@ -213,7 +213,11 @@ class Script:
         for name, function in self.functions.items():
             if not accepts(function, self.contract[name]):
                 raise ScriptError(f"{self.path.name}: {name}() must take the arguments ({', '.join(self.contract[name])})")
-        for name, value in () if self.is_main else vars(self.module).items():
+        if not self.is_main:
+            self.warn_of_similar_names()
+
+    def warn_of_similar_names(self) -> None:
+        for name, value in vars(self.module).items():
             similar = difflib.get_close_matches(name, [known for known in self.contract if known not in self.functions], n=1, cutoff=0.75)
             if similar and name not in self.contract and inspect.isfunction(value) and value.__module__ == self.module.__name__:
                 self.warnings.append(f"Convoy does not call {name}(); if it should, name it {similar[0]}()")

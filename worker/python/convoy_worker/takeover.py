@@ -12,9 +12,11 @@ from inspect import signature
 from typing import Any
 
 HUGGING_FACE = "transformers.trainer"
+HUGGING_FACE_ARGUMENTS = "transformers.training_args"
 LIGHTNING = ("lightning.pytorch.trainer.trainer", "pytorch_lightning.trainer.trainer")
 # Lightning would refuse hardware that this worker lacks, or start processes of its own.
 LIGHTNING_HARDWARE = {"accelerator": "cpu", "devices": 1, "num_nodes": 1, "strategy": "auto", "precision": None, "sync_batchnorm": False}
+SAVING_METHODS = ("save_model", "push_to_hub", "save_checkpoint")
 # Names of the calls that start such a loop.
 STARTING_CALLS = {"transformers": ("train",), "lightning": ("fit", "LightningCLI"), "pytorch_lightning": ("fit", "LightningCLI")}
 
@@ -36,8 +38,9 @@ class TakenOver(BaseException):
 
 
 class Takeover:
-    def __init__(self, is_main: bool, calling_line: Callable[[], str]) -> None:
+    def __init__(self, is_main: bool, on_gpu: bool, calling_line: Callable[[], str]) -> None:
         self.is_main = is_main
+        self.on_gpu = on_gpu
         self.calling_line = calling_line
         self.call: TrainerCall | None = None
         self.patches = contextlib.ExitStack()
@@ -58,36 +61,62 @@ class Takeover:
 
     def find_spec(self, name: str, path: Sequence[str] | None, _target: object = None, /) -> machinery.ModuleSpec | None:
         """Patches a library when the script imports it, which takes seconds."""
-        spec = machinery.PathFinder.find_spec(name, path) if name in (HUGGING_FACE, *LIGHTNING) else None
+        spec = machinery.PathFinder.find_spec(name, path) if name in (HUGGING_FACE, HUGGING_FACE_ARGUMENTS, *LIGHTNING) else None
         if spec and spec.loader:
             execute = spec.loader.exec_module
 
             def execute_and_patch(module: types.ModuleType) -> None:
                 execute(module)
-                self.patch(module.Trainer, is_lightning=name in LIGHTNING)
+                self.patch(name, module)
 
             vars(spec.loader)["exec_module"] = execute_and_patch
         return spec
 
-    def patch(self, trainer_type: Any, is_lightning: bool) -> None:
-        # Hugging Face's `train` first runs `model_init`, and prepares the model.
-        method = "fit" if is_lightning else "_inner_training_loop" if hasattr(trainer_type, "_inner_training_loop") else "train"
+    def patch(self, name: str, module: Any) -> None:
+        if name == HUGGING_FACE:
+            # `train` first runs `model_init`, and prepares the model.
+            has_loop = hasattr(module.Trainer, "_inner_training_loop")
+            self.stop_at(module.Trainer, "_inner_training_loop" if has_loop else "train", is_lightning=False)
+        elif name in LIGHTNING:
+            self.stop_at(module.Trainer, "fit", is_lightning=True)
+        if self.is_main and name == HUGGING_FACE_ARGUMENTS:
+            self.replace(module.TrainingArguments, "__post_init__", on_device(module.TrainingArguments.__post_init__, self.on_gpu))
+        elif self.is_main and name in LIGHTNING:
+            self.replace(module.Trainer, "__init__", without_hardware(module.Trainer.__init__))
+
+    def stop_at(self, trainer_type: Any, method: str, is_lightning: bool) -> None:
         original = getattr(trainer_type, method)
 
         def take_over(*arguments: Any, **options: Any) -> None:
             named = dict(signature(original).bind(*arguments, **options).arguments)
             trainer = named.pop("self")
-            self.call = self.call or TrainerCall(is_lightning, trainer, named, vars(trainer).get("convoy_options", {}), self.calling_line())
+            if self.call is None:
+                self.call = TrainerCall(is_lightning, trainer, named, vars(trainer).get("convoy_options", {}), self.calling_line())
+                # The script may catch the exception, and go on with a model that is not trained.
+                for name in SAVING_METHODS:
+                    if hasattr(trainer_type, name):
+                        self.replace(trainer_type, name, stop)
+            raise TakenOver
+
+        def stop(*_arguments: Any, **_options: Any) -> None:
             raise TakenOver
 
         self.replace(trainer_type, method, take_over)
-        if is_lightning and self.is_main:
-            self.replace(trainer_type, "__init__", without_hardware(trainer_type.__init__))
 
     def replace(self, owner: Any, name: str, function: Callable[..., Any]) -> None:
         original = getattr(owner, name)
         self.patches.callback(setattr, owner, name, original)
         setattr(owner, name, functools.wraps(original)(function))
+
+
+def on_device(check_arguments: Callable[[Any], None], on_gpu: bool) -> Callable[[Any], None]:
+    """The Trainer moves batches to the device of its arguments, which refuse bf16 without one."""
+
+    def check_for_worker(arguments: Any) -> None:
+        arguments.use_cpu = not on_gpu
+        check_arguments(arguments)
+
+    return check_for_worker
 
 
 def without_hardware(construct: Callable[..., None]) -> Callable[..., None]:
@@ -101,7 +130,10 @@ def without_hardware(construct: Callable[..., None]) -> Callable[..., None]:
 
 
 def starts_a_trainer(sources: list[bytes]) -> bool:
-    """Whether this code looks as if its `__main__` called a Trainer."""
+    """Whether this code, which begins with the script, looks as if its `__main__` called a Trainer.
+    """
+    if b"__main__" not in sources[0]:
+        return False
     nodes = [node for source in sources for node in ast.walk(ast.parse(source))]
     imported = {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
     imported |= {node.module for node in nodes if isinstance(node, ast.ImportFrom) and node.module}

@@ -31,10 +31,14 @@ impl ScriptEngine {
         let mut results = NamedValues::new();
         if let Some(batch) = self.first_validation_batch(EpochIndex(0))? {
             let state: Object = call(&self.checks, "state_digests", ())?;
-            invoke(&self.replica, "begin_evaluation", (0,))?;
-            self.evaluate_batch(&batch)?;
-            let export: Object = call(&self.replica, "evaluation.export", ())?;
-            results = call(&self.replica, "merge_evaluations", ([export],))?;
+            results = match self.evaluate_alone([Ok(batch)]) {
+                // Such a metric may need every class, or every sample.
+                Err(_) if call(&self.replica, "evaluation.summarizes_outputs", ())? => {
+                    let requests = self.validation_requests();
+                    self.evaluate_alone(requests.map(|request| self.batches.load(request)))?
+                }
+                results => results?,
+            };
             invoke(&self.checks, "require_unchanged", (state, "evaluate()"))?;
         }
         accuracy(&results)?;
@@ -44,6 +48,25 @@ impl ScriptEngine {
         self.check_metric_names(&names)
             .map_err(EngineError::Script)?;
         Ok(names)
+    }
+
+    fn evaluate_alone(
+        &self,
+        batches: impl IntoIterator<Item = Result<Batch, EngineError>>,
+    ) -> Result<NamedValues, EngineError> {
+        invoke(&self.replica, "begin_evaluation", (0,))?;
+        for batch in batches {
+            let batch = batch?;
+            activity::during(batch.describe(), || self.evaluate_batch(&batch))?;
+        }
+        let export: Object = call(&self.replica, "evaluation.export", ())?;
+        call(&self.replica, "merge_evaluations", ([export],))
+    }
+
+    /// All validation samples, as those of one data shard.
+    fn validation_requests(&self) -> impl Iterator<Item = BatchRequest> {
+        let sizes = self.plan.evaluation;
+        evaluation_requests(sizes.samples, 1, &[ShardIndex(0)], sizes.micro_batch)
     }
 
     fn check_metric_names(&self, names: &[String]) -> Result<(), String> {
@@ -154,9 +177,7 @@ impl ScriptEngine {
         &self,
         epoch: EpochIndex,
     ) -> Result<Option<Batch>, EngineError> {
-        let sizes = self.plan.evaluation;
-        let first =
-            evaluation_requests(sizes.samples, 1, &[ShardIndex(0)], sizes.micro_batch).next();
+        let first = self.validation_requests().next();
         let load = |request| self.batches.load(BatchRequest { epoch, ..request });
         first.map(load).transpose()
     }

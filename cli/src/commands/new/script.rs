@@ -119,13 +119,10 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     if let Some(estimate) = &estimate {
         report.train_samples = estimate.train_samples;
     }
-    // Those that `--set` writes need no comment with their default.
-    for name in draft
-        .python
-        .iter()
-        .flat_map(|python| python.parameters.keys())
-    {
-        report.parameters.remove(name);
+    if let Some(python) = &draft.python {
+        // Those that `--set` writes need no comment with their default.
+        let parameters = &mut report.parameters;
+        parameters.retain(|name, _| !python.parameters.contains_key(name));
     }
     let settings = arguments.spares.added_to(&arguments.settings);
     let is_best_is_given =
