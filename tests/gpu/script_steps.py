@@ -49,7 +49,9 @@ def loss(model, batch, progress):
     model.backbone.requires_grad_(progress.step >= model.frozen_steps)
     points = points.as_subclass(torch.Tensor)
     logits = model.layers(points + model.backbone(points))
-    return nn.functional.cross_entropy(Attention.apply(logits), labels, reduction="none")
+    losses = nn.functional.cross_entropy(Attention.apply(logits), labels, reduction="none")
+    # These must cost no further wait.
+    return {"loss": losses, "by sample": 2 * losses, "largest": logits.max(), "number": 1.5}
 
 
 def optimizer(model, steps):

@@ -29,6 +29,7 @@ fn step_waits_once_uploads_ahead_and_neither_reduces_frozen_weights_nor_download
         panic!("{:?}", gpus.steps());
     };
     assert_eq!(plain.synchronisations, 1, "{plain:?}");
+    job.expect("metrics train-1", 0, &["train/by sample", "train/largest"]);
     assert!(plain.collective_bytes < BACKBONE_BYTES / 100, "{plain:?}");
     assert!(with_digest.by_operator["download"] < 20, "{with_digest:?}");
     // Uploads run ahead of their step: three tensors for each of two shards in five steps.

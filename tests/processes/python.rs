@@ -1,16 +1,21 @@
 //! Tests that jobs which train the user's Python script keep every promise.
 
 mod compiled;
+mod edits;
 mod frameworks;
 mod hangs;
 mod loading;
+mod logged_values;
+mod output_files;
 mod pins;
 mod ranks;
+mod reports;
 mod rules;
 mod samplers;
 mod samples;
 mod shard_warnings;
 mod spares;
+mod trainers;
 
 use std::fs;
 
@@ -19,8 +24,8 @@ use harness::python::ScriptJob;
 use serde_json::Value;
 
 #[test]
-fn script_ends_with_the_same_weights_after_kills_and_a_pause() {
-    let Some(job) = ScriptJob::tiny("") else {
+fn script_ends_with_the_same_weights_and_curves_after_kills_and_a_pause() {
+    let Some(job) = ScriptJob::tiny(logged_values::LOSS_WITH_VALUES) else {
         return;
     };
     let checks = "--set checks.digest_every_steps=2 --set checks.recompute_every_steps=3";
@@ -29,6 +34,7 @@ fn script_ends_with_the_same_weights_after_kills_and_a_pause() {
         summary["test_accuracy"].as_f64() > Some(0.25),
         "{summary:#}"
     );
+    logged_values::assert_same_curves(&job);
 }
 
 #[test]
@@ -67,6 +73,8 @@ def after_step(model, progress):
         "train.py\", line",
         "in after_step",
         "ValueError: no such box",
+        "In step 8.",
+        "--pdb",
     ];
     let text = job.expect("run train.toml --workers 1", 1, &phrases);
     assert!(text.contains("`convoy fork"), "{text}");

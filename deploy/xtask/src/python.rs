@@ -55,6 +55,14 @@ pub(crate) const EXAMPLE_PACKAGES: Packages = Packages {
     check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/transformers-5.27.1.dist-info')",
 };
 
+/// What the Trainer of transformers needs.
+pub(crate) const ACCELERATE: Packages = Packages {
+    name: "accelerate",
+    description: "accelerate, for the tests of Hugging Face's Trainer, into .tools",
+    requirements: &["--no-deps", "accelerate==1.16.0", "psutil"],
+    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/accelerate-1.16.0.dist-info')",
+};
+
 pub(crate) const LIGHTNING: Packages = Packages {
     name: "lightning",
     description: "Lightning under both its names, and torchmetrics, into .tools",

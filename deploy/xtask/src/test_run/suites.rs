@@ -70,9 +70,10 @@ const PROCESS_NEEDS: [Need; 2] = [
     Need::Python(&python::SCHEMATHESIS),
 ];
 
-const SLOW_PROCESS_NEEDS: [Need; 7] = [
+const SLOW_PROCESS_NEEDS: [Need; 8] = [
     Need::Dataset,
     Need::Browser,
+    Need::Python(&python::ACCELERATE),
     Need::Python(&python::OLDEST_TORCH),
     Need::Python(&python::TRACKERS),
     Need::Python(&python::NOTEBOOK),
