@@ -73,13 +73,13 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
     elif isinstance(error, ModuleNotFoundError):
         summary += f"; install it for {sys.executable}, or choose another Python with --python"
     head = summary.encode(errors="replace")[:MAX_SUMMARY_BYTES] + b"\n"
-    if sample := vars(error).get(SAMPLE_ATTRIBUTE):
-        head += f"While it read {sample}.\n".encode(errors="replace")[:MAX_SAMPLE_BYTES]
     message = f"{type(error).__name__}: {error}"
     if LIBRARY_ERROR.search(message):
         message += pending_gpu_error()
     if hint := hint or next((text for part, text in HINTS.items() if part in message), None):
         head += f"{hint}\n".encode()
+    if sample := vars(error).get(SAMPLE_ATTRIBUTE):
+        head += f"While it read {sample}.".encode(errors="replace")[:MAX_SAMPLE_BYTES] + b"\n"
     whole = "".join(report.format()).rstrip().encode(errors="replace")
     if len(head + whole) > MAX_CAUSE_BYTES:
         print(whole.decode(), file=sys.stderr)

@@ -45,7 +45,7 @@ fn page_with(samples: Vec<InspectedSample>) -> String {
             steps_per_epoch: 4,
             numerics: String::new(),
             canary: [0; 16],
-            versions: Default::default(),
+            script: None,
             class_names: vec!["ant".to_owned(), "bee".to_owned()],
         },
     };
