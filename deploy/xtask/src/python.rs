@@ -55,11 +55,18 @@ pub(crate) const EXAMPLE_PACKAGES: Packages = Packages {
     check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/transformers-5.27.1.dist-info')",
 };
 
-/// What the Trainer of transformers needs.
-pub(crate) const ACCELERATE: Packages = Packages {
-    name: "accelerate",
-    description: "accelerate, for the tests of Hugging Face's Trainer, into .tools",
-    requirements: &["--no-deps", "accelerate==1.16.0", "psutil"],
+/// What scripts with a Trainer need besides [`EXAMPLE_PACKAGES`].
+pub(crate) const TRAINER_PACKAGES: Packages = Packages {
+    name: "trainer-packages",
+    description: "accelerate and Hydra, for the tests of scripts with a Trainer, into .tools",
+    requirements: &[
+        "--no-deps",
+        "accelerate==1.16.0",
+        "psutil",
+        "antlr4-python3-runtime==4.9.3",
+        "hydra-core==1.3.8",
+        "omegaconf==2.3.1",
+    ],
     check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/accelerate-1.16.0.dist-info')",
 };
 

@@ -25,7 +25,7 @@ fn compare_with_trainer(job: &ScriptJob, arguments: &str) {
 #[ignore = "needs more packages"]
 fn long_hugging_face_script_runs_unchanged_with_the_results_of_its_trainer() {
     let job = ScriptJob::new(include_str!("hugging_face_main.py"));
-    let packages = ["accelerate", "example-packages", "torchvision"];
+    let packages = ["trainer-packages", "example-packages", "torchvision"];
     let Some(job) = job.and_then(|job| job.with_packages(&packages)) else {
         return;
     };
@@ -94,6 +94,24 @@ fn long_lightning_script_with_a_trainer_in_main_gets_the_weights_of_that_trainer
         job.expect("run train.toml --workers 2", 0, &unused);
         job.expect("fetch train-1 --out model.safetensors", 0, &[]);
         compare_with_trainer(&job, arguments);
+    }
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_hydra_gets_its_overrides_and_writes_nothing_beside_the_script() {
+    let main = "
+import hydra
+@hydra.main(version_base=None)
+def main(config):
+    pl.Trainer(max_epochs=config.epochs, logger=False).fit(Module())
+if __name__ == '__main__':
+    main()";
+    let script = format!("{}\n{main}\n", include_str!("lightning_hooks.py"));
+    let packages = [&["trainer-packages"], EXAMPLE_PACKAGES].concat();
+    if let Some(job) = ScriptJob::new(&script).and_then(|job| job.with_packages(&packages)) {
+        write_spec(&job, "+epochs=7", &["epochs = 7"]);
+        assert!(!job.path("outputs").exists());
     }
 }
 

@@ -1,12 +1,30 @@
 """The script's `sys.argv`, which notices whether the script reads its arguments."""
 
+import atexit
+import shutil
+import tempfile
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 UNREAD_WARNING = (
     "the script has not read its command line, so python.arguments has no effect: "
     'parse it outside `if __name__ == "__main__":`, which Convoy runs only with python.main'
 )
+HYDRA_FOLDER = "hydra.run.dir="
+
+
+def with_hydra_folder(arguments: list[str], script: Path) -> list[str]:
+    """Hydra would write a folder beside the script for each worker. That would become part of the
+    next job's code, and fail in a sandbox.
+    """
+    if b"hydra.main" not in script.read_bytes() or any(word.lstrip("+").startswith(HYDRA_FOLDER) for word in arguments):
+        return arguments
+    folder = tempfile.mkdtemp(prefix="convoy-hydra-")
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    # Hydra needs its overrides side by side.
+    index = next((index for index, word in enumerate(arguments) if "=" in word and not word.startswith("-")), len(arguments))
+    return [*arguments[:index], f"{HYDRA_FOLDER}'{folder}'", *arguments[index:]]
 
 
 class CommandLine(list[str]):

@@ -29,7 +29,7 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
     arguments = trainer.args
     accumulation = arguments.gradient_accumulation_steps
     size = getattr(loader.batch_sampler, "batch_size", None) or arguments.per_device_train_batch_size
-    recipe.state_batch(size, accumulation, trainer.model, may_split=sampler_of(loader) is not loader.batch_sampler)
+    recipe.state_batch(size, accumulation, 1, trainer.model, may_split=sampler_of(loader) is not loader.batch_sampler)
     recipe.state_drop_last(getattr(loader.batch_sampler, "drop_last", False), size)
     batches = batch_count(loader) or len(loader.dataset) / size
     steps_per_pass = math.ceil(batches / accumulation)

@@ -41,12 +41,13 @@ class LightningRecipe:
 
     def state_batch(self, loader: Any) -> int | None:
         size = getattr(loader.batch_sampler, "batch_size", None)
-        batches_per_step = self.call.trainer.accumulate_grad_batches * devices_per_node(self.call) * node_count(self.call)
+        accumulation = self.call.trainer.accumulate_grad_batches
+        devices = devices_per_node(self.call) * node_count(self.call)
         if size:
-            self.recipe.state_batch(size, batches_per_step, self.module, may_split=type(loader.batch_sampler) is data.BatchSampler)
+            self.recipe.state_batch(size, accumulation, devices, self.module, may_split=type(loader.batch_sampler) is data.BatchSampler)
         self.recipe.state_drop_last(loader.drop_last, size)
         batches = batch_count(loader)
-        return math.ceil(batches / batches_per_step) if batches else None
+        return math.ceil(batches / (accumulation * devices)) if batches else None
 
     def state_length(self, steps_per_pass: int | None) -> None:
         """Training ends with the first of its two limits."""

@@ -30,7 +30,7 @@ class Recipe:
         given = self.tables[table].get(name, DEFAULTS.get(key))
         if given != value:
             found = "lacks the key" if given is None else f"has {json.dumps(given)}"
-            self.script.warnings.append(f"the script's Trainer means {key} = {json.dumps(value)}, but the spec {found}, and that counts")
+            self.script.warnings.append(f"the script's Trainer means {key} = {json.dumps(value)}, but the spec {found}, and that counts: set this key too")
 
     def state_optional(self, key: str, value: object | None) -> None:
         """None means that the Trainer has this setting turned off."""
@@ -40,7 +40,7 @@ class Recipe:
         table, name = key.split(".")
         given = self.tables[table].get(name)
         if given not in OFF_VALUES:
-            self.script.warnings.append(f"the script's Trainer does not mean {key} = {json.dumps(given)}, but the spec has that, and it counts")
+            self.script.warnings.append(f"the script's Trainer does not mean {key} = {json.dumps(given)}, but the spec has that, and it counts: remove the key")
 
     def state_drop_last(self, drops_last: bool, size: int | None) -> None:
         """Only with this key may a data shard have one sample."""
@@ -50,18 +50,23 @@ class Recipe:
         if subjects:
             self.script.warnings.append(f"{problem}: {', '.join(subjects)}")
 
-    def state_batch(self, size: int, batches_per_step: int, model: nn.Module, may_split: bool) -> None:
+    def state_batch(self, size: int, accumulation: int, devices: int, model: nn.Module, may_split: bool) -> None:
         """Each of the Trainer's batches in a step becomes a data shard, or several if the job is to
         have more workers than that.
         """
+        batches_per_step = accumulation * devices
         shards = self.script.training["data_shards"]
         divisors = [parts for parts in range(1, max(size // MIN_SHARD_SAMPLES, 1) + 1) if size % parts == 0] if may_split else [1]
         parts = next((parts for parts in divisors if parts * batches_per_step >= shards), divisors[-1])
         need("training.data_shards", parts * batches_per_step)
         self.state("training.global_batch", size * batches_per_step)
         shard_size = self.script.training["global_batch"] / shards
+        has_batch_norm = any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
+        if has_batch_norm and accumulation > 1:
+            self.script.warnings.append(
+                f"BatchNorm's running statistics are updated once in a step, and {accumulation} times by the Trainer: for a short job, raise their momentum"
+            )
         if shard_size != size:
-            has_batch_norm = any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
             effect = "changes BatchNorm" if has_batch_norm else "matters only for a loss that compares samples"
             self.script.warnings.append(
                 f"the model gets {shard_size:g} samples at a time instead of the Trainer's {size}, which {effect}. "

@@ -12,7 +12,7 @@ from typing import Any
 
 from torch import nn
 
-from .command_line import CommandLine
+from .command_line import CommandLine, with_hydra_folder
 from .errors import ScriptError
 from .importing import import_script, is_job_code, trains_at_import
 from .needed_keys import need
@@ -85,7 +85,6 @@ class Script:
         # Set by an adapter that saves attributes of the model. Lists them, given a rank's state.
         self.saved_attributes: Callable[[dict[str, Any]], set[str]] | None = None
         self.arguments: list[str] = python.get("arguments", [])
-        self.command_line = CommandLine([str(path), *self.arguments])
         # Set by an adapter whose `evaluate` returns outputs. Computes metrics from those of all batches.
         self.summarize_outputs: Callable[[list[Any]], dict[str, Any]] | None = None
         # Set by an adapter. Writes what is needed beside the weights to use the model.
@@ -93,6 +92,8 @@ class Script:
         # Objects of an adapter's library whose attributes change, but decide no result.
         self.ignored_objects: list[object] = []
         self.is_main: bool = python.get("main", False)
+        arguments = with_hydra_folder(self.arguments, path) if self.is_main else self.arguments
+        self.command_line = CommandLine([str(path), *arguments])
         self.module, self.trainer_call = import_script(path, self.command_line, self.is_main, provided["device"].type != "cpu")
         # The functions of a script with a Trainer may have any names.
         names = REPORT_FUNCTION.keys() & self.contract if self.is_main else self.contract.keys()

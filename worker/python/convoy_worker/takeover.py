@@ -3,6 +3,7 @@
 import ast
 import contextlib
 import functools
+import logging
 import sys
 import types
 from collections.abc import Callable, Iterator, Sequence
@@ -80,6 +81,8 @@ class Takeover:
         elif name in LIGHTNING:
             self.stop_at(module.Trainer, "fit", is_lightning=True)
         if self.is_main and name == HUGGING_FACE_ARGUMENTS:
+            # It takes Convoy's process group for a mistake, and advises torchrun.
+            logging.getLogger(name).addFilter(lambda record: "process group is initialized" not in str(record.msg))
             self.replace(module.TrainingArguments, "__post_init__", on_device(module.TrainingArguments.__post_init__, self.on_gpu))
         elif self.is_main and name in LIGHTNING:
             self.replace(module.Trainer, "__init__", without_hardware(module.Trainer.__init__))

@@ -73,7 +73,7 @@ const PROCESS_NEEDS: [Need; 2] = [
 const SLOW_PROCESS_NEEDS: [Need; 8] = [
     Need::Dataset,
     Need::Browser,
-    Need::Python(&python::ACCELERATE),
+    Need::Python(&python::TRAINER_PACKAGES),
     Need::Python(&python::OLDEST_TORCH),
     Need::Python(&python::TRACKERS),
     Need::Python(&python::NOTEBOOK),
