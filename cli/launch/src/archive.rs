@@ -24,6 +24,7 @@ use convoy_output::eprint_line;
 use tempfile::TempDir;
 
 use outputs::RunOutputs;
+pub use outputs::follow_project;
 
 /// For requests to an in-process coordinator.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use harness::python::ScriptJob;
 use harness::{Site, eventually, files_below};
@@ -31,6 +32,27 @@ fn long_files_of_a_script_are_fetched_shown_and_deleted_only_on_request() {
     };
     check_cluster(&job);
     check_ended_run(&job);
+}
+
+#[test]
+#[ignore = "starts PyTorch"]
+fn long_files_of_the_original_stay_when_those_of_a_copied_project_are_deleted() {
+    let Some(job) = ScriptJob::tiny(CODE) else {
+        return;
+    };
+    let folders = "--set checkpoints.folder=saved --set logging.tensorboard=curves";
+    job.train(&format!("{FLAGS} {folders}"));
+    fs::create_dir(job.path("copy")).unwrap();
+    let originals = [".convoy", "saved", "curves"].map(|name| job.path(name));
+    let mut copy = Command::new("cp");
+    copy.arg("-a").args(&originals).arg(job.path("copy"));
+    assert!(copy.status().unwrap().success());
+    let before = originals.each_ref().map(|folder| files_below(folder));
+
+    let remove = "rm train-1 --work-dir copy/.convoy --files --models";
+    job.expect(remove, 0, &[]);
+    assert_eq!(originals.map(|folder| files_below(&folder)), before);
+    assert!(!job.path("copy/saved/train-1").exists());
 }
 
 fn check_cluster(job: &ScriptJob) {

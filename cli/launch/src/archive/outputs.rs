@@ -1,10 +1,10 @@
-//! Reads the output files of ended runs directly from their folders, since their agents are gone.
+//! Finds and reads the output files of ended runs in their folders, since their agents are gone.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use convoy_checkpoint::{configured_root, owner_of};
-use convoy_cleanup::{OutputFolder, WorkFolder};
+use convoy_cleanup::{CleanupPlan, OutputFolder, WorkFolder};
 use convoy_common::ids::JobId;
 use convoy_common::owner::OwnerToken;
 use convoy_common::spec::JobSpec;
@@ -30,18 +30,49 @@ impl LocalOutputs for RunOutputs {
     }
 }
 
+/// Points `plan` at the checkpoints in the project that has `work_dir`. The work folder of a copied
+/// project still has the paths of the original, whose files must stay.
+pub fn follow_project(plan: &mut CleanupPlan) -> anyhow::Result<()> {
+    let (work_dir, job) = (&plan.work_dir, &plan.job);
+    let (Some(token), Ok(backup)) = (plan.token, super::read(work_dir, job)) else {
+        return Ok(());
+    };
+    let Some(archived) = backup.cluster.job(job) else {
+        return Ok(());
+    };
+    let Some(spec) = spec_in_project(work_dir, job, archived.spec.json())? else {
+        return Ok(());
+    };
+    let root = configured_root(&spec.checkpoints.folder);
+    if OutputFolder::find(root, job, token, &[])?.is_some() {
+        plan.checkpoints = Some(root.to_owned());
+        if let Some(folder) = &spec.logging.tensorboard {
+            plan.tensorboard_dir = Some(configured_root(folder).to_owned());
+        }
+    }
+    Ok(())
+}
+
+/// The submitted spec, with its relative paths below the present place of its project.
+fn spec_in_project(work_dir: &Path, job: &JobId, json: &str) -> anyhow::Result<Option<JobSpec>> {
+    let Ok(spec_folder) = super::spec_folder(work_dir, job) else {
+        return Ok(None);
+    };
+    let mut spec = JobSpec::from_json(json)?;
+    spec.resolve_paths(&spec_folder);
+    Ok(Some(spec))
+}
+
 impl RunOutputs {
     /// The run's folder moves with its project, or else is still where it was written.
     fn find(&self, job: &JobId, spec_json: &str) -> anyhow::Result<Option<OutputFolder>> {
         let Some(token) = owner_of(&self.work_dir.join(job.as_str()))? else {
             return Ok(None);
         };
-        if let Ok(spec_folder) = super::spec_folder(&self.work_dir, job) {
-            let mut spec = JobSpec::from_json(spec_json)?;
-            spec.resolve_paths(&spec_folder);
-            if let Some(folder) = self.find_by_spec(&spec, job, token)? {
-                return Ok(Some(folder));
-            }
+        if let Some(spec) = spec_in_project(&self.work_dir, job, spec_json)?
+            && let Some(folder) = self.find_by_spec(&spec, job, token)?
+        {
+            return Ok(Some(folder));
         }
         let work_folders = WorkFolder::list(&self.work_dir, None, |id| id == job)?;
         // A run whose workers never started has no such spec, and no files either.

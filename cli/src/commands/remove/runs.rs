@@ -151,6 +151,7 @@ fn remove_run(
         }
     };
     let mut plan = folder.plan(options.models, convoy_launch::run::best_step(&folder.path))?;
+    convoy_launch::archive::follow_project(&mut plan)?;
     plan.deletes_outputs = selection.includes_outputs();
     // Remove this first, so that the run can't be resumed while its checkpoints are being deleted.
     let journal = remove_coordinator_data(&folder.path, options.dry_run)?;
