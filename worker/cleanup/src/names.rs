@@ -103,9 +103,11 @@ pub fn is_copied_by_drains(path: &Path, is_work_folder: bool) -> bool {
 
 /// Whether the entry at `path` in a job's checkpoint folder is the script's, or may hold its files.
 pub(crate) fn is_output(path: &Path, is_work_folder: bool) -> bool {
-    let is_state_of_run = is_work_folder && path.starts_with(COORDINATOR_FOLDER);
+    // The folder may be the work folder of another node.
+    let may_have_secrets =
+        path.to_str().is_some_and(is_record) || path.starts_with(COORDINATOR_FOLDER);
     let is_losses = path.to_str().is_some_and(is_loss_file);
-    is_copied_by_drains(path, is_work_folder) && !is_state_of_run && !is_losses
+    is_copied_by_drains(path, is_work_folder) && !may_have_secrets && !is_losses
 }
 
 #[cfg(test)]

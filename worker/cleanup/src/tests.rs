@@ -438,9 +438,16 @@ fn files_of_a_script_are_deleted_only_in_the_jobs_own_folder() {
         write(&folder.join("notes.txt"), "text");
         let nested = disk.claim("saved/mine-1/nested", Some(OTHER_TOKEN));
         write(&nested.join("mine-1/notes.txt"), "another job's");
+        let unmarked = disk.claim("saved/mine-1/older", None);
+        save_checkpoint(&unmarked, 1, true);
+        let fallback = folder.join(convoy_checkpoint::fallback_root_name(OTHER_TOKEN));
+        write(&fallback.join("other-2/notes.txt"), "another job's");
         let mut plan = disk.plan(KeepCheckpoints::Nothing);
         plan.deletes_outputs = true;
         clean_ok(&plan);
+        let checkpoint = checkpoint_folder(&unmarked, &job(), StepIndex(1));
+        assert!(checkpoint.join(MANIFEST_FILE).exists());
+        assert!(fallback.join("other-2/notes.txt").exists());
         assert_eq!(folder.join("notes.txt").exists(), token != Some(OWN_TOKEN));
         assert!(nested.join("mine-1/notes.txt").exists());
     }

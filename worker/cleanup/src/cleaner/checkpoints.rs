@@ -9,7 +9,7 @@ use convoy_files::FileError;
 use convoy_proto::v1::FileKind;
 use rustix::fs::FileType;
 
-use super::{Cleaner, JobFolder, file_group};
+use super::{Cleaner, JobFolder, file_group, push_message};
 use crate::folder::{Entry, Folder};
 use crate::{KeepCheckpoints, OwnershipEvidence, names};
 
@@ -58,8 +58,11 @@ impl Cleaner<'_> {
             self.output_folder = job.folder.path.canonicalize().ok();
         }
         // These go first, since a script may have written into the folders of checkpoints.
-        if job.has_owner && self.plan.deletes_outputs {
-            self.clean_outputs(&job.folder)?;
+        if job.has_owner
+            && self.plan.deletes_outputs
+            && let Err(error) = self.clean_outputs(&job.folder)
+        {
+            push_message(&mut self.report.errors, error.to_string());
         }
         let mut steps = self.list_steps(&job.folder)?;
         let total = steps.len();

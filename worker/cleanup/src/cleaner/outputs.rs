@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use convoy_checkpoint::OWNER_FILE;
+use convoy_checkpoint::{MANIFEST_FILE, OWNER_FILE, parse_fallback_root_name};
 use convoy_files::FileError;
 use convoy_proto::v1::{FileGroup, FileKind};
 
@@ -46,7 +46,7 @@ impl Cleaner<'_> {
             }
             if !entry.metadata.is_dir() {
                 self.delete_output(root, &entry, group)?;
-            } else if root.open_file(&entry.path.join(OWNER_FILE)).is_ok() {
+            } else if belongs_to_a_job(root, &entry.path) {
                 walk.skip_folder();
                 self.note_skipped(job, &format!("{:?} is the folder of a job", entry.path));
             } else {
@@ -92,4 +92,16 @@ impl Cleaner<'_> {
             let _ = root.with_entry(path, false, |folder| fs::remove_dir(folder));
         }
     }
+}
+
+/// Another job may keep its checkpoints below this job's folder. One of an older build has no owner
+/// file.
+fn belongs_to_a_job(root: &OpenFolder, folder: &Path) -> bool {
+    let name = folder.file_name().unwrap_or_default().to_string_lossy();
+    let has_file = |name: &str| root.open_file(&folder.join(name)).is_ok();
+    let is_nested = folder.parent() != Some(Path::new(""));
+    let is_checkpoint = names::parse_step(&name).is_some() && has_file(MANIFEST_FILE);
+    has_file(OWNER_FILE)
+        || parse_fallback_root_name(&name).is_some()
+        || (is_nested && is_checkpoint)
 }

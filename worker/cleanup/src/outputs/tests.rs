@@ -70,6 +70,14 @@ fn convoys_own_files_and_links_are_neither_listed_nor_read() {
 }
 
 #[test]
+fn secrets_are_not_read_from_the_work_folder_of_another_node() {
+    let (_root, mut folder) = folder_with(&["spec.json", "coordinator/key", "plots/spec.json"]);
+    folder.is_work_folder = false;
+    assert_eq!(list_all(&folder, None), ["plots/spec.json"]);
+    assert!(folder.read("spec.json".as_ref(), 0).is_err());
+}
+
+#[test]
 fn pages_list_each_file_once() {
     // As bytes, `a.b/` would sort before `a/`.
     let path = |folder, index| format!("{folder}/{index:0250}");
