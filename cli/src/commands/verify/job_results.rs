@@ -62,7 +62,7 @@ impl JobResults {
         let mut changed_versions = Vec::new();
         let mut has_other_hardware = false;
         if let Some((there, here)) = recorded.zip(original.loaded.script.as_ref()) {
-            has_other_hardware = there.kernels != here.kernels || there.cpu_model != here.cpu_model;
+            has_other_hardware = there.kernels != here.kernels && there.cpu_model != here.cpu_model;
             for (name, old) in &there.versions {
                 let new = here.versions.get(name).filter(|new| *new != old);
                 changed_versions.extend(new.map(|new| format!("{name} {new} instead of {old}")));
@@ -117,7 +117,10 @@ impl JobResults {
             None => trained.first_and_late(arguments.steps),
         };
         if self.needs_checkpoint && self.skip_reason.is_none() {
-            trained.extend_to_checkpoint(&mut ranges);
+            ensure!(
+                trained.extend_to_checkpoint(&mut ranges),
+                "job {id} has no checkpoint to compare with, and its losses alone prove too little here: try again when it has one"
+            );
         }
         if !self.changed_versions.is_empty() {
             let versions = printable(&short_list(&self.changed_versions));

@@ -46,16 +46,19 @@ impl TrainedSteps<'_> {
         vec![StepRange { to_step, ..first }]
     }
 
-    /// Extends the last range to its next checkpoint, unless some range reaches one.
-    pub(super) fn extend_to_checkpoint(&self, ranges: &mut [StepRange]) {
+    /// Extends the last range to its next checkpoint, unless some range reaches one. Returns
+    /// whether one does then.
+    #[must_use]
+    pub(super) fn extend_to_checkpoint(&self, ranges: &mut [StepRange]) -> bool {
         let next = |range: &StepRange| self.checkpoints.range(range.from_step + 1..).next();
         let reaches = |range: &StepRange| next(range).is_some_and(|step| *step <= range.to_step);
         if ranges.iter().any(reaches) {
-            return;
+            return true;
         }
         if let Some(range) = ranges.iter_mut().rfind(|range| next(range).is_some()) {
             range.to_step = next(range).copied().unwrap_or(range.to_step);
         }
+        ranges.iter().any(reaches)
     }
 
     fn after_checkpoint_before(&self, step: u64, length: u64) -> StepRange {
@@ -86,7 +89,7 @@ mod tests {
         };
         let mut ranges = trained.first_and_late(50);
         assert_eq!(bounds(&ranges), [(0, 50), (800, 850)]);
-        trained.extend_to_checkpoint(&mut ranges);
+        assert!(trained.extend_to_checkpoint(&mut ranges));
         assert_eq!(bounds(&ranges), [(0, 50), (800, 1_000)]);
         assert_eq!(bounds(&trained.first_and_late(800)), [(0, 1_000)]);
         assert_eq!(bounds(&trained.around(700, 50)), [(0, 1), (600, 700)]);
@@ -100,7 +103,7 @@ mod tests {
             checkpoints: &BTreeSet::new(),
         };
         let mut ranges = trained.first_and_late(50);
-        trained.extend_to_checkpoint(&mut ranges);
+        assert!(!trained.extend_to_checkpoint(&mut ranges));
         assert_eq!(bounds(&ranges), [(30, 40)]);
     }
 }
