@@ -126,13 +126,15 @@ fn nodes_of(job: &Job, cluster: &Cluster) -> v1::OutputNodes {
     let holders = job.file_copies.iter().flat_map(|copy| &copy.holder);
     let mut nodes: BTreeSet<&NodeId> = past.chain(present).chain(holders).collect();
     nodes.retain(|node| job.may_have_files_on(node));
-    if job.has_unrecorded_nodes() {
+    let is_alive = |node: &NodeId| cluster.node(node).is_some_and(Node::is_alive);
+    let are_all_away = !nodes.iter().any(|node| is_alive(node));
+    if job.has_unrecorded_nodes() || (are_all_away && job.has_shared_folder()) {
         let alive = cluster.nodes().filter(|(_, node)| node.is_alive());
         nodes.extend(alive.map(|(id, _)| id));
     }
     let mut found = v1::OutputNodes::default();
     for node in nodes {
-        if cluster.node(node).is_some_and(Node::is_alive) {
+        if is_alive(node) {
             found.node_ids.push(node.to_string());
         } else if !job.are_files_copied_from(node, cluster) {
             found.absent_node_ids.push(node.to_string());

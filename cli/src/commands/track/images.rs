@@ -31,9 +31,9 @@ pub(super) struct ImageMerger {
     rows: Vec<Row>,
     /// The images before this step have been sent.
     next_step: u64,
-    /// Lists in a row that lacked a node. Only the first few are repeated, since the node may never
-    /// return.
-    incomplete_lists: u32,
+    /// Lists in a row that lacked a node, by the absent nodes and the number of errors. Only the
+    /// first few of each kind are repeated, since the node may never return.
+    incomplete_lists: BTreeMap<(Vec<String>, usize), u32>,
 }
 
 impl ImageMerger {
@@ -103,15 +103,17 @@ impl ImageMerger {
         let absent = listing.absent_nodes.iter();
         let absent = absent.map(|node| format!("node {node} is away"));
         let Some(reason) = absent.chain(listing.errors.iter().cloned()).next() else {
-            self.incomplete_lists = 0;
+            self.incomplete_lists.clear();
             return Ok(Some(listing));
         };
-        self.incomplete_lists = self.incomplete_lists.saturating_add(1);
-        if self.incomplete_lists == MAX_ATTEMPTS {
+        let kind = (listing.absent_nodes.clone(), listing.errors.len());
+        let attempts = self.incomplete_lists.entry(kind).or_default();
+        *attempts = attempts.saturating_add(1);
+        if *attempts == MAX_ATTEMPTS {
             let reason = one_line(&reason);
             eprint_line(format_args!("warning: images may be left out: {reason}"));
         }
-        Ok((self.incomplete_lists >= MAX_ATTEMPTS).then_some(listing))
+        Ok((*attempts >= MAX_ATTEMPTS).then_some(listing))
     }
 }
 
