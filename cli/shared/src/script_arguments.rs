@@ -129,6 +129,9 @@ fn new_option(name: &str, value: &str) -> Result<Vec<String>, String> {
     match value {
         "" => Err(format!("python.arguments has no option {name} to remove")),
         "true" if name.starts_with('-') => Ok(vec![name.to_owned()]),
+        "false" if name.starts_with('-') => Err(format!(
+            "python.arguments has no flag {name} to remove; if that option takes a value, write {KEY_PREFIX}{name}=False"
+        )),
         _ if name.starts_with(['-', '+']) => Ok(vec![format!("{name}={value}")]),
         _ => Err(format!(
             "python.arguments has no option {name}; to add one, write {KEY_PREFIX}--{name}={value}, or for Hydra '{KEY_PREFIX}\"++{name}\"={value}'"
@@ -162,7 +165,7 @@ mod tests {
             ("--amp --lr 1", "lr", "", "--amp"),
             ("--lr 1", "--amp", "true", "--lr 1 --amp"),
             ("--lr 1", "--decay", "0", "--lr 1 --decay=0"),
-            ("--lr 1", "--shuffle", "false", "--lr 1 --shuffle=false"),
+            ("--lr 1", "--shuffle", "False", "--lr 1 --shuffle=False"),
             ("a=1", "++b", "2", "a=1 ++b=2"),
         ] {
             assert_eq!(edited(line, name, value).as_deref(), Ok(expected));
@@ -173,6 +176,7 @@ mod tests {
     fn unknown_or_ambiguous_option_is_refused() {
         let unknown = edited("--lr 1", "rate", "2").unwrap_err();
         assert!(unknown.contains("python.arguments.--rate=2"), "{unknown}");
+        assert!(edited("--lr 1", "--amp", "false").is_err());
         assert!(edited("--amp data", "amp", "false").is_err());
         let ambiguous = edited("--lr 1 data", "lr", "2").unwrap_err();
         assert!(ambiguous.contains("--lr=VALUE"), "{ambiguous}");
