@@ -9,6 +9,8 @@ use super::escape;
 
 /// More names would hide the picture. The legend and the tooltips still have them.
 const MAX_NAMED_BOXES: usize = 8;
+/// A depth map of integers may pass for a mask with thousands of classes.
+const MAX_LEGEND_CLASSES: usize = 100;
 
 pub(super) fn has_targets(picture: &Picture) -> bool {
     !picture.boxes().is_empty() || picture.mask_urls().next().is_some()
@@ -62,8 +64,10 @@ pub(super) fn legend(picture: &Picture, class_names: &[String]) -> String {
             times.unwrap_or_default()
         )
     };
-    let entries = String::from_iter(box_counts.into_iter().map(entry));
-    format!("<p>{entries}</p>")
+    let others = box_counts.len().saturating_sub(MAX_LEGEND_CLASSES);
+    let others = (others > 0).then(|| format!(" and {others} more"));
+    let entries = String::from_iter(box_counts.into_iter().take(MAX_LEGEND_CLASSES).map(entry));
+    format!("<p>{entries}{}</p>", others.unwrap_or_default())
 }
 
 fn colour(class: usize) -> String {

@@ -12,6 +12,8 @@ from torch.utils.data import ConcatDataset, Subset
 
 # Larger images are shrunk before they are passed on as lists.
 MAX_IMAGE_SIDE = 160
+# These masks of Hugging Face's processors mark padding, not classes.
+PADDING_MASKS = ("['pixel_mask']", "['attention_mask']")
 # Label smoothing puts a few nodes between the loss and the likelihood.
 MAX_SEARCHED_NODES = 8
 # The value of unlabelled pixels in Pascal VOC, Cityscapes and torchvision's references.
@@ -65,7 +67,7 @@ def named_tensors(value: Any, path: str) -> Iterator[tuple[str, Tensor]]:
 
 def find_images(batch: Any, samples: int, with_targets: bool = True) -> list[Image]:
     """The first tensor that is a batch of images, or else the first image of each sample."""
-    tensors = [tensor for _, tensor in named_tensors(batch, "") if tensor.numel()]
+    tensors = [tensor for path, tensor in named_tensors(batch, "") if tensor.numel() and not path.endswith(PADDING_MASKS)]
     stacked = next((tensor for tensor in tensors if tensor.ndim == 4 and len(tensor) == samples), None)
     single = [tensor for tensor in tensors if tensor.ndim == 3 and len(tensor) <= 4 and tensor.is_floating_point()]
     if stacked is None and len(single) < samples:
