@@ -16,6 +16,9 @@ class Module(lightning.LightningModule):
         self.learning_rate = learning_rate
         self.layer = nn.Linear(8, 4)
 
+    def setup(self, stage):
+        self.is_first = self.global_rank == 0
+
     def training_step(self, batch, index):
         return nn.functional.cross_entropy(self.layer(batch[0]), batch[1], label_smoothing=0.05 * self.current_epoch)
 

@@ -121,6 +121,11 @@ fn long_devices_of_a_lightning_trainer_multiply_its_batch_and_need_not_exist() {
     if let Some(job) = lightning_job() {
         let lines = ["global_batch = 12", "data_shards = 4"];
         write_spec(&job, "--lr 0.1 --gpus 2", &lines);
+        job.expect(
+            "validate train.toml",
+            0,
+            &["global_rank, which is always 0"],
+        );
     }
 }
 

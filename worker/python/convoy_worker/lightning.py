@@ -47,16 +47,23 @@ LOADER_PARAMETERS = {"batch_size": "training.global_batch", "num_workers": "trai
 
 
 class Trainer(SimpleNamespace):
-    """What hooks see as `self.trainer`: one device, so that nothing depends on the workers."""
+    """What hooks see as `self.trainer`. Nothing in it depends on the workers: it has one device,
+    unless the script states their number or has ranks.
+    """
 
     world_size = num_devices = num_nodes = accumulate_grad_batches = 1
-    global_rank = local_rank = node_rank = 0
     is_global_zero = training = True
     validating = sanity_checking = testing = predicting = fast_dev_run = False
     logger = progress_bar_callback = None
     loggers = callbacks = ()
 
+    def on_rank_read(self, name: str) -> None:
+        """Does nothing, since rank 0 is the only one."""
+
     def __getattr__(self, name: str) -> Any:
+        if name in ("global_rank", "local_rank", "node_rank"):
+            self.on_rank_read(name)
+            return 0
         if name in ("current_epoch", "global_step"):
             raise ScriptError(f"{name} is unknown while data are loaded: give the data set a method set_epoch(epoch)")
         raise AttributeError(f"self.trainer.{name} is not available here, since Convoy runs no Trainer: pass the value to the constructor")
@@ -353,7 +360,8 @@ class Adapter:
     def loss(self, model: Any, batch: Any, progress: Any) -> Any:
         self.enter(model, progress, training=True)
         with self.collecting_values() as values:
-            output = call_step(model.training_step, self.transfer(model, batch), progress.step % self.epoch_progress(progress).steps_per_epoch)
+            batch_index = progress.step % self.epoch_progress(progress).steps_per_epoch * model.trainer.accumulate_grad_batches
+            output = call_step(model.training_step, self.transfer(model, batch), batch_index)
         model.trainer.global_step += 1  # As Lightning's schedulers see it.
         self.reset_training_metrics()
         loss = output.get("loss") if isinstance(output, dict) else output

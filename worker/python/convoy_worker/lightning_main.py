@@ -28,6 +28,14 @@ class MainAdapter(Adapter):
             self.trainer.num_devices = devices_per_node(call)
             self.trainer.num_nodes = node_count(call)
             self.trainer.world_size = self.trainer.num_devices * self.trainer.num_nodes
+            self.trainer.on_rank_read = self.check_rank_read
+
+    def check_rank_read(self, name: str) -> None:
+        if self.trainer.world_size > 1:
+            self.script.warn_once(
+                f"the script reads {name}, which is always 0 here, though world_size is {self.trainer.world_size}. "
+                "If it selects samples by rank, the others are never trained: give Convoy the whole data set"
+            )
 
     def find_sources(self) -> None:
         arguments = self.call.arguments

@@ -1,6 +1,7 @@
 """Reads the recipe of a Lightning `Trainer`."""
 
 import math
+import re
 from typing import Any
 
 from torch.utils import data
@@ -119,7 +120,8 @@ class LightningRecipe:
     def is_validation_metric(self, name: str) -> bool:
         """The names of the metrics are not known yet, so this goes by convention."""
         has_validation = type(self.module).validation_step is not lightning_package(self.module).LightningModule.validation_step
-        return has_validation and "train" not in name.lower() and name not in ("step", "epoch", "global_step")
+        is_of_training = re.search(r"(?<![a-z])train", name.lower())
+        return has_validation and not is_of_training and name not in ("step", "epoch", "global_step")
 
 
 def devices_per_node(call: TrainerCall) -> int:
