@@ -1,5 +1,5 @@
-"""Measures what ten logged values cost: every second step returns them, and the last step prints the
-times of both kinds.
+"""Measures what ten logged values cost: half of the steps return them, and the last step prints the
+ratio of the times.
 """
 
 import itertools
@@ -29,10 +29,15 @@ def optimizer(model: nn.Module, steps: int) -> Any:
     return torch.optim.SGD(model.parameters(), 0.01)
 
 
+def has_values(step: int) -> bool:
+    """True for one step of each pair, as often for the first as for the second."""
+    return step.bit_count() % 2 == 1
+
+
 def loss(model: nn.Module, batch: list[Tensor], progress: Any) -> Any:
     losses = nn.functional.cross_entropy(model(batch[0]), batch[1], reduction="none")
     values = {f"term {index}": losses[index] for index in range(VALUES)}
-    return {"loss": losses.mean(), **values} if progress.step % 2 else losses.mean()
+    return {"loss": losses.mean(), **values} if has_values(progress.step) else losses.mean()
 
 
 def after_step(model: nn.Module, progress: Any) -> None:
@@ -40,7 +45,11 @@ def after_step(model: nn.Module, progress: Any) -> None:
     if len(ends) < progress.steps:
         return
     seconds = [later - earlier for earlier, later in itertools.pairwise(ends[UNTIMED_STEPS - 1 :])]
-    plain = seconds[0::2]
-    logging = seconds[1::2]
-    ratio = statistics.median(with_values / without for without, with_values in zip(plain, logging, strict=True))
-    print(f"a step takes {1000 * statistics.median(plain):.1f} ms, and {ratio:.4f} of that with {VALUES} values")
+    # Even and odd steps differ in their time, so each order of a pair gets its own median.
+    ratios: dict[bool, list[float]] = {False: [], True: []}
+    for index in range(0, len(seconds), 2):
+        first, second = seconds[index : index + 2]
+        first_has_values = has_values(UNTIMED_STEPS + index)
+        ratios[first_has_values].append(first / second if first_has_values else second / first)
+    ratio = statistics.geometric_mean(map(statistics.median, ratios.values()))
+    print(f"a step takes {1000 * statistics.median(seconds):.1f} ms, and {ratio:.4f} of that with {VALUES} values")
