@@ -381,8 +381,13 @@ fn old_work_folder_does_not_adopt_newer_checkpoints() {
 
 #[test]
 fn cleaning_a_copied_run_leaves_the_original_intact() {
+    check_cleaning_of_a_copy("work");
+    check_cleaning_of_a_copy("curves");
+}
+
+fn check_cleaning_of_a_copy(tensorboard: &str) {
     let (original, copy) = (Disk::new(), Disk::new());
-    let curves = format!("[logging]\ntensorboard = {:?}", original.path("work"));
+    let curves = format!("[logging]\ntensorboard = {:?}", original.path(tensorboard));
     original.write_job_files(Some(OWN_TOKEN), "saved", &curves);
     write(&original.path("work/mine-1/logs/agent.log"), "of a run");
     let before = original.files();

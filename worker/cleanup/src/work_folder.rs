@@ -166,15 +166,31 @@ impl WorkFolder {
     /// moved or copied. The spec still has the original paths, so cleaning a copy would otherwise
     /// delete the original's files.
     ///
-    /// The original `work_dir` is taken from `tensorboard_dir`, which defaults to it. For example,
-    /// if that is `/old/runs` and `work_dir` is now `/new/runs`, `/old/models` becomes
+    /// For example, if `work_dir` was `/old/runs` and is now `/new/runs`, `/old/models` becomes
     /// `/new/models`.
     fn relocated(&self, root: &Path, tensorboard_dir: &Path) -> Option<PathBuf> {
-        if !self.is_run || tensorboard_dir.file_name() != self.work_dir.file_name() {
+        if !self.is_run {
             return None;
         }
-        let relative = root.strip_prefix(tensorboard_dir.parent()?).ok()?;
+        let original = self.original_work_dir(root, tensorboard_dir)?;
+        let relative = root.strip_prefix(original.parent()?).ok()?;
         Some(self.work_dir.parent()?.join(relative))
+    }
+
+    /// That is `tensorboard_dir`, unless the spec has set it. Then it is looked for beside `root`
+    /// and the folders above that.
+    fn original_work_dir(&self, root: &Path, tensorboard_dir: &Path) -> Option<PathBuf> {
+        let name = self.work_dir.file_name()?;
+        if tensorboard_dir.file_name() == Some(name) {
+            return Some(tensorboard_dir.to_owned());
+        }
+        let token = owner_of(&self.path).ok()??;
+        let has_job = |work_dir: &PathBuf| {
+            owner_of(&work_dir.join(self.job.as_str())).is_ok_and(|owner| owner == Some(token))
+        };
+        root.ancestors()
+            .map(|folder| folder.join(name))
+            .find(has_job)
     }
 
     /// Reads the spec that the job's workers used, which has absolute paths.
