@@ -56,13 +56,12 @@ class Trainer(SimpleNamespace):
     validating = sanity_checking = testing = predicting = fast_dev_run = False
     logger = progress_bar_callback = None
     loggers = callbacks = ()
-
-    def on_rank_read(self, name: str) -> None:
-        """Does nothing, since rank 0 is the only one."""
+    on_rank_read: Callable[[str], None] | None = None
 
     def __getattr__(self, name: str) -> Any:
         if name in ("global_rank", "local_rank", "node_rank"):
-            self.on_rank_read(name)
+            if self.on_rank_read:
+                self.on_rank_read(name)
             return 0
         if name in ("current_epoch", "global_step"):
             raise ScriptError(f"{name} is unknown while data are loaded: give the data set a method set_epoch(epoch)")
