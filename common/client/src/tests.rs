@@ -183,8 +183,9 @@ async fn unreachable_error_names_the_address_and_the_failures() {
         )),
         "{text}"
     );
+    // The deadline may cut the last attempt short, which adds a failure of another kind.
     assert!(
-        text.contains("onnection refused") && text.ends_with("times)"),
+        text.contains("onnection refused") && text.contains(" times)"),
         "{text}"
     );
 }
