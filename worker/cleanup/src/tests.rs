@@ -404,6 +404,24 @@ fn check_cleaning_of_a_copy(tensorboard: &str) {
 }
 
 #[test]
+fn copy_of_a_run_with_a_nested_work_dir_plans_to_clean_its_own_checkpoints() {
+    let (original, copy) = (Disk::new(), Disk::new());
+    let curves = format!("[logging]\ntensorboard = {:?}", original.path("out/work"));
+    original.write_job_files(Some(OWN_TOKEN), "saved", &curves);
+    let spec = fs::read_to_string(original.path("work/mine-1/spec.json")).unwrap();
+    for disk in [&original, &copy] {
+        let work = disk.claim("out/work", Some(OWN_TOKEN));
+        write(&work.join("mine-1/spec.json"), &spec);
+        write(&work.join("mine-1/logs/agent.log"), "of a run");
+    }
+    for disk in [&original, &copy] {
+        let folders = WorkFolder::list(&disk.path("out/work"), None, |_| true).unwrap();
+        let plan = folders[0].plan(true, None).unwrap();
+        assert_eq!(plan.checkpoints, Some(disk.path("saved")));
+    }
+}
+
+#[test]
 fn files_of_a_script_are_named_and_kept_until_the_plan_asks_for_them() {
     for checkpoints in ["saved", "work"] {
         let disk = Disk::new();

@@ -172,25 +172,31 @@ impl WorkFolder {
         if !self.is_run {
             return None;
         }
-        let original = self.original_work_dir(root, tensorboard_dir)?;
-        let relative = root.strip_prefix(original.parent()?).ok()?;
+        self.relocated_by_default_folder(root, tensorboard_dir)
+            .or_else(|| self.relocated_by_original(root))
+    }
+
+    /// Unless the spec has set it, `tensorboard_dir` is the original `work_dir`.
+    fn relocated_by_default_folder(&self, root: &Path, tensorboard_dir: &Path) -> Option<PathBuf> {
+        if tensorboard_dir.file_name() != self.work_dir.file_name() {
+            return None;
+        }
+        let relative = root.strip_prefix(tensorboard_dir.parent()?).ok()?;
         Some(self.work_dir.parent()?.join(relative))
     }
 
-    /// That is `tensorboard_dir`, unless the spec has set it. Then it is looked for beside `root`
-    /// and the folders above that.
-    fn original_work_dir(&self, root: &Path, tensorboard_dir: &Path) -> Option<PathBuf> {
-        let name = self.work_dir.file_name()?;
-        if tensorboard_dir.file_name() == Some(name) {
-            return Some(tensorboard_dir.to_owned());
-        }
+    /// Looks above `root` for a project that has this job's work folder at the same relative path.
+    fn relocated_by_original(&self, root: &Path) -> Option<PathBuf> {
         let token = owner_of(&self.path).ok()??;
-        let has_job = |work_dir: &PathBuf| {
-            owner_of(&work_dir.join(self.job.as_str())).is_ok_and(|owner| owner == Some(token))
-        };
-        root.ancestors()
-            .map(|folder| folder.join(name))
-            .find(has_job)
+        for original in root.ancestors() {
+            for project in self.work_dir.ancestors().skip(1) {
+                let work_folder = original.join(self.path.strip_prefix(project).ok()?);
+                if owner_of(&work_folder).is_ok_and(|owner| owner == Some(token)) {
+                    return Some(project.join(root.strip_prefix(original).ok()?));
+                }
+            }
+        }
+        None
     }
 
     /// Reads the spec that the job's workers used, which has absolute paths.
