@@ -173,7 +173,10 @@ class Mlflow:
 
     @staticmethod
     def key(name: str) -> str:
-        return as_path(re.sub(r"[^\w./ -]", "_", name))
+        key = as_path(re.sub(r"[^\w./ -]", "_", name))
+        # The file store can't have both "train/loss" and a script's "train/loss/box".
+        group, slash, rest = key.partition("/")
+        return group + slash + rest.replace("/", ".") if group == "train" else key
 
     @staticmethod
     def is_transient(error: Exception) -> bool:

@@ -111,6 +111,7 @@ def every_name_becomes_a_path_that_mlflow_accepts():
     for name in ["train/a//b", "train/../x", "train/a/", "train/.", "..x", "/a", "."]:
         key = exporter.Mlflow.key(name)
         assert key == posixpath.normpath(key) and not key.startswith(("..", "/")) and key != ".", key
+    assert exporter.Mlflow.key("train/loss/box") == "train/loss.box"
     assert exporter.Mlflow.key("test/top.5 a") == "test/top.5 a"
 
 
