@@ -188,8 +188,10 @@ impl WorkFolder {
     /// Looks above `root` for a project that has this job's work folder at the same relative path.
     fn relocated_by_original(&self, root: &Path) -> Option<PathBuf> {
         let token = owner_of(&self.path).ok()??;
+        let projects = Vec::from_iter(self.work_dir.ancestors().skip(1));
         for original in root.ancestors() {
-            for project in self.work_dir.ancestors().skip(1) {
+            // The longest path comes first, since a shorter one may lead to yet another copy.
+            for project in projects.iter().rev() {
                 let work_folder = original.join(self.path.strip_prefix(project).ok()?);
                 if owner_of(&work_folder).is_ok_and(|owner| owner == Some(token)) {
                     return Some(project.join(root.strip_prefix(original).ok()?));
