@@ -103,11 +103,13 @@ pub fn is_copied_by_drains(path: &Path, is_work_folder: bool) -> bool {
 
 /// Whether the entry at `path` in a job's checkpoint folder is the script's, or may hold its files.
 pub(crate) fn is_output(path: &Path, is_work_folder: bool) -> bool {
-    // The folder may be the work folder of another node.
-    let may_have_secrets =
-        path.to_str().is_some_and(is_record) || path.starts_with(COORDINATOR_FOLDER);
     let is_losses = path.to_str().is_some_and(is_loss_file);
-    is_copied_by_drains(path, is_work_folder) && !may_have_secrets && !is_losses
+    is_copied_by_drains(path, is_work_folder) && !may_have_secrets(path) && !is_losses
+}
+
+/// Holds in any checkpoint folder, since that may be the work folder of another node.
+pub(crate) fn may_have_secrets(path: &Path) -> bool {
+    path.to_str().is_some_and(is_record) || path.starts_with(COORDINATOR_FOLDER)
 }
 
 #[cfg(test)]

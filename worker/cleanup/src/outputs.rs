@@ -22,7 +22,7 @@ use convoy_common::output_files::{
 use convoy_common::owner::{Adoption, OwnerToken};
 use convoy_proto::v1;
 
-use crate::names::{is_output, is_temporary};
+use crate::names::{is_output, is_temporary, may_have_secrets};
 use crate::open_folder::{MAX_ENTRIES, OpenFolder, too_many_entries};
 
 /// More than an encoded `OutputFile` needs besides its path.
@@ -123,10 +123,12 @@ impl OutputFolder {
         })
     }
 
-    /// A temporary file is incomplete, and is about to get another name.
+    /// A temporary file is incomplete, and is about to get another name. A drain's copy of a file
+    /// with secrets is deleted like an output file, but never read.
     fn is_readable(&self, path: &Path) -> bool {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        is_output(path, self.is_work_folder) && !is_temporary(&name)
+        let (_, original) = split_drained(path);
+        is_output(path, self.is_work_folder) && !is_temporary(&name) && !may_have_secrets(original)
     }
 }
 

@@ -78,6 +78,21 @@ fn secrets_are_not_read_from_the_work_folder_of_another_node() {
 }
 
 #[test]
+fn secrets_are_not_read_from_the_copies_of_drains() {
+    let hidden = [
+        "drained-nodes/n1/spec.json",
+        "drained-nodes/n1/state.backup",
+        "drained-nodes/n1/coordinator/key",
+    ];
+    let shown = ["drained-nodes/n1/plots/spec.json"];
+    let (_root, folder) = folder_with(&[&hidden[..], &shown].concat());
+    assert_eq!(list_all(&folder, None), shown);
+    for path in hidden {
+        assert!(folder.read(path.as_ref(), 0).is_err(), "{path}");
+    }
+}
+
+#[test]
 fn pages_list_each_file_once() {
     // As bytes, `a.b/` would sort before `a/`.
     let path = |folder, index| format!("{folder}/{index:0250}");
