@@ -26,6 +26,8 @@ MAX_RETRY_SECONDS = 30
 MAX_ATTEMPTS_BEFORE_SUCCESS = 30
 # About 5 minutes. Each follows a request that succeeded, so only the artifact store can be away.
 MAX_UPLOAD_ATTEMPTS = 15
+# About 13 minutes. A server that opens the run each time, and then fails on the same message, has no outage.
+MAX_REJECTIONS = 30
 
 
 class Job(TypedDict):
@@ -129,7 +131,7 @@ class Mlflow:
 
     def log(self, rows: list[dict[str, Any]], tags: dict[str, str]) -> None:
         # With a fixed time, the server drops a point that arrives twice, as from two hosts.
-        metrics = [self.entities.Metric(self.key(name), value, self.timestamp, row["step"]) for row in rows for name, value in points(row).items()]
+        metrics = [self.entities.Metric(key, value, self.timestamp, row["step"]) for row in rows for key, value in self.keyed_points(row)]
         self.client.log_batch(self.run, metrics, tags=[self.entities.RunTag(*tag) for tag in tags.items()], synchronous=True)
 
     def log_image(self, image: Image) -> None:
@@ -173,10 +175,19 @@ class Mlflow:
 
     @staticmethod
     def key(name: str) -> str:
-        key = as_path(re.sub(r"[^\w./ -]", "_", name))
-        # The file store can't have both "train/loss" and a script's "train/loss/box".
-        group, slash, rest = key.partition("/")
-        return group + slash + rest.replace("/", ".") if group == "train" else key
+        return as_path(re.sub(r"[^\w./ -]", "_", name))
+
+    @classmethod
+    def keyed_points(cls, row: dict[str, Any]) -> Iterator[tuple[str, float]]:
+        """The file store can't have both "test/iou" and "test/iou/car", so the latter gets a dot."""
+        keys = {cls.key(name) for name in row}
+        for name, value in points(row).items():
+            key = cls.key(name)
+            group, _, rest = key.partition("/")
+            # A script may log other values in each step, so one row does not show their conflicts.
+            if group == "train" or any(str(folder) in keys for folder in Path(key).parents):
+                key = f"{group}/{rest.replace('/', '.')}"
+            yield key, value
 
     @staticmethod
     def is_transient(error: Exception) -> bool:
@@ -299,6 +310,7 @@ def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]
     images = ImageSender(tracker)
     for message in messages:
         delay = 1
+        rejections = 0
         while os.getppid() == parent:
             try:
                 holder = holder or lock(f"{type(tracker).__name__}-{job['identity']}")
@@ -325,6 +337,11 @@ def export(tracker: Mlflow | Wandb, job: Job, messages: Iterator[dict[str, Any]]
                     failures += 1
                 if not has_opened and failures >= MAX_ATTEMPTS_BEFORE_SUCCESS:
                     raise ExportError(f"the run can't be opened ({failures} attempts): {describe(error)}; {tracker.OPEN_HINT}") from error
+                if last_step is not None:
+                    rejections += 1
+                if rejections >= MAX_REJECTIONS:
+                    cure = "fix what the server's log names, and run `convoy track` again"
+                    raise ExportError(f"the server has rejected the same request {rejections} times: {describe(error)}; {cure}") from error
                 print(f"warning: trying again in {delay} s: {describe(error)}", file=sys.stderr)
                 time.sleep(delay)
                 last_step = None

@@ -111,8 +111,28 @@ def every_name_becomes_a_path_that_mlflow_accepts():
     for name in ["train/a//b", "train/../x", "train/a/", "train/.", "..x", "/a", "."]:
         key = exporter.Mlflow.key(name)
         assert key == posixpath.normpath(key) and not key.startswith(("..", "/")) and key != ".", key
-    assert exporter.Mlflow.key("train/loss/box") == "train/loss.box"
     assert exporter.Mlflow.key("test/top.5 a") == "test/top.5 a"
+
+
+def metric_does_not_become_the_folder_of_another():
+    client, _ = mlflow_client()
+    row = {"step": 5, "epoch": 1, "test/iou": 0.5, "test/iou/car": 0.25, "test/ap/car": 0.75, "train/loss/box": 1}
+    tracker = exporter.Mlflow()
+    tracker.entities.Metric = lambda key, *_: key
+    assert failure(tracker, [{"rows": [row], "tags": {}}]) is None
+    assert client.log_batch.call_args.args[1] == ["test/iou", "test/iou.car", "test/ap/car", "train/loss.box", "epoch"]
+
+
+def points_that_a_working_server_always_rejects_end_the_export():
+    client, _ = mlflow_client()
+
+    def reject_metrics(_run, metrics=(), **_):
+        if metrics:
+            raise ServerError("Not a directory")
+
+    client.log_batch.side_effect = reject_metrics
+    rows = {"rows": [{"step": 5, "epoch": 1}], "tags": {}}
+    assert "Not a directory" in failure(exporter.Mlflow(), [rows])
 
 
 time.sleep = mock.Mock(side_effect=[None] * 1000)
@@ -124,3 +144,5 @@ server_that_has_worked_is_waited_for()
 image_is_sent_once_after_an_outage_and_a_restart()
 images_that_never_arrive_do_not_hold_up_the_curves()
 every_name_becomes_a_path_that_mlflow_accepts()
+points_that_a_working_server_always_rejects_end_the_export()
+metric_does_not_become_the_folder_of_another()
