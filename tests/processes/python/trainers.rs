@@ -60,8 +60,8 @@ fn long_hugging_face_script_runs_unchanged_with_the_results_of_its_trainer() {
          --set python.arguments.max_grad_norm=0 --set python.arguments.--bf16=true";
     let warnings = [
         "training.epochs = 7, but the spec has 6",
-        "does not mean python.clip_norm = 0.05",
-        "means training.precision = \"bf16\"",
+        "does not use python.clip_norm = 0.05",
+        "implies training.precision = \"bf16\"",
     ];
     job.expect(changed, 0, &warnings);
 }

@@ -11,7 +11,7 @@ from .script import Script
 
 # As in `common/src/partition.rs`.
 MIN_SHARD_SAMPLES = 2
-# What a spec means that lacks these keys.
+# The values of these keys in a spec that lacks them.
 DEFAULTS = {"training.drop_last": False, "training.best_is": "highest"}
 OFF_VALUES = (None, "pytorch", "f32")
 # Convoy knows which way these metrics rank.
@@ -24,13 +24,13 @@ class Recipe:
         self.tables = {"python": script.python, "training": script.training}
 
     def state(self, key: str, value: object) -> None:
-        """`convoy new` writes the value. The spec counts if it has another."""
+        """`convoy new` writes the value. A different one in the spec takes precedence."""
         need(key, value)
         table, name = key.split(".")
         given = self.tables[table].get(name, DEFAULTS.get(key))
         if given != value:
             found = "lacks the key" if given is None else f"has {json.dumps(given)}"
-            self.script.warnings.append(f"the script's Trainer means {key} = {json.dumps(value)}, but the spec {found}, and that counts: set this key too")
+            self.script.warnings.append(f"the script's Trainer implies {key} = {json.dumps(value)}, but the spec {found} and takes precedence: set this key")
 
     def state_optional(self, key: str, value: object | None) -> None:
         """None means that the Trainer has this setting turned off."""
@@ -40,7 +40,7 @@ class Recipe:
         table, name = key.split(".")
         given = self.tables[table].get(name)
         if given not in OFF_VALUES:
-            self.script.warnings.append(f"the script's Trainer does not mean {key} = {json.dumps(given)}, but the spec has that, and it counts: remove the key")
+            self.script.warnings.append(f"the script's Trainer does not use {key} = {json.dumps(given)}, but the spec takes precedence: remove the key")
 
     def state_drop_last(self, drops_last: bool, size: int | None) -> None:
         """Only with this key may a data shard have one sample."""
