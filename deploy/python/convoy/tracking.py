@@ -26,7 +26,7 @@ MAX_RETRY_SECONDS = 30
 MAX_ATTEMPTS_BEFORE_SUCCESS = 30
 # About 5 minutes. Each follows a request that succeeded, so only the artifact store can be away.
 MAX_UPLOAD_ATTEMPTS = 15
-# About 13 minutes. A server that opens the run each time, and then fails on the same message, has no outage.
+# About 13 minutes. Each follows a request that succeeded, so the server has no outage.
 MAX_REJECTIONS = 30
 
 
@@ -121,6 +121,7 @@ class Mlflow:
             client.delete_run(self.run)
             raise RetryError("an exporter on another host has just created the run")
         self.images = None
+        self.existing_keys = set(run.data.metrics)
         self.lacks_model = self.MODEL_ERROR_TAG in run.data.tags
         if run.info.status == "FINISHED" and not self.lacks_model:
             return None
@@ -177,15 +178,15 @@ class Mlflow:
     def key(name: str) -> str:
         return as_path(re.sub(r"[^\w./ -]", "_", name))
 
-    @classmethod
-    def keyed_points(cls, row: dict[str, Any]) -> Iterator[tuple[str, float]]:
+    def keyed_points(self, row: dict[str, Any]) -> Iterator[tuple[str, float]]:
         """The file store can't have both "test/iou" and "test/iou/car", so the latter gets a dot."""
-        keys = {cls.key(name) for name in row}
+        keys = {self.key(name) for name in row}
         for name, value in points(row).items():
-            key = cls.key(name)
+            key = self.key(name)
             group, _, rest = key.partition("/")
             # A script may log other values in each step, so one row does not show their conflicts.
-            if group == "train" or any(str(folder) in keys for folder in Path(key).parents):
+            may_conflict = group == "train" or any(str(folder) in keys for folder in Path(key).parents)
+            if may_conflict and key not in self.existing_keys:
                 key = f"{group}/{rest.replace('/', '.')}"
             yield key, value
 

@@ -36,7 +36,7 @@ def failure(tracker, messages):
 def mlflow_client():
     """A server with one run, whose tags and status follow the calls."""
     run = SimpleNamespace(
-        info=SimpleNamespace(run_id="1", status="RUNNING"), data=SimpleNamespace(tags={}, params={})
+        info=SimpleNamespace(run_id="1", status="RUNNING"), data=SimpleNamespace(tags={}, params={}, metrics={})
     )
     client = mock.Mock()
     client.search_runs.return_value = [run]
@@ -123,6 +123,16 @@ def metric_does_not_become_the_folder_of_another():
     assert client.log_batch.call_args.args[1] == ["test/iou", "test/iou.car", "test/ap/car", "train/loss.box", "epoch"]
 
 
+def metric_keeps_the_name_that_its_run_has():
+    client, run = mlflow_client()
+    run.data.metrics["test/iou/car"] = 0.125
+    row = {"step": 5, "epoch": 1, "test/iou": 0.5, "test/iou/car": 0.25}
+    tracker = exporter.Mlflow()
+    tracker.entities.Metric = lambda key, *_: key
+    assert failure(tracker, [{"rows": [row], "tags": {}}]) is None
+    assert "test/iou/car" in client.log_batch.call_args.args[1]
+
+
 def points_that_a_working_server_always_rejects_end_the_export():
     client, _ = mlflow_client()
 
@@ -146,3 +156,4 @@ images_that_never_arrive_do_not_hold_up_the_curves()
 every_name_becomes_a_path_that_mlflow_accepts()
 points_that_a_working_server_always_rejects_end_the_export()
 metric_does_not_become_the_folder_of_another()
+metric_keeps_the_name_that_its_run_has()
