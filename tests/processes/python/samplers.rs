@@ -137,6 +137,29 @@ def sampler(dataset):
 
 #[test]
 #[ignore = "starts PyTorch"]
+fn long_pairs_of_ranks_that_share_a_seed_draw_the_same_samples() {
+    let code = "
+import random
+def sampler(dataset):
+    generator = torch.Generator().manual_seed(random.getrandbits(31) + dist.get_rank() // 2)
+    return torch.utils.data.RandomSampler(dataset, num_samples=16, generator=generator)
+def factor(state, batch, progress):
+    # The checks at the start give a rank the batches of others.
+    if progress.step == 1:
+        sums = [None] * 4
+        dist.all_gather_object(sums, batch[0].sum().item())
+        print('first rank with each batch:', [sums.index(value) for value in sums], flush=True)
+    return 1";
+    if let Some(job) = ScriptJob::linear(code) {
+        let run = format!("run train.toml --workers 1 {SAMPLER}");
+        job.expect(&run, 0, &["each of 256 planned draws"]);
+        let logs = job.logs();
+        assert!(logs.contains("each batch: [0, 0, 2, 2]"), "{logs}");
+    }
+}
+
+#[test]
+#[ignore = "starts PyTorch"]
 fn long_ranks_that_draw_the_same_samples_get_a_warning() {
     let code = "
 del validation_dataset

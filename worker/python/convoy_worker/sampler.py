@@ -10,7 +10,7 @@ import hashlib
 import itertools
 import math
 import operator
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from .attributes import Attributes, Snapshot, differences
@@ -45,7 +45,9 @@ class Sampler:
         self.shard_size: int = training["global_batch"] // data_shards
         # Whether the sampler goes on after the end of a pass.
         self.is_cut_off = False
-        self.rank_generators = self.find_rank_generators() if script.has_ranks and data_shards > 1 else set()
+        # These are compared with rank 0. The last one also shows a dependence such as `rank // 2`.
+        self.compared_ranks = sorted({1, data_shards - 1}) if script.has_ranks and data_shards > 1 else []
+        self.seed_ranks = self.find_seed_ranks() if self.compared_ranks else {}
         first = self.list_pass(0)
         if len(first) < data_shards:
             drawn = sum(map(len, first))
@@ -61,9 +63,10 @@ class Sampler:
                 "and on torch, random, np.random or a generator of its own"
             )
 
-    def find_rank_generators(self) -> set[str]:
-        """The generators that `sampler()` seeds from its rank. The others get one seed for all
-        ranks, since each rank may take its part of one permutation.
+    def find_seed_ranks(self) -> dict[str, list[int]]:
+        """For each generator that `sampler()` seeds from its rank, and for each rank, the first rank
+        with the same seed. Other generators get one seed for all ranks, since each rank may take
+        its part of one permutation.
         """
         broadcasts: list[Any] = []
 
@@ -73,10 +76,28 @@ class Sampler:
                 self.create(seeder, 0)
             return seeder.states()
 
+        names = self.find_rank_generators(states_of_rank)
+        if not names:
+            return {}
+        for _ in range(MAX_SEED_COMPARISONS):
+            states_by_rank = [states_of_rank(index) for index in range(self.data_shards)]
+            if names.isdisjoint(differences(states_by_rank[0], states_of_rank(0))):
+                break
+        seed_ranks = {}
+        for name in names:
+            states = [of_rank.get(name) for of_rank in states_by_rank]
+            seed_ranks[name] = [states.index(state) for state in states]
+        if "torch" in seed_ranks:
+            # `torch.manual_seed` also seeds the GPU.
+            seed_ranks["cuda"] = seed_ranks["torch"]
+        return seed_ranks
+
+    def find_rank_generators(self, states_of_rank: Callable[[int], Snapshot]) -> set[str]:
+        """The generators whose state after `sampler()` depends on the rank."""
         found: set[str] = set()
         before = states_of_rank(0)
         for _ in range(MAX_SEED_COMPARISONS):
-            differing = set(differences(before, states_of_rank(1)))
+            differing = {name for index in self.compared_ranks for name in differences(before, states_of_rank(index))}
             if not differing:
                 break
             after = states_of_rank(0)
@@ -86,8 +107,7 @@ class Sampler:
             if not unstable:
                 break
             before = after
-        # `torch.manual_seed` also seeds the GPU.
-        return found | {"cuda"} if "torch" in found else found
+        return found
 
     def report_repeated_order(self, batches: list[Keys]) -> None:
         problem = f"sampler() is called anew for each pass, and repeats the same {self.draws:,} draws"
@@ -133,10 +153,10 @@ class Sampler:
                 return self.list_batches(epoch, parts)
 
         whole = list_as_rank(0, 1)
-        if self.data_shards == 1 or list_as_rank(1, 1) == whole:
+        if all(list_as_rank(index, 1) == whole for index in self.compared_ranks):
             return whole
         by_rank = [list_as_rank(index, self.data_shards) for index in range(self.data_shards)]
-        if have_same_samples(by_rank[0], by_rank[1]):
+        if all(have_same_samples(by_rank[0], by_rank[index]) for index in self.compared_ranks):
             self.script.warnings.append(
                 "sampler() gives ranks 0 and 1 the same samples, since all ranks get one seed for it. "
                 "To draw independently, seed its generator with random.getrandbits(31) + get_rank()"
@@ -157,7 +177,7 @@ class Sampler:
         """A sampler without a length gives one of so many `parts` of the dataset's."""
         seeder = Seeder(self.seed)
         sampler = self.create(seeder, epoch)
-        seeder.rank_by_generator = {name: Rank.current.index for name in self.rank_generators}
+        seeder.rank_by_generator = {name: ranks[Rank.current.index] for name, ranks in self.seed_ranks.items()}
         seeder.seed("sampler's draws", epoch)
         set_epoch(sampler, epoch)
         draws = iter(sampler)
