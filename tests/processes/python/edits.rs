@@ -128,7 +128,10 @@ def factor(state, batch, progress):
     assert!(text.contains("('rank', 2)"), "{text}");
     assert!(text.contains("data shard 2 raised"), "{text}");
     let phrases = ["equal to the record", "aten::", "train-1-step-7.trace.json"];
-    job.expect("replay train-1 --step 7 --profile", 0, &phrases);
+    let text = job.expect("replay train-1 --step 7 --profile", 0, &phrases);
+    for noise in ["UserWarning", "ERROR"] {
+        assert!(!text.contains(noise), "{text}");
+    }
     let trace = fs::read(job.path("train-1-step-7.trace.json")).unwrap();
     let trace: serde_json::Value = serde_json::from_slice(&trace).unwrap();
     let events = trace["traceEvents"].as_array().unwrap().iter();

@@ -1,10 +1,14 @@
 """Records a replayed step with PyTorch's profiler."""
 
 import contextlib
+import os
 from typing import Any, NamedTuple
 
 import torch
 from torch.profiler import ProfilerActivity
+
+# Above the levels of all messages of Kineto, the library behind the profiler.
+SILENT_LOG_LEVEL = "6"
 
 
 class OperatorCost(NamedTuple):
@@ -17,12 +21,16 @@ class OperatorCost(NamedTuple):
 
 class Profiler:
     def __init__(self, on_gpu: bool) -> None:
+        if not on_gpu:
+            # A build for CUDA reports the missing driver as an error.
+            os.environ.setdefault("KINETO_LOG_LEVEL", SILENT_LOG_LEVEL)
         activities = [ProfilerActivity.CPU, *([ProfilerActivity.CUDA] if on_gpu else [])]
         options: dict[str, Any] = {}
         # Each of a worker's ranks has a thread. Older versions of torch record only this one.
         with contextlib.suppress(TypeError):
             options["experimental_config"] = torch.profiler._ExperimentalConfig(profile_all_threads=True)
-        self.profile = torch.profiler.profile(activities=activities, record_shapes=True, **options)
+        # Without `acc_events`, torch warns of losing the events of earlier cycles.
+        self.profile = torch.profiler.profile(activities=activities, record_shapes=True, acc_events=True, **options)
         self.profile.start()
 
     def finish(self, trace: str) -> list[OperatorCost]:
