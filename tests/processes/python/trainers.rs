@@ -21,12 +21,14 @@ fn compare_with_trainer(job: &ScriptJob, arguments: &str) {
     ));
 }
 
+fn hugging_face_job(script: &str) -> Option<ScriptJob> {
+    ScriptJob::new(script)?.with_packages(&["trainer-packages", "example-packages", "torchvision"])
+}
+
 #[test]
 #[ignore = "needs more packages"]
 fn long_hugging_face_script_runs_unchanged_with_the_results_of_its_trainer() {
-    let job = ScriptJob::new(include_str!("hugging_face_main.py"));
-    let packages = ["trainer-packages", "example-packages", "torchvision"];
-    let Some(job) = job.and_then(|job| job.with_packages(&packages)) else {
+    let Some(job) = hugging_face_job(include_str!("hugging_face_main.py")) else {
         return;
     };
     // One batch has all samples, so their order does not matter.
@@ -64,6 +66,22 @@ fn long_hugging_face_script_runs_unchanged_with_the_results_of_its_trainer() {
         "implies training.precision = \"bf16\"",
     ];
     job.expect(changed, 0, &warnings);
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_hugging_face_generator_keeps_its_precision_lengths_and_configurations() {
+    let Some(job) = hugging_face_job(include_str!("hugging_face_generator.py")) else {
+        return;
+    };
+    let run = "run train.toml --workers 1 --set python.main=true --set training.precision=bf16 \
+               --set training.global_batch=8";
+    let text = job.expect(run, 0, &["validation batches have up to 2 samples"]);
+    assert!(!text.contains("methods of CheckingTrainer"), "{text}");
+    job.expect("fetch train-1 --files --out data/fetched", 0, &[]);
+    let generation = fs::read_to_string(job.path("data/fetched/generation_config.json")).unwrap();
+    assert!(generation.contains("\"min_length\": 24"), "{generation}");
+    assert!(job.path("data/fetched/tokenizer.json").exists());
 }
 
 fn lightning_job() -> Option<ScriptJob> {
@@ -122,10 +140,27 @@ fn long_devices_of_a_lightning_trainer_multiply_its_batch_and_need_not_exist() {
         let lines = ["global_batch = 12", "data_shards = 4"];
         write_spec(&job, "--lr 0.1 --gpus 2", &lines);
         job.expect(
-            "validate train.toml",
+            "validate train.toml --set training.global_batch=24",
             0,
-            &["global_rank, which is always 0"],
+            &[
+                "global_rank, which is always 0",
+                "validation batches have up to 6 samples",
+            ],
         );
+    }
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_compiled_lightning_module_with_a_batch_sampler_keeps_its_global_batch() {
+    let script = include_str!("lightning_main.py")
+        .replace("import torch\n", "import omegaconf, torch\n")
+        .replace("options.gpus or 1", "omegaconf.ListConfig([0, 1])")
+        .replace("fit(module,", "fit(torch.compile(module),")
+        .replace("3, shuffle=True", "batch_sampler=[[0, 1, 2]] * 8");
+    let packages = [&["trainer-packages"], EXAMPLE_PACKAGES].concat();
+    if let Some(job) = ScriptJob::new(&script).and_then(|job| job.with_packages(&packages)) {
+        write_spec(&job, "--lr 0.1", &["global_batch = 12", "data_shards = 4"]);
     }
 }
 

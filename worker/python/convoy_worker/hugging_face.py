@@ -2,12 +2,14 @@
 
 import copy
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
+from types import MethodType
 from typing import Any
 
 import torch
 import transformers
+from accelerate.utils import convert_outputs_to_fp32
 from torch.utils import data
 from transformers.trainer_pt_utils import EvalLoopContainer
 
@@ -16,6 +18,7 @@ from .evaluation import BatchOutputs
 from .hugging_face_recipe import metric_name, state_recipe
 from .needed_keys import need
 from .recipe import Recipe, sampler_of
+from .replica import AUTOCAST_TYPES
 from .script import Script
 from .takeover import TrainerCall
 
@@ -36,6 +39,7 @@ def adapt(script: Script, call: TrainerCall) -> None:
         script.functions["sampler"] = lambda _dataset: sampler_of(adapter.train_loader)
     if call.trainer.eval_dataset is not None:
         loader = call.trainer.get_eval_dataloader()
+        Recipe(script).check_validation_batch(call.trainer.args.per_device_eval_batch_size)
         script.functions.update(validation_dataset=lambda: loader.dataset, validation_collate=lambda samples: loader.collate_fn(samples))
         script.functions["evaluate"] = adapter.evaluate
         script.summarize_outputs = adapter.compute_metrics if call.trainer.compute_metrics else None
@@ -51,6 +55,9 @@ class Adapter:
         # A worker has one GPU, however many the machine has.
         self.trainer.args._n_gpu = min(self.trainer.args.n_gpu, 1)
         self.trainer._train_batch_size = self.trainer.args.per_device_train_batch_size
+        self.device_type: str = script.provided["device"].type
+        set_generation_options(self.trainer)
+        remove_collator_seed(self.trainer.data_collator)
         self.train_loader = self.trainer.get_train_dataloader()
         # Generators are searched for among the globals.
         vars(script.module)["data_collator()"] = self.train_loader.collate_fn
@@ -74,7 +81,15 @@ class Adapter:
         # Older versions of the Trainer do this only in their loop.
         if vars(self.trainer.args).get("gradient_checkpointing") and not model.is_gradient_checkpointing:
             model.gradient_checkpointing_enable(self.trainer.args.gradient_checkpointing_kwargs)
+        if dtype := AUTOCAST_TYPES.get(self.script.training["precision"]):
+            # A cached cast from a pass without gradients would last for the whole data shard.
+            autocast = torch.autocast(self.device_type, dtype, cache_enabled=False)
+            wrap_forward(model, lambda forward: convert_outputs_to_fp32(autocast(forward)))
         return model.train()
+
+    def in_full_precision(self) -> Any:
+        """As in the Trainer, mixed precision applies only to the model's forward pass."""
+        return torch.autocast(self.device_type, enabled=False)
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, dict[str, Any]]:
         trainer = self.trainer
@@ -100,12 +115,17 @@ class Adapter:
         self.logged = {}
         inputs = trainer._prepare_inputs(batch)
         _, items = trainer.get_batch_samples(iter([inputs]), 1, trainer.args.device)
-        loss = trainer.compute_loss(model, inputs, num_items_in_batch=items)
+        with self.in_full_precision(), trainer.compute_loss_context_manager():
+            loss = trainer.compute_loss(model, inputs, num_items_in_batch=items)
         return self.logged | {"loss": loss}
 
     def evaluate(self, model: Any, batch: Any, progress: Any) -> Mapping[str, Any]:
-        trainer = self.trainer
         self.set_position(progress.step + 1)
+        with self.in_full_precision():
+            return self.predict(model, batch)
+
+    def predict(self, model: Any, batch: Any) -> Mapping[str, Any]:
+        trainer = self.trainer
         loss, predictions, labels = trainer.prediction_step(model, batch, trainer.compute_metrics is None, ignore_keys=self.ignored_keys)
         means = {} if loss is None else {"loss": loss}
         if predictions is None or labels is None:
@@ -133,8 +153,38 @@ class Adapter:
             config = copy.deepcopy(model.config)
             config.architectures = [type(model).__name__]
             config.save_pretrained(folder)
-        if self.trainer.processing_class is not None:
-            self.trainer.processing_class.save_pretrained(folder)
+            if model.can_generate():
+                # `save_pretrained` raises for settings that `generate` only warns of.
+                model.generation_config.to_json_file(folder / transformers.utils.GENERATION_CONFIG_NAME)
+        processor = self.trainer.processing_class
+        if processor is None:
+            processor = getattr(self.trainer.data_collator, "tokenizer", None)
+        if hasattr(processor, "save_pretrained"):
+            processor.save_pretrained(folder)
+
+
+def wrap_forward(model: Any, decorate: Callable[[Any], Any]) -> None:
+    """A method stays one, so that a copy of the model runs its own weights."""
+    if isinstance(model.forward, MethodType):
+        model.forward = MethodType(decorate(model.forward.__func__), model.forward.__self__)
+    else:
+        model.forward = decorate(model.forward)
+
+
+def set_generation_options(trainer: Any) -> None:
+    """Does the work of `Seq2SeqTrainer.evaluate`, which is not run."""
+    if isinstance(trainer, transformers.Seq2SeqTrainer):
+        options = {"max_length": trainer.args.generation_max_length, "num_beams": trainer.args.generation_num_beams}
+        trainer._gen_kwargs = {name: value for name, value in options.items() if value is not None}
+
+
+def remove_collator_seed(collator: Any) -> None:
+    """With a seed, the collator creates a generator in each process. Without one it draws from
+    torch's, which Convoy seeds for each batch.
+    """
+    if isinstance(collator, transformers.DataCollatorForLanguageModeling):
+        collator.seed = None
+        collator.generator = None
 
 
 def check_supported(script: Script, call: TrainerCall) -> None:

@@ -45,8 +45,14 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
         recipe.state_ranking(metric_name(arguments.metric_for_best_model), arguments.greater_is_better)
     state_callbacks(recipe, trainer.callback_handler.callbacks)
     recipe.list_unused("these TrainingArguments have no effect", [name for name in UNUSED_ARGUMENTS if getattr(arguments, name, None)])
-    overridden = [name for name in UNUSED_METHODS if getattr(type(trainer), name, None) is not getattr(transformers.Trainer, name, None)]
+    base = transformers.Seq2SeqTrainer if isinstance(trainer, transformers.Seq2SeqTrainer) else transformers.Trainer
+    overridden = [name for name in UNUSED_METHODS if getattr(type(trainer), name, None) is not getattr(base, name, None)]
     recipe.list_unused(f"these methods of {type(trainer).__name__} are not run", overridden)
+    if getattr(trainer, "compute_loss_func", None) and accumulation > 1:
+        recipe.script.warnings.append(
+            f"Convoy averages the {accumulation} results of compute_loss_func in a step, and the Trainer sums them: "
+            "for equal gradients, return a sum divided by num_items_in_batch"
+        )
     if arguments.load_best_model_at_end:
         recipe.script.notes.append("load_best_model_at_end: `convoy fetch --best` gives that model")
 

@@ -10,6 +10,7 @@ from torch.utils import data
 from .errors import ScriptError
 from .lightning import Adapter, as_list
 from .lightning_recipe import LightningRecipe, devices_per_node, node_count
+from .loss_form import uncompiled
 from .needed_keys import need
 from .recipe import Recipe
 from .script import Script
@@ -43,7 +44,9 @@ class MainAdapter(Adapter):
             raise ScriptError(
                 f"{self.call.line}: Convoy can't continue Lightning's own checkpoint: remove ckpt_path. To start from its weights, use load_from_checkpoint()"
             )
-        module = arguments["model"]
+        module = uncompiled(arguments["model"])
+        if module is not arguments["model"]:
+            self.script.warnings.append("torch.compile of the whole LightningModule has no effect: compile its networks instead, as in self.net.compile()")
         if not module.automatic_optimization:
             need("python.form", "step")
         if self.call.options.get("sync_batchnorm"):
@@ -59,9 +62,13 @@ class MainAdapter(Adapter):
 
     def read_training_loader(self, loader: Any) -> None:
         super().read_training_loader(loader)
-        steps_per_pass = LightningRecipe(Recipe(self.script), self.call, self.call.arguments["model"]).state(loader)
+        steps_per_pass = LightningRecipe(Recipe(self.script), self.call, uncompiled(self.call.arguments["model"])).state(loader)
         if "steps" in self.script.training and self.script.form == "loss":
             self.steps_per_pass = steps_per_pass
+
+    def validation_dataset(self) -> Any:
+        Recipe(self.script).check_validation_batch(getattr(self.validation_loader, "batch_size", None))
+        return super().validation_dataset()
 
     def epoch_progress(self, progress: Any) -> Any:
         length = self.steps_per_pass

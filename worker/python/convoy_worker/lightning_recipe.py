@@ -2,6 +2,7 @@
 
 import math
 import re
+from collections.abc import MutableSequence
 from typing import Any
 
 from torch.utils import data
@@ -46,6 +47,9 @@ class LightningRecipe:
         devices = devices_per_node(self.call) * node_count(self.call)
         if size:
             self.recipe.state_batch(size, accumulation, devices, self.module, may_split=type(loader.batch_sampler) is data.BatchSampler)
+        else:
+            # Each batch of the sampler is one data shard, and their size decides the global batch.
+            self.recipe.state("training.data_shards", accumulation * devices)
         self.recipe.state_drop_last(loader.drop_last, size)
         batches = batch_count(loader)
         return math.ceil(batches / (accumulation * devices)) if batches else None
@@ -129,7 +133,8 @@ def devices_per_node(call: TrainerCall) -> int:
     devices = call.options.get("devices", 1)
     if isinstance(devices, str) and "," in devices:
         devices = devices.strip(", ").split(",")
-    if isinstance(devices, list | tuple):
+    # Hydra has a type of its own for lists.
+    if isinstance(devices, MutableSequence | tuple):
         return len(devices)
     return int(devices) if str(devices).isdigit() else 1
 

@@ -60,18 +60,29 @@ class Recipe:
         parts = next((parts for parts in divisors if parts * batches_per_step >= shards), divisors[-1])
         need("training.data_shards", parts * batches_per_step)
         self.state("training.global_batch", size * batches_per_step)
-        shard_size = self.script.training["global_batch"] / shards
+        shard_size = self.shard_size()
         has_batch_norm = any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
         if has_batch_norm and accumulation > 1:
             self.script.warnings.append(
                 f"BatchNorm's running statistics are updated once in a step, and {accumulation} times by the Trainer: for a short job, raise their momentum"
             )
         if shard_size != size:
-            effect = "changes BatchNorm" if has_batch_norm else "matters only for a loss that compares samples"
+            effect = "changes BatchNorm, and" if has_batch_norm else "matters only for"
             self.script.warnings.append(
-                f"the model gets {shard_size:g} samples at a time instead of the Trainer's {size}, which {effect}. "
+                f"the model gets {shard_size:g} samples at a time instead of the Trainer's {size}, "
+                f"which {effect} a loss that compares samples or sums over them. "
                 f"To undo that, set training.global_batch = {size * shards}, as for a Trainer on more devices, "
                 f"or training.data_shards = {batches_per_step} with a global batch of {size * batches_per_step}"
+            )
+
+    def shard_size(self) -> float:
+        return self.script.training["global_batch"] / self.script.training["data_shards"]
+
+    def check_validation_batch(self, size: int | None) -> None:
+        if size and size < self.shard_size():
+            self.script.warn_once(
+                f"validation batches have up to {self.shard_size():g} samples, like a data shard, instead of the Trainer's {size}: "
+                "check that no metric depends on their size or padding"
             )
 
     def state_length(self, steps: int, steps_per_pass: int, evaluate_every_steps: int | None) -> None:
