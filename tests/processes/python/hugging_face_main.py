@@ -30,7 +30,9 @@ class LoggingTrainer(transformers.Trainer):
                 os.kill(os.getpid(), signal.SIGKILL)
             except FileNotFoundError:
                 pass
-        return super().compute_loss(model, inputs, *arguments, **options)
+        loss = super().compute_loss(model, inputs, *arguments, **options)
+        # Unlike the model's loss, this term ignores the number of items in the step.
+        return loss + model.classifier.weight.square().sum() if model.training else loss
 
 
 class Bell(transformers.TrainerCallback):
@@ -44,6 +46,8 @@ def compute_metrics(prediction):
 
 
 def main():
+    # Many scripts keep it in a global.
+    global trainer
     (arguments,) = transformers.HfArgumentParser(transformers.TrainingArguments).parse_args_into_dataclasses()
     transformers.set_seed(arguments.seed)
     config = transformers.ViTConfig(hidden_size=8, num_hidden_layers=1, num_attention_heads=2, intermediate_size=8, image_size=8, patch_size=4, num_labels=3)

@@ -50,7 +50,9 @@ fn long_hugging_face_script_runs_unchanged_with_the_results_of_its_trainer() {
     write_spec(&job, arguments, &lines);
     let run = "run train.toml --workers 1 --summary summary.json";
     let text = job.expect(run, 0, &["not run", "Bell", "none of the code after"]);
-    assert!(!text.contains("but the spec"), "{text}");
+    for false_warning in ["but the spec", "is in no checkpoint"] {
+        assert!(!text.contains(false_warning), "{text}");
+    }
     let reference = job.bench.summary();
     job.write("3.kill", "");
     assert_same_results(&job.train("--workers 2"), &reference);

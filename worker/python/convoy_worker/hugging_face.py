@@ -95,6 +95,8 @@ class Adapter:
         trainer = self.trainer
         trainer.state.max_steps = steps
         trainer.create_optimizer_and_scheduler(steps)
+        # It is part of the state, though a global Trainer leads to it too.
+        self.script.ignored_objects.append(trainer.lr_scheduler)
         if callable(getattr(trainer.optimizer, "train", None)):
             raise ScriptError(f"{type(trainer.optimizer).__name__} changes the weights for each evaluation: choose another --optim")
         if type(trainer.lr_scheduler).__name__ == "GreedyLR":
@@ -115,9 +117,12 @@ class Adapter:
         self.logged = {}
         inputs = trainer._prepare_inputs(batch)
         _, items = trainer.get_batch_samples(iter([inputs]), 1, trainer.args.device)
+        # Convoy averages the data shards. Scaling both the count and the loss gives the Trainer's
+        # sum, whether or not the loss divides by that count.
+        scale = trainer.args.gradient_accumulation_steps if sums_accumulated_losses(trainer, items) else 1
         with self.in_full_precision(), trainer.compute_loss_context_manager():
-            loss = trainer.compute_loss(model, inputs, num_items_in_batch=items)
-        return self.logged | {"loss": loss}
+            loss = trainer.compute_loss(model, inputs, num_items_in_batch=None if items is None else items * scale)
+        return self.logged | {"loss": loss * scale}
 
     def evaluate(self, model: Any, batch: Any, progress: Any) -> Mapping[str, Any]:
         self.set_position(progress.step + 1)
@@ -161,6 +166,14 @@ class Adapter:
             processor = getattr(self.trainer.data_collator, "tokenizer", None)
         if hasattr(processor, "save_pretrained"):
             processor.save_pretrained(folder)
+
+
+def sums_accumulated_losses(trainer: Any, items: Any) -> bool:
+    """The Trainer sums the losses of a step if it expects them to divide by the step's `items`."""
+    stated = getattr(trainer, "loss_is_scaled_for_ga", None)
+    if stated is not None:
+        return stated
+    return trainer.compute_loss_func is not None or (trainer.model_accepts_loss_kwargs and items is not None)
 
 
 def wrap_forward(model: Any, decorate: Callable[[Any], Any]) -> None:

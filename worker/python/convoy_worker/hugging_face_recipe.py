@@ -48,11 +48,6 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
     base = transformers.Seq2SeqTrainer if isinstance(trainer, transformers.Seq2SeqTrainer) else transformers.Trainer
     overridden = [name for name in UNUSED_METHODS if getattr(type(trainer), name, None) is not getattr(base, name, None)]
     recipe.list_unused(f"these methods of {type(trainer).__name__} are not run", overridden)
-    if getattr(trainer, "compute_loss_func", None) and accumulation > 1:
-        recipe.script.warnings.append(
-            f"Convoy averages the {accumulation} results of compute_loss_func in a step, and the Trainer sums them: "
-            "for equal gradients, return a sum divided by num_items_in_batch"
-        )
     if arguments.load_best_model_at_end:
         recipe.script.notes.append("load_best_model_at_end: `convoy fetch --best` gives that model")
 

@@ -89,7 +89,7 @@ class Script:
         self.summarize_outputs: Callable[[list[Any]], dict[str, Any]] | None = None
         # Set by an adapter. Writes what is needed beside the weights to use the model.
         self.save_model_files: Callable[[Path], None] | None = None
-        # Objects of an adapter's library whose attributes change, but decide no result.
+        # Objects of an adapter's library whose attributes change, but are saved or decide no result.
         self.ignored_objects: list[object] = []
         self.is_main: bool = python.get("main", False)
         arguments = with_hydra_folder(self.arguments, path) if self.is_main else self.arguments
