@@ -61,14 +61,18 @@ def set_up():
 @contextlib.contextmanager
 def second_network(name):
     """Gives each node another interface."""
+    # On the same bridge, it would answer ARP requests for eth0, and leave stale entries when it is deleted.
+    bridge = f"switch-{name}"
+    run(f"ip link add {bridge} up type bridge")
     for node, address in NODES.items():
-        run(f"ip link add {node}-{name} master switch up type veth peer name {name} netns {node}")
+        run(f"ip link add {node}-{name} master {bridge} up type veth peer name {name} netns {node}")
         run(f"ip -n {node} address add {address.replace('.77.', '.78.')}/24 dev {name} && ip -n {node} link set {name} up")
     try:
         yield
     finally:
         for node in NODES:
             run(f"ip link delete {node}-{name}")
+        run(f"ip link delete {bridge}")
 
 
 def boot_nodes():
