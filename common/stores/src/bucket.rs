@@ -27,6 +27,7 @@ use crate::client::{
 use crate::error::AttemptError;
 use crate::retry::{MAX_ATTEMPTS, Retrier};
 use crate::transfer::Range;
+use crate::upload_body::UploadBody;
 use crate::{Environment, RemoteFile, StoreError};
 use aws::Aws;
 use google::Google;
@@ -268,7 +269,7 @@ impl Bucket {
     fn send_signed(
         &self,
         unsigned: &dyn Fn(String) -> Result<Request<()>, AttemptError>,
-        body: Option<&[u8]>,
+        body: Option<UploadBody<'_>>,
     ) -> Result<Response<Body>, AttemptError> {
         let mut changed_region = false;
         let mut reloaded_credentials = false;

@@ -10,20 +10,19 @@ use std::time::{Duration, SystemTime};
 
 use ureq::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
-use ureq::{Agent, AsSendBody, Body, Proxy};
+use ureq::{Agent, AsSendBody, Body, Proxy, SendBody, Timeout};
 
 use crate::error::{AttemptError, one_line};
 use crate::proxy::Proxies;
 use crate::throughput::MinThroughput;
 use crate::transfer::Range;
+use crate::upload_body::{MinUploadRate, UploadBody};
 use crate::{Environment, retry};
 
 /// Each attempt takes this long behind a firewall that drops packets.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Applies to each read and write, and to all headers of a response together.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// An upload that is slower than this is sent again on another connection.
-const MIN_UPLOAD_BYTES_PER_SECOND: u64 = 32_000;
 /// A larger body waits for the server's consent. A server that rejects a request may close the
 /// connection without reading the body, and its response would be lost in the failed write.
 const MAX_UNANNOUNCED_BYTES: usize = 64 << 10;
@@ -44,6 +43,7 @@ pub(crate) struct Client {
     direct: Agent,
     /// Whether any request has had a response. Until then, connection errors get fewer retries.
     got_response: Arc<AtomicBool>,
+    min_upload_rate: Arc<MinUploadRate>,
     /// For a whole request, from the DNS lookup to the last byte.
     pub(crate) request_timeout: Option<Duration>,
 }
@@ -63,6 +63,7 @@ impl Client {
             direct: agent(None),
             request_timeout: None,
             got_response: Arc::default(),
+            min_upload_rate: Arc::default(),
         })
     }
 
@@ -77,6 +78,7 @@ impl Client {
             direct,
             request_timeout: None,
             got_response: Arc::default(),
+            min_upload_rate: Arc::default(),
         }
     }
 
@@ -92,14 +94,18 @@ impl Client {
     pub(crate) fn upload(
         &self,
         mut request: Request<()>,
-        body: &[u8],
+        mut body: UploadBody<'_>,
     ) -> Result<Response<Body>, AttemptError> {
-        if body.len() > MAX_UNANNOUNCED_BYTES {
-            let expectation = HeaderValue::from_static("100-continue");
-            request.headers_mut().insert(header::EXPECT, expectation);
+        let length = body.bytes.len();
+        let timeout = Some(IDLE_TIMEOUT + self.min_upload_rate.time_for(length));
+        if length <= MAX_UNANNOUNCED_BYTES {
+            return self.send_within(request.map(|()| body.bytes), timeout);
         }
-        let transfer_time = Duration::from_secs(body.len() as u64 / MIN_UPLOAD_BYTES_PER_SECOND);
-        self.send_within(request.map(|()| body), Some(IDLE_TIMEOUT + transfer_time))
+        let headers = request.headers_mut();
+        headers.insert(header::EXPECT, HeaderValue::from_static("100-continue"));
+        headers.insert(header::CONTENT_LENGTH, length.into());
+        let reader = SendBody::from_reader(&mut body);
+        self.send_within(request.map(|()| reader), timeout)
     }
 
     fn send_within(
@@ -120,9 +126,11 @@ impl Client {
             .timeout_global(self.request_timeout)
             .timeout_send_body(body_timeout)
             .build();
-        let response = agent
-            .run(request)
-            .map_err(|error| self.connection_failure(agent, &error))?;
+        let response = agent.run(request);
+        if let Err(ureq::Error::Timeout(Timeout::SendBody)) = response {
+            self.min_upload_rate.lower();
+        }
+        let response = response.map_err(|error| self.connection_failure(agent, &error))?;
         self.got_response.store(true, Ordering::Relaxed);
         Ok(response)
     }

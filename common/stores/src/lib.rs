@@ -15,6 +15,7 @@ mod hub;
 #[cfg(any(test, feature = "mock"))]
 pub mod mock;
 mod outages;
+mod parts;
 mod post;
 mod proxy;
 mod remote;
@@ -23,6 +24,7 @@ mod retry;
 mod tests;
 mod throughput;
 mod transfer;
+mod upload_body;
 mod web;
 
 /// Response parsers, exported for fuzzing.
@@ -34,13 +36,14 @@ pub mod parsers {
 }
 
 pub use address::{file_name, relative_name};
-pub use bucket::writer::{BucketWriter, Deletion};
+pub use bucket::writer::{BucketWriter, Deletion, UploadOptions};
 pub use client::crypto_provider;
 pub use convoy_common::redaction::redacted;
 pub use environment::Environment;
 pub use error::StoreError;
 pub use hub::{HubClient, HubFileInfo};
 pub use outages::retry_reason;
+pub use parts::{Cancellation, MAX_CONNECTIONS};
 pub use post::{PostError, post_json};
 pub use remote::{Remote, RemoteFile};
 pub use retry::activity;

@@ -1,17 +1,22 @@
 //! An in-memory S3 server on loopback, for tests. All bucket names share one key space, and
 //! signatures are not checked.
 
+mod responses;
+
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::ops::Range;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
+use std::time::Duration;
 
 use reqsign_core::time::Timestamp;
 
 use crate::address::url_decode;
+
+/// Long enough that only a hang exceeds it.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Serves until it is dropped.
 pub struct MockBucket {
@@ -55,12 +60,17 @@ struct Object {
 #[derive(Default)]
 struct State {
     objects: BTreeMap<String, Object>,
-    /// The multipart upload of each key. Parts must arrive in order.
-    uploads: BTreeMap<String, Vec<u8>>,
+    /// The multipart upload of each key, with its parts by their numbers.
+    uploads: BTreeMap<String, BTreeMap<u32, Vec<u8>>>,
     reads: Vec<(String, Range<u64>)>,
     outage: Option<Outage>,
     /// The only key that the outage affects, if it is limited to one.
     outage_key: Option<String>,
+    /// If set, the outage affects only parts and ranges, after this many were served.
+    spared_parts: Option<usize>,
+    served_parts: usize,
+    /// The requests that have met an outage.
+    affected_requests: usize,
     /// Applies to the keys that contain the text.
     write_fault: Option<(String, WriteFault)>,
     /// Requests that are signed for another region are redirected before their body is read.
@@ -73,8 +83,6 @@ struct State {
 
 /// The query parameters and the lowercased headers of a request.
 type Fields = BTreeMap<String, String>;
-/// Status, header lines and body.
-type Reply = (u16, String, Vec<u8>);
 
 impl MockBucket {
     #[must_use]
@@ -150,6 +158,34 @@ impl MockBucket {
         lock(&self.state).outage_key = Some(key.to_owned());
     }
 
+    /// Makes all outages affect only uploaded parts and requested ranges, once `spared` of them
+    /// were served.
+    pub fn limit_outages_to_parts(&self, spared: usize) {
+        lock(&self.state).spared_parts = Some(spared);
+    }
+
+    /// Waits until `count` requests have met an outage.
+    pub fn wait_for_affected_requests(&self, count: usize) {
+        let is_pending = |state: &mut State| state.affected_requests < count;
+        let waited =
+            self.outage_changed
+                .wait_timeout_while(lock(&self.state), WAIT_TIMEOUT, is_pending);
+        let affected = waited.expect("no request has panicked").0.affected_requests;
+        assert!(affected >= count, "{affected} of {count} requests came");
+    }
+
+    /// How many parts were stored and ranges were sent.
+    #[must_use]
+    pub fn served_parts(&self) -> usize {
+        lock(&self.state).served_parts
+    }
+
+    /// How many multipart uploads have parts, and were neither completed nor aborted.
+    #[must_use]
+    pub fn unfinished_uploads(&self) -> usize {
+        lock(&self.state).uploads.len()
+    }
+
     /// Applies `fault` to the keys that contain `key_part`, in place of any earlier one.
     pub fn set_write_fault(&self, key_part: &str, fault: Option<WriteFault>) {
         lock(&self.state).write_fault = fault.map(|fault| (key_part.to_owned(), fault));
@@ -212,9 +248,14 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>, outage_changed: &Condvar)
         let mut body = vec![0; length.unwrap_or(0)];
         reader.read_exact(&mut body)?;
         let key = url_decode(path.splitn(3, '/').nth(2).unwrap_or_default());
-        let is_silent = |state: &mut State| state.outage_of(&key) == Some(Outage::Silent);
+        let mut locked = lock(state);
+        if locked.outage_of(&key, &fields).is_some() {
+            locked.affected_requests += 1;
+            outage_changed.notify_all();
+        }
+        let is_silent = |state: &mut State| state.outage_of(&key, &fields) == Some(Outage::Silent);
         let (status, headers, body) = outage_changed
-            .wait_while(lock(state), is_silent)
+            .wait_while(locked, is_silent)
             .expect("no request has panicked")
             .respond(method, &key, &fields, body);
         let length = body.len();
@@ -223,143 +264,5 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>, outage_changed: &Condvar)
         if method != "HEAD" {
             stream.write_all(&body)?;
         }
-    }
-}
-
-fn reply(status: u16, body: &str) -> Reply {
-    (status, String::new(), body.into())
-}
-
-impl State {
-    fn respond(&mut self, method: &str, key: &str, fields: &Fields, body: Vec<u8>) -> Reply {
-        let has = |name: &str| fields.contains_key(name);
-        let outage = self.outage_of(key);
-        match method {
-            _ if outage == Some(Outage::Unavailable) => reply(503, ""),
-            _ if outage == Some(Outage::ExpiredToken) => {
-                reply(400, "<Error><Code>ExpiredToken</Code></Error>")
-            }
-            "GET" if has("list-type") => self.list(fields.get("prefix").map_or("", String::as_str)),
-            "GET" | "HEAD" => self.read(key, fields),
-            "POST" if has("uploads") => reply(200, "<Result><UploadId>1</UploadId></Result>"),
-            "PUT" if has("uploadId") => {
-                self.uploads.entry(key.to_owned()).or_default().extend(body);
-                (200, "ETag: \"part\"\r\n".to_owned(), Vec::new())
-            }
-            "PUT" => self.publish(key, fields, body),
-            "POST" => match self.uploads.get(key) {
-                Some(bytes) => self.publish(key, fields, bytes.clone()),
-                None => reply(404, "<Error><Code>NoSuchUpload</Code></Error>"),
-            },
-            "DELETE" if has("uploadId") => {
-                self.uploads.remove(key);
-                reply(204, "")
-            }
-            "DELETE" => {
-                self.objects.remove(key);
-                let marker = format!("x-amz-delete-marker: {}\r\n", self.is_versioned);
-                (204, marker, Vec::new())
-            }
-            _ => reply(405, ""),
-        }
-    }
-
-    fn outage_of(&self, key: &str) -> Option<Outage> {
-        let is_affected = self.outage_key.as_ref().is_none_or(|only| only == key);
-        self.outage.filter(|_| is_affected)
-    }
-
-    /// The bucket's region, if the request is signed for another.
-    fn other_region(&self, fields: &Fields) -> Option<String> {
-        let region = self.region.clone()?;
-        let scope = format!("/{region}/s3/");
-        (!fields.get("authorization")?.contains(&scope)).then_some(region)
-    }
-
-    fn publish(&mut self, key: &str, fields: &Fields, mut bytes: Vec<u8>) -> Reply {
-        let conditions = ["if-none-match", "x-goog-if-generation-match"];
-        let must_be_new = conditions.iter().any(|name| fields.contains_key(*name));
-        let fault = self.write_fault.as_ref();
-        let fault = fault.and_then(|(part, fault)| key.contains(part).then_some(*fault));
-        match fault {
-            Some(WriteFault::StoresNothing) => return reply(200, " \n"),
-            Some(WriteFault::FailsPrecondition) => return reply(412, ""),
-            Some(WriteFault::RejectsConditions) if must_be_new => {
-                return reply(501, "<Error><Code>NotImplemented</Code></Error>");
-            }
-            Some(WriteFault::DropsLastByte) => drop(bytes.pop()),
-            Some(WriteFault::RejectsConditions | WriteFault::LosesAnswer) | None => {}
-        }
-        if must_be_new && self.objects.contains_key(key) {
-            return reply(412, "");
-        }
-        self.uploads.remove(key);
-        self.put(key, bytes);
-        if fault == Some(WriteFault::LosesAnswer) {
-            return reply(503, "");
-        }
-        reply(200, "")
-    }
-
-    fn put(&mut self, key: &str, bytes: Vec<u8>) {
-        let mut hasher = DefaultHasher::new();
-        bytes.hash(&mut hasher);
-        self.writes += 1;
-        self.is_versioned.then_some(self.writes).hash(&mut hasher);
-        let object = Object {
-            bytes,
-            etag: hasher.finish(),
-            modified: Timestamp::now(),
-        };
-        self.objects.insert(key.to_owned(), object);
-    }
-
-    fn list(&self, prefix: &str) -> Reply {
-        let mut xml = String::new();
-        for (
-            key,
-            Object {
-                bytes,
-                etag,
-                modified,
-            },
-        ) in self
-            .objects
-            .iter()
-            .filter(|(key, _)| key.starts_with(prefix))
-        {
-            let key = quick_xml::escape::escape(key.as_str());
-            let size = bytes.len();
-            xml += &format!(
-                "<Contents><Key>{key}</Key><Size>{size}</Size><ETag>\"{etag}\"</ETag><LastModified>{modified}</LastModified></Contents>"
-            );
-        }
-        reply(200, &format!("<ListBucketResult>{xml}</ListBucketResult>"))
-    }
-
-    fn read(&mut self, key: &str, fields: &Fields) -> Reply {
-        let Some(Object { bytes, etag, .. }) = self.objects.get(key) else {
-            return reply(404, "");
-        };
-        let (size, mut headers) = (bytes.len(), format!("ETag: \"{etag}\"\r\n"));
-        let (mut status, mut range) = (200, 0..size);
-        let requested = fields
-            .get("range")
-            .and_then(|text| text.strip_prefix("bytes=")?.split_once('-'));
-        if let Some((first, last)) = requested {
-            let end = last.parse().map_or(size, |last: usize| size.min(last + 1));
-            (status, range) = (206, first.parse().unwrap_or(0)..end);
-            if range.is_empty() {
-                return (
-                    416,
-                    format!("{headers}Content-Range: bytes */{size}\r\n"),
-                    Vec::new(),
-                );
-            }
-            headers += &format!("Content-Range: bytes {first}-{}/{size}\r\n", end - 1);
-        }
-        self.reads
-            .push((key.to_owned(), range.start as u64..range.end as u64));
-        (status, headers, bytes[range].to_vec())
     }
 }

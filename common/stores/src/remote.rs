@@ -1,6 +1,8 @@
 //! The crate's entry point: lists, stats and reads the files of a folder in a bucket or on a web
 //! server.
 
+mod ranges;
+
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
@@ -9,14 +11,12 @@ use std::time::SystemTime;
 use std::{fmt, thread};
 
 use ureq::Body;
-use ureq::http::Response;
+use ureq::http::{Response, StatusCode};
 
 use crate::address::{Location, relative_name, split_last};
 use crate::bucket::Bucket;
 use crate::error::AttemptError;
 use crate::hub::dataset::HubFolder;
-use crate::retry::Retrier;
-use crate::throughput::MinThroughput;
 use crate::transfer::{self, Range};
 use crate::web::WebFolder;
 use crate::{BucketWriter, Environment, StoreError, redacted};
@@ -37,6 +37,8 @@ pub struct Remote {
     folder: Folder,
     /// Whether a request for a file has succeeded, which shows that the settings are right.
     was_readable: AtomicBool,
+    /// False for a web server until it has answered a request for a range with that range.
+    serves_ranges: AtomicBool,
 }
 
 enum Folder {
@@ -120,6 +122,7 @@ impl Remote {
         let address = address.trim_end_matches('/').to_owned();
         Ok(Self {
             address,
+            serves_ranges: AtomicBool::new(!matches!(folder, Folder::Web(_))),
             folder,
             was_readable: AtomicBool::new(false),
         })
@@ -287,34 +290,6 @@ impl Remote {
         transfer::read(&self.file_address(&name), file, offset, &get, sink)
     }
 
-    /// Reads a part of the file. While the store is unavailable, calls `on_retry` with the reason
-    /// several times a second, and retries until that returns false. Once the folder has been
-    /// readable, expired keys and the denials of a CDN count as unavailability too.
-    ///
-    /// # Errors
-    /// If the file is missing or forbidden, no longer matches `file`, or can't be read in parts.
-    pub fn read_range(
-        &self,
-        file: &RemoteFile,
-        range: std::ops::Range<u64>,
-        on_retry: &dyn Fn(&str) -> bool,
-    ) -> Result<Vec<u8>, StoreError> {
-        let name = relative_name(&file.name)?;
-        let get = |range| match self.get_listed(file, &name, range) {
-            Err(AttemptError::TemporaryDenial(reason))
-                if self.was_readable.load(Ordering::Relaxed) =>
-            {
-                Err(AttemptError::transient(reason))
-            }
-            response => response,
-        };
-        let minimum = MinThroughput::for_download();
-        let mut bytes = Vec::new();
-        Retrier::unlimited(&self.file_address(&name), on_retry)
-            .run(|| transfer::append_range(file, &range, &get, &minimum, &mut bytes))?;
-        Ok(bytes)
-    }
-
     /// A known size means that the file was listed, perhaps by another process. If it seems
     /// missing, its key may be irregular (such as `a//b`), so this looks that up and retries.
     fn get_listed(
@@ -341,6 +316,9 @@ impl Remote {
             Folder::Hub(hub) => hub.get(name, range),
         }?;
         self.was_readable.store(true, Ordering::Relaxed);
+        if response.status() == StatusCode::PARTIAL_CONTENT {
+            self.serves_ranges.store(true, Ordering::Relaxed);
+        }
         Ok(response)
     }
 

@@ -94,6 +94,11 @@ impl<'a> Retrier<'a> {
         }
     }
 
+    /// Gives up as soon as `on_retry` returns false.
+    pub(crate) fn with_on_retry(self, on_retry: OnRetry<'a>) -> Self {
+        Self { on_retry, ..self }
+    }
+
     /// Gives up sooner if each attempt lasts until a timeout.
     pub(crate) fn with_time_limit(self, time_limit: Duration) -> Self {
         Self {

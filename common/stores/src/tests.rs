@@ -4,6 +4,7 @@ mod buckets;
 mod certificates;
 mod credentials;
 mod hub;
+mod parallel_reads;
 mod ranges;
 mod server;
 mod web;

@@ -146,6 +146,8 @@ pub(crate) struct AgentHello {
     pub(crate) supports_cleanup: bool,
     /// Whether the agent supports [`AgentDirective::VerifyCopies`].
     pub(crate) verifies_copies: bool,
+    /// Whether the agent supports [`AgentDirective::CancelUpload`].
+    pub(crate) cancels_uploads: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -233,6 +235,7 @@ pub(crate) enum AgentDirective {
     KeepCopy(Box<super::KeepCopy>),
     DeleteCopy(CheckpointRef),
     SyncBucket(Box<super::SyncBucket>),
+    CancelUpload,
     VerifyCopies(Vec<super::ExpectedCopy>),
     Inputs(InputOrders),
     Clean(super::CleanDirective),

@@ -103,6 +103,7 @@ impl<L: Log> Leader<L> {
             finds_checkpoints: hello.epoch.is_some(),
             supports_cleanup: hello.supports_cleanup,
             verifies_copies: hello.verifies_copies,
+            cancels_uploads: hello.cancels_uploads,
             offer,
             load: None,
             restarts_workers,

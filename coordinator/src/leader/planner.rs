@@ -95,6 +95,10 @@ impl<S: Clone + Ord, O> Planner<S, O> {
         self.running.get(node).map(|(_, order)| order)
     }
 
+    pub(super) fn order_mut(&mut self, node: &NodeId) -> Option<&mut O> {
+        self.running.get_mut(node).map(|(_, order)| order)
+    }
+
     pub(super) fn orders(&self) -> impl Iterator<Item = (&NodeId, &O)> {
         self.running.iter().map(|(node, (_, order))| (node, order))
     }

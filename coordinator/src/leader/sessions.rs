@@ -63,6 +63,7 @@ pub(super) struct AgentSession {
     pub(super) finds_checkpoints: bool,
     pub(super) supports_cleanup: bool,
     pub(super) verifies_copies: bool,
+    pub(super) cancels_uploads: bool,
     /// The agent's full offer. At older cluster versions the replicated state stores only part of
     /// it.
     pub(super) offer: NodeOffer,

@@ -127,6 +127,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
             "convoy-cleanup",
             "convoy-common",
             "convoy-files",
+            "convoy-inputs",
             "convoy-proto",
             "convoy-stores",
         ],

@@ -24,6 +24,7 @@ use convoy_proto::v1::agent_report::Report;
 use convoy_session::agent::{
     Assignment, Drain, ExitReport, RecentCopies, Roster, RosterAction, StartedWorker,
 };
+use convoy_stores::Cancellation;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
@@ -86,6 +87,8 @@ struct Agent {
     log_reads: Arc<Semaphore>,
     drain: Drain<Instant>,
     copies: RecentCopies,
+    /// Shared by the uploads that began since the last cancellation.
+    upload_cancellation: Cancellation,
     input_state: InputState,
     shutdown: Option<ShutdownCause>,
     meter: Meter,
@@ -156,6 +159,7 @@ pub(crate) async fn run(
         log_reads: Arc::new(Semaphore::new(MAX_LOG_READS)),
         drain: Drain::new(drain_timeout, Instant::now()),
         copies: RecentCopies::default(),
+        upload_cancellation: Cancellation::default(),
         shutdown: None,
         shared_status,
         listeners,

@@ -162,6 +162,7 @@ fn hello(config: &AgentConfig, context: &WorkerContext, advertised: IpAddr) -> v
         allows_chaos: config.allow_chaos,
         cleans: true,
         verifies_copies: true,
+        cancels_uploads: true,
         // Set once the agent listens.
         copies_address: String::new(),
         withheld: None,

@@ -14,23 +14,22 @@
 mod listing;
 #[cfg(test)]
 mod tests;
+mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
-use std::io;
-use std::path::Path;
 
-use anyhow::{Context, anyhow, bail, ensure};
-use convoy_checkpoint::probe::open_nofollow;
-use convoy_checkpoint::{MANIFEST_FILE, Manifest, verify_slice};
+use anyhow::{Context, bail, ensure};
 use convoy_cleanup::KeepCheckpoints;
 use convoy_common::bucket::MAX_RECORD_BYTES;
 use convoy_common::ids::{Attempt, StepIndex};
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
-use convoy_stores::{BucketWriter, Deletion, Environment, Remote, RemoteFile, StoreError};
+use convoy_stores::{
+    BucketWriter, Deletion, Environment, Remote, RemoteFile, StoreError, UploadOptions,
+};
 
-use listing::{CONTINUED_PREFIX, CheckpointName, PROVISIONAL_RECORD, RECORD_PREFIX};
+use listing::{CONTINUED_PREFIX, CheckpointName, RECORD_PREFIX};
 pub use listing::{JobFolder, folder_name, slices_digest};
 
 /// The generations of checkpoints, by step.
@@ -119,48 +118,14 @@ impl CheckpointBucket {
 
     fn put(&self, name: &str, mut bytes: &[u8]) -> anyhow::Result<()> {
         let length = bytes.len() as u64;
-        Ok(self.writer.create(name, &mut bytes, length)?)
+        let options = UploadOptions::default();
+        Ok(self.writer.create(name, &mut bytes, length, &options)?)
     }
 
     fn delete(&self, files: &[RemoteFile]) -> Result<(), StoreError> {
         files
             .iter()
             .try_for_each(|file| self.writer.delete(&file.name).map(drop))
-    }
-
-    /// Uploads the checkpoint in `local` to a job's folder, skipping slices that are already there.
-    /// `record` is the job's record, which lists this checkpoint.
-    pub fn upload(
-        &self,
-        folder: &str,
-        manifest: &Manifest,
-        local: &Path,
-        record: &[u8],
-    ) -> anyhow::Result<()> {
-        manifest.check().map_err(anyhow::Error::msg)?;
-        let checkpoint = CheckpointName::from(manifest);
-        let listed = self.folder(folder)?;
-        let files = listed.checkpoints.get(&checkpoint);
-        for slice in &manifest.slices {
-            let name = format!("{folder}/{checkpoint}/{}", slice.file);
-            let present = files.into_iter().flatten().find(|file| file.name == name);
-            if present.is_some_and(|file| file.bytes == Some(slice.bytes)) {
-                continue;
-            }
-            verify_slice(local, slice)?;
-            if present.is_some() {
-                self.writer.delete(&name)?;
-            }
-            let mut file = open_nofollow(&local.join(&slice.file))?;
-            self.writer.create(&name, &mut file, slice.bytes)?;
-        }
-        // Without a record, a checkpoint can't be continued.
-        if listed.newest_record().is_none() {
-            self.delete(listed.provisional_record.as_slice())?;
-            self.put(&format!("{folder}/{PROVISIONAL_RECORD}"), record)?;
-        }
-        let json = serde_json::to_vec_pretty(manifest)?;
-        self.put(&format!("{folder}/{checkpoint}/{MANIFEST_FILE}"), &json)
     }
 
     /// Writes the job's record, which lists the checkpoints `kept`, and then deletes older records
@@ -227,56 +192,6 @@ impl CheckpointBucket {
         let mut bytes = Vec::new();
         self.reader.read(file, 0, &mut bytes)?;
         Ok(Some(bytes))
-    }
-
-    /// Downloads and verifies a checkpoint's slices. They may be in the folder of any job of the
-    /// same name, since a job inherits the checkpoints of the one that it continues.
-    pub fn download(&self, manifest: &Manifest, local: &Path) -> anyhow::Result<()> {
-        manifest.check().map_err(anyhow::Error::msg)?;
-        let prefix = manifest
-            .job
-            .as_str()
-            .trim_end_matches(|last: char| last.is_ascii_digit());
-        let (digest, step) = (CheckpointName::from(manifest).digest, manifest.step);
-        let mut result = Err(anyhow!("{} lacks step {step}", self.reader.address()));
-        for source in self.list(prefix)?.iter().filter_map(|job| job.find(digest)) {
-            result = result.or_else(|_| self.download_from(&source, manifest, local));
-        }
-        result
-    }
-
-    fn download_from(&self, source: &str, manifest: &Manifest, local: &Path) -> anyhow::Result<()> {
-        convoy_files::ensure_folder(local)?;
-        for slice in &manifest.slices {
-            let file = RemoteFile {
-                name: format!("{source}/{}", slice.file),
-                bytes: Some(slice.bytes),
-                version: None,
-            };
-            self.download_file(&file, &local.join(&slice.file))?;
-            verify_slice(local, slice)
-                .with_context(|| format!("{} is damaged", self.address_of(source)))?;
-        }
-        Ok(())
-    }
-
-    /// Keeps the store's errors apart from those of the disk.
-    fn download_file(&self, file: &RemoteFile, path: &Path) -> anyhow::Result<()> {
-        let mut store_error = None;
-        let written = convoy_files::replace(path, |sink| {
-            self.reader.read(file, 0, sink).map_err(|error| {
-                store_error = Some(error);
-                io::ErrorKind::Other.into()
-            })
-        });
-        match store_error {
-            None => Ok(written?),
-            Some(StoreError::Changed {
-                address,
-                difference,
-            }) => bail!("{address} is damaged, or was cut off on the way: {difference}; try again"),
-            Some(error) => Err(error.into()),
-        }
     }
 
     /// Like [`Self::remove`], but leaves a job alone whose successor may need its checkpoints.

@@ -1,10 +1,17 @@
 //! Tests of uploads, retention and removal, on a mock bucket.
 
-use convoy_checkpoint::{Digest, FORMAT_VERSION, SliceIdentity, write_slice};
+use std::{fs, thread};
+
+use convoy_checkpoint::{
+    CheckpointError, Digest, Dtype, FORMAT_VERSION, MANIFEST_FILE, Manifest, SliceIdentity,
+    TensorView, write_slice,
+};
 use convoy_common::ids::{EpochIndex, Generation, JobId, Rank};
-use convoy_stores::mock::{MockBucket, WriteFault};
+use convoy_stores::Cancellation;
+use convoy_stores::mock::{MockBucket, Outage, WriteFault};
 use tempfile::TempDir;
 
+use super::listing::PROVISIONAL_RECORD;
 use super::*;
 
 const OWN: &str = "toy-1.a";
@@ -16,6 +23,22 @@ struct Fixture {
 
 /// An epoch has ten steps, and the job a hundred.
 fn checkpoint(step: u64) -> (Manifest, TempDir) {
+    checkpoint_with(step, 1, &[])
+}
+
+/// Two slices of three parts each.
+fn large_checkpoint() -> (Manifest, TempDir) {
+    let bytes = Vec::from_iter(0..=250).repeat(68_000);
+    let tensor = TensorView {
+        name: "model.weight",
+        dtype: Dtype::F32,
+        shape: &[bytes.len() / 4],
+        bytes: &bytes,
+    };
+    checkpoint_with(1, 2, &[tensor])
+}
+
+fn checkpoint_with(step: u64, world: u32, tensors: &[TensorView<'_>]) -> (Manifest, TempDir) {
     let folder = TempDir::new().unwrap();
     let identity = SliceIdentity {
         job: JobId::try_from("toy-1".to_owned()).unwrap(),
@@ -24,11 +47,18 @@ fn checkpoint(step: u64) -> (Manifest, TempDir) {
         generation: Generation(1),
         attempt: Attempt::default(),
         rank: Rank(0),
-        world: 1,
+        world,
     };
+    let slices = Vec::from_iter((0..world).map(|rank| {
+        let identity = SliceIdentity {
+            rank: Rank(rank),
+            ..identity.clone()
+        };
+        write_slice(folder.path(), &identity, tensors, &BTreeMap::new()).unwrap()
+    }));
     let manifest = Manifest {
         format_version: FORMAT_VERSION,
-        slices: vec![write_slice(folder.path(), &identity, &[], &BTreeMap::new()).unwrap()],
+        slices,
         job: identity.job,
         step: identity.step,
         epoch: identity.epoch,
@@ -58,8 +88,13 @@ impl Fixture {
     /// The record is the step.
     fn try_upload(&self, folder: &str, step: u64) -> anyhow::Result<()> {
         let (manifest, local) = checkpoint(step);
-        self.bucket
-            .upload(folder, &manifest, local.path(), &[step as u8])
+        self.bucket.upload(
+            folder,
+            &manifest,
+            local.path(),
+            &[step as u8],
+            &Cancellation::default(),
+        )
     }
 
     fn record(&self) -> Option<Vec<u8>> {
@@ -99,7 +134,7 @@ fn newest_upload_and_its_record_stay_until_a_newer_one_is_complete() {
     assert!(
         fixture
             .bucket
-            .upload(OWN, &manifest, local.path(), &[])
+            .upload(OWN, &manifest, local.path(), &[], &Cancellation::default())
             .is_err()
     );
     assert_eq!(fixture.commit(2, &[1, 3]), (vec![1, 2], 1));
@@ -241,4 +276,65 @@ fn large_first_request_finds_the_region_of_the_bucket() {
     let content = vec![7; 16 << 20];
     fixture.bucket.put("large", &content).unwrap();
     assert!(fixture.mock.get("runs/large") == Some(content));
+}
+
+/// Runs `transfer` while the bucket holds back all parts, until `parts` of them have met there.
+fn with_parts_in_flight<T: Send>(
+    mock: &MockBucket,
+    parts: usize,
+    transfer: impl FnOnce() -> T + Send,
+) -> T {
+    mock.limit_outages_to_parts(0);
+    mock.set_outage(Some(Outage::Silent));
+    thread::scope(|scope| {
+        let transfer = scope.spawn(transfer);
+        mock.wait_for_affected_requests(parts);
+        mock.set_outage(None);
+        transfer.join().unwrap()
+    })
+}
+
+#[test]
+fn all_parts_of_all_slices_move_at_once_in_both_directions() {
+    let Fixture { mock, bucket } = Fixture::with(&[]);
+    let (manifest, local) = large_checkpoint();
+    let upload = || bucket.upload(OWN, &manifest, local.path(), &[], &Cancellation::default());
+    with_parts_in_flight(&mock, 6, upload).unwrap();
+    let copy = TempDir::new().unwrap();
+    let download = || bucket.download(&manifest, copy.path());
+    with_parts_in_flight(&mock, 6 + 6, download).unwrap();
+    convoy_checkpoint::verify(copy.path(), &manifest).unwrap();
+}
+
+#[test]
+fn large_slice_with_a_flipped_bit_is_not_stored() {
+    let fixture = Fixture::with(&[]);
+    let (manifest, local) = large_checkpoint();
+    let damaged = &manifest.slices[1].file;
+    let mut bytes = fs::read(local.path().join(damaged)).unwrap();
+    bytes[1_000] ^= 1;
+    fs::write(local.path().join(damaged), bytes).unwrap();
+    let cancellation = Cancellation::default();
+    let uploaded = (fixture.bucket).upload(OWN, &manifest, local.path(), &[], &cancellation);
+    assert!(uploaded.unwrap_err().is::<CheckpointError>());
+    assert_eq!(fixture.key_with(damaged), None);
+    assert_eq!(fixture.key_with(MANIFEST_FILE), None);
+}
+
+#[test]
+fn cancelled_upload_leaves_no_object_and_no_parts() {
+    let Fixture { mock, bucket } = Fixture::with(&[]);
+    let (manifest, local) = large_checkpoint();
+    let cancellation = Cancellation::default();
+    mock.limit_outages_to_parts(2);
+    mock.set_outage(Some(Outage::Unavailable));
+    thread::scope(|scope| {
+        let upload = || bucket.upload(OWN, &manifest, local.path(), &[], &cancellation);
+        let upload = scope.spawn(upload);
+        mock.wait_for_affected_requests(1);
+        cancellation.cancel();
+        upload.join().unwrap().unwrap_err();
+    });
+    assert_eq!(mock.keys(), [""; 0]);
+    assert_eq!(mock.unfinished_uploads(), 0);
 }

@@ -52,7 +52,7 @@ pub use slice::{SliceIdentity, SliceRecord, write_slice};
 pub use spool::Spool;
 pub use stored::{INHERITABLE_KEY, StoredCheckpoint};
 pub use tensor::{Dtype, TensorView};
-pub use verified::{check_slice, receive_slice, verify, verify_slice};
+pub use verified::{SliceReader, check_slice, receive_slice, verify, verify_slice};
 pub use weights::weights_sha256;
 pub use weights_file::{OwnedTensor, TensorDescription, WeightsFile, write_weights};
 

@@ -146,22 +146,59 @@ fn read_verified(
     slice: &SliceRecord,
     mut visit: impl FnMut(&[u8]),
 ) -> Result<(), CheckpointError> {
-    let path = folder.join(&slice.file);
-    let mut file = open(&path, slice)?;
-    let mut hasher = blake3::Hasher::new();
+    let mut reader = SliceReader::open(folder, slice)?;
     let mut buffer = vec![0; READ_BYTES];
-    while hasher.count() <= slice.bytes {
-        let count = match file.read(&mut buffer) {
-            Ok(0) => break,
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(FileError::new("read", &path, error).into()),
-        };
-        hasher.update(&buffer[..count]);
-        visit(&buffer[..count]);
+    loop {
+        match reader.read_chunk(&mut buffer)? {
+            0 => return Ok(()),
+            count => visit(&buffer[..count]),
+        }
     }
-    check_length(&path, slice, hasher.count())?;
-    check_digest(path, slice, &hasher)
+}
+
+/// Verifies a slice while it is read: a damaged one fails in place of its last bytes. The errors of
+/// [`Read::read`] contain a [`CheckpointError`].
+pub struct SliceReader<'a> {
+    slice: &'a SliceRecord,
+    path: PathBuf,
+    file: File,
+    hasher: blake3::Hasher,
+}
+
+impl<'a> SliceReader<'a> {
+    /// # Errors
+    /// If the slice is missing, is not a regular file, or has the wrong length.
+    pub fn open(folder: &Path, slice: &'a SliceRecord) -> Result<Self, CheckpointError> {
+        let path = folder.join(&slice.file);
+        Ok(Self {
+            file: open(&path, slice)?,
+            slice,
+            path,
+            hasher: blake3::Hasher::new(),
+        })
+    }
+
+    fn read_chunk(&mut self, buffer: &mut [u8]) -> Result<usize, CheckpointError> {
+        let count = loop {
+            match self.file.read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                read => break read.map_err(|error| FileError::new("read", &self.path, error))?,
+            }
+        };
+        self.hasher.update(&buffer[..count]);
+        let has_ended = count == 0 && !buffer.is_empty();
+        if has_ended || self.hasher.count() >= self.slice.bytes {
+            check_length(&self.path, self.slice, self.hasher.count())?;
+            check_digest(self.path.clone(), self.slice, &self.hasher)?;
+        }
+        Ok(count)
+    }
+}
+
+impl Read for SliceReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.read_chunk(buffer).map_err(io::Error::other)
+    }
 }
 
 /// Validates the manifest and verifies already fetched slices, given in rank order.

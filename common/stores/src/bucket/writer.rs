@@ -1,4 +1,4 @@
-//! Creates and deletes objects in a bucket. Large objects are uploaded in parts.
+//! Creates and deletes objects in a bucket. Large objects are uploaded in parallel parts.
 //!
 //! **Invariant:** an object counts as created only once the bucket lists it with the right size. A
 //! status proves nothing: S3 sends 200 before it joins the parts, and Google sends 412 both for an
@@ -22,11 +22,11 @@ use crate::StoreError;
 use crate::address::{relative_name, url_encode, url_encode_path};
 use crate::client::{self, header_text, read_body};
 use crate::error::AttemptError;
+use crate::parts::{self, Cancellation, MAX_CONNECTIONS, OUTAGE_TIME_LIMIT, PART_BYTES};
 use crate::retry::{MAX_ATTEMPTS, Retrier};
 use crate::transfer::Range;
+use crate::upload_body::UploadBody;
 
-/// One part is held in memory, and sent again after a failure.
-const PART_BYTES: u64 = if cfg!(test) { 4 } else { 32 << 20 };
 /// The limit of S3 and of Google Cloud Storage.
 const MAX_PARTS: u64 = 10_000;
 /// Longer than all delays between attempts, and shorter than the timeout of a silent request. So a
@@ -39,6 +39,24 @@ pub struct BucketWriter {
     bucket: Arc<Bucket>,
     /// Cleared once the store has rejected a conditional write, as Backblaze B2 does.
     supports_conditions: AtomicBool,
+}
+
+/// How an object is uploaded.
+#[derive(Clone, Debug)]
+pub struct UploadOptions {
+    /// The most parts in flight.
+    pub connections: usize,
+    /// Makes the upload fail at once, even in the middle of a request.
+    pub cancellation: Cancellation,
+}
+
+impl Default for UploadOptions {
+    fn default() -> Self {
+        Self {
+            connections: MAX_CONNECTIONS,
+            cancellation: Cancellation::default(),
+        }
+    }
 }
 
 /// What a bucket did with the content of a deleted object.
@@ -64,6 +82,9 @@ struct WriteRequest<'a> {
     name: &'a str,
     query: &'a str,
     body: &'a [u8],
+    is_cancelled: &'a dyn Fn() -> bool,
+    /// Whether to wait out an outage, because giving up would discard other parts.
+    is_part: bool,
 }
 
 #[derive(Deserialize)]
@@ -79,6 +100,8 @@ impl<'a> WriteRequest<'a> {
             name,
             query,
             body,
+            is_cancelled: &|| false,
+            is_part: false,
         }
     }
 }
@@ -96,11 +119,21 @@ impl BucketWriter {
     /// writes. Google Cloud Storage has none for multipart uploads.
     ///
     /// # Errors
-    /// If `source` can't be read, or the bucket does not list the object with this size afterwards.
-    pub fn create(&self, name: &str, source: &mut dyn Read, bytes: u64) -> Result<(), StoreError> {
+    /// If `source` can't be read, the upload is cancelled, or the bucket does not list the object
+    /// with this size afterwards.
+    pub fn create(
+        &self,
+        name: &str,
+        source: &mut dyn Read,
+        bytes: u64,
+        options: &UploadOptions,
+    ) -> Result<(), StoreError> {
         if bytes <= PART_BYTES {
             let body = self.read_part(name, source, bytes)?;
-            let request = WriteRequest::new(&Method::PUT, name, "", &body);
+            let request = WriteRequest {
+                is_cancelled: &|| options.cancellation.is_cancelled(),
+                ..WriteRequest::new(&Method::PUT, name, "", &body)
+            };
             return self.publish(request, bytes).map(drop);
         }
         let started = self.send(WriteRequest::new(&Method::POST, name, "?uploads=", &[]))?;
@@ -110,7 +143,7 @@ impl BucketWriter {
                 self.error(name, AttemptError::NotStored(reason))
             })?;
         let upload = format!("?uploadId={}", url_encode(&started.upload_id));
-        let created = self.send_parts(name, &upload, source, bytes);
+        let created = self.send_parts(name, &upload, source, bytes, options);
         if !matches!(created, Ok(WriteOutcome::Created)) {
             // If this fails too, only a lifecycle rule of the bucket frees the parts.
             let _ = self.attempt(WriteRequest::new(&Method::DELETE, name, &upload, &[]));
@@ -137,18 +170,31 @@ impl BucketWriter {
         upload: &str,
         source: &mut dyn Read,
         bytes: u64,
+        options: &UploadOptions,
     ) -> Result<WriteOutcome, StoreError> {
-        let part_bytes = PART_BYTES.max(bytes.div_ceil(MAX_PARTS));
-        let mut parts = String::new();
-        for number in 1..=bytes.div_ceil(part_bytes) {
-            let left = bytes - (number - 1) * part_bytes;
-            let part = self.read_part(name, source, left.min(part_bytes))?;
+        let ranges = parts::split(0..bytes, PART_BYTES.max(bytes.div_ceil(MAX_PARTS)));
+        let numbered = (1_u64..).zip(ranges).map(|(number, range)| {
+            let part = self.read_part(name, source, range.end - range.start)?;
+            Ok((number, part))
+        });
+        let send = |(number, part): (u64, Vec<u8>), failure: &Cancellation| {
             let query = format!("{upload}&partNumber={number}");
-            let sent = self.send(WriteRequest::new(&Method::PUT, name, &query, &part))?;
+            let sent = self.send(WriteRequest {
+                is_cancelled: &|| failure.is_cancelled() || options.cancellation.is_cancelled(),
+                is_part: true,
+                ..WriteRequest::new(&Method::PUT, name, &query, &part)
+            })?;
             let etag = escape(header_text(sent.headers(), "etag").unwrap_or_default());
-            parts += &format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
-        }
-        let xml = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
+            Ok(format!(
+                "<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
+            ))
+        };
+        let mut listed = String::new();
+        parts::transfer_in_order(options.connections, numbered, send, |entry| {
+            listed += &entry;
+            Ok(())
+        })?;
+        let xml = format!("<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>");
         let completion = WriteRequest::new(&Method::POST, name, upload, xml.as_bytes());
         self.publish(completion, bytes)
     }
@@ -172,7 +218,7 @@ impl BucketWriter {
     /// Repeats the request that makes an object visible until the bucket lists it with `bytes`.
     fn publish(&self, request: WriteRequest<'_>, bytes: u64) -> Result<WriteOutcome, StoreError> {
         let mut was_accepted = false;
-        self.retry(request.name, || {
+        self.retry(request, || {
             let answer = match self.attempt(request) {
                 Ok(response) => {
                     was_accepted |= response.status().is_success();
@@ -203,7 +249,7 @@ impl BucketWriter {
 
     /// Sends a request that makes no object visible, so that status 412 can only be a refusal.
     fn send(&self, request: WriteRequest<'_>) -> Result<Response<Vec<u8>>, StoreError> {
-        self.retry(request.name, || {
+        self.retry(request, || {
             let response = self.attempt(request)?;
             let status = response.status();
             if !status.is_success() {
@@ -215,11 +261,17 @@ impl BucketWriter {
 
     fn retry<T>(
         &self,
-        name: &str,
+        request: WriteRequest<'_>,
         mut attempt: impl FnMut() -> Result<T, AttemptError>,
     ) -> Result<T, StoreError> {
-        let address = self.bucket.address() + &relative_name(name)?;
-        let retrier = Retrier::new(&address, MAX_ATTEMPTS).with_time_limit(RETRY_TIME_LIMIT);
+        let address = self.bucket.address() + &relative_name(request.name)?;
+        let is_wanted = |_: &str| !(request.is_cancelled)();
+        let retrier = if request.is_part {
+            Retrier::unlimited(&address, &is_wanted).with_time_limit(OUTAGE_TIME_LIMIT)
+        } else {
+            let retrier = Retrier::new(&address, MAX_ATTEMPTS).with_on_retry(&is_wanted);
+            retrier.with_time_limit(RETRY_TIME_LIMIT)
+        };
         retrier.run(|| match attempt() {
             // The message of these errors speaks of a download.
             Err(AttemptError::InvalidResponse(reason) | AttemptError::NotImplemented(reason)) => {
@@ -231,6 +283,9 @@ impl BucketWriter {
 
     /// An `Ok` response has a success status or 412.
     fn attempt(&self, request: WriteRequest<'_>) -> Result<Response<Vec<u8>>, AttemptError> {
+        if (request.is_cancelled)() {
+            return Err(AttemptError::transient("the upload was cancelled"));
+        }
         let condition = self.condition(request);
         match self.attempt_with(request, condition) {
             Err(AttemptError::NotImplemented(_)) if condition.is_some() => {
@@ -279,7 +334,10 @@ impl BucketWriter {
             }
             Ok(request)
         };
-        let body = (write.method != Method::DELETE).then_some(write.body);
+        let body = (write.method != Method::DELETE).then_some(UploadBody {
+            bytes: write.body,
+            is_cancelled: write.is_cancelled,
+        });
         let mut response = self.bucket.send_signed(&unsigned, body)?;
         let answer = read_body(response.body_mut(), MAX_ERROR_BYTES)?;
         // S3 may send status 200 before it has joined the parts, and then an error.

@@ -345,7 +345,10 @@ fn written_object_is_found_after_an_empty_page() {
         }
     });
     let writer = open_at(&server, "s3://bucket", &CREDENTIALS).writer();
-    writer.unwrap().create("a", &mut &b"a"[..], 1).unwrap();
+    writer
+        .unwrap()
+        .create("a", &mut &b"a"[..], 1, &crate::UploadOptions::default())
+        .unwrap();
 }
 
 #[test]

@@ -99,6 +99,7 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
         epoch: hello.epoch.map(ClusterEpoch),
         supports_cleanup: hello.cleans,
         verifies_copies: hello.verifies_copies,
+        cancels_uploads: hello.cancels_uploads,
     })
 }
 

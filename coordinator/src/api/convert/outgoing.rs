@@ -115,6 +115,7 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
         AgentDirective::KeepCopy(order) => ToAgent::KeepCopy(copies::keep_copy(*order)),
         AgentDirective::SyncBucket(order) => ToAgent::SyncBucket(copies::sync_bucket(*order)),
         AgentDirective::Inputs(orders) => ToAgent::Inputs(common_wire::inputs::orders(&orders)),
+        AgentDirective::CancelUpload => ToAgent::CancelUpload(v1::CancelUpload {}),
         AgentDirective::ClearFaults => ToAgent::ClearFaults(v1::ClearFaults {}),
         AgentDirective::Clean(clean) => ToAgent::Clean(removals::directive(clean)),
         AgentDirective::VerifyCopies(expected) => {

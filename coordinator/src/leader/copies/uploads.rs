@@ -1,33 +1,28 @@
 //! Keeps the bucket of a job up to date. The leader orders one agent at a time to upload a
 //! checkpoint and the job's record. Training never waits for this, and checkpoints that expire
 //! before their turn are skipped.
+//!
+//! When a job stops, its machines may be about to go. So its *saved step*, the newest checkpoint,
+//! is uploaded before any other.
+
+mod orders;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use convoy_common::bucket::{MAX_RECORD_BYTES, UPLOADED_ANNOTATION, uploaded_note};
+use convoy_common::bucket::{UPLOADED_ANNOTATION, uploaded_note};
 use convoy_common::ids::{Attempt, Generation, JobId, NodeId, StepIndex};
 use convoy_common::owner::JobOwner;
-use convoy_common::redaction::masked_spec;
-use convoy_state_machine::Command;
-use convoy_state_machine::codec::encode_record;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::Checkpoint;
 use convoy_state_machine::retention::{Retention, expired_checkpoints};
 use convoy_state_machine::time::MonotonicTime;
 
-use super::SWEEP_JOBS;
-use crate::command_log::Log;
 use crate::leader::planner::Planner;
-use crate::leader::proposals::Waiter;
 use crate::leader::sessions::{SessionId, Sessions};
-use crate::leader::{AgentDirective, Leader};
 
 /// Marks the note of a job whose folder lacks older checkpoints.
 const WITHOUT_STEPS: &str = ", still without steps";
-
-/// A disk may recover, or the copy be repaired. Each retry reads the copy, so they are rare.
-const UNREADABLE_RETRY_MS: u64 = 60_000;
 
 /// A new leader, as that of a resumed run, has no sessions until the agents have connected.
 const RECONNECT_GRACE_MS: u64 = 10_000;
@@ -80,6 +75,8 @@ struct Order {
     job: u64,
     checkpoint: Option<(Generation, StepIndex)>,
     summary: Summary,
+    /// Whether the agent was told to stop, so that a missing checkpoint is no fault of its copy.
+    is_cancelled: bool,
 }
 
 /// The parts of a job whose change calls for a new record.
@@ -118,6 +115,12 @@ fn is_settled(job: &Job) -> bool {
     let noted = noted.filter(|noted| !noted.contains(WITHOUT_STEPS));
     let is_noted = |note: String| noted.is_some_and(|noted| noted.ends_with(&note));
     job.phase.is_over() && Summary::new(job).note().is_none_or(is_noted)
+}
+
+/// The newest checkpoint of a job whose workers have left, or are leaving.
+fn saved_step(job: &Job) -> Option<&Checkpoint> {
+    let has_stopped = (job.is_vacant() && job.is_saved()) || job.busy_nodes().is_empty();
+    job.restorable_checkpoint(None).filter(|_| has_stopped)
 }
 
 impl BucketState {
@@ -177,7 +180,8 @@ impl BucketState {
     }
 
     /// The checkpoints to upload, most urgent first: the newest, but once the bucket has any, those
-    /// that retention keeps for long. They would never get a turn if uploads can't keep up.
+    /// that retention keeps for long. They would never get a turn if uploads can't keep up. A
+    /// saved step comes before all.
     fn missing<'a>(&self, job: &'a Job) -> Vec<&'a Checkpoint> {
         let mut missing = job.bucket_checkpoints();
         missing.retain(|entry| !contains(&self.uploaded, entry.id()) && !entry.awaits_download());
@@ -189,6 +193,8 @@ impl BucketState {
             let expiring = expired_checkpoints(&job.checkpoints, &job.evaluations, rule, []);
             missing.sort_by_key(|entry| (expiring.contains(&&entry.key), entry.key.step));
         }
+        let saved = saved_step(job).map(Checkpoint::id);
+        missing.sort_by_key(|entry| Some(entry.id()) != saved);
         missing
     }
 }
@@ -245,147 +251,4 @@ fn uploaders<'a>(
             .is_some_and(|agent| agent.verifies_copies)
     });
     nodes
-}
-
-impl<L: Log> Leader<L> {
-    /// Sends the orders that are due, for the next part of the jobs.
-    pub(in crate::leader) fn sweep_uploads(&mut self) {
-        let Uploads {
-            planner,
-            jobs,
-            cursor,
-        } = &mut self.copies.uploads;
-        planner.retain(|node, order| {
-            self.sessions
-                .agent_with_session(node, order.session)
-                .is_some()
-        });
-        let next = jobs.range(*cursor..).chain(jobs.range(..*cursor));
-        for number in Vec::from_iter(next.take(SWEEP_JOBS).map(|(number, _)| *number)) {
-            self.copies.uploads.cursor = number + 1;
-            self.order_upload(number);
-        }
-    }
-
-    /// Returns `None` if no order is sent.
-    fn order_upload(&mut self, number: u64) -> Option<()> {
-        let Uploads { planner, jobs, .. } = &mut self.copies.uploads;
-        let Some(job) = self
-            .cluster
-            .job_by_number(number)
-            .filter(|job| !is_settled(job))
-        else {
-            jobs.remove(&number);
-            return None;
-        };
-        let state = jobs
-            .get_mut(&number)
-            .filter(|_| !planner.is_running(&number))?;
-        let summary = Summary::new(job);
-        let task = state.next_task(job, &summary, &self.sessions, self.clock.now());
-        if (task.is_none() || !job.busy_nodes().is_empty()) && state.note.is_some() {
-            let (job, key, value) = (
-                job.id.clone(),
-                UPLOADED_ANNOTATION.to_owned(),
-                state.note.take(),
-            );
-            self.proposals
-                .propose(Command::AnnotateJob { job, key, value }, Waiter::Nobody);
-        }
-        let Some((checkpoint, nodes)) = task else {
-            state.update_problem(job, self.clock.now());
-            return None;
-        };
-        state.reconnect_deadline = None;
-        let (checkpoint, nodes) = (
-            checkpoint.cloned(),
-            Vec::from_iter(nodes.into_iter().cloned()),
-        );
-        self.send_upload(number, checkpoint, &nodes, summary)
-    }
-
-    fn send_upload(
-        &mut self,
-        number: u64,
-        checkpoint: Option<Checkpoint>,
-        nodes: &[NodeId],
-        summary: Summary,
-    ) -> Option<()> {
-        let Uploads { planner, jobs, .. } = &mut self.copies.uploads;
-        let (job, state) = (self.cluster.job_by_number(number)?, jobs.get_mut(&number)?);
-        let id = checkpoint.as_ref().map(Checkpoint::id);
-        let node = planner.choose(
-            &number,
-            nodes.iter().map(|node| (node, ())),
-            self.clock.now(),
-        )?;
-        let record = encode_record(&job.record(masked_spec(job.spec.json()))).ok();
-        let Some(record) = record.filter(|record| record.len() <= MAX_RECORD_BYTES) else {
-            state.problem = Some(format!(
-                "the job's record exceeds {MAX_RECORD_BYTES} bytes; keep fewer checkpoints"
-            ));
-            return None;
-        };
-        let directive = AgentDirective::SyncBucket(Box::new(SyncBucket {
-            job: job.id.clone(),
-            spec_json: Arc::clone(job.spec.json()),
-            owner: job.owner_on(node),
-            is_confined: job.is_confined(),
-            checkpoint,
-            kept: summary.kept.clone(),
-            record,
-            revision: self.leadership.next_attempt(),
-        }));
-        let agent = self.sessions.agent(node)?;
-        agent.outbound.send(directive).ok()?;
-        let order = Order {
-            session: agent.id,
-            job: number,
-            checkpoint: id,
-            summary,
-        };
-        planner.start(node, number, order);
-        Some(())
-    }
-
-    pub(in crate::leader) fn on_bucket_synced(&mut self, node: &NodeId, result: SyncResult) {
-        let Uploads { planner, jobs, .. } = &mut self.copies.uploads;
-        let Some(order) = planner.order(node).cloned() else {
-            return;
-        };
-        match &result {
-            Ok(_) => planner.retain(|other, _| other != node),
-            Err(reason) => _ = planner.fail(node, reason, self.clock.now()),
-        }
-        let Some((job, state)) = self
-            .cluster
-            .job_by_number(order.job)
-            .zip(jobs.get_mut(&order.job))
-        else {
-            return;
-        };
-        self.views.mark_changed(&job.id);
-        let (address, uploaded) = match result {
-            Ok(synced) => synced,
-            Err(reason) => {
-                state.problem = Some(format!("on node {node}, {reason}"));
-                return;
-            }
-        };
-        let skipped = order.checkpoint.filter(|id| !contains(&uploaded, *id));
-        let retry_at = self.clock.now().plus_ms(UNREADABLE_RETRY_MS);
-        let earlier = skipped.and_then(|id| state.unreadable.insert((id, node.clone()), retry_at));
-        // A retry that failed must not interrupt the warning, whose duration commands measure.
-        if earlier.is_none() {
-            state.problem = None;
-        }
-        state
-            .unreadable
-            .retain(|(id, _), _| contains(&order.summary.kept, *id));
-        state.uploaded = uploaded;
-        state.note = state.describe(&order.summary, &address);
-        state.synced = Some(order.summary);
-        // Other jobs get their turn first.
-        self.copies.uploads.cursor = order.job + 1;
-    }
 }

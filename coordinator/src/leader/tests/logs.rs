@@ -41,6 +41,7 @@ fn take_request_ids<L: Log>(fixture: &mut Fixture<L>) -> Vec<u64> {
         | AgentDirective::DeleteCopy(_)
         | AgentDirective::VerifyCopies(_)
         | AgentDirective::SyncBucket(_)
+        | AgentDirective::CancelUpload
         | AgentDirective::Inputs(_)
         | AgentDirective::Shutdown { .. } => None,
     });

@@ -46,6 +46,7 @@ fn take_slice_request(fixture: &mut Fixture<InMemoryLog>) -> Option<(u64, SliceF
         | AgentDirective::DeleteCopy(_)
         | AgentDirective::VerifyCopies(_)
         | AgentDirective::SyncBucket(_)
+        | AgentDirective::CancelUpload
         | AgentDirective::Inputs(_)
         | AgentDirective::Shutdown { .. } => None,
     });

@@ -1,8 +1,9 @@
 //! Tests how the leader has checkpoints uploaded to a bucket.
 
-use convoy_common::ids::Generation;
+use convoy_common::ids::{EpochIndex, Generation, Rank, StepIndex};
+use convoy_state_machine::records::CheckpointKey;
 
-use super::super::{AgentDirective, AgentReport, SyncResult};
+use super::super::{AgentDirective, AgentReport, SyncResult, WorkerReport};
 use super::broken_report;
 use super::fixture::{Fixture, dataset, job_id};
 use crate::command_log::InMemoryLog;
@@ -86,4 +87,62 @@ fn node_gets_time_to_connect_before_its_absence_is_a_warning() {
     };
     assert_eq!(warning_after(2_000), None);
     assert!(warning_after(20_000).unwrap().ends_with("can read step 2"));
+}
+
+/// The steps that the agent was told to upload since the last call, and `None` for a cancellation.
+fn take_uploads(fixture: &mut Fixture<InMemoryLog>) -> Vec<Option<u64>> {
+    fixture.advance_ms(500, &[0, 1]);
+    let mut uploads = Vec::new();
+    for directive in fixture.take_agent_directives() {
+        if let AgentDirective::SyncBucket(order) = &directive {
+            uploads.extend(
+                order
+                    .checkpoint
+                    .as_ref()
+                    .map(|entry| Some(entry.key.step.0)),
+            );
+        } else if matches!(directive, AgentDirective::CancelUpload) {
+            uploads.push(None);
+        }
+    }
+    uploads
+}
+
+fn report_uploaded(fixture: &mut Fixture<InMemoryLog>, steps: &[u64]) {
+    let uploaded = steps.iter().map(|step| (*step, 1)).collect();
+    let result = Ok(("s3://b/a".to_owned(), uploaded));
+    fixture.agent_reports(AgentReport::BucketSynced(result));
+}
+
+/// A job that trains, and whose agent is uploading the checkpoint of step 1.
+fn uploading() -> Fixture<InMemoryLog> {
+    let mut fixture = Fixture::training_with_bucket(2, Some("s3://b"));
+    let generation = Generation(1);
+    let step = StepIndex(1);
+    let key = CheckpointKey {
+        generation,
+        attempt: fixture.attempt,
+        step,
+        epoch: EpochIndex(0),
+        folder: "/checkpoints/talk-1/step-00000001".to_owned(),
+        last: false,
+    };
+    for rank in 0..2 {
+        fixture.report_slice((rank, Rank(rank)), key.clone(), 4);
+    }
+    fixture.report(0, WorkerReport::ManifestWritten { generation, step });
+    assert_eq!(take_uploads(&mut fixture), [Some(1)]);
+    fixture
+}
+
+#[test]
+fn last_step_of_a_job_that_has_stopped_goes_up_before_the_upload_that_was_running() {
+    let mut fixture = uploading();
+    fixture.report_completion(Generation(1));
+    assert_eq!(take_uploads(&mut fixture), [None]);
+    report_uploaded(&mut fixture, &[]);
+    assert_eq!(take_uploads(&mut fixture), [Some(2)]);
+    report_uploaded(&mut fixture, &[2]);
+    assert_eq!(take_uploads(&mut fixture), [Some(1)]);
+    assert_eq!(take_uploads(&mut fixture), []);
 }

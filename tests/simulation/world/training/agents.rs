@@ -241,7 +241,7 @@ impl World {
             Directive::Shutdown(v1::Shutdown { reason }) => panic!("nobody shuts down: {reason}"),
             Directive::Inputs(orders) => return self.on_input_orders(process, orders),
             Directive::ReadLog(_) => panic!("nobody reads logs"),
-            Directive::SyncBucket(_) => panic!("no job has a bucket"),
+            Directive::SyncBucket(_) | Directive::CancelUpload(_) => panic!("no job has a bucket"),
             Directive::FindCheckpoint(_) => panic!("no cluster is recovered"),
             Directive::Revocations(_) => panic!("nobody has a certificate"),
             Directive::ClearFaults(_) => panic!("no agent reports a fault"),

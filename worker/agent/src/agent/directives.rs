@@ -33,8 +33,12 @@ impl Agent {
             }
             Directive::SyncBucket(order) => {
                 let context = std::sync::Arc::clone(&self.context);
-                self.respond_in_session(move || crate::copies::bucket::sync(&context, order))
+                let cancellation = self.upload_cancellation.clone();
+                self.respond_in_session(move || {
+                    crate::copies::bucket::sync(&context, order, &cancellation)
+                })
             }
+            Directive::CancelUpload(_) => std::mem::take(&mut self.upload_cancellation).cancel(),
             Directive::ClearFaults(_) => self.clear_faults().await,
             Directive::Clean(directive) => self.clean(directive),
             Directive::ReadLog(read) => self.handle_read(read),

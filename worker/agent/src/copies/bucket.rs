@@ -5,6 +5,7 @@ use convoy_checkpoint::{CheckpointError, Manifest, checkpoint_folder, write_mani
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
+use convoy_stores::Cancellation;
 use convoy_wire::owner::parse_owner_or_derive;
 use convoy_wire::{parse_attempt, parse_job_id};
 
@@ -13,9 +14,14 @@ use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
 
 /// Carries out the order, and returns the report for the coordinator. Blocks.
-pub(crate) fn sync(context: &WorkerContext, order: v1::SyncBucket) -> Report {
+pub(crate) fn sync(
+    context: &WorkerContext,
+    order: v1::SyncBucket,
+    cancellation: &Cancellation,
+) -> Report {
     let job_id = order.job_id.clone();
-    Report::BucketSynced(try_sync(context, order).unwrap_or_else(|error| {
+    let synced = try_sync(context, order, cancellation);
+    Report::BucketSynced(synced.unwrap_or_else(|error| {
         tracing::warn!(job_id, "cannot upload checkpoints: {error:#}");
         v1::BucketSynced {
             failure: Some(format!("{error:#}")),
@@ -24,7 +30,11 @@ pub(crate) fn sync(context: &WorkerContext, order: v1::SyncBucket) -> Report {
     }))
 }
 
-fn try_sync(context: &WorkerContext, order: v1::SyncBucket) -> anyhow::Result<v1::BucketSynced> {
+fn try_sync(
+    context: &WorkerContext,
+    order: v1::SyncBucket,
+    cancellation: &Cancellation,
+) -> anyhow::Result<v1::BucketSynced> {
     let (spec, job) = (
         context.spec(&order.spec_json)?,
         parse_job_id(&order.job_id)?,
@@ -42,7 +52,11 @@ fn try_sync(context: &WorkerContext, order: v1::SyncBucket) -> anyhow::Result<v1
         let manifest = parse_manifest(*manifest)?;
         let root = checkpoints_claim(&spec.checkpoints.folder, &job, owner).find()?;
         let local = root.map(|root| checkpoint_folder(&root, &job, manifest.step));
-        match local.map(|local| bucket.upload(&folder, &manifest, &local, &order.record)) {
+        let upload = |local| bucket.upload(&folder, &manifest, local, &order.record, cancellation);
+        match local.as_deref().map(upload) {
+            Some(Err(_)) if cancellation.is_cancelled() => {
+                tracing::info!(%job, step = manifest.step.0, "cancelled an upload for a more urgent one");
+            }
             // The leader sees that the step is still missing, and goes on with other copies.
             Some(Err(error)) if error.is::<CheckpointError>() => tracing::warn!("{error:#}"),
             Some(result) => result?,

@@ -1,7 +1,9 @@
 //! Tests of writing to a mock bucket, also one whose answers are wrong.
 
+use std::thread;
+
 use super::*;
-use crate::mock::{MockBucket, WriteFault};
+use crate::mock::{MockBucket, Outage, WriteFault};
 use crate::{Environment, Remote};
 
 const CONTENT: &[u8] = b"0123456789";
@@ -16,7 +18,12 @@ fn open(address: &str) -> (MockBucket, BucketWriter) {
 }
 
 fn create(writer: &BucketWriter, bytes: usize) -> Result<(), String> {
-    let created = writer.create("a", &mut &CONTENT[..], bytes as u64);
+    let created = writer.create(
+        "a",
+        &mut &CONTENT[..],
+        bytes as u64,
+        &UploadOptions::default(),
+    );
     created.map_err(|error| error.to_string())
 }
 
@@ -26,7 +33,12 @@ fn object_is_created_once_and_can_be_deleted() {
         let (mock, writer) = open(address);
         for content in [b"0123456789", b"abcdefghij"] {
             writer
-                .create("a b", &mut &content[..], bytes as u64)
+                .create(
+                    "a b",
+                    &mut &content[..],
+                    bytes as u64,
+                    &UploadOptions::default(),
+                )
                 .unwrap();
             assert_eq!(mock.get("f/a b").unwrap(), b"0123456789"[..bytes]);
         }
@@ -38,7 +50,9 @@ fn object_is_created_once_and_can_be_deleted() {
 #[test]
 fn source_that_ends_early_leaves_no_object() {
     let (mock, writer) = open("s3://b");
-    writer.create("a", &mut &b"012345"[..], 10).unwrap_err();
+    writer
+        .create("a", &mut &b"012345"[..], 10, &UploadOptions::default())
+        .unwrap_err();
     assert!(mock.keys().is_empty());
 }
 
@@ -80,4 +94,59 @@ fn write_succeeds_without_conditions_and_after_a_lost_answer() {
             assert_eq!(mock.get("a").unwrap(), CONTENT[..bytes]);
         }
     }
+}
+
+/// Uploads 50 parts while `interfere` runs. Returns whether the bucket then has the object.
+fn upload_during(
+    (mock, writer): &(MockBucket, BucketWriter),
+    options: &UploadOptions,
+    interfere: impl FnOnce(),
+) -> bool {
+    let content = Vec::from_iter(0..200);
+    let result = thread::scope(|scope| {
+        let upload = scope.spawn(|| writer.create("a", &mut &content[..], 200, options));
+        interfere();
+        upload.join().unwrap()
+    });
+    assert_eq!(mock.get("a"), result.is_ok().then_some(content));
+    result.is_ok()
+}
+
+#[test]
+fn parts_are_sent_in_parallel() {
+    let store = open("s3://b");
+    let mock = &store.0;
+    mock.limit_outages_to_parts(0);
+    mock.set_outage(Some(Outage::Silent));
+    assert!(upload_during(&store, &UploadOptions::default(), || {
+        mock.wait_for_affected_requests(MAX_CONNECTIONS);
+        mock.set_outage(None);
+    }));
+}
+
+#[test]
+fn outage_costs_no_part_that_was_stored() {
+    let store = open("s3://b");
+    let mock = &store.0;
+    mock.limit_outages_to_parts(20);
+    mock.set_outage(Some(Outage::Unavailable));
+    assert!(upload_during(&store, &UploadOptions::default(), || {
+        mock.wait_for_affected_requests(2 * MAX_CONNECTIONS * MAX_ATTEMPTS);
+        mock.set_outage(None);
+    }));
+    assert_eq!(mock.served_parts(), 50);
+}
+
+#[test]
+fn cancelled_upload_ends_during_an_outage_and_leaves_no_parts() {
+    let store = open("s3://b");
+    let mock = &store.0;
+    mock.limit_outages_to_parts(20);
+    mock.set_outage(Some(Outage::Unavailable));
+    let options = UploadOptions::default();
+    assert!(!upload_during(&store, &options, || {
+        mock.wait_for_affected_requests(1);
+        options.cancellation.cancel();
+    }));
+    assert_eq!(mock.unfinished_uploads(), 0);
 }

@@ -1,0 +1,125 @@
+//! Reads ranges of a file, and large files as parallel ranges.
+
+use std::io::Write;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+use super::{Remote, RemoteFile};
+use crate::StoreError;
+use crate::address::relative_name;
+use crate::error::AttemptError;
+use crate::parts::{self, Cancellation, MAX_CONNECTIONS, OUTAGE_TIME_LIMIT, PART_BYTES};
+use crate::retry::Retrier;
+use crate::throughput::MinThroughput;
+use crate::transfer;
+
+/// Up to this size, a further request costs about as much time as it saves.
+const MAX_UNDIVIDED_BYTES: u64 = 2 * PART_BYTES;
+
+impl Remote {
+    /// Reads a part of the file. While the store is unavailable, calls `on_retry` with the reason
+    /// several times a second, and retries until that returns false. Once the folder has been
+    /// readable, expired keys and the denials of a CDN count as unavailability too.
+    ///
+    /// # Errors
+    /// If the file is missing or forbidden, no longer matches `file`, or can't be read in parts.
+    pub fn read_range(
+        &self,
+        file: &RemoteFile,
+        range: Range<u64>,
+        on_retry: &dyn Fn(&str) -> bool,
+    ) -> Result<Vec<u8>, StoreError> {
+        let address = self.file_address(&relative_name(&file.name)?);
+        self.read_range_with(file, range, Retrier::unlimited(&address, on_retry))
+    }
+
+    /// Like [`Self::read_range`], over several connections if the range is large.
+    ///
+    /// # Errors
+    /// As [`Self::read_range`].
+    pub fn read_range_in_parallel(
+        &self,
+        file: &RemoteFile,
+        range: Range<u64>,
+        on_retry: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<Vec<u8>, StoreError> {
+        let length = range.end.saturating_sub(range.start);
+        if length <= MAX_UNDIVIDED_BYTES || !self.can_divide(file) {
+            return self.read_range(file, range, on_retry);
+        }
+        let read = |part: Range<u64>, failure: &Cancellation| {
+            let is_wanted = |reason: &str| !failure.is_cancelled() && on_retry(reason);
+            self.read_range(file, part, &is_wanted)
+        };
+        let mut bytes = Vec::new();
+        let _ = bytes.try_reserve_exact(length as usize);
+        let ranges = parts::split(range, PART_BYTES).map(Ok);
+        parts::transfer_in_order(MAX_CONNECTIONS, ranges, read, |part| {
+            bytes.extend_from_slice(&part);
+            Ok(())
+        })?;
+        Ok(bytes)
+    }
+
+    /// Streams the whole file into `sink`. A large one comes over up to `connections` connections,
+    /// and an outage in the middle of it is waited out for longer than by [`Self::read`].
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn download(
+        &self,
+        file: &RemoteFile,
+        connections: usize,
+        sink: &mut dyn Write,
+    ) -> Result<(), StoreError> {
+        let Some(bytes) = file.bytes.filter(|bytes| *bytes > MAX_UNDIVIDED_BYTES) else {
+            return self.read(file, 0, sink);
+        };
+        // This also fails soon if the store is unavailable from the start.
+        let current = self.stat(&file.name)?;
+        let file = &RemoteFile {
+            version: file.version.clone().or(current.version),
+            ..file.clone()
+        };
+        if !self.can_divide(file) {
+            return self.read(file, 0, sink);
+        }
+        let address = self.file_address(&current.name);
+        let read = |part: Range<u64>, failure: &Cancellation| {
+            let is_wanted = |_: &str| !failure.is_cancelled();
+            let retrier = Retrier::unlimited(&address, &is_wanted);
+            self.read_range_with(file, part, retrier.with_time_limit(OUTAGE_TIME_LIMIT))
+        };
+        let ranges = parts::split(0..bytes, PART_BYTES).map(Ok);
+        parts::transfer_in_order(connections, ranges, read, |part| {
+            let written = sink.write_all(&part);
+            written.map_err(|error| AttemptError::Sink(error).into_error(&address, 1))
+        })
+    }
+
+    /// Without a version, the responses for two ranges could be of different files.
+    fn can_divide(&self, file: &RemoteFile) -> bool {
+        file.version.is_some() && self.serves_ranges.load(Ordering::Relaxed)
+    }
+
+    fn read_range_with(
+        &self,
+        file: &RemoteFile,
+        range: Range<u64>,
+        retrier: Retrier<'_>,
+    ) -> Result<Vec<u8>, StoreError> {
+        let name = relative_name(&file.name)?;
+        let get = |range| match self.get_listed(file, &name, range) {
+            Err(AttemptError::TemporaryDenial(reason))
+                if self.was_readable.load(Ordering::Relaxed) =>
+            {
+                Err(AttemptError::transient(reason))
+            }
+            response => response,
+        };
+        let minimum = MinThroughput::for_download();
+        let mut bytes = Vec::new();
+        retrier.run(|| transfer::append_range(file, &range, &get, &minimum, &mut bytes))?;
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,207 @@
+//! Sends the orders to upload, cancels those that delay a saved step, and handles their results.
+
+use std::sync::Arc;
+
+use convoy_common::bucket::{MAX_RECORD_BYTES, UPLOADED_ANNOTATION};
+use convoy_common::ids::NodeId;
+use convoy_common::redaction::masked_spec;
+use convoy_state_machine::Command;
+use convoy_state_machine::codec::encode_record;
+use convoy_state_machine::node::Node;
+use convoy_state_machine::records::Checkpoint;
+
+use super::{Order, Summary, SyncBucket, SyncResult, Uploads, contains, is_settled, saved_step};
+use crate::command_log::Log;
+use crate::leader::copies::SWEEP_JOBS;
+use crate::leader::proposals::Waiter;
+use crate::leader::{AgentDirective, Leader};
+
+/// A disk may recover, or the copy be repaired. Each retry reads the copy, so they are rare.
+const UNREADABLE_RETRY_MS: u64 = 60_000;
+
+impl<L: Log> Leader<L> {
+    /// Sends the orders that are due, for the next part of the jobs.
+    pub(in crate::leader) fn sweep_uploads(&mut self) {
+        let Uploads {
+            planner,
+            jobs,
+            cursor,
+        } = &mut self.copies.uploads;
+        planner.retain(|node, order| {
+            self.sessions
+                .agent_with_session(node, order.session)
+                .is_some()
+        });
+        let next = jobs.range(*cursor..).chain(jobs.range(..*cursor));
+        for number in Vec::from_iter(next.take(SWEEP_JOBS).map(|(number, _)| *number)) {
+            self.copies.uploads.cursor = number + 1;
+            self.cancel_uploads_that_delay(number);
+            self.order_upload(number);
+        }
+    }
+
+    /// Cancels the job's upload of an older checkpoint if its saved step waits. On a node that is
+    /// leaving, it also cancels the upload of another job.
+    fn cancel_uploads_that_delay(&mut self, number: u64) {
+        for node in self.nodes_that_delay(number).unwrap_or_default() {
+            let order = self.copies.uploads.planner.order_mut(&node);
+            let agent = self.sessions.agent(&node);
+            if let (Some(order), Some(agent)) = (order, agent)
+                && agent.cancels_uploads
+                && !order.is_cancelled
+            {
+                order.is_cancelled = agent.outbound.send(AgentDirective::CancelUpload).is_ok();
+            }
+        }
+    }
+
+    /// `None` unless the job has a saved step that waits only for its turn.
+    fn nodes_that_delay(&self, number: u64) -> Option<Vec<NodeId>> {
+        let Uploads { planner, jobs, .. } = &self.copies.uploads;
+        let job = self.cluster.job_by_number(number)?;
+        let saved = saved_step(job)?;
+        let state = jobs.get(&number)?;
+        let summary = Summary::new(job);
+        let (next, holders) = state.next_task(job, &summary, &self.sessions, self.clock.now())?;
+        if next != Some(saved) {
+            return None;
+        }
+        let is_older_upload = |order: &Order| {
+            let job = self.cluster.job_by_number(order.job);
+            let saved = job.and_then(saved_step).map(Checkpoint::id);
+            order.checkpoint.is_some() && order.checkpoint != saved
+        };
+        let is_leaving = |node: &NodeId| !self.cluster.node(node).is_some_and(Node::is_in_service);
+        // A job whose own uploads fail would stop those of others for nothing.
+        let is_blocked = state.problem.is_none()
+            && !planner.is_running(&number)
+            && holders.iter().all(|node| planner.order(node).is_some());
+        let delaying = planner.orders().filter(|(node, order)| {
+            let blocks_a_holder = is_blocked && holders.contains(node) && is_leaving(node);
+            is_older_upload(order) && (order.job == number || blocks_a_holder)
+        });
+        Some(Vec::from_iter(delaying.map(|(node, _)| node.clone())))
+    }
+
+    /// Returns `None` if no order is sent.
+    fn order_upload(&mut self, number: u64) -> Option<()> {
+        let Uploads { planner, jobs, .. } = &mut self.copies.uploads;
+        let Some(job) = self
+            .cluster
+            .job_by_number(number)
+            .filter(|job| !is_settled(job))
+        else {
+            jobs.remove(&number);
+            return None;
+        };
+        let state = jobs
+            .get_mut(&number)
+            .filter(|_| !planner.is_running(&number))?;
+        let summary = Summary::new(job);
+        let task = state.next_task(job, &summary, &self.sessions, self.clock.now());
+        if (task.is_none() || !job.busy_nodes().is_empty()) && state.note.is_some() {
+            let command = Command::AnnotateJob {
+                job: job.id.clone(),
+                key: UPLOADED_ANNOTATION.to_owned(),
+                value: state.note.take(),
+            };
+            self.proposals.propose(command, Waiter::Nobody);
+        }
+        let Some((checkpoint, nodes)) = task else {
+            state.update_problem(job, self.clock.now());
+            return None;
+        };
+        state.reconnect_deadline = None;
+        let checkpoint = checkpoint.cloned();
+        let nodes = Vec::from_iter(nodes.into_iter().cloned());
+        self.send_upload(number, checkpoint, &nodes, summary)
+    }
+
+    fn send_upload(
+        &mut self,
+        number: u64,
+        checkpoint: Option<Checkpoint>,
+        nodes: &[NodeId],
+        summary: Summary,
+    ) -> Option<()> {
+        let Uploads { planner, jobs, .. } = &mut self.copies.uploads;
+        let (job, state) = (self.cluster.job_by_number(number)?, jobs.get_mut(&number)?);
+        let id = checkpoint.as_ref().map(Checkpoint::id);
+        let node = planner.choose(
+            &number,
+            nodes.iter().map(|node| (node, ())),
+            self.clock.now(),
+        )?;
+        let record = encode_record(&job.record(masked_spec(job.spec.json()))).ok();
+        let Some(record) = record.filter(|record| record.len() <= MAX_RECORD_BYTES) else {
+            state.problem = Some(format!(
+                "the job's record exceeds {MAX_RECORD_BYTES} bytes; keep fewer checkpoints"
+            ));
+            return None;
+        };
+        let directive = AgentDirective::SyncBucket(Box::new(SyncBucket {
+            job: job.id.clone(),
+            spec_json: Arc::clone(job.spec.json()),
+            owner: job.owner_on(node),
+            is_confined: job.is_confined(),
+            checkpoint,
+            kept: summary.kept.clone(),
+            record,
+            revision: self.leadership.next_attempt(),
+        }));
+        let agent = self.sessions.agent(node)?;
+        agent.outbound.send(directive).ok()?;
+        let order = Order {
+            session: agent.id,
+            job: number,
+            checkpoint: id,
+            summary,
+            is_cancelled: false,
+        };
+        planner.start(node, number, order);
+        Some(())
+    }
+
+    pub(in crate::leader) fn on_bucket_synced(&mut self, node: &NodeId, result: SyncResult) {
+        let Uploads { planner, jobs, .. } = &mut self.copies.uploads;
+        let Some(order) = planner.order(node).cloned() else {
+            return;
+        };
+        match &result {
+            Ok(_) => planner.retain(|other, _| other != node),
+            Err(reason) => _ = planner.fail(node, reason, self.clock.now()),
+        }
+        let Some((job, state)) = self
+            .cluster
+            .job_by_number(order.job)
+            .zip(jobs.get_mut(&order.job))
+        else {
+            return;
+        };
+        self.views.mark_changed(&job.id);
+        let (address, uploaded) = match result {
+            Ok(synced) => synced,
+            Err(reason) => {
+                state.problem = Some(format!("on node {node}, {reason}"));
+                return;
+            }
+        };
+        let skipped = order
+            .checkpoint
+            .filter(|id| !order.is_cancelled && !contains(&uploaded, *id));
+        let retry_at = self.clock.now().plus_ms(UNREADABLE_RETRY_MS);
+        let earlier = skipped.and_then(|id| state.unreadable.insert((id, node.clone()), retry_at));
+        // A retry that failed must not interrupt the warning, whose duration commands measure.
+        if earlier.is_none() {
+            state.problem = None;
+        }
+        state
+            .unreadable
+            .retain(|(id, _), _| contains(&order.summary.kept, *id));
+        state.uploaded = uploaded;
+        state.note = state.describe(&order.summary, &address);
+        state.synced = Some(order.summary);
+        // Other jobs get their turn first.
+        self.copies.uploads.cursor = order.job + 1;
+    }
+}

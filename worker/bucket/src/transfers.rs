@@ -1,0 +1,139 @@
+//! Uploads and downloads the slices of a checkpoint, which share the connections to the bucket.
+
+use std::io;
+use std::path::Path;
+
+use anyhow::{Context, anyhow, bail};
+use convoy_checkpoint::{
+    CheckpointError, MANIFEST_FILE, Manifest, SliceReader, SliceRecord, verify_slice,
+};
+use convoy_inputs::parallel_map;
+use convoy_stores::{Cancellation, MAX_CONNECTIONS, RemoteFile, StoreError, UploadOptions};
+
+use crate::CheckpointBucket;
+use crate::listing::{CheckpointName, PROVISIONAL_RECORD};
+
+/// Calls `transfer` for several slices at once, each with its share of the connections.
+fn for_each_slice<T: Sync>(
+    slices: &[T],
+    transfer: impl Fn(&T, usize) -> anyhow::Result<()> + Sync,
+) -> anyhow::Result<()> {
+    let at_once = slices.len().clamp(1, MAX_CONNECTIONS);
+    let connections = MAX_CONNECTIONS.div_ceil(at_once);
+    let transfer_slice = |index: usize| transfer(&slices[index], connections);
+    parallel_map(at_once, slices.len(), transfer_slice).map(drop)
+}
+
+impl CheckpointBucket {
+    /// Uploads the checkpoint in `local` to a job's folder, skipping slices that are already there.
+    /// `record` is the job's record, which lists this checkpoint. Fails with a [`CheckpointError`]
+    /// if the local copy is damaged, and with any error after `cancellation`.
+    pub fn upload(
+        &self,
+        folder: &str,
+        manifest: &Manifest,
+        local: &Path,
+        record: &[u8],
+        cancellation: &Cancellation,
+    ) -> anyhow::Result<()> {
+        manifest.check().map_err(anyhow::Error::msg)?;
+        let checkpoint = CheckpointName::from(manifest);
+        let listed = self.folder(folder)?;
+        let files = listed.checkpoints.get(&checkpoint);
+        let mut missing = Vec::new();
+        for slice in &manifest.slices {
+            let name = format!("{folder}/{checkpoint}/{}", slice.file);
+            match files.into_iter().flatten().find(|file| file.name == name) {
+                Some(file) if file.bytes == Some(slice.bytes) => continue,
+                Some(_) => _ = self.writer.delete(&name)?,
+                None => {}
+            }
+            missing.push((name, slice));
+        }
+        for_each_slice(&missing, |(name, slice), connections| {
+            let options = UploadOptions {
+                connections,
+                cancellation: cancellation.clone(),
+            };
+            self.upload_slice(name, local, slice, &options)
+        })?;
+        // Without a record, a checkpoint can't be continued.
+        if listed.newest_record().is_none() {
+            self.delete(listed.provisional_record.as_slice())?;
+            self.put(&format!("{folder}/{PROVISIONAL_RECORD}"), record)?;
+        }
+        let json = serde_json::to_vec_pretty(manifest)?;
+        self.put(&format!("{folder}/{checkpoint}/{MANIFEST_FILE}"), &json)
+    }
+
+    fn upload_slice(
+        &self,
+        name: &str,
+        local: &Path,
+        slice: &SliceRecord,
+        options: &UploadOptions,
+    ) -> anyhow::Result<()> {
+        let mut reader = SliceReader::open(local, slice)?;
+        match self.writer.create(name, &mut reader, slice.bytes, options) {
+            Err(StoreError::Sink { source, .. }) => {
+                Err(source.downcast::<CheckpointError>()?.into())
+            }
+            result => Ok(result?),
+        }
+    }
+
+    /// Downloads and verifies a checkpoint's slices. They may be in the folder of any job of the
+    /// same name, since a job inherits the checkpoints of the one that it continues.
+    pub fn download(&self, manifest: &Manifest, local: &Path) -> anyhow::Result<()> {
+        manifest.check().map_err(anyhow::Error::msg)?;
+        let prefix = manifest
+            .job
+            .as_str()
+            .trim_end_matches(|last: char| last.is_ascii_digit());
+        let (digest, step) = (CheckpointName::from(manifest).digest, manifest.step);
+        let mut result = Err(anyhow!("{} lacks step {step}", self.reader.address()));
+        for source in self.list(prefix)?.iter().filter_map(|job| job.find(digest)) {
+            result = result.or_else(|_| self.download_from(&source, manifest, local));
+        }
+        result
+    }
+
+    fn download_from(&self, source: &str, manifest: &Manifest, local: &Path) -> anyhow::Result<()> {
+        convoy_files::ensure_folder(local)?;
+        for_each_slice(&manifest.slices, |slice, connections| {
+            let file = RemoteFile {
+                name: format!("{source}/{}", slice.file),
+                bytes: Some(slice.bytes),
+                version: None,
+            };
+            self.download_file(&file, connections, &local.join(&slice.file))?;
+            verify_slice(local, slice)
+                .with_context(|| format!("{} is damaged", self.address_of(source)))
+        })
+    }
+
+    /// Keeps the store's errors apart from those of the disk.
+    fn download_file(
+        &self,
+        file: &RemoteFile,
+        connections: usize,
+        path: &Path,
+    ) -> anyhow::Result<()> {
+        let mut store_error = None;
+        let written = convoy_files::replace(path, |sink| {
+            let downloaded = self.reader.download(file, connections, sink);
+            downloaded.map_err(|error| {
+                store_error = Some(error);
+                io::ErrorKind::Other.into()
+            })
+        });
+        match store_error {
+            None => Ok(written?),
+            Some(StoreError::Changed {
+                address,
+                difference,
+            }) => bail!("{address} is damaged, or was cut off on the way: {difference}; try again"),
+            Some(error) => Err(error.into()),
+        }
+    }
+}
