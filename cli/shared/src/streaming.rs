@@ -6,11 +6,13 @@ use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_data::stream::Blocks;
 use convoy_data::{Dataset, Splits};
 
-use crate::formatting::{count, size};
+use crate::formatting::{count, grouped, size};
 
 /// With fewer blocks of one class each, the batches of a window are far from a random sample.
 const MIN_SORTED_BLOCKS: u64 = 32;
 const MB: u64 = 1_000_000;
+/// The Hub allows a free account 5,000 in five minutes (its page "Hub Rate limits").
+const HUB_RESOLVES_PER_HOUR: u64 = 60_000;
 
 /// What `run` and `submit` can say about streamed data without opening them.
 #[must_use]
@@ -59,6 +61,10 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
         warnings
             .extend(held_out.filter_map(|(name, split)| share_warning(spec, name, split, train)));
     }
+    let files = (blocks.objects as f64 * train.sampling_factor()) as u64;
+    if is_on_hub(spec) {
+        warnings.push(hub_estimate(files, spec.elastic.max_workers));
+    }
     let (bytes, cache) = (size(per_window * block_bytes), size(cache));
     let index = match train.has_deferred_labels() {
         true => "; _info.json counts the shards, whose labels are checked in training",
@@ -68,6 +74,35 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
         "streaming: each data shard shuffles windows of {bytes} ({window}); each node caches up to {cache}{index}"
     );
     Some((line, warnings))
+}
+
+fn is_on_hub(spec: &JobSpec) -> bool {
+    let Some(DataFiles::Images(images)) = spec.data_files() else {
+        return false;
+    };
+    let starts = ["hf://", "https://huggingface.co/", "https://hf.co/"];
+    let mut paths = images.root.iter().chain([&images.train]);
+    paths.any(|path| {
+        let address = path.to_string_lossy();
+        starts.iter().any(|start| address.starts_with(start))
+    })
+}
+
+/// Each node asks the Hub for a link to each file that it reads, and a link lasts an hour.
+fn hub_estimate(files: u64, max_workers: u32) -> String {
+    let max_nodes = HUB_RESOLVES_PER_HOUR / files.max(1);
+    let estimate = format!(
+        "each node asks the Hub for up to {} an hour, and a free account may ask for {}",
+        count(files, "file"),
+        grouped(HUB_RESOLVES_PER_HOUR)
+    );
+    if max_nodes >= max_workers.into() {
+        return format!("note: {estimate}");
+    }
+    let nodes = count(max_nodes + 1, "node");
+    format!(
+        "warning: {estimate}, so a job on {nodes} or more may have to wait; copy the data to a bucket, or pack them into fewer shards"
+    )
 }
 
 /// One node may have all data shards, from the start or after the others are lost.
@@ -132,4 +167,18 @@ fn is_sorted_by_class(split: &dyn Dataset, blocks: &Blocks) -> bool {
     let in_blocks = (0..blocks.count()).map(|block| count_pairs(blocks.samples(block)));
     let (equal, all) = in_blocks.fold((0.0, 0.0), |sum, pairs| (sum.0 + pairs.0, sum.1 + pairs.1));
     equal > all * f64::min(2.0 * by_chance, by_chance.midpoint(1.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_of_the_hub_is_a_warning_only_if_the_job_can_reach_it() {
+        assert!(
+            hub_estimate(4_096, 14).starts_with("note: each node asks the Hub for up to 4,096")
+        );
+        assert!(hub_estimate(4_096, 16).contains("a job on 15 nodes or more may have to wait"));
+        assert!(hub_estimate(100_000, 1).contains("a job on 1 node or more"));
+    }
 }

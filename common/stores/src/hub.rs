@@ -2,6 +2,7 @@
 //! user's token.
 
 pub(crate) mod dataset;
+pub(crate) mod links;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -59,6 +60,12 @@ impl HubToken {
     /// Compares scheme, host and port.
     pub(crate) fn is_hub(&self, url: &Url) -> bool {
         self.origins.contains(&url.origin())
+    }
+
+    /// Whether `url` is the Hub's web address of a file in a dataset.
+    pub(crate) fn is_dataset_file(&self, url: &Url) -> bool {
+        let parts = Vec::from_iter(url.path_segments().into_iter().flatten());
+        self.is_hub(url) && matches!(parts[..], ["datasets", _, _, "resolve", ..])
     }
 
     pub(crate) fn authorization(&self, url: &Url) -> Option<String> {

@@ -18,6 +18,7 @@ use crate::client::{
 };
 use crate::error::AttemptError;
 use crate::hub::HubToken;
+use crate::hub::links::HubLinks;
 use crate::transfer::Range;
 
 /// A renamed repository on a Hugging Face Hub mirror needs three redirects.
@@ -142,6 +143,8 @@ pub(crate) struct WebFolder {
     bucket_fallback: Option<(BucketUrl, Environment)>,
     /// Set once a request through `bucket_fallback` has succeeded.
     bucket: OnceLock<Bucket>,
+    /// Used if the folder is in a dataset on the Hub.
+    hub_links: HubLinks,
 }
 
 impl WebFolder {
@@ -169,6 +172,7 @@ impl WebFolder {
             client: WebClient::new(environment)?,
             bucket_fallback: bucket_fallback.map(|bucket| (bucket, environment.clone())),
             bucket: OnceLock::new(),
+            hub_links: HubLinks::default(),
             folder,
             file,
         })
@@ -183,9 +187,14 @@ impl WebFolder {
         if let Some(bucket) = self.bucket.get() {
             return bucket.get(name, range);
         }
+        let url = self.url(name);
+        if self.client.hub.is_dataset_file(&url) {
+            // Unlike with `hf://`, the version is the CDN's ETag, as running jobs have pinned it.
+            return self.hub_links.get(&self.client, &url, range);
+        }
         let public = self
             .client
-            .follow(&Method::GET, &self.url(name), range, |_| false)
+            .follow(&Method::GET, &url, range, |_| false)
             .map(|(_, response)| response);
         // If access is denied and the URL belongs to a bucket, retry with a signed request.
         let Err(AttemptError::Forbidden(_) | AttemptError::TemporaryDenial(_)) = public else {

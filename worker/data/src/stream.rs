@@ -2,7 +2,7 @@
 //!
 //! A streamed dataset pins a file list like any other, so the usual readers open it. The list has
 //! label files in full, only the names of images, and an index in place of each tar or Parquet
-//! *shard* (`indexing`). Image bytes come in *blocks*, each one request, from a cache that a
+//! *shard* (`indexing`). Image bytes come in *blocks*, from a cache that a
 //! [`BlockServer`] shares among the workers of a node. `order` shuffles so that a block is needed
 //! by one worker for a short time, and `read_ahead` announces it before that.
 //!

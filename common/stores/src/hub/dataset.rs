@@ -4,30 +4,27 @@
 //! The Hub redirects large files to a CDN, whose ETags differ. Their hash is in the redirect's
 //! `X-Linked-ETag`, and the CDN's URL only ever has that content.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Mutex, PoisonError};
+use std::collections::{BTreeMap, HashSet};
 
 use serde::Deserialize;
 use ureq::Body;
-use ureq::http::{HeaderMap, HeaderValue, Method, Response};
+use ureq::http::{HeaderMap, Method, Response};
 use url::Url;
 
-use super::{HubClient, has_metadata};
+use super::HubClient;
+use super::links::{HubLinks, LINKED_ETAG};
 use crate::address::{relative_name, url_decode, url_encode, url_encode_path};
 use crate::client::{header_text, read_body};
 use crate::error::{AttemptError, one_line};
 use crate::retry::{MAX_ATTEMPTS, Retrier};
 use crate::transfer::Range;
-use crate::web::{WebClient, redirect_target};
+use crate::web::WebClient;
 use crate::{Environment, RemoteFile, StoreError};
 
 /// A page has 1,000 entries.
 const MAX_PAGE_BYTES: u64 = 16 << 20;
 /// Far more files than the Hub allows in a repository.
 const MAX_PAGES: usize = 20_000;
-/// Each takes about 2 kB.
-const MAX_LINKS: usize = 20_000;
-const LINKED_ETAG: &str = "x-linked-etag";
 
 pub(crate) struct HubFolder {
     pub(crate) address: String,
@@ -36,17 +33,7 @@ pub(crate) struct HubFolder {
     prefix: String,
     tree_url: Url,
     resolve_url: Url,
-    /// By file name. The Hub limits the requests that resolve a file, so a link is used until it
-    /// expires.
-    links: Mutex<HashMap<String, Link>>,
-}
-
-/// Where the content of a file is.
-#[derive(Clone)]
-struct Link {
-    url: Url,
-    /// Set if `url` is on the CDN.
-    hash: Option<HeaderValue>,
+    links: HubLinks,
 }
 
 /// One response of the Hub's tree API.
@@ -100,7 +87,7 @@ impl HubFolder {
             prefix: format!("{path}/").trim_start_matches('/').to_owned(),
             tree_url: url(format!("api/datasets/{name}/tree"))?,
             resolve_url: url(format!("datasets/{name}/resolve"))?,
-            links: Mutex::default(),
+            links: HubLinks::default(),
         })
     }
 
@@ -141,55 +128,14 @@ impl HubFolder {
 
     /// The response's ETag is the file's version.
     pub(crate) fn get(&self, name: &str, range: Range) -> Result<Response<Body>, AttemptError> {
-        let links = || self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = links().get(name).cloned();
-        let response = known.map(|link| self.get_content(link, range));
-        if let Some(response @ (Ok(_) | Err(AttemptError::Transient { .. }))) = response {
-            return response;
-        }
-        let link = self.resolve(name)?;
-        if links().len() >= MAX_LINKS {
-            links().clear();
-        }
-        links().insert(name.to_owned(), link.clone());
-        self.get_content(link, range)
-    }
-
-    /// Sends no range, so that the link can't be signed for that range only.
-    fn resolve(&self, name: &str) -> Result<Link, AttemptError> {
         let mut url = self.resolve_url.clone();
         url.set_path(&format!(
             "{}/{}",
             self.resolve_url.path(),
             url_encode_path(name)
         ));
-        let (url, response) = self
-            .client
-            .follow(&Method::HEAD, &url, Range::ALL, has_metadata)?;
-        let Some(location) = header_text(response.headers(), "location") else {
-            return Ok(Link { url, hash: None });
-        };
-        Ok(Link {
-            url: redirect_target(&url, location)?,
-            hash: response.headers().get(LINKED_ETAG).cloned(),
-        })
-    }
-
-    fn get_content(&self, link: Link, range: Range) -> Result<Response<Body>, AttemptError> {
-        let (_, mut response) = match self
-            .client
-            .follow(&Method::GET, &link.url, range, |_| false)
-        {
-            // The Hub signed this link, and signs a new one for the next attempt.
-            Err(AttemptError::Forbidden(_) | AttemptError::TemporaryDenial(_))
-                if link.hash.is_some() =>
-            {
-                let reason = "the Hub's CDN rejects the link that the Hub gave".to_owned();
-                return Err(AttemptError::TemporaryDenial(reason));
-            }
-            result => result?,
-        };
-        if let Some(hash) = response.headers_mut().remove(LINKED_ETAG).or(link.hash) {
+        let mut response = self.links.get(&self.client, &url, range)?;
+        if let Some(hash) = response.headers_mut().remove(LINKED_ETAG) {
             response.headers_mut().insert("etag", hash);
         }
         Ok(response)

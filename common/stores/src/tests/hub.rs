@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::server::{Reply, Server};
-use super::{assert_contains, environment, open, read};
+use super::{assert_contains, environment, file_named, open, read};
 use crate::{Remote, RemoteFile, file_name};
 
 const CONTENT: &str = "0123456789";
@@ -94,6 +94,58 @@ fn file_is_resolved_again_only_when_its_link_has_expired() {
         remote.read_range(&file, start..10, &|_| false).unwrap();
     }
     assert_eq!(hub.headers("range"), ["", ""]);
+}
+
+#[test]
+fn parallel_ranges_share_one_resolve() {
+    let cdn = Server::new(|request| Reply::file(request, CONTENT));
+    let hub = start_hub(&cdn);
+    let file = RemoteFile {
+        name: "a/b c.tar".to_owned(),
+        bytes: Some(10),
+        version: Some("sha".to_owned()),
+    };
+    let bytes = open_dataset(&hub).read_range_in_parallel(&file, 0..10, &|_| false);
+    assert_eq!(bytes.unwrap(), CONTENT.as_bytes());
+    assert_eq!(cdn.requests().len(), 3);
+    assert_eq!(hub.requests().len(), 1);
+}
+
+#[test]
+fn web_address_of_a_dataset_is_resolved_once_and_keeps_the_version_of_the_cdn() {
+    let cdn = Server::new(|request| Reply::file(request, CONTENT));
+    let hub = start_hub(&cdn);
+    let folder = "datasets/lab/pets/resolve/refs%2Fpr%2F1/data";
+    let address = format!("{}/{folder}", hub.address);
+    let remote = open(&address, &[("HF_ENDPOINT", &hub.address)]);
+    let file = remote.stat("a/b c.tar").unwrap();
+    assert_eq!(file.version.as_deref(), Some("v1"));
+    for start in 0..10 {
+        remote.read_range(&file, start..10, &|_| false).unwrap();
+    }
+    assert_eq!(hub.requests().len(), 1);
+}
+
+#[test]
+fn nothing_is_resolved_while_the_limit_is_used_up_but_known_links_are_read() {
+    for status in [302, 429] {
+        let cdn = Server::new(|request| Reply::file(request, CONTENT));
+        let link = format!("{}/blob", cdn.address);
+        let hub = Server::new(move |request| {
+            let (status, left) = [(302, "r=1"), (status, "r=0")][request.number.min(1)];
+            Reply::new(status, "")
+                .with_header("location", &link)
+                .with_header("x-repo-commit", "c0")
+                .with_header("ratelimit", &format!("\"resolvers\";{left};t=300"))
+        });
+        let remote = open_dataset(&hub);
+        let read = |name| remote.read_range(&file_named(name), 0..1, &|_| false);
+        read("first").unwrap();
+        assert_eq!(read("second").is_ok(), status == 302);
+        assert_contains(&read("third").unwrap_err(), "limit on requests is used up");
+        read("first").unwrap();
+        assert_eq!(hub.requests().len(), 2);
+    }
 }
 
 #[test]

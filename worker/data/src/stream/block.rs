@@ -1,4 +1,4 @@
-//! A block is a part of an object that is fetched with one request and cached as a whole.
+//! A block is a part of an object that is fetched and cached as a whole.
 
 use std::io::{self, Cursor, Read};
 use std::ops::Range;

@@ -32,6 +32,8 @@ pub struct Blocks {
     pub bytes: u64,
     /// The most blocks that a data shard shuffles together.
     pub per_window: u64,
+    /// The shards or loose images that the blocks are in.
+    pub objects: u64,
 }
 
 impl Blocks {
@@ -80,7 +82,10 @@ impl Blocks {
     fn merge(images: impl Iterator<Item = Address>, merged_bytes: u64) -> Self {
         let (mut starts, mut ranges, mut samples) = (Vec::new(), Vec::<Range<u64>>::new(), 0);
         let mut previous: Option<Block> = None;
+        let mut objects = 0;
         for Address { block, .. } in images {
+            let is_in_same_object = |previous: &Block| previous.object == block.object;
+            objects += u64::from(!previous.as_ref().is_some_and(is_in_same_object));
             match previous.as_ref().zip(ranges.last_mut()) {
                 Some((previous, _)) if *previous == block => {}
                 Some((previous, range))
@@ -105,6 +110,7 @@ impl Blocks {
             ranges,
             bytes,
             per_window: 1,
+            objects,
         }
     }
 

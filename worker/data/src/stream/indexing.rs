@@ -7,6 +7,7 @@
 //! 3. What a scan finds, on this node or a peer. The input store keeps that for later jobs.
 
 mod counts;
+mod index_files;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ use convoy_stores::{Environment, Remote, RemoteFile, StoreError};
 
 use super::objects;
 use super::range_reader::RangeReader;
-use super::shard_index::{INDEX_EXTENSION, MAX_INDEX_BYTES, ShardIndex};
+use super::shard_index::{MAX_INDEX_BYTES, ShardIndex};
 use crate::files::{Files, locked};
 use crate::images::error::unusable;
 use crate::images::folders::{has_extension, is_image};
@@ -196,8 +197,9 @@ impl Indexer<'_> {
             self.disk.progress().skip(shard.bytes.unwrap_or(0));
             store(writer, &index.to_json())
         };
+        let index_files = self.list_index_files(shards)?;
         let mut indexes = parallel_map(CONCURRENT_REQUESTS, shards.len(), |index| {
-            self.index_file(shards[index])?
+            self.index_file(shards[index], &index_files)?
                 .map(|found| put(shards[index], found))
                 .transpose()
         })?;
@@ -262,25 +264,6 @@ impl Indexer<'_> {
             .map(|(_, (number, _))| *number)
             .chain(unwanted.map(|(number, _)| *number))
             .collect()
-    }
-
-    /// The index beside a tar shard, unless it is evidently of another file or another program.
-    fn index_file(&self, shard: &RemoteFile) -> Result<Option<ShardIndex>, ImagesError> {
-        if is_parquet(shard) {
-            return Ok(None);
-        }
-        let name = format!("{}.{INDEX_EXTENSION}", shard.name);
-        let json = self.read_optional(&name)?;
-        let reason = match ShardIndex::parse(&self.name(shard), &json) {
-            _ if json.is_empty() => return Ok(None),
-            Ok(ShardIndex::Tar(tar)) if Some(tar.bytes) == shard.bytes => {
-                return Ok(Some(ShardIndex::Tar(tar)));
-            }
-            Ok(_) => "written for another version of the shard",
-            Err(_) => "damaged, or not written by `convoy data pack`",
-        };
-        self.disk.ignore_index(Path::new(&name), reason);
-        Ok(None)
     }
 
     /// Returns the stored scan of a shard, with its JSON. A local scan holds `permit`.

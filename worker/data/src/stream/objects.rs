@@ -122,7 +122,7 @@ impl Objects {
     pub(super) fn fetch(
         &self,
         block: &Block,
-        on_retry: &dyn Fn(&str) -> bool,
+        on_retry: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<DecodedBlock, ImagesError> {
         let (path, range) = (&block.object, self.range(block));
         let (remote, file) = self
@@ -136,7 +136,7 @@ impl Objects {
             );
             return Err(unusable(path, reason));
         }
-        block.decode(remote.read_range(file, range, on_retry)?)
+        block.decode(remote.read_range_in_parallel(file, range, on_retry)?)
     }
 
     fn find(&self, block: &Block) -> Option<(&Remote, &RemoteFile)> {

@@ -406,6 +406,26 @@ fn shards_are_scanned_once_by_all_nodes_even_if_one_fails() {
 }
 
 #[test]
+fn index_files_of_many_shards_are_found_by_a_listing() {
+    let node = Node::new(mixed);
+    let path = node.folder.path().join("shard.tar");
+    let bytes = shard(0, mixed);
+    std::fs::write(&path, &bytes).unwrap();
+    write_index_file(&path).unwrap();
+    let index = std::fs::read(path.with_added_extension("index")).unwrap();
+    for name in (SHARDS..20).map(|number| format!("train-{number}.tar")) {
+        node.bucket.put(&name, bytes.clone());
+        node.bucket.put(&format!("{name}.index"), index.clone());
+    }
+    // A request for this absent file would fail.
+    node.bucket.limit_outages_to("train-0.tar.index");
+    node.bucket.set_outage(Some(Outage::ExpiredToken));
+    assert_eq!(node.open(1).0.len(), 20 * SHARD_SAMPLES);
+    let scanned = node.take_fetched_share();
+    assert!((0.9..1.1).contains(&scanned), "{scanned}");
+}
+
+#[test]
 fn index_files_save_the_scan_and_a_stale_one_is_detected() {
     let node = Node::new(sorted);
     for number in 0..SHARDS {

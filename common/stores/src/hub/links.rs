@@ -1,0 +1,135 @@
+//! Reads files of the Hub with few *resolves*: the requests, limited by the Hub, that return a link
+//! to a file's content.
+//!
+//! **Invariant:** a file is resolved again only when its link is rejected, and by one thread.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Instant, SystemTime};
+
+use ureq::Body;
+use ureq::http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use url::Url;
+
+use super::has_metadata;
+use crate::client::header_text;
+use crate::error::AttemptError;
+use crate::retry::requested_wait;
+use crate::transfer::Range;
+use crate::web::{WebClient, redirect_target};
+
+/// Has the hash of a file's content.
+pub(super) const LINKED_ETAG: &str = "x-linked-etag";
+/// More than a free account may resolve in the hour that a link lasts. Each takes about 2 kB.
+const MAX_LINKS: usize = 100_000;
+
+#[derive(Default)]
+pub(crate) struct HubLinks {
+    /// By the path of the file's URL.
+    slots: Mutex<HashMap<String, Slot>>,
+    /// Set when the Hub has said that no resolves are left until then.
+    exhausted_until: Mutex<Option<Instant>>,
+}
+
+/// Locked while its file is being resolved.
+type Slot = Arc<Mutex<Option<Link>>>;
+
+/// Where the content of a file is.
+#[derive(Clone, PartialEq)]
+struct Link {
+    url: Url,
+    /// Set if `url` is on the CDN.
+    hash: Option<HeaderValue>,
+}
+
+impl HubLinks {
+    /// Requests the file at the Hub's `url`. A response from the CDN gets [`LINKED_ETAG`].
+    pub(crate) fn get(
+        &self,
+        client: &WebClient,
+        url: &Url,
+        range: Range,
+    ) -> Result<Response<Body>, AttemptError> {
+        let slot = self.slot(url);
+        let known = lock(&slot).clone();
+        let response = known.as_ref().map(|link| link.get(client, range));
+        if let Some(response @ (Ok(_) | Err(AttemptError::Transient { .. }))) = response {
+            return response;
+        }
+        let mut current = lock(&slot);
+        let link = match current.clone().filter(|_| *current != known) {
+            Some(from_another_thread) => from_another_thread,
+            None => current.insert(self.resolve(client, url)?).clone(),
+        };
+        drop(current);
+        link.get(client, range)
+    }
+
+    fn slot(&self, url: &Url) -> Slot {
+        let mut slots = lock(&self.slots);
+        if slots.len() >= MAX_LINKS && !slots.contains_key(url.path()) {
+            slots.clear();
+        }
+        Arc::clone(slots.entry(url.path().to_owned()).or_default())
+    }
+
+    /// Sends no range, so that the link can't be signed for that range only.
+    fn resolve(&self, client: &WebClient, url: &Url) -> Result<Link, AttemptError> {
+        let exhausted_until = *lock(&self.exhausted_until);
+        let wait = exhausted_until.and_then(|end| end.checked_duration_since(Instant::now()));
+        if wait.is_some() {
+            let reason = "the Hub's limit on requests is used up".to_owned();
+            return Err(AttemptError::Transient { reason, wait });
+        }
+        let resolved = client.follow(&Method::HEAD, url, Range::ALL, has_metadata);
+        let wait = match &resolved {
+            Ok((_, response)) if is_last_allowed(response.headers()) => {
+                let status = StatusCode::TOO_MANY_REQUESTS;
+                requested_wait(status, response.headers(), SystemTime::now())
+            }
+            Err(AttemptError::Transient { wait, .. }) => *wait,
+            Ok(_) | Err(_) => None,
+        };
+        if let Some(wait) = wait {
+            *lock(&self.exhausted_until) = Some(Instant::now() + wait);
+        }
+        let (url, response) = resolved?;
+        let Some(location) = header_text(response.headers(), "location") else {
+            return Ok(Link { url, hash: None });
+        };
+        Ok(Link {
+            url: redirect_target(&url, location)?,
+            hash: response.headers().get(LINKED_ETAG).cloned(),
+        })
+    }
+}
+
+impl Link {
+    fn get(&self, client: &WebClient, range: Range) -> Result<Response<Body>, AttemptError> {
+        let (_, mut response) = match client.follow(&Method::GET, &self.url, range, |_| false) {
+            // The Hub signed this link, and signs a new one for the next attempt.
+            Err(AttemptError::Forbidden(_) | AttemptError::TemporaryDenial(_))
+                if self.hash.is_some() =>
+            {
+                let reason = "the Hub's CDN rejects the link that the Hub gave".to_owned();
+                return Err(AttemptError::TemporaryDenial(reason));
+            }
+            result => result?,
+        };
+        if let Some(hash) = self.hash.clone() {
+            response.headers_mut().entry(LINKED_ETAG).or_insert(hash);
+        }
+        Ok(response)
+    }
+}
+
+/// The parameter `r` of `RateLimit` counts the requests that are left in the Hub's window.
+fn is_last_allowed(headers: &HeaderMap) -> bool {
+    let text = header_text(headers, "ratelimit").unwrap_or_default();
+    text.split([';', ','])
+        .any(|parameter| parameter.trim() == "r=0")
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
