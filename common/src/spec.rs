@@ -227,6 +227,11 @@ pub struct CheckpointSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000_000))]
     pub every_steps: Option<u32>,
+    /// Minutes after any checkpoint until the next, at most; may have decimals. It changes no
+    /// result. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 0.001, max = 100_000.0))]
+    pub every_minutes: Option<f64>,
     /// Number of latest checkpoints to keep. If one is corrupt, the job falls back to the previous
     /// one.
     #[serde(default = "keep_last")]

@@ -14,6 +14,7 @@ use convoy_data::{Files, Split};
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
 use convoy_replay::protocol::{OperatorCost, PartDigest};
+use convoy_step::counts::CheckpointStatus;
 use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::{ReduceTag, Reducer};
 use convoy_step::report::{EvaluationCounts, OwnShards, StepReport};
@@ -231,8 +232,7 @@ pub struct StepRequest {
     /// How many data shards this member owns. With none it is a *spare*, which adds nothing to the
     /// reductions but applies the update.
     pub shards: usize,
-    /// Whether it is still writing a checkpoint.
-    pub is_writing: bool,
+    pub checkpoint: CheckpointStatus,
     /// The generation that it is ready to switch to; 0 for none.
     pub next_generation: Generation,
     /// Its term of a cross-check. No member applies the step unless all terms sum to 0.

@@ -86,7 +86,7 @@ impl Engine for GraphEngine {
         let (trainer, batches) = self.trainer_and_batches();
         trainer.set_comparison(request.comparison);
         trainer.set_next_generation(request.next_generation);
-        trainer.set_writing(request.is_writing);
+        trainer.set_checkpoint_status(request.checkpoint);
         trainer.record_samples(request.records_samples);
         trainer
             .step(request.tag, request.shards, samples, batches)

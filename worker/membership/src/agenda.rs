@@ -86,6 +86,8 @@ pub struct Agenda {
     last_checkpoint_step: Option<StepIndex>,
     /// Whether a checkpoint at this generation's first step is left to it.
     has_inherited_checkpoint: bool,
+    /// The last step after which this generation's members agreed on an unscheduled checkpoint.
+    requested_checkpoint_step: Option<StepIndex>,
 }
 
 impl Agenda {
@@ -99,6 +101,7 @@ impl Agenda {
             writers: 0,
             last_checkpoint_step: None,
             has_inherited_checkpoint: false,
+            requested_checkpoint_step: None,
         }
     }
 
@@ -147,6 +150,7 @@ impl Agenda {
         self.writers = 0;
         self.last_checkpoint_step = None;
         self.has_inherited_checkpoint = false;
+        self.requested_checkpoint_step = None;
     }
 
     /// Call at the start of a generation. With early stopping, an epoch's checkpoint follows its
@@ -201,6 +205,21 @@ impl Agenda {
         self.writers = writers;
     }
 
+    /// Asks for a checkpoint after the step that was just completed. All members must do so, or
+    /// none. It has no effect while the previous checkpoint is being written.
+    pub fn request_checkpoint(&mut self) {
+        if self.writers == 0 {
+            self.requested_checkpoint_step = Some(self.training_position.step);
+        }
+    }
+
+    /// Whether the timeline or a request calls for a checkpoint at the current step.
+    #[must_use]
+    pub fn is_checkpoint_planned(&self) -> bool {
+        let step = self.training_position.step;
+        self.timeline.is_checkpoint_due(step) || self.requested_checkpoint_step == Some(step)
+    }
+
     /// Records a completed evaluation. `best` must already account for it.
     pub fn on_evaluated(&mut self, best: BestEvaluation) {
         self.training_position.phase = self
@@ -243,11 +262,12 @@ impl Agenda {
         // The last group always saves before it leaves, since nobody takes over its state.
         if !is_checkpoint_handled && !evaluates_first && (is_last_group || self.is_checkpoint_due())
         {
+            let must_be_written = is_last_group || self.follows_requested_checkpoint();
             return WorkerTask::Save(DueCheckpoint {
                 position: self.position(),
                 epochs: self.timeline.epochs_after(step),
                 is_final: phase == Phase::Finish || step.0 == self.timeline.total_steps(),
-                writers: if is_last_group { 0 } else { self.writers },
+                writers: if must_be_written { 0 } else { self.writers },
             });
         }
         match (phase, self.timeline.completed_epoch(step)) {
@@ -264,6 +284,15 @@ impl Agenda {
         }
     }
 
+    /// Whether an epoch ends here, and the previous checkpoint was a requested one. That must not
+    /// displace the epoch's checkpoint, which may be the best.
+    fn follows_requested_checkpoint(&self) -> bool {
+        let ends_epoch = self.timeline.completed_epoch(self.training_position.step);
+        ends_epoch.is_some()
+            && self.requested_checkpoint_step.is_some()
+            && self.requested_checkpoint_step == self.last_checkpoint_step
+    }
+
     fn is_checkpoint_due(&self) -> bool {
         let TrainingPosition {
             step,
@@ -274,9 +303,9 @@ impl Agenda {
             Phase::Train => {
                 // The previous group has written or abandoned any other checkpoint.
                 let is_own = step > generation_start || self.has_inherited_checkpoint;
-                is_own && self.timeline.is_checkpoint_due(step)
+                is_own && self.is_checkpoint_planned()
             }
-            Phase::Evaluate => self.timeline.is_checkpoint_due(step),
+            Phase::Evaluate => self.is_checkpoint_planned(),
             // Always write the final checkpoint, since an earlier group may have failed to.
             Phase::Finish => true,
         }

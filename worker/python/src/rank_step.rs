@@ -130,7 +130,7 @@ impl ScriptEngine {
         step: &TrainedStep,
         link: &Link,
     ) -> Result<StepOutcome, EngineError> {
-        let mut counts = Counts::for_member(request.is_writing, request.next_generation);
+        let mut counts = Counts::for_member(request.checkpoint, request.next_generation);
         counts.comparison = request.comparison;
         // A shadow's batch and results don't count.
         let batches = &batches[..request.shards];

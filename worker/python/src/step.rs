@@ -150,7 +150,7 @@ impl ScriptEngine {
         link.submit(self.sums.len())?;
         self.submit_resumed_buckets(link)?;
 
-        let mut counts = Counts::for_member(request.is_writing, request.next_generation);
+        let mut counts = Counts::for_member(request.checkpoint, request.next_generation);
         counts.comparison = request.comparison;
         counts.not_finite = u64::from(!are_buffers_finite);
         for (batch, loss) in step.batches.iter().zip(losses) {

@@ -14,6 +14,17 @@ pub const MAX_LOSS: f64 = 1e9;
 /// Older workers expect exactly [`CONTROL_ELEMENTS`] words, so `skipped_samples` has no word of its
 /// own. It is stored in the word of `writers`, from this bit up.
 const SKIPPED_SHIFT: u32 = 24;
+/// `recent_checkpoints` shares that word too. It is 0 in all jobs that older workers accept.
+const RECENT_SHIFT: u32 = 48;
+
+/// What a member tells the others in each step, so that all decide alike whether to save.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CheckpointStatus {
+    /// Whether it is still writing a checkpoint.
+    pub is_writing: bool,
+    /// Whether it knows of one that is younger than `checkpoints.every_minutes`.
+    pub is_recent: bool,
+}
 
 /// One member's counters or, after the all-reduce, the group's totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +39,8 @@ pub struct Counts {
     pub not_finite: u64,
     /// Members that are still writing a checkpoint.
     pub writers: u64,
+    /// Members that know of a recent checkpoint.
+    pub recent_checkpoints: u64,
     /// Corrupt samples; 0 in a group that is too old to count them.
     pub skipped_samples: u64,
     /// Sums to 0 if two cross-checking members agree.
@@ -38,9 +51,10 @@ pub struct Counts {
 
 impl Counts {
     /// A member's counters before its first micro-batch.
-    pub fn for_member(is_writing: bool, next_generation: Generation) -> Self {
+    pub fn for_member(checkpoint: CheckpointStatus, next_generation: Generation) -> Self {
         Self {
-            writers: u64::from(is_writing),
+            writers: u64::from(checkpoint.is_writing),
+            recent_checkpoints: u64::from(checkpoint.is_recent),
             next_generation_sum: next_generation.0,
             ..Self::default()
         }
@@ -67,13 +81,15 @@ impl Counts {
     /// Packs the counters into the control vector, which is all-reduced by addition.
     pub fn to_control(self) -> [i64; CONTROL_ELEMENTS] {
         let bits = u64::cast_signed;
+        let skipped = self.skipped_samples << SKIPPED_SHIFT;
+        let recent = self.recent_checkpoints << RECENT_SHIFT;
         [
             bits(self.samples),
             bits(self.hash_sum),
             bits(self.correct),
             self.loss_fixed,
             bits(self.not_finite),
-            bits(self.writers | self.skipped_samples << SKIPPED_SHIFT),
+            bits(self.writers | skipped | recent),
             bits(self.next_generation_sum),
             bits(self.comparison),
         ]
@@ -88,9 +104,29 @@ impl Counts {
             loss_fixed: values[3],
             not_finite: bits(4),
             writers: bits(5) % (1 << SKIPPED_SHIFT),
-            skipped_samples: bits(5) >> SKIPPED_SHIFT,
+            skipped_samples: (bits(5) % (1 << RECENT_SHIFT)) >> SKIPPED_SHIFT,
+            recent_checkpoints: bits(5) >> RECENT_SHIFT,
             next_generation_sum: bits(6),
             comparison: bits(7),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counters_that_share_a_word_stay_apart_in_the_sum_of_the_largest_group() {
+        let status = CheckpointStatus {
+            is_writing: true,
+            is_recent: true,
+        };
+        let mut member = Counts::for_member(status, Generation(0));
+        member.skipped_samples = 1_000;
+        let sum = Counts::from_control(&member.to_control().map(|word| 8_192 * word));
+        assert_eq!(sum.writers, 8_192);
+        assert_eq!(sum.recent_checkpoints, 8_192);
+        assert_eq!(sum.skipped_samples, 8_192_000);
     }
 }

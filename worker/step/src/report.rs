@@ -40,6 +40,8 @@ pub struct StepReport {
     pub runs: u32,
     /// Members that were still writing a checkpoint when the step began.
     pub writers: u64,
+    /// Members that knew of a recent checkpoint when the step began.
+    pub recent_checkpoints: u64,
     /// The sum of the generations that the members are ready to switch to.
     pub next_generation_sum: u64,
 }

@@ -138,6 +138,7 @@ impl StepOutcome {
             skipped: self.skipped,
             runs: self.runs,
             writers: counts.writers,
+            recent_checkpoints: counts.recent_checkpoints,
             next_generation_sum: counts.next_generation_sum,
         }
     }

@@ -173,7 +173,7 @@ impl Trainer {
         batches: &mut StepBatches<'_>,
         stopwatch: &mut Stopwatch,
     ) -> Result<(), TrainingError> {
-        let mut counts = Counts::for_member(self.is_writing, self.next_generation);
+        let mut counts = Counts::for_member(self.checkpoint_status, self.next_generation);
         counts.comparison = self.comparison;
         for shard in 0..work.shards {
             stopwatch.lap(|times| &mut times.forward);

@@ -9,6 +9,7 @@ use convoy_common::task::Task;
 use convoy_common::timeline::BestEvaluation;
 use convoy_data::Batch;
 use convoy_step::counts::CONTROL_ELEMENTS;
+use convoy_step::counts::CheckpointStatus;
 use convoy_step::loss_scale::LossScale;
 use convoy_step::reduce::Reducer;
 use convoy_step::state::Accounting;
@@ -82,8 +83,7 @@ pub struct Trainer {
     /// Results that are still on a GPU.
     pub(crate) readback: Readback,
     pub(crate) sample_outputs: SampleOutputs,
-    /// Whether this member is still writing a checkpoint.
-    pub(crate) is_writing: bool,
+    pub(crate) checkpoint_status: CheckpointStatus,
     /// See [`Trainer::count_skipped_samples`].
     pub(crate) counts_skipped: bool,
     /// See [`Trainer::set_comparison`].
@@ -191,7 +191,7 @@ impl Trainer {
             evaluation_sums,
             readback: Readback::default(),
             sample_outputs: SampleOutputs::default(),
-            is_writing: false,
+            checkpoint_status: CheckpointStatus::default(),
             counts_skipped: false,
             comparison: 0,
             next_generation: Generation::default(),
@@ -281,10 +281,9 @@ impl Trainer {
         self.gate.connect(convoy_step::reduce::noop_reducer());
     }
 
-    /// Sets whether this member is still writing a checkpoint. Step reports carry the count over
-    /// all members, so that they all decide the same.
-    pub fn set_writing(&mut self, is_writing: bool) {
-        self.is_writing = is_writing;
+    /// Step reports carry the counts over all members, so that they all decide the same.
+    pub fn set_checkpoint_status(&mut self, status: CheckpointStatus) {
+        self.checkpoint_status = status;
     }
 
     /// Sets this member's term of a cross-check in the next step. Unless all members' terms sum to

@@ -20,8 +20,8 @@ use super::chosen_keys::{self, ChosenKeys, DATA_SHARDS, MAIN};
 use super::data_keys::{DataKeys, to_toml};
 use super::recipe::EPOCHS;
 use super::{
-    DEFAULT_WORKERS, detect_layout, exists_error, job_name_and_spec_path, next_steps, path_in_spec,
-    print_dataset_summary, quote_path, write_new,
+    CHECKPOINT_INTERVAL, DEFAULT_WORKERS, detect_layout, exists_error, job_name_and_spec_path,
+    next_steps, path_in_spec, print_dataset_summary, quote_path, write_new,
 };
 use crate::arguments::NewArguments;
 use crate::commands::spec::describe_length;
@@ -303,6 +303,7 @@ data_shards = {data_shards}   # the most workers that the job can have; each cal
 {precision}{chosen}{ranking}{elastic}
 [checkpoints]
 folder = "checkpoints"
+{CHECKPOINT_INTERVAL}
 {keep_best}"#
         )
     }

@@ -35,3 +35,17 @@ fn intervals_and_retention_are_parsed_and_validated() {
         ],
     );
 }
+
+#[test]
+fn interval_in_minutes_is_a_positive_number_with_or_without_decimals() {
+    let with = |value: &str| {
+        let keys = format!("\"checkpoints\"\nevery_minutes = {value}\n");
+        let spec = parse(&replaced("\"checkpoints\"\n", &keys));
+        spec.ok().and_then(|spec| spec.checkpoints.every_minutes)
+    };
+    assert_eq!(with("10"), Some(10.0));
+    assert_eq!(with("0.5"), Some(0.5));
+    for invalid in ["0", "-1", "nan", "inf", "'10'"] {
+        assert_eq!(with(invalid), None, "{invalid}");
+    }
+}

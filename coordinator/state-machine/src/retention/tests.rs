@@ -147,6 +147,7 @@ fn retention_is_read_from_the_spec() {
         bucket: None,
         every_epochs: 1,
         every_steps: None,
+        every_minutes: None,
         keep_last: 4,
         keep_every: Some(10),
         keep_best: Some(2),

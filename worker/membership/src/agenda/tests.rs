@@ -302,3 +302,48 @@ fn group_switches_once_every_member_knows_the_next_generation() {
     );
     assert!(!all_ready_to_switch(Generation(0), 0, 3), "nobody does");
 }
+
+#[test]
+fn requested_checkpoint_is_written_once_and_in_the_order_of_a_scheduled_one() {
+    let tasks_at = |timeline, step: u64, writers| {
+        let mut agenda = agenda_at(timeline, step - 1, Phase::Train);
+        agenda.on_step_completed(writers);
+        agenda.request_checkpoint();
+        let tasks = remaining_tasks(agenda).into_iter();
+        let tasks = tasks.filter(|(task_step, _)| *task_step == step);
+        Vec::from_iter(tasks.map(|(_, name)| name))
+    };
+    assert_eq!(tasks_at(TIMELINE, 7, 0), ["save"]);
+    assert_eq!(tasks_at(TIMELINE, 7, 1), [""; 0]);
+    assert_eq!(tasks_at(TIMELINE, 10, 0), ["save", "evaluate"]);
+    assert_eq!(tasks_at(TIMELINE, 20, 0), ["save", "evaluate"]);
+    let early_stopping = JobTimeline {
+        patience: NonZeroU32::new(5),
+        ..TIMELINE
+    };
+    assert_eq!(tasks_at(early_stopping, 10, 0), ["evaluate", "save"]);
+}
+
+#[test]
+fn next_generation_forgets_a_request_that_its_new_members_never_saw() {
+    let mut agenda = agenda_at(TIMELINE, 9, Phase::Train);
+    agenda.on_step_completed(0);
+    agenda.request_checkpoint();
+    agenda.start_generation(Generation(3));
+    let task = agenda.next_task(None);
+    assert!(matches!(task, WorkerTask::Evaluate { .. }), "{task:?}");
+}
+
+#[test]
+fn checkpoint_of_an_epoch_waits_for_a_requested_one_instead_of_being_skipped() {
+    let mut agenda = agenda_at(TIMELINE, 18, Phase::Train);
+    agenda.on_step_completed(0);
+    agenda.request_checkpoint();
+    agenda.on_checkpoint_handled();
+    agenda.on_step_completed(1);
+    let task = agenda.next_task(None);
+    assert!(
+        matches!(task, WorkerTask::Save(due) if !due.is_skipped()),
+        "{task:?}"
+    );
+}

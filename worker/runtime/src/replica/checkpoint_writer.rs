@@ -158,8 +158,8 @@ impl CheckpointWriter {
     }
 
     /// Copies this worker's slice and starts writing it. A regular checkpoint is skipped if any
-    /// member is still writing. The final one instead waits until the previous one is durable or,
-    /// after a write error, abandoned. `abort` ends the wait.
+    /// member is still writing. One that must be written waits until the previous one is durable
+    /// or, after a write error, abandoned. `abort` ends the wait.
     pub(super) fn save(
         &mut self,
         due: DueCheckpoint,

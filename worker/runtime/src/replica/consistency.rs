@@ -156,8 +156,7 @@ impl Training {
             phase,
         } = self.agenda.position();
         let is_digest_due = is_due(step, self.checks.digest_every);
-        let save_every = self.loaded.spec.checkpoints.every_steps.unwrap_or(0);
-        if is_digest_due || phase == Phase::Evaluate || is_due(step, save_every.into()) {
+        if is_digest_due || phase == Phase::Evaluate || self.agenda.is_checkpoint_planned() {
             self.compare_members(group, Comparison::State)?;
         }
         if !is_digest_due {

@@ -8,6 +8,7 @@
 //! because some may still be finishing its last step.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use convoy_common::goodput::Activity;
 use convoy_common::ids::{Attempt, Generation, Position, Rank};
@@ -45,6 +46,11 @@ impl Training {
             return missing_group_event(attempt, generation);
         };
         self.agenda.start_generation(generation);
+        let step = self.agenda.position().step;
+        let is_saved = self.checkpoints.restored_step == Some(step)
+            || self.loaded.agenda().position().step == step;
+        self.checkpoint_timer
+            .on_group_formed(is_saved, Instant::now());
         let result = self.run(&mut group, sender);
         self.finish_training(group, result, sender)
     }

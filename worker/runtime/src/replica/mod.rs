@@ -7,6 +7,7 @@
 
 mod background;
 mod benchmark;
+mod checkpoint_timer;
 mod checkpoint_writer;
 mod consistency;
 mod curves;

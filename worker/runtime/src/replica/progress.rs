@@ -232,6 +232,7 @@ mod tests {
             skipped,
             runs: 1,
             writers: 0,
+            recent_checkpoints: 0,
             next_generation_sum: 0,
         }
     }

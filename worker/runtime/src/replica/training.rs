@@ -5,6 +5,7 @@
 //! restore sets both, and an interrupted step changes neither.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use convoy_common::digest::StateDigest;
 use convoy_common::goodput::Activity;
@@ -12,10 +13,12 @@ use convoy_common::ids::{Attempt, EpochIndex, Phase, Position, ShardIndex};
 use convoy_engine::{Comparison, EngineError, GroupVersion, StepRequest};
 use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
 use convoy_step::activity;
+use convoy_step::counts::CheckpointStatus;
 use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::StepReport;
 
+use super::checkpoint_timer::CheckpointTimer;
 use super::checkpoint_writer::{CheckpointWriter, SaveError};
 use super::consistency::ConsistencyChecks;
 use super::curves::CurveWriter;
@@ -79,6 +82,7 @@ pub(super) struct Training {
     /// Measures the time not yet attributed to an activity.
     pub(super) stopwatch: Stopwatch,
     pub(super) checkpoints: CheckpointWriter,
+    pub(super) checkpoint_timer: CheckpointTimer,
     pub(super) checks: ConsistencyChecks,
     pub(super) liveness: Arc<Liveness>,
     pub(super) curves: CurveWriter,
@@ -97,6 +101,7 @@ impl Training {
         liveness: Arc<Liveness>,
     ) -> Self {
         let checkpoints = CheckpointWriter::new(&loaded);
+        let checkpoint_timer = CheckpointTimer::new(&loaded.spec.checkpoints);
         let checks = ConsistencyChecks::new(&loaded.spec);
         let curves = CurveWriter::new(&loaded);
         let loss_file = LossFile::new(&loaded);
@@ -111,6 +116,7 @@ impl Training {
             progress,
             stopwatch: Stopwatch::start(),
             checkpoints,
+            checkpoint_timer,
             checks,
             liveness,
             curves,
@@ -208,12 +214,15 @@ impl Training {
             generation, step, ..
         } = self.agenda.position();
         // The step's reduction also tells all members who has armed a switch to the next group, and
-        // who is still writing a checkpoint.
+        // whether to save.
         let armed = self.builder.armed_generation();
         let request = StepRequest {
             tag: self.tag(Phase::Train),
             shards: group.own_member.shards.len(),
-            is_writing: self.checkpoints.is_writing(),
+            checkpoint: CheckpointStatus {
+                is_writing: self.checkpoints.is_writing(),
+                is_recent: self.checkpoint_timer.is_recent(Instant::now()),
+            },
             next_generation: armed,
             comparison,
             records_samples: self.loaded.spec.logging.records_sample_losses(),
@@ -227,7 +236,7 @@ impl Training {
         let has_cache_grown = self.loaded.engine.cached_samples() > cached_before;
         self.liveness
             .record_step(times, request.shards, has_cache_grown);
-        self.advance(epoch, report.writers)?;
+        self.advance(epoch, &report)?;
         // Benchmarks rely on this log event.
         tracing::trace!(
             target: "convoy::step",
@@ -288,9 +297,13 @@ impl Training {
     }
 
     /// Advances the position by one step. At the end of an epoch, verifies its sample accounting.
-    fn advance(&mut self, epoch: EpochIndex, writers: u64) -> Result<(), EngineError> {
+    fn advance(&mut self, epoch: EpochIndex, report: &StepReport) -> Result<(), EngineError> {
         self.digest = None;
-        self.agenda.on_step_completed(writers);
+        self.agenda.on_step_completed(report.writers);
+        self.checkpoint_timer.on_step_completed(report);
+        if self.checkpoint_timer.is_due(report) {
+            self.agenda.request_checkpoint();
+        }
         if self.agenda.position().phase == Phase::Evaluate {
             let expected = self.loaded.planned_sums(epoch);
             let found = self.loaded.engine.state_counts().accounting;
@@ -311,6 +324,9 @@ impl Training {
         if self.checkpoints.restored_step == Some(step) && !is_last {
             // The coordinator would ignore a second checkpoint of this step, and never delete it.
             return Ok(());
+        }
+        if !due.is_skipped() {
+            self.checkpoint_timer.on_checkpoint_started(Instant::now());
         }
         let engine = &mut self.loaded.engine;
         // The writer first waits for the previous checkpoint.

@@ -84,11 +84,15 @@ fn step_reports_checkpoint_writers_and_next_generation() {
     let mut trainer = trainer(&splits);
     let mut source = batches(&spec, &splits, &owned, 1);
     for (step, is_writing) in [(0, true), (1, false)] {
-        trainer.set_writing(is_writing);
+        trainer.set_checkpoint_status(convoy_step::counts::CheckpointStatus {
+            is_writing,
+            is_recent: !is_writing,
+        });
         trainer.set_next_generation(Generation(7 * step));
         let report = trainer.step(tag(step), owned.len(), GLOBAL_BATCH, &mut source);
         let report = report.unwrap();
         assert_eq!(report.writers, u64::from(is_writing));
+        assert_eq!(report.recent_checkpoints, u64::from(!is_writing));
         assert_eq!(report.next_generation_sum, 7 * step);
     }
 }

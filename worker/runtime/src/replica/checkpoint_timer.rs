@@ -1,0 +1,129 @@
+//! Times the checkpoints of `checkpoints.every_minutes`.
+//!
+//! In each step, every member says whether it knows of a recent checkpoint, and the group saves
+//! when none does. So clocks need not agree, and a new member needs to know nothing.
+
+use std::time::{Duration, Instant};
+
+use convoy_common::spec::CheckpointSpec;
+use convoy_step::report::StepReport;
+
+pub(super) struct CheckpointTimer {
+    /// `None` if the job has no checkpoints by time.
+    interval: Option<Duration>,
+    /// When this member last had a state that is known to be saved.
+    saved_at: Option<Instant>,
+    /// When the checkpoint began that some member may still be writing.
+    pending_since: Option<Instant>,
+}
+
+impl CheckpointTimer {
+    pub(super) fn new(spec: &CheckpointSpec) -> Self {
+        let minutes = spec.every_minutes;
+        Self {
+            interval: minutes.and_then(|minutes| Duration::try_from_secs_f64(60.0 * minutes).ok()),
+            saved_at: None,
+            pending_since: None,
+        }
+    }
+
+    /// Call when a group was formed anew, as after a loss, which may have left the pending
+    /// checkpoint incomplete. `is_saved` says that it begins at a checkpoint or at the job's start.
+    pub(super) fn on_group_formed(&mut self, is_saved: bool, now: Instant) {
+        self.pending_since = None;
+        if is_saved {
+            self.saved_at = Some(now);
+        }
+    }
+
+    pub(super) fn on_checkpoint_started(&mut self, now: Instant) {
+        self.pending_since = Some(now);
+    }
+
+    /// This member's answer for the next step.
+    pub(super) fn is_recent(&self, now: Instant) -> bool {
+        match (self.interval, self.pending_since.or(self.saved_at)) {
+            (Some(interval), Some(last)) => now.duration_since(last) < interval,
+            (None, _) | (_, None) => false,
+        }
+    }
+
+    pub(super) fn on_step_completed(&mut self, report: &StepReport) {
+        if report.writers == 0 {
+            self.saved_at = self.pending_since.take().or(self.saved_at);
+        }
+    }
+
+    /// Whether the group saves after this step. All members get the same answer.
+    pub(super) fn is_due(&self, report: &StepReport) -> bool {
+        self.interval.is_some() && report.recent_checkpoints == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    fn timer(every_minutes: Option<f64>) -> CheckpointTimer {
+        let spec = serde_json::json!({"folder": "a", "every_minutes": every_minutes});
+        CheckpointTimer::new(&serde_json::from_value(spec).unwrap())
+    }
+
+    fn report(writers: u64, recent_checkpoints: u64) -> StepReport {
+        StepReport {
+            samples: 8,
+            correct: None,
+            loss: 1.0,
+            skipped: false,
+            runs: 1,
+            writers,
+            recent_checkpoints,
+            next_generation_sum: 0,
+        }
+    }
+
+    #[test]
+    fn interval_counts_from_the_start_and_then_from_any_checkpoint() {
+        let start = Instant::now();
+        let mut timer = timer(Some(2.5));
+        timer.on_group_formed(true, start);
+        assert!(timer.is_recent(start + 2 * MINUTE));
+        assert!(!timer.is_recent(start + 3 * MINUTE));
+        timer.on_checkpoint_started(start + MINUTE);
+        assert!(timer.is_recent(start + 3 * MINUTE));
+    }
+
+    #[test]
+    fn checkpoint_counts_after_a_loss_only_if_all_members_had_written_it() {
+        let start = Instant::now();
+        for writers in [0, 1] {
+            let mut timer = timer(Some(2.0));
+            timer.on_group_formed(true, start);
+            timer.on_checkpoint_started(start + 2 * MINUTE);
+            timer.on_step_completed(&report(writers, 2));
+            timer.on_group_formed(false, start + 3 * MINUTE);
+            assert_eq!(timer.is_recent(start + 3 * MINUTE), writers == 0);
+        }
+    }
+
+    #[test]
+    fn new_member_leaves_the_decision_to_the_others() {
+        let start = Instant::now();
+        let mut timer = timer(Some(2.0));
+        timer.on_group_formed(false, start);
+        assert!(!timer.is_recent(start));
+        assert!(!timer.is_due(&report(0, 1)));
+        assert!(timer.is_due(&report(0, 0)));
+    }
+
+    #[test]
+    fn job_without_an_interval_sends_what_older_workers_expect_and_never_saves() {
+        let start = Instant::now();
+        let mut timer = timer(None);
+        timer.on_group_formed(true, start);
+        assert!(!timer.is_recent(start));
+        assert!(!timer.is_due(&report(0, 0)));
+    }
+}
