@@ -26,6 +26,13 @@ pub fn uploaded_note(generation: u64, step: u64, is_finished: bool) -> String {
     }
 }
 
+/// The step in an annotation that ends with an [`uploaded_note`].
+#[must_use]
+pub fn uploaded_step(annotation: &str) -> Option<u64> {
+    let (_, rest) = annotation.rsplit_once(" step ")?;
+    rest.split(' ').next()?.parse().ok()
+}
+
 #[must_use]
 pub fn is_bucket(address: &str) -> bool {
     address.starts_with("s3://") || address.starts_with("gs://")
@@ -59,6 +66,15 @@ mod tests {
         let json = parse("s3://b/runs").unwrap().to_json().unwrap();
         assert!(json.contains(r#""bucket":"s3://b/runs""#), "{json}");
         assert!(json.contains(r#""folder":"checkpoints""#), "{json}");
+    }
+
+    #[test]
+    fn step_is_read_back_from_either_note() {
+        for is_finished in [false, true] {
+            let note = super::uploaded_note(3, 120, is_finished);
+            let annotation = format!("s3://b/a step 1, still without steps [7],{note}");
+            assert_eq!(super::uploaded_step(&annotation), Some(120));
+        }
     }
 
     #[test]

@@ -30,6 +30,7 @@ pub mod starting_weights;
 pub mod streaming;
 pub mod summary;
 pub mod timestamps;
+pub mod unsaved;
 pub mod worker_program;
 
 pub use interrupt::{Interrupt, Interrupts};

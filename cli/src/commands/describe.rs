@@ -134,10 +134,9 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
     let goodput = job.goodput.map(goodput::from_status);
     let goodput = goodput.as_ref().and_then(goodput::line);
     rows.extend(goodput.map(|line| ("goodput", line)));
-    let first_listed = |count: usize| count.saturating_sub(MAX_LISTED);
     let mut evaluations = Vec::from_iter(&job.evaluations);
     evaluations.retain(|entry| !entry.results.is_empty());
-    for entry in &evaluations[first_listed(evaluations.len())..] {
+    for entry in newest(&evaluations) {
         let step = grouped(entry.step);
         rows.push(("evaluation", format!("after step {step}: {entry}")));
     }
@@ -145,12 +144,7 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
         .skipped_samples
         .map(|entry| skipped_samples(entry.into()));
     rows.extend(skipped.map(|line| ("skipped samples", line)));
-    let checkpoints = &job.checkpoints;
-    for checkpoint in &checkpoints[first_listed(checkpoints.len())..] {
-        let (step, locations) = (grouped(checkpoint.step), format_locations(checkpoint));
-        rows.push(("checkpoint", format!("after step {step}: {locations}")));
-    }
-    rows.extend(job.best_not_kept.iter().map(|note| ("note", note.clone())));
+    rows.extend(checkpoint_rows(job));
     rows.extend(file_rows(job));
     rows.extend(
         job.straggler
@@ -169,6 +163,23 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
             format!("{}: {}", printable(key), printable_lines(value)),
         ));
     }
+    rows
+}
+
+fn newest<T>(entries: &[T]) -> &[T] {
+    &entries[entries.len().saturating_sub(MAX_LISTED)..]
+}
+
+fn checkpoint_rows(job: &Job) -> Vec<(&'static str, String)> {
+    let mut rows = Vec::new();
+    for checkpoint in newest(&job.checkpoints) {
+        let step = grouped(checkpoint.step);
+        let locations = format_locations(checkpoint);
+        rows.push(("checkpoint", format!("after step {step}: {locations}")));
+    }
+    let unsaved = job.unsaved.map(convoy_cli::unsaved::sentence);
+    rows.extend(unsaved.map(|line| ("unsaved", line)));
+    rows.extend(job.best_not_kept.iter().map(|note| ("note", note.clone())));
     rows
 }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::capacity::Capacity;
+use crate::checkpoint::Checkpoint;
 use crate::copy::{Copy, output_copies};
 use crate::data_wait::DataWait;
 use crate::evaluation::Evaluation;
@@ -18,6 +19,7 @@ use crate::scheduling::Scheduling;
 use crate::skipped::SkippedSamples;
 use crate::stall::Stall;
 use crate::state::JobState;
+use crate::unsaved::UnsavedWork;
 use crate::worker::{Straggler, Worker, straggler, workers};
 
 /// The detailed status of a job.
@@ -83,6 +85,9 @@ pub struct Job {
     pub not_finite_steps: Vec<NotFiniteStep>,
     /// The checkpoints, newest last.
     pub checkpoints: Vec<Checkpoint>,
+    /// What a total loss would cost now; null before training, and once the job has ended.
+    #[serde(default)]
+    pub unsaved: Option<UnsavedWork>,
     /// Where drains have put the script's output files. Each has a folder for each drained node.
     #[serde(default)]
     pub output_copies: Vec<Copy>,
@@ -175,32 +180,6 @@ pub struct Goodput {
     pub rework_seconds: f64,
 }
 
-/// A checkpoint of a job.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Checkpoint {
-    /// The number of completed steps.
-    pub step: u64,
-    /// The number of completed epochs.
-    pub epoch: u32,
-    /// The generation that wrote it.
-    pub generation: u64,
-    /// Its size on disk.
-    pub bytes: u64,
-    /// The accuracy of the evaluation at the same step, from 0 to 1; null if there is none.
-    pub test_accuracy: Option<f64>,
-    /// SHA-256 of its weights, hexadecimal.
-    pub weights_sha256: String,
-    /// The folder that it was written to.
-    pub folder: String,
-    /// The complete copies in node-local folders; empty if `folder` is shared by all nodes.
-    pub copies: Vec<Copy>,
-    /// Whether this is the job's final checkpoint.
-    pub is_final: bool,
-    /// Whether this is the best retained checkpoint by `training.best_by`. The job's
-    /// `best_not_kept` reports if there was a better model.
-    pub is_best: bool,
-}
-
 /// The evaluation result for one class.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClassResult {
@@ -229,6 +208,7 @@ impl From<v1::JobView> for Job {
     #[expect(clippy::too_many_lines, reason = "one line for each field")]
     fn from(view: v1::JobView) -> Self {
         let state = view.state().into();
+        let unsaved = UnsavedWork::from_view(&view);
         let times = view.times.unwrap_or_default();
         let workers = workers(view.generation, view.workers);
         let training = workers.iter().filter(|worker| worker.is_training());
@@ -276,6 +256,7 @@ impl From<v1::JobView> for Job {
             skipped_samples,
             not_finite_steps: view.not_finite_steps.into_iter().map(Into::into).collect(),
             checkpoints,
+            unsaved,
             output_copies: output_copies(view.file_holders),
             // Older leaders don't send this flag, so assume that any warning is about saving.
             cannot_save: view.cannot_save.unwrap_or(!view.warnings.is_empty()),
@@ -362,31 +343,6 @@ impl From<v1::Goodput> for Goodput {
     }
 }
 
-impl From<v1::Manifest> for Checkpoint {
-    fn from(manifest: v1::Manifest) -> Self {
-        let holders = manifest.holders.into_iter();
-        let copies = holders
-            .filter(|holder| !holder.is_shared)
-            .map(|holder| Copy {
-                node: holder.node_id,
-                folder: holder.folder,
-            });
-        let weights = manifest.weights_sha256.iter();
-        Self {
-            step: manifest.step,
-            epoch: manifest.epoch,
-            generation: manifest.generation,
-            bytes: manifest.slices.iter().map(|slice| slice.bytes).sum(),
-            test_accuracy: None,
-            weights_sha256: weights.map(|byte| format!("{byte:02x}")).collect(),
-            folder: manifest.folder,
-            copies: copies.collect(),
-            is_final: manifest.r#final,
-            is_best: manifest.best,
-        }
-    }
-}
-
 impl From<v1::BarredNode> for BarredNode {
     fn from(excluded: v1::BarredNode) -> Self {
         Self {
@@ -440,21 +396,6 @@ mod tests {
         let accuracies = job.checkpoints.iter().map(|entry| entry.test_accuracy);
         assert!(accuracies.eq([None, Some(0.75)]));
         assert_eq!(job.test_accuracy, Some(0.75));
-    }
-
-    #[test]
-    fn checkpoint_sums_slice_sizes_and_has_a_hex_hash() {
-        let slice = |bytes| v1::Slice {
-            bytes,
-            ..Default::default()
-        };
-        let checkpoint = Checkpoint::from(v1::Manifest {
-            slices: vec![slice(100), slice(20)],
-            weights_sha256: vec![0x0a, 0xff],
-            ..Default::default()
-        });
-        assert_eq!(checkpoint.bytes, 120);
-        assert_eq!(checkpoint.weights_sha256, "0aff");
     }
 
     #[test]

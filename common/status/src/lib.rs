@@ -7,6 +7,7 @@
 //! **Absent:** networking, clocks, decisions.
 
 mod capacity;
+mod checkpoint;
 mod coordinators;
 mod copy;
 mod curve;
@@ -28,9 +29,11 @@ mod scheduling;
 mod skipped;
 mod stall;
 mod state;
+mod unsaved;
 mod worker;
 
 pub use capacity::Capacity;
+pub use checkpoint::Checkpoint;
 pub use coordinators::{Cluster, Coordinator, Role, Standing};
 pub use copy::Copy;
 pub use curve::{Curve, CurvePoint, LoggedValue, ValueCurve, ValuePoint};
@@ -41,7 +44,7 @@ pub use gpus::JobGpus;
 pub use history::{Epoch, Generation, History};
 pub use images::{ImageSeries, Images};
 pub use input::{Input, Staging};
-pub use job::{BarredNode, Checkpoint, Goodput, Job, Progress};
+pub use job::{BarredNode, Goodput, Job, Progress};
 pub use job_list::{JobPage, JobSummary};
 pub use log::LogPart;
 pub use node::{Device, Node, NodeLoad, NodePage, NodeState, Slot, WorkerLoad};
@@ -52,6 +55,7 @@ pub use scheduling::{Scheduling, Usage, UserUsage};
 pub use skipped::SkippedSamples;
 pub use stall::Stall;
 pub use state::JobState;
+pub use unsaved::UnsavedWork;
 pub use worker::{StepTimes, Straggler, Worker};
 
 fn us_to_ms(us: u64) -> f64 {

@@ -319,6 +319,7 @@ impl LiveJob {
             progress: self.progress.newest(),
             evidence: &self.evidence,
             warnings: &[],
+            uploaded: None,
             plan,
             inputs: LiveInputs {
                 holders: Some(inputs.holders()),

@@ -206,6 +206,7 @@ impl<L: Log> Leader<L> {
                 read(LiveState {
                     progress,
                     warnings,
+                    uploaded: self.newest_uploaded(job),
                     ..live
                 })
             },

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use convoy_common::logged_values::LEARNING_RATE;
 use convoy_proto::v1;
-use convoy_status::LoggedValue;
+use convoy_status::{LoggedValue, UnsavedWork};
 
-use crate::formatting;
 use crate::summary::completed_epochs;
+use crate::{formatting, unsaved};
 
 /// With more for a script's values, the line would not fit a wide terminal.
 const MAX_VALUE_COLUMNS: usize = 48;
@@ -47,6 +47,9 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
         }
         (None, None) => line(progress),
     };
+    let unsaved = UnsavedWork::from_view(view).and_then(unsaved::note);
+    let unsaved = unsaved.map_or_else(String::new, |note| format!("  {note}"));
+    let line = |progress: &v1::Progress| line(progress) + &unsaved;
     match view.state() {
         // The reason reads like "generation 3 lost worker 0; waits for ...".
         v1::JobState::Waiting | v1::JobState::Forming if view.generation > 0 => {

@@ -60,6 +60,9 @@ pub(super) fn draw(top: &mut TopState, frame: &mut Frame<'_>) {
     lists::nodes(top, theme, frame, nodes);
     lists::jobs(top, theme, frame, jobs);
     let mut job_lines = job_line(top);
+    let unsaved = top.job.as_ref().and_then(|job| job.unsaved);
+    let unsaved = unsaved.and_then(convoy_cli::unsaved::note);
+    job_lines.extend(unsaved.map(|note| format!(", {note}")));
     job_lines.extend(capacity.map(|capacity| format!("\n {capacity}")));
     frame.render_widget(Paragraph::new(job_lines).style(theme.title()), job);
     frame.render_widget(warning.style(theme.warning()), not_finite);

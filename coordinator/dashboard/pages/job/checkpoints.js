@@ -3,10 +3,11 @@
 import { empty, panel } from '../../parts/panel.js';
 import { table } from '../../parts/table.js';
 import { h } from '../../view/draw.js';
-import { bytes, number } from '../../view/words.js';
+import { bytes, count, duration, number } from '../../view/words.js';
 
-export function checkpointsPanel({ checkpoints, best_not_kept: note }) {
-  if (checkpoints.length === 0) return panel({ name: 'Checkpoints', id: 'checkpoints' }, empty('No checkpoints.'));
+export function checkpointsPanel({ checkpoints, best_not_kept: note, unsaved }) {
+  const cost = unsaved && h('p', { class: 'soft' }, costOfLoss(unsaved));
+  if (checkpoints.length === 0) return panel({ name: 'Checkpoints', id: 'checkpoints' }, cost, empty('No checkpoints.'));
   const columns = [
     { name: 'After step', class: 'cell-main is-number', cell: ({ step, ...marks }) => [number(step), mark(marks.is_best, note ? 'best kept' : 'best'), mark(marks.is_final, 'final')] },
     { name: 'Epochs', class: 'cell-number', cell: ({ epoch }) => number(epoch) },
@@ -17,7 +18,19 @@ export function checkpointsPanel({ checkpoints, best_not_kept: note }) {
   ];
   return panel({ name: 'Checkpoints', id: 'checkpoints', beside: `${checkpoints.length} kept` },
     note && h('p', { class: 'notice' }, note),
+    cost,
     table({ caption: 'Checkpoints, newest first', rows: checkpoints.toReversed(), identity: (row) => row.step, columns }));
+}
+
+/**
+ * @param {{saved_step: number, needs_upload: boolean, steps: number, seconds: ?number}} unsaved
+ * @returns {string}
+ */
+function costOfLoss({ saved_step: saved, needs_upload: needsUpload, steps, seconds }) {
+  const start = `Losing all ${needsUpload ? 'machines' : 'workers'} now would cost`;
+  if (steps === 0) return `${start} no step.`;
+  const time = seconds === null ? '' : ` (${duration(1_000 * seconds)})`;
+  return `${start} ${count(steps, 'step')}${time}, back to step ${number(saved)}.`;
 }
 
 function mark(is, name) {

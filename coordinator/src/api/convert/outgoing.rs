@@ -10,7 +10,7 @@ use convoy_state_machine::Rejection;
 use convoy_state_machine::job::{JobTimes, PhaseName};
 use convoy_state_machine::records::{ClassResult, Evaluation};
 use convoy_state_machine::retention::{best_checkpoint, best_step};
-use convoy_state_machine::view::{DataWait, StallView, WorkerView};
+use convoy_state_machine::view::{DataWait, RecoveryPoint, RingView, StallView, WorkerView};
 use convoy_wire as common_wire;
 use convoy_wire::redirect::Redirect;
 use tonic::Status;
@@ -244,10 +244,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         workers_wanted: view.max_workers,
         scheduling: Some(super::scheduling::scheduling(&view.scheduling)),
         capacity: view.capacity.map(super::scheduling::capacity),
-        ring: view.ring.as_ref().map(|ring| v1::RingView {
-            is_encrypted: ring.is_encrypted,
-            reason: ring.reason.clone(),
-        }),
+        ring: view.ring.as_ref().map(ring),
         data_wait: view.data_wait.as_ref().map(data_wait),
         gpus: view.gpus.as_ref().map(super::load::job_gpus),
         stall: view.stall.as_ref().map(stall),
@@ -256,6 +253,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         copied_node_ids: view.copied_nodes.iter().map(NodeId::to_string).collect(),
         warnings: view.warnings.clone(),
         cannot_save: Some(view.cannot_save),
+        recovery_point: view.recovery_point.map(recovery_point),
         lost_checkpoints: view
             .lost_checkpoints
             .iter()
@@ -266,6 +264,20 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         staging: view.staging.as_ref().map(common_wire::inputs::staging),
         classes: view.classes.iter().map(class_result).collect(),
         not_finite_steps: numerics::not_finite_steps(&view.id, &view.not_finite_steps),
+    }
+}
+
+fn ring(ring: &RingView) -> v1::RingView {
+    v1::RingView {
+        is_encrypted: ring.is_encrypted,
+        reason: ring.reason.clone(),
+    }
+}
+
+fn recovery_point(point: RecoveryPoint) -> v1::RecoveryPoint {
+    v1::RecoveryPoint {
+        step: point.step.0,
+        is_in_bucket: point.is_in_bucket,
     }
 }
 

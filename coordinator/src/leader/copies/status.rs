@@ -3,7 +3,7 @@
 //! copies than it should.
 
 use convoy_common::bucket::UPLOAD_WARNING;
-use convoy_common::ids::NodeId;
+use convoy_common::ids::{NodeId, StepIndex};
 use convoy_state_machine::backups::{COPIES, Shortfall, shortfalls};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::lost_copies::{CheckpointList, MAX_COUNTED_CHECKPOINTS};
@@ -13,6 +13,10 @@ use crate::command_log::Log;
 use crate::leader::Leader;
 
 impl<L: Log> Leader<L> {
+    pub(in crate::leader) fn newest_uploaded(&self, job: &Job) -> Option<StepIndex> {
+        self.copies.uploads.newest_uploaded(job)
+    }
+
     /// Warns of failing uploads to the job's bucket, or else of failing downloads.
     pub(in crate::leader) fn bucket_warning(&self, job: &Job) -> Option<String> {
         if let Some(problem) = self.copies.uploads.problem(job) {

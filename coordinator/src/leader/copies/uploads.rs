@@ -217,6 +217,12 @@ impl Uploads {
         self.jobs.get(&job.number)?.problem.as_deref()
     }
 
+    /// The newest step that an agent has found complete in the job's bucket.
+    pub(super) fn newest_uploaded(&self, job: &Job) -> Option<StepIndex> {
+        let (step, _) = self.jobs.get(&job.number)?.uploaded.last_key_value()?;
+        Some(StepIndex(*step))
+    }
+
     /// Whether the job's checkpoints are in a bucket, or on their way there.
     pub(super) fn is_safe(&self, job: &Job) -> bool {
         job.spec.has_bucket() && self.problem(job).is_none()

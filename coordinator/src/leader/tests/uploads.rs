@@ -146,3 +146,16 @@ fn last_step_of_a_job_that_has_stopped_goes_up_before_the_upload_that_was_runnin
     assert_eq!(take_uploads(&mut fixture), [Some(1)]);
     assert_eq!(take_uploads(&mut fixture), []);
 }
+
+#[test]
+fn job_with_a_bucket_recovers_only_from_what_is_uploaded() {
+    let mut fixture = uploading();
+    let recovery_step = |fixture: &Fixture<InMemoryLog>| {
+        let view = fixture.leader.local_view(job_id("talk-1")).unwrap().view;
+        view.recovery_point.unwrap().step
+    };
+    assert_eq!(recovery_step(&fixture), StepIndex(0));
+    report_uploaded(&mut fixture, &[1]);
+    fixture.advance_ms(500, &[0, 1]);
+    assert_eq!(recovery_step(&fixture), StepIndex(1));
+}

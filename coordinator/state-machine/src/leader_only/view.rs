@@ -4,6 +4,7 @@ mod capacity;
 mod inputs;
 mod lists;
 mod reason;
+mod recovery_point;
 mod scheduling;
 mod stall;
 mod workers;
@@ -33,6 +34,7 @@ use workers::worker_view;
 pub use capacity::Capacity;
 pub use inputs::{InputView, LiveInputs};
 pub use lists::{JobSummary, NodeView, SlotUse, job_summary, node_view};
+pub use recovery_point::RecoveryPoint;
 pub use scheduling::SchedulingView;
 pub use stall::StallView;
 pub use workers::{Pace, StepTimes, WorkerView};
@@ -87,6 +89,7 @@ pub struct JobView {
     pub warnings: Vec<String>,
     /// Whether a worker can't write a checkpoint.
     pub cannot_save: bool,
+    pub recovery_point: Option<RecoveryPoint>,
     /// See [`Job::lost_checkpoints`].
     pub lost_checkpoints: BTreeMap<StepIndex, String>,
     /// See [`LiveState::repeated_breaks`].
@@ -158,6 +161,8 @@ pub struct LiveState<'a> {
     pub write_errors: &'a BTreeMap<WorkerId, Vec<String>>,
     /// The warnings that the leader derives from its own observations.
     pub warnings: &'a [String],
+    /// The newest step in the job's bucket, once an agent has told this leader.
+    pub uploaded: Option<StepIndex>,
     /// Reported progress that is newer than the committed one.
     pub progress: Option<&'a Progress>,
     /// The problems reported for the job.
@@ -216,6 +221,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
         is_untrained_continuation: job.is_untrained_continuation(),
         warnings: warnings(job, live),
         cannot_save: !job.phase.is_over() && !live.write_errors.is_empty(),
+        recovery_point: RecoveryPoint::new(job, live.uploaded),
         lost_checkpoints: job.lost_checkpoints(),
         inputs: live.inputs.views(job),
         staging: live.inputs.active_staging(job),

@@ -57,6 +57,7 @@ pub(super) fn with_fresh_leader<T>(inspect: impl FnOnce(LiveState<'_>) -> T) -> 
         repeated_breaks: None,
         stall: None,
         warnings: &[],
+        uploaded: None,
         trained: &no_workers,
         forming: None,
         planning: None,

@@ -1,0 +1,61 @@
+//! Says how much work a total loss would cost a job.
+
+use std::time::Duration;
+
+use convoy_status::UnsavedWork;
+
+use crate::formatting::{count, duration, grouped};
+
+/// Less would only clutter a progress line.
+const MIN_NOTABLE: Duration = Duration::from_secs(60);
+
+/// `losing all machines now would cost 120 steps (3 min 20 s), back to step 400`
+#[must_use]
+pub fn sentence(work: UnsavedWork) -> String {
+    let lost = if work.needs_upload {
+        "machines"
+    } else {
+        "workers"
+    };
+    if work.steps == 0 {
+        return format!("losing all {lost} now would cost no step");
+    }
+    let steps = count(work.steps, "step");
+    let time = time(work).map_or_else(String::new, |time| format!(" ({})", duration(time)));
+    let saved = grouped(work.saved_step);
+    format!("losing all {lost} now would cost {steps}{time}, back to step {saved}")
+}
+
+/// `3 min 20 s unsaved`, for a progress line.
+#[must_use]
+pub fn note(work: UnsavedWork) -> Option<String> {
+    let time = time(work).filter(|time| *time >= MIN_NOTABLE)?;
+    Some(format!("{} unsaved", duration(time)))
+}
+
+fn time(work: UnsavedWork) -> Option<Duration> {
+    Duration::try_from_secs_f64(work.seconds?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cost_is_given_in_steps_and_time_and_noted_from_a_minute_on() {
+        let work = |seconds| UnsavedWork {
+            saved_step: 1_400,
+            needs_upload: true,
+            steps: 120,
+            seconds,
+        };
+        assert_eq!(
+            sentence(work(Some(200.0))),
+            "losing all machines now would cost 120 steps (3 min 20 s), back to step 1,400"
+        );
+        assert_eq!(note(work(Some(200.0))).unwrap(), "3 min 20 s unsaved");
+        for seconds in [None, Some(59.0), Some(-1.0)] {
+            assert_eq!(note(work(seconds)), None);
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! How far a job would fall back after a total loss.
+
+use convoy_common::bucket::{UPLOADED_ANNOTATION, uploaded_step};
+use convoy_common::ids::{Generation, StepIndex};
+
+use crate::job::Job;
+use crate::records::GenerationRecord;
+
+/// Where a job would continue if it lost all its workers now or, with a bucket, all its machines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecoveryPoint {
+    pub step: StepIndex,
+    pub is_in_bucket: bool,
+}
+
+impl RecoveryPoint {
+    /// `None` once the job has ended.
+    pub(super) fn new(job: &Job, uploaded: Option<StepIndex>) -> Option<Self> {
+        if job.phase.is_over() {
+            return None;
+        }
+        let is_in_bucket = job.spec.has_bucket();
+        let saved = if is_in_bucket {
+            uploaded.max(known_in_bucket(job))
+        } else {
+            job.restorable_checkpoint(None).map(|entry| entry.key.step)
+        };
+        // A fork begins after step 0.
+        let start = job.generation(Generation(1)).map(|first| first.start);
+        Some(Self {
+            step: saved.or(start).unwrap_or_default(),
+            is_in_bucket,
+        })
+    }
+}
+
+/// The newest step that the replicated state shows in the bucket. An inherited checkpoint is in the
+/// folder of the job that this one continues.
+fn known_in_bucket(job: &Job) -> Option<StepIndex> {
+    let annotation = job.annotations.get(UPLOADED_ANNOTATION);
+    let uploaded = annotation.and_then(|text| uploaded_step(text));
+    let inherited = job.checkpoints.iter().filter(|entry| {
+        let generation = job.generation(entry.key.generation);
+        generation.is_some_and(GenerationRecord::is_inherited)
+    });
+    let inherited = inherited.map(|entry| entry.key.step);
+    inherited.chain(uploaded.map(StepIndex)).max()
+}
