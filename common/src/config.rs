@@ -7,6 +7,7 @@ mod agent;
 mod client;
 mod coordinator;
 mod rules;
+mod spot;
 #[cfg(test)]
 mod tests;
 mod webhook;
@@ -14,6 +15,7 @@ mod webhook;
 pub use agent::AgentConfig;
 pub use client::{ClientConfig, ClusterConfig};
 pub use coordinator::{CERTIFICATE_LIFETIME_S, CoordinatorConfig, PeerConfig, TimingsConfig};
+pub use spot::{SpotCloud, UnknownCloud};
 pub use webhook::{WebhookConfig, WebhookEvent, WebhookFormat};
 
 pub use crate::document::{DocumentErrors as ConfigErrors, Problem, SourceLocation};

@@ -21,6 +21,7 @@ mod preflight;
 mod report;
 mod run_result;
 mod script_warnings;
+mod stopping;
 mod submission;
 mod uploads;
 mod worker_exit;

@@ -1,10 +1,11 @@
-//! Handles Ctrl-C, SIGTERM and SIGHUP in `convoy` commands.
+//! Handles Ctrl-C, SIGTERM, SIGHUP and spot notices in `convoy` commands.
 
 use std::future::pending;
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
+use convoy_common::config::SpotCloud;
 use convoy_process::{ShutdownRequest, ShutdownSignal, SignalDebouncer, listen_for_shutdown};
 use tokio::sync::mpsc;
 
@@ -36,6 +37,8 @@ pub enum Interrupt {
     HangUp,
     /// The run has reached `--pause-after-epoch`.
     Planned,
+    /// The cloud of `--spot` has given notice.
+    SpotNotice,
 }
 
 impl Interrupt {
@@ -46,14 +49,15 @@ impl Interrupt {
             Self::Terminate => "asked to terminate (SIGTERM)",
             Self::HangUp => "the terminal was closed (SIGHUP)",
             Self::Planned => "paused as --pause-after-epoch asked",
+            Self::SpotNotice => SpotCloud::NOTICE,
         }
     }
 
-    /// For a signal, 128 plus its number, as in shells.
+    /// For a signal, 128 plus its number, as in shells. A notice counts as SIGTERM.
     pub fn exit_code(self) -> u8 {
         match self {
             Self::Keyboard => 130,
-            Self::Terminate => 143,
+            Self::Terminate | Self::SpotNotice => 143,
             Self::HangUp => 129,
             Self::Planned => 0,
         }
@@ -72,34 +76,139 @@ impl From<ShutdownSignal> for Interrupt {
 
 /// Receives signals. Once this is created, they no longer terminate the process.
 pub struct Interrupts {
-    requests: mpsc::UnboundedReceiver<ShutdownRequest>,
+    sender: mpsc::UnboundedSender<Request>,
+    requests: mpsc::UnboundedReceiver<Request>,
+    history: History,
+}
+
+enum Request {
+    Signal(ShutdownRequest),
+    SpotNotice,
+}
+
+/// Decides which requests count, since a second interrupt makes a run stop without saving.
+#[derive(Default)]
+struct History {
     debouncer: SignalDebouncer,
+    has_signal: bool,
+    has_notice: bool,
 }
 
 impl Interrupts {
     /// Installs the signal handlers.
     pub fn listen() -> anyhow::Result<Self> {
         let (sender, requests) = mpsc::unbounded_channel();
-        let on_signal = move |request| {
-            // The receiver may have been dropped.
-            let _ = sender.send(request);
-        };
+        let signals = sender.clone();
+        // The receiver may have been dropped.
+        let on_signal = move |request| drop(signals.send(Request::Signal(request)));
         listen_for_shutdown(on_signal).context("cannot listen for signals")?;
         HAS_INTERRUPTS_LISTENER.store(true, Ordering::SeqCst);
         Ok(Self {
+            sender,
             requests,
-            debouncer: SignalDebouncer::default(),
+            history: History::default(),
         })
     }
 
-    /// Waits for the next signal. A burst counts as one, except for repeated Ctrl-C. Cancel safe.
+    /// Returns the function to call when the cloud gives notice.
+    pub fn spot_notice_handler(&self) -> impl FnOnce() + Send + use<> {
+        let sender = self.sender.clone();
+        move || drop(sender.send(Request::SpotNotice))
+    }
+
+    /// Waits for the next interrupt. A burst of signals counts as one, except for repeated Ctrl-C.
+    /// Cancel safe.
     pub async fn next(&mut self) -> Interrupt {
         while let Some(request) = self.requests.recv().await {
-            if self.debouncer.is_new(&request) {
-                return request.signal.into();
+            if let Some(interrupt) = self.history.record(request) {
+                return interrupt;
             }
         }
-        // Not reached in practice: the listener thread never exits.
+        // Not reached, since `self` has a sender.
         pending().await
+    }
+
+    /// Like [`Self::next`], for a run that is already saving or uploading its job. A notice or a
+    /// first SIGTERM asks for just that, and so does not end it. Cancel safe.
+    pub async fn next_while_saving(&mut self) -> Interrupt {
+        loop {
+            let is_first_signal = !self.history.has_signal;
+            let interrupt = self.next().await;
+            let asks_to_save = interrupt == Interrupt::SpotNotice
+                || (interrupt == Interrupt::Terminate && is_first_signal);
+            if !asks_to_save {
+                return interrupt;
+            }
+        }
+    }
+}
+
+impl History {
+    /// A notice and the signals of the machine's shutdown count as one, in either order.
+    fn record(&mut self, request: Request) -> Option<Interrupt> {
+        let Request::Signal(request) = request else {
+            self.has_notice = true;
+            return (!self.has_signal).then_some(Interrupt::SpotNotice);
+        };
+        self.has_signal = true;
+        let is_shutdown = self.has_notice && request.signal != ShutdownSignal::Interrupt;
+        (!is_shutdown && self.debouncer.is_new(&request)).then(|| request.signal.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+
+    fn signal(signal: ShutdownSignal) -> Request {
+        Request::Signal(ShutdownRequest {
+            signal,
+            sender: None,
+            received_at: Instant::now(),
+        })
+    }
+
+    fn interrupts<const N: usize>(requests: [Request; N]) -> Vec<Interrupt> {
+        let mut history = History::default();
+        let requests = requests.into_iter();
+        Vec::from_iter(requests.filter_map(|request| history.record(request)))
+    }
+
+    #[tokio::test]
+    async fn run_that_is_saving_goes_on_after_a_notice_or_a_first_sigterm() {
+        for first in [Request::SpotNotice, signal(ShutdownSignal::Terminate)] {
+            let (sender, requests) = mpsc::unbounded_channel();
+            let ctrl_c = || signal(ShutdownSignal::Interrupt);
+            for request in [first, ctrl_c(), ctrl_c()] {
+                assert!(sender.send(request).is_ok());
+            }
+            let mut interrupts = Interrupts {
+                sender,
+                requests,
+                history: History::default(),
+            };
+            assert_eq!(interrupts.next_while_saving().await, Interrupt::Keyboard);
+        }
+    }
+
+    #[test]
+    fn notice_and_shutdown_are_one_interrupt_and_ctrl_c_is_another() {
+        use ShutdownSignal::{HangUp, Terminate};
+        let ctrl_c = signal(ShutdownSignal::Interrupt);
+        assert_eq!(
+            interrupts([
+                Request::SpotNotice,
+                signal(Terminate),
+                signal(HangUp),
+                ctrl_c
+            ]),
+            [Interrupt::SpotNotice, Interrupt::Keyboard]
+        );
+        assert_eq!(
+            interrupts([signal(Terminate), Request::SpotNotice]),
+            [Interrupt::Terminate]
+        );
     }
 }

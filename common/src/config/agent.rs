@@ -9,7 +9,7 @@ use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ConfigErrors, rules};
+use super::{ConfigErrors, SpotCloud, rules};
 use crate::address::CoordinatorAddress;
 use crate::document::{self, Document, Finding, file_path};
 use crate::ids::NodeId;
@@ -158,6 +158,12 @@ pub struct AgentConfig {
     #[serde(default = "default_drain_s")]
     #[garde(range(max = HOUR_S))]
     pub drain_s: u64,
+    /// The cloud in which this node is a spot machine. The agent drains the node as soon as that
+    /// cloud gives notice. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "SpotCloud")]
+    #[garde(skip)]
+    pub spot: Option<SpotCloud>,
     /// Milliseconds that the coordinators may be unreachable before the workers are terminated.
     #[serde(default = "default_coordinator_timeout_ms")]
     #[garde(range(max = HOUR_MS))]

@@ -88,6 +88,15 @@ fn check_coordinator(line: &str, replacement: &str, expected: &[&str]) {
 }
 
 #[test]
+fn agent_watches_for_spot_notices_only_if_it_is_told_its_cloud() {
+    let with = |line: &str| AgentConfig::parse(&format!("{line}\n{AGENT}"), "agent.toml");
+    assert_eq!(with("").unwrap().spot, None);
+    assert_eq!(with("spot = 'azure'").unwrap().spot, Some(SpotCloud::Azure));
+    let error = with("spot = 'ec2'").unwrap_err().to_string();
+    assert!(error.contains("aws"), "{error}");
+}
+
+#[test]
 fn agent_configuration_is_read_with_its_defaults() {
     let config = AgentConfig::parse(AGENT, "agent.toml").unwrap();
     assert_eq!(config.node_id.as_str(), "gpu-01");

@@ -20,6 +20,7 @@ mod post;
 mod proxy;
 mod remote;
 mod retry;
+pub mod spot;
 #[cfg(test)]
 mod tests;
 mod throughput;
@@ -32,6 +33,7 @@ pub mod parsers {
     pub use crate::bucket::listing::{ErrorBody, ListedObject, Page};
     pub use crate::hub::dataset::TreePage;
     pub use crate::retry::requested_wait;
+    pub use crate::spot::is_notice;
     pub use crate::transfer::ResponseHead;
 }
 

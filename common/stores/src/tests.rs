@@ -7,6 +7,7 @@ mod hub;
 mod parallel_reads;
 mod ranges;
 mod server;
+mod spot;
 mod web;
 
 use std::cell::RefCell;

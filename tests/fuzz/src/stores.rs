@@ -3,8 +3,9 @@
 use std::path::{Component, Path};
 use std::time::{Duration, SystemTime};
 
+use convoy_common::config::SpotCloud;
 use convoy_data::stream::parse_index_file;
-use convoy_stores::parsers::{ErrorBody, Page, ResponseHead, TreePage, requested_wait};
+use convoy_stores::parsers::{ErrorBody, Page, ResponseHead, TreePage, is_notice, requested_wait};
 use convoy_stores::{file_name, redacted, relative_name};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
@@ -18,6 +19,10 @@ pub(crate) fn fuzz_response(bytes: &[u8]) {
         "{region:?} would change a host"
     );
     let text = String::from_utf8_lossy(bytes);
+    for cloud in SpotCloud::ALL {
+        let warning = is_notice(cloud, "pool_1", &text).err().unwrap_or_default();
+        assert!(!warning.contains(char::is_control), "{warning:?}");
+    }
     if let Ok(name) = file_name(&text) {
         assert_no_path_traversal(&name);
     }
@@ -67,6 +72,7 @@ pub(crate) fn response_seeds() -> Vec<Vec<u8>> {
         "content-range: bytes 3-6/7\ncontent-length: 4\netag: W/\"x\"\nratelimit: \"resolvers\";r=0;t=217",
         "retry-after: Thu, 01 Jan 2026 00:00:00 GMT",
         "https://me:password@example.com:8443/photos/a%2F..%2Fb.tar?sig=1",
+        r#"{"action": "stop", "Events": [{"EventType": "Preempt", "Resources": ["pool_1"]}]}"#,
         "s3://bucket/photos//train-{0..9}.tar",
         "hf://datasets/lab/pets@refs/convert/parquet/data/a%20b.parquet",
     ];

@@ -311,6 +311,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
             "convoy-process",
             "convoy-proto",
             "convoy-setup",
+            "convoy-stores",
             "convoy-telemetry",
         ],
     ),

@@ -66,6 +66,8 @@ enum Event {
     DisksChecked(crate::disk::DiskStatus),
     /// A termination signal arrived; see [`Agent::handle_signal`].
     Signal(ShutdownSignal),
+    /// The cloud is about to reclaim this machine.
+    SpotNotice,
     Shutdown(ShutdownCause),
 }
 
@@ -86,6 +88,7 @@ struct Agent {
     /// Limits concurrent log reads.
     log_reads: Arc<Semaphore>,
     drain: Drain<Instant>,
+    has_spot_notice: bool,
     copies: RecentCopies,
     /// Shared by the uploads that began since the last cancellation.
     upload_cancellation: Cancellation,
@@ -119,6 +122,7 @@ pub(crate) async fn run(
         slots,
         coordinator_timeout,
         drain_timeout,
+        spot,
         context,
         listeners,
         runs_trials,
@@ -136,6 +140,7 @@ pub(crate) async fn run(
     let inputs = Inputs::new(Arc::clone(&context), hello.node_id.clone().try_into()?);
     let mut hello = listeners.serve_copies(hello, &inputs).await?;
     let (events, inbox) = mpsc::unbounded_channel();
+    shutdown::watch_for_spot_notice(spot, events.clone())?;
     let (node_health, withheld) = health::init(slots, runs_trials, &mut hello, &shared_status);
     let cluster_file = recovery::load_cluster_file(&context, &mut hello)?;
     listeners.start_renewal(&context.endpoints);
@@ -158,6 +163,7 @@ pub(crate) async fn run(
         events,
         log_reads: Arc::new(Semaphore::new(MAX_LOG_READS)),
         drain: Drain::new(drain_timeout, Instant::now()),
+        has_spot_notice: false,
         copies: RecentCopies::default(),
         upload_cancellation: Cancellation::default(),
         shutdown: None,
@@ -269,6 +275,7 @@ impl Agent {
             Event::HealthChecked(result) => self.on_health_checked(result).await,
             Event::DisksChecked(disk_status) => self.on_disks_checked(disk_status).await,
             Event::Signal(signal) => self.handle_signal(signal).await,
+            Event::SpotNotice => self.handle_spot_notice().await,
             Event::Shutdown(shutdown) => self.start_shutdown(shutdown).await,
         }
     }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::bail;
 use clap::{Args, Parser};
 use convoy_client::Endpoints;
-use convoy_common::config::AgentConfig;
+use convoy_common::config::{AgentConfig, SpotCloud};
 use convoy_common::ids::{InvalidId, NodeId};
 use convoy_common::limits::MAX_SLOTS;
 
@@ -70,6 +70,9 @@ pub(crate) struct Arguments {
     /// second signal, its workers are stopped.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(..=HOUR_S))]
     drain_s: u64,
+    /// Drain this node as soon as its cloud gives notice of reclaiming it: aws, azure or gcp.
+    #[arg(long, value_name = "CLOUD")]
+    spot: Option<SpotCloud>,
     /// Milliseconds the coordinators may be unreachable before they are considered gone and the
     /// workers are stopped. Should exceed the time of a process restart.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(..=HOUR_MS))]
@@ -117,7 +120,7 @@ pub(crate) struct RunAccess {
 }
 
 /// The flags that a configuration file replaces.
-const CONFIG_FLAGS: [&str; 16] = [
+const CONFIG_FLAGS: [&str; 17] = [
     "coordinator",
     "node_id",
     "slots",
@@ -129,6 +132,7 @@ const CONFIG_FLAGS: [&str; 16] = [
     "python",
     "stop_grace_ms",
     "drain_s",
+    "spot",
     "coordinator_timeout_ms",
     "credentials",
     "cluster_key",
@@ -185,6 +189,7 @@ impl Arguments {
             worker_process_limit: None,
             stop_grace_ms: self.stop_grace_ms,
             drain_s: self.drain_s,
+            spot: self.spot,
             coordinator_timeout_ms: self.coordinator_timeout_ms,
             credentials: self.credentials,
             cluster_key: self.cluster_key,

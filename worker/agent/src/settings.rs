@@ -9,7 +9,7 @@ use anyhow::Context;
 use convoy_access::Access;
 use convoy_access::tls::Identity;
 use convoy_client::{Endpoints, random_u64};
-use convoy_common::config::AgentConfig;
+use convoy_common::config::{AgentConfig, SpotCloud};
 use convoy_common::limits::MAX_LABELS;
 use convoy_common::scheduling::{GPU_LABEL, SANDBOX_LABEL};
 use convoy_inputs::Store;
@@ -36,6 +36,7 @@ pub(crate) struct Settings {
     pub(crate) coordinator_timeout: Duration,
     /// How long to wait after SIGTERM for jobs to continue without this node's workers.
     pub(crate) drain_timeout: Duration,
+    pub(crate) spot: Option<SpotCloud>,
     pub(crate) context: WorkerContext,
     pub(crate) listeners: Listeners,
     /// Whether slots are offered only after a trial worker has started successfully.
@@ -106,6 +107,7 @@ impl Settings {
             slots,
             coordinator_timeout: Duration::from_millis(config.coordinator_timeout_ms),
             drain_timeout: Duration::from_secs(config.drain_s),
+            spot: config.spot,
             runs_trials: true,
             gpu_busy_mib: config.gpu_busy_mib.unwrap_or(DEFAULT_BUSY_MIB),
             health_check: config.health_check.clone(),

@@ -68,7 +68,7 @@ pub(super) fn local(
             unfinished: unfinished.map(|run| run.job().clone()),
         },
         launch,
-        interrupts: Interrupts::listen()?,
+        interrupts: listen_for_interrupts(options)?,
     })
 }
 
@@ -94,7 +94,7 @@ pub(super) async fn by_rendezvous(
         Ok(number)
     };
     // From here on a signal causes a graceful shutdown.
-    let mut interrupts = Interrupts::listen()?;
+    let mut interrupts = listen_for_interrupts(options)?;
     let admission =
         match allocation::join_rendezvous(&launch, proposal, &mut interrupts, reserve).await? {
             RendezvousOutcome::Admitted(admission) => admission,
@@ -121,6 +121,16 @@ pub(super) async fn by_rendezvous(
         admission,
         interrupts,
     }))
+}
+
+fn listen_for_interrupts(options: &RunOptions) -> anyhow::Result<Interrupts> {
+    let interrupts = Interrupts::listen()?;
+    if let Some(cloud) = options.spot {
+        let on_warning = |warning| convoy_output::eprint_line(format_args!("warning: {warning}"));
+        convoy_stores::spot::watch(cloud, on_warning, interrupts.spot_notice_handler())
+            .context("cannot watch for a spot notice")?;
+    }
+    Ok(interrupts)
 }
 
 fn propose(

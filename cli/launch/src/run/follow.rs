@@ -16,11 +16,8 @@ use convoy_proto::v1;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
 
 use super::run_result::{RunResult, outcome, resume_hint};
+use super::stopping::{is_signal, next_interrupt, stop_timeout};
 use super::worker_host::{StopScope, WorkerHost};
-
-/// After this a graceful stop becomes a kill, as on a second Ctrl-C. Slurm and Kubernetes kill
-/// after 30 s.
-const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Timeout for fetching the job's state after the agent has exited.
 const FINAL_STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -240,6 +237,7 @@ impl<'a> JobFollower<'a> {
 
     async fn next_event(&mut self) -> Event {
         let deadline = self.stop.map(|stop| stop.deadline);
+        let is_saving = self.stop.is_some() && self.host.agent().is_some();
         tokio::select! {
             // Prefer job updates: if the job has ended, that explains the agent's exit.
             biased;
@@ -248,7 +246,7 @@ impl<'a> JobFollower<'a> {
                 Ok(None) => Event::WatchEnded("the coordinator no longer answers".to_owned()),
                 Err(error) => Event::WatchEnded(error.to_string()),
             },
-            interrupt = self.interrupts.next() => Event::Interrupted(interrupt),
+            interrupt = next_interrupt(self.interrupts, is_saving) => Event::Interrupted(interrupt),
             exit = self.host.exited() => Event::AgentExited(exit),
             () = sleep_until_deadline(deadline) => Event::StopTimedOut,
             _ = self.polls.tick() => Event::Poll,
@@ -266,8 +264,7 @@ impl<'a> JobFollower<'a> {
         } else {
             (Outcome::Cancelled, "cancelling the job")
         };
-        let is_signal = interrupt != Interrupt::Planned;
-        let again_suffix = if is_signal { " again" } else { "" };
+        let again_suffix = if is_signal(interrupt) { " again" } else { "" };
         let effect = if owns_agent {
             "to kill it at once"
         } else {
@@ -286,7 +283,7 @@ impl<'a> JobFollower<'a> {
                 .map(|()| StopScope::Job)
                 .map_err(anyhow::Error::from)
         };
-        let mut deadline = Instant::now() + STOP_TIMEOUT;
+        let mut deadline = Instant::now() + stop_timeout(interrupt);
         if let Err(error) = &stop_result {
             self.screen.print_line(&format!("{error}"));
             if owns_agent {

@@ -249,7 +249,7 @@ async fn stop(
     tokio::select! {
         _ = node.agent.stop() => {}
         // If this SIGKILL fails, the one after the grace period would fail too.
-        _ = interrupts.next() => drop(node.agent.kill().await),
+        _ = interrupts.next_while_saving() => drop(node.agent.kill().await),
     }
     // Only in a local run are all the job's processes on this machine.
     if is_local && let Some(result) = result {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use convoy_cli::arguments::{DEFAULT_WORK_DIR, RendezvousFlags, job_id};
+use convoy_common::config::SpotCloud;
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 
@@ -32,6 +33,10 @@ pub struct RunOptions {
     /// Save and exit with 0 once this epoch is evaluated; --resume continues the run.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub pause_after_epoch: Option<u32>,
+    /// Save and exit with 143 as soon as this machine's cloud gives notice of reclaiming it: aws,
+    /// azure or gcp.
+    #[arg(long, value_name = "CLOUD")]
+    pub spot: Option<SpotCloud>,
     /// Address that the coordinator listens on; port 0 selects a free one.
     #[arg(long, default_value = "127.0.0.1:0")]
     pub listen: SocketAddr,

@@ -19,6 +19,7 @@ use super::finished::pinned_spec;
 use super::options::RunOptions;
 use super::preflight::{PreparedRun, SpecFile};
 use super::run_result::RunResult;
+use super::stopping::next_interrupt;
 use super::worker_host::WorkerHost;
 use crate::bucket::{Lineage, StoredJob};
 
@@ -96,10 +97,11 @@ pub(super) async fn wait(
         return;
     }
     let is_finished = result.outcome == Outcome::Finished;
+    let is_saving = host.agent().is_some();
     let uploaded = tokio::select! {
         biased;
         uploaded = poll(jobs, job, is_finished, screen) => uploaded,
-        interrupt = interrupts.next() => Err(anyhow!(interrupt.reason())),
+        interrupt = next_interrupt(interrupts, is_saving) => Err(anyhow!(interrupt.reason())),
         _ = host.exited() => Err(anyhow!("the agent has ended")),
     };
     let Err(error) = uploaded else {

@@ -3,12 +3,16 @@
 
 use std::time::Duration;
 
+use anyhow::Context;
+use convoy_common::config::SpotCloud;
 use convoy_process::{ShutdownSignal, force_exit_after};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
+use convoy_stores::spot;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::Agent;
+use super::{Agent, Event};
 
 /// How long shutdown may take beyond the workers' grace period, mainly for the last reports.
 const SHUTDOWN_SLACK: Duration = Duration::from_secs(5);
@@ -35,23 +39,50 @@ impl ShutdownCause {
     }
 }
 
+/// Sends [`Event::SpotNotice`] when it comes. Does nothing without a `cloud`.
+pub(super) fn watch_for_spot_notice(
+    cloud: Option<SpotCloud>,
+    events: mpsc::UnboundedSender<Event>,
+) -> anyhow::Result<()> {
+    let Some(cloud) = cloud else {
+        return Ok(());
+    };
+    let on_warning = |warning| tracing::warn!("{warning}");
+    let on_notice = move || drop(events.send(Event::SpotNotice));
+    spot::watch(cloud, on_warning, on_notice).context("cannot watch for a spot notice")
+}
+
 impl Agent {
     /// The first signal starts a drain: the coordinator moves jobs off this node and stops its
     /// workers. Ctrl-C or a second signal shuts down at once. The kernel also sends SIGTERM when
     /// the agent's parent process exits.
     pub(super) async fn handle_signal(&mut self, signal: ShutdownSignal) {
-        let shutdown = ShutdownCause::orderly(format!("the agent received {signal}"));
-        let may_drain = match signal {
-            ShutdownSignal::Interrupt => false,
-            ShutdownSignal::Terminate | ShutdownSignal::HangUp => true,
-        };
-        let has_started_drain = may_drain && self.drain.start(&shutdown.reason, Instant::now());
-        if !has_started_drain {
-            return self.start_shutdown(shutdown).await;
+        let reason = format!("the agent received {signal}");
+        match signal {
+            ShutdownSignal::Interrupt => self.start_shutdown(ShutdownCause::orderly(reason)).await,
+            // The machine's shutdown follows a notice, and must not cut its drain short.
+            ShutdownSignal::Terminate | ShutdownSignal::HangUp if self.has_spot_notice => {}
+            ShutdownSignal::Terminate | ShutdownSignal::HangUp => self.start_drain(reason).await,
         }
-        tracing::info!("draining: waiting for jobs to move off this node");
+    }
+
+    /// Drains for as long as the machine may last.
+    pub(super) async fn handle_spot_notice(&mut self) {
+        self.has_spot_notice = true;
+        if self.drain.reason().is_none() && self.shutdown.is_none() {
+            self.drain.raise_timeout(spot::MAX_NOTICE);
+            self.start_drain(SpotCloud::NOTICE.to_owned()).await;
+        }
+    }
+
+    /// Shuts down instead if a drain has already started, or its timeout is zero.
+    async fn start_drain(&mut self, reason: String) {
+        if !self.drain.start(&reason, Instant::now()) {
+            return self.start_shutdown(ShutdownCause::orderly(reason)).await;
+        }
+        tracing::info!(reason, "draining: waiting for jobs to move off this node");
         self.shared_status
-            .update(|status| status.shutdown_reason = Some(shutdown.reason));
+            .update(|status| status.shutdown_reason = Some(reason));
         self.report_leaving().await;
     }
 

@@ -46,6 +46,11 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> Drain<T> {
         }
     }
 
+    /// Gives a drain that starts later at least this long.
+    pub fn raise_timeout(&mut self, timeout: Duration) {
+        self.timeout = self.timeout.max(timeout);
+    }
+
     /// Starts draining. Returns false if a drain has already started or the timeout is zero.
     pub fn start(&mut self, reason: &str, now: T) -> bool {
         let starts = self.request.is_none() && !self.timeout.is_zero();

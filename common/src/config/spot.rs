@@ -1,0 +1,49 @@
+//! The clouds whose notices for spot machines can be watched.
+
+use std::fmt;
+use std::str::FromStr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The cloud that a spot machine is in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum SpotCloud {
+    /// Amazon EC2.
+    Aws,
+    /// Azure Virtual Machines.
+    Azure,
+    /// Google Compute Engine.
+    Gcp,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("must be aws, azure or gcp")]
+pub struct UnknownCloud;
+
+impl SpotCloud {
+    pub const ALL: [Self; 3] = [Self::Aws, Self::Azure, Self::Gcp];
+
+    /// The reason that a node gives for leaving after a notice.
+    pub const NOTICE: &str = "the cloud is about to reclaim this spot machine";
+}
+
+impl fmt::Display for SpotCloud {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Aws => "AWS",
+            Self::Azure => "Azure",
+            Self::Gcp => "GCP",
+        })
+    }
+}
+
+impl FromStr for SpotCloud {
+    type Err = UnknownCloud;
+
+    fn from_str(text: &str) -> Result<Self, UnknownCloud> {
+        let has_name = |cloud: &Self| cloud.to_string().eq_ignore_ascii_case(text);
+        Self::ALL.into_iter().find(has_name).ok_or(UnknownCloud)
+    }
+}
