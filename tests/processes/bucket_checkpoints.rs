@@ -81,6 +81,9 @@ fn new_machine_continues_in_mid_epoch_from_the_bucket_alone() {
 
     let third = machine();
     expect(&third, RUN, 0, "tiny-2 finished before");
+    expect(&third, "describe s3://b/runs/tiny-2", 0, "finished");
+    expect(&third, "checkpoint ls s3://b/runs/tiny-2", 0, "-final");
+    expect(&third, "metrics s3://b/runs/tiny-2 -f", 0, "test/accuracy");
     expect(&third, "rm s3://b/runs/tiny-1", 1, "--unfinished");
     expect_removal_to_keep_what_job_2_may_need(&bucket, &third);
     let both = "rm s3://b/runs/tiny-1 s3://b/runs/tiny-2 --unfinished";

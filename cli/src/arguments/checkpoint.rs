@@ -3,8 +3,6 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use convoy_cli::arguments::job_id;
-use convoy_common::ids::JobId;
 
 use super::OutputFormat;
 use crate::checkpoints::CheckpointChoice;
@@ -52,9 +50,8 @@ pub(crate) struct ShowArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct LsArguments {
-    /// Job id, as `convoy ps` prints it.
-    #[arg(value_parser = job_id)]
-    pub(crate) job: JobId,
+    /// Job id, as `convoy ps` prints it, or s3://BUCKET/FOLDER/JOB.
+    pub(crate) job: JobSource,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
     pub(crate) output: OutputFormat,

@@ -9,7 +9,7 @@ use convoy_common::scheduling::{Priority, WorkerRange};
 
 use super::access::user_name;
 use super::{ListFormat, OutputFormat, Tracker};
-use crate::job_locator::{JobControl, JobLocator};
+use crate::job_locator::{JobControl, JobLocator, JobSource};
 use crate::spec_source::SpecSource;
 
 const SPEC_HELP: &str = "The job spec, a TOML file. Its relative paths start from the work folder of each node; data and \
@@ -109,9 +109,8 @@ pub(crate) struct ForgetArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct DescribeArguments {
-    /// Job id, as `convoy ps` prints it.
-    #[arg(value_parser = job_id)]
-    pub(crate) job: JobId,
+    /// Job id, as `convoy ps` prints it, or s3://BUCKET/FOLDER/JOB.
+    pub(crate) job: JobSource,
     /// List every worker; on a terminal, more than 16 are otherwise summarised.
     #[arg(short, long)]
     pub(crate) all: bool,

@@ -7,13 +7,12 @@ use convoy_cli::arguments::job_id;
 use convoy_common::ids::JobId;
 
 use super::ResultFormat;
-use crate::job_locator::JobLocator;
+use crate::job_locator::{JobLocator, JobSource};
 
 #[derive(Debug, Args)]
 pub(crate) struct MetricsArguments {
-    /// Job id, as `convoy ps` or `convoy runs` prints it.
-    #[arg(value_parser = job_id)]
-    pub(crate) job: JobId,
+    /// Job id, as `convoy ps` or `convoy runs` prints it, or s3://BUCKET/FOLDER/JOB.
+    pub(crate) job: JobSource,
     /// Follow new steps until the job ends.
     #[arg(short, long)]
     pub(crate) follow: bool,

@@ -48,7 +48,7 @@ struct CheckpointsJson {
 /// Lists the checkpoints of a job, the newest last.
 pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
     let view = async |located: &LocatedJob| Ok(Job::from(located.view.clone()));
-    let job = block_on(arguments.locator.with_job(&arguments.job, view))?;
+    let job = block_on(arguments.locator.with_source(&arguments.job, view))?;
     // "of-kept": the best of the kept checkpoints, since a better one was not kept.
     let best_label = job.best_not_kept.as_ref().map_or("yes", |_| "of-kept");
     let to_row = |checkpoint: Checkpoint| {

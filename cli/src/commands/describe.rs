@@ -68,7 +68,7 @@ const WORKER_COLUMNS: [Column<Worker>; 15] = [
 /// Shows one job.
 pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode> {
     let read = async |job: &LocatedJob| Ok((job.view.clone(), script_notes::read(job).await));
-    let (view, mut notes) = block_on(arguments.locator.with_job(&arguments.job, read))?;
+    let (view, mut notes) = block_on(arguments.locator.with_source(&arguments.job, read))?;
     notes.extend(convoy_cli::not_finite::warnings(&view.not_finite_steps));
     let early_stop = convoy_cli::early_stop::reason(&view);
     let mut job = Job::from(view);

@@ -10,16 +10,18 @@ use convoy_output::TerminalWriter;
 
 use super::block_on;
 use crate::arguments::{MetricsArguments, ResultFormat};
-use crate::job_locator::LocatedJob;
+use crate::job_locator::{JobSource, LocatedJob};
 use crate::job_polling::poll_job;
 use crate::metric_rows::{Row, RowReader};
 
 pub(crate) fn metrics(arguments: &MetricsArguments) -> anyhow::Result<ExitCode> {
     let mut reader = RowReader::after(arguments.after);
     let (mut rows, mut columns) = (Vec::new(), BTreeSet::new());
-    let poll = async |job: &LocatedJob, is_over: bool| {
-        rows.extend(reader.read(job, arguments.follow).await?);
-        let is_last = !arguments.follow || (is_over && !reader.is_waiting);
+    // A job's record in a bucket is read once.
+    let follows = arguments.follow && matches!(arguments.job, JobSource::Id(_));
+    let mut poll = async |job: &LocatedJob, is_over: bool| {
+        rows.extend(reader.read(job, follows).await?);
+        let is_last = !follows || (is_over && !reader.is_waiting);
         // CSV has one header, which needs the names of an evaluation.
         let has_evaluation = |row: &Row| row.values.keys().any(|name| name.starts_with("test/"));
         let can_print = arguments.output != ResultFormat::Csv || !columns.is_empty();
@@ -28,7 +30,13 @@ pub(crate) fn metrics(arguments: &MetricsArguments) -> anyhow::Result<ExitCode> 
         }
         Ok(is_last)
     };
-    let printed = block_on(poll_job(&arguments.locator, &arguments.job, poll));
+    let printed = match &arguments.job {
+        JobSource::Id(id) => block_on(poll_job(&arguments.locator, id, poll)),
+        source @ JobSource::Bucket(_) => {
+            let read = async |job: &LocatedJob| poll(job, true).await.map(drop);
+            block_on(arguments.locator.with_source(source, read))
+        }
+    };
     ignore_broken_pipe(printed.map(|()| ExitCode::SUCCESS))
 }
 
