@@ -1,6 +1,7 @@
-"""A TCP relay on loopback in front of a store: it delays requests, counts the bytes of responses, and can cut the store off."""
+"""A TCP relay on loopback in front of a store: it delays requests, counts and paces bytes, and can cut the store off."""
 
 import contextlib
+import math
 import os
 import socket
 import threading
@@ -10,11 +11,29 @@ from urllib.parse import urlsplit
 CHUNK_BYTES = 1 << 16
 
 
+class Pacer:
+    """Holds one direction of a connection to a rate. An idle connection saves up almost nothing."""
+
+    MAX_BURST_S = 0.02
+
+    def __init__(self, bytes_per_second: float) -> None:
+        self.bytes_per_second = bytes_per_second
+        self.free_at = 0.0
+
+    def wait(self, count: int) -> None:
+        now = time.monotonic()
+        self.free_at = max(self.free_at, now - self.MAX_BURST_S) + count / self.bytes_per_second
+        if self.free_at > now:
+            time.sleep(self.free_at - now)
+
+
 class Relay:
-    def __init__(self, store_url: str, delay_s: float) -> None:
+    def __init__(self, store_url: str, delay_s: float, bytes_per_second: float = math.inf) -> None:
         store = urlsplit(store_url)
         self.store = (store.hostname, store.port or 80)
         self.delay_s = delay_s
+        self.bytes_per_second = bytes_per_second
+        self.request_bytes = 0
         self.response_bytes = 0
         self.is_cut = False
         self.lock = threading.Lock()
@@ -35,10 +54,14 @@ class Relay:
             responses.start()
             # The handshake of a new connection takes a round trip too.
             time.sleep(self.delay_s)
+            pacer = Pacer(self.bytes_per_second)
             with contextlib.suppress(OSError):
                 while (request := client.recv(CHUNK_BYTES)) and not self.is_cut:
                     time.sleep(self.delay_s)
+                    pacer.wait(len(request))
                     store.sendall(request)
+                    with self.lock:
+                        self.request_bytes += len(request)
             with contextlib.suppress(OSError):
                 store.shutdown(socket.SHUT_RDWR)
             responses.join()
@@ -46,8 +69,10 @@ class Relay:
     def forward_responses(self, store: socket.socket, client: socket.socket) -> None:
         """Moves the bytes within the kernel, so that the relay takes little CPU time from the contenders."""
         reader, writer = os.pipe()
+        pacer = Pacer(self.bytes_per_second)
         with contextlib.suppress(OSError):
             while count := os.splice(store.fileno(), writer, CHUNK_BYTES):
+                pacer.wait(count)
                 with self.lock:
                     self.response_bytes += count
                 while count:

@@ -54,6 +54,7 @@ mod secrets;
 mod several_hosts;
 mod skipped_samples;
 mod spares;
+mod spot;
 mod status_api;
 mod streaming;
 mod sweeps;
