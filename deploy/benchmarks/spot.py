@@ -1,6 +1,7 @@
 """Checkpoints and shards over slow connections to the S3 server in AWS_ENDPOINT_URL. Convoy's programs must be on the PATH.
 
 checkpoint: the time that a checkpoint of 1 GB takes up and down.
+pause: how long training pauses for a checkpoint of 1 GB.
 shard: the time that a shard of 600 MB takes down.
 losses: a job loses its only machine five times with a notice, and five times without.
 """
@@ -15,6 +16,7 @@ import random
 import re
 import shutil
 import signal
+import statistics
 import subprocess
 import tarfile
 import tempfile
@@ -34,6 +36,7 @@ CONNECTION_BYTES_PER_SECOND = 10e6
 FIRST_BYTES = 1e6
 NOTICE_S = 30
 INTERVAL_S = 6
+INTERVAL = f"every_minutes = {INTERVAL_S / 60}"
 LOSSES = 5
 RUN = "run job.toml --workers 1 --resume-or-start --summary summary.json"
 
@@ -120,6 +123,16 @@ def measure_checkpoint(folder: Path, relay: Relay) -> None:
     print(f"down: {machine.transfer_seconds(f'fetch {address}/spot-1', lambda: relay.response_bytes, 1e9):.1f} s")
 
 
+def measure_pause(folder: Path, relay: Relay) -> None:
+    machine = Machine(folder, relay, script_spec("checkpoints", steps=300, megabytes=1_000, interval=INTERVAL))
+    machine.finish(machine.start(RUN))
+    times = machine.step_times()
+    saved_steps = [int(step) for step in re.findall(r"checkpoint after step (\d+)", machine.log.read_text())]
+    step_s = statistics.median(times[step + 1] - times[step] for step in times if step + 1 in times)
+    pauses = [times[step + 1] - times[step] - step_s for step in saved_steps if step + 1 in times]
+    print("pauses:", ", ".join(f"{pause:.2f} s" for pause in pauses))
+
+
 def make_shard(images: int, padding_bytes: int) -> bytes:
     generator = random.Random(0)
     png = io.BytesIO()
@@ -173,13 +186,15 @@ def measure_losses(folder: Path, relay: Relay) -> None:
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Metadata)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     os.environ["CONVOY_METADATA_URL"] = f"http://127.0.0.1:{server.server_port}"
-    steps = 1_200
-    spec = script_spec(new_address(), steps, megabytes=50, interval=f"every_minutes = {INTERVAL_S / 60}")
+    steps = 1_500
+    spec = script_spec(new_address(), steps, megabytes=50, interval=INTERVAL)
+    undisturbed = Machine(folder, relay, script_spec("checkpoints", steps, megabytes=50))
+    undisturbed_run = undisturbed.start(RUN)
     generator = random.Random(0)
     notices = [True, False] * LOSSES
     machines = [Machine(folder, relay, spec) for _ in range(len(notices) + 1)]
     for machine, has_notice in zip(machines, notices, strict=False):
-        lose_machine(machine, has_notice, after_s=generator.uniform(INTERVAL_S, 2 * INTERVAL_S))
+        lose_machine(machine, has_notice, after_s=generator.uniform(INTERVAL_S, 3 * INTERVAL_S))
     machines[-1].finish(machines[-1].start(RUN))
     for machine, successor, has_notice in zip(machines, machines[1:], notices, strict=False):
         continued = re.search(r"continues job \S+ after step (\d+)", successor.log.read_text())
@@ -187,13 +202,12 @@ def measure_losses(folder: Path, relay: Relay) -> None:
         lost = [seconds for step, seconds in machine.step_times().items() if step > saved_step]
         lost_s = max(lost) - min(lost) if lost else 0.0
         print(f"{'with' if has_notice else 'without'} a notice: continued after step {saved_step}, lost {len(lost)} steps ({lost_s:.1f} s)")
-    undisturbed = Machine(folder, relay, script_spec("checkpoints", steps, megabytes=50))
-    undisturbed.finish(undisturbed.start(RUN))
+    undisturbed.finish(undisturbed_run)
     print(f"weights: {machines[-1].weights():.12}, undisturbed {undisturbed.weights():.12}")
 
 
 def main() -> None:
-    measurements = {"checkpoint": measure_checkpoint, "shard": measure_shard, "losses": measure_losses}
+    measurements = {"checkpoint": measure_checkpoint, "pause": measure_pause, "shard": measure_shard, "losses": measure_losses}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("measurement", choices=measurements)
     measure = measurements[parser.parse_args().measurement]

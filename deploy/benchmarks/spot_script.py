@@ -22,12 +22,12 @@ def model(megabytes: int = 1) -> nn.Module:
     return network
 
 
-def loss(model: nn.Module, batch: Any) -> torch.Tensor:
+def loss(model: nn.Module, batch: Any, progress: Any) -> torch.Tensor:
     points, labels = batch
     return nn.functional.cross_entropy(model(points), labels)
 
 
-def optimizer(model: nn.Module) -> torch.optim.Optimizer:
+def optimizer(model: nn.Module, steps: int) -> torch.optim.Optimizer:
     return torch.optim.SGD([model.weight, model.bias], lr=0.01, momentum=0.9)
 
 
