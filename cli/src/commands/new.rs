@@ -37,7 +37,7 @@ const MIN_IMAGES: usize = 40;
 const ARCHIVE_DEPTH: u32 = 2;
 /// Used when the recipe needs a worker count and `--workers` is not given.
 const DEFAULT_WORKERS: u32 = 2;
-/// Copying a state of 10 GB from each worker takes less than 1 % of this interval.
+/// A pause of 6 s is 1 % of this interval, and is enough to copy several GB from each worker.
 const CHECKPOINT_INTERVAL: &str = "every_minutes = 10   # also in the middle of an epoch";
 /// Job names derived from longer folder names are truncated.
 const MAX_NAME_BYTES: usize = 40;
