@@ -8,6 +8,10 @@ use std::time::{Duration, Instant};
 use convoy_common::spec::CheckpointSpec;
 use convoy_step::report::StepReport;
 
+/// A checkpoint protects against the loss of all machines only once it is uploaded, so it begins
+/// this much early. That carries 20 GB at 10 Gbit/s, with the time to write them.
+const UPLOAD_ALLOWANCE: Duration = Duration::from_secs(60);
+
 pub(super) struct CheckpointTimer {
     /// `None` if the job has no checkpoints by time.
     interval: Option<Duration>,
@@ -20,8 +24,13 @@ pub(super) struct CheckpointTimer {
 impl CheckpointTimer {
     pub(super) fn new(spec: &CheckpointSpec) -> Self {
         let minutes = spec.every_minutes;
+        let interval = minutes.and_then(|minutes| Duration::try_from_secs_f64(60.0 * minutes).ok());
+        let allowance = match spec.bucket {
+            Some(_) => UPLOAD_ALLOWANCE,
+            None => Duration::ZERO,
+        };
         Self {
-            interval: minutes.and_then(|minutes| Duration::try_from_secs_f64(60.0 * minutes).ok()),
+            interval: interval.map(|interval| interval - allowance.min(interval / 2)),
             saved_at: None,
             pending_since: None,
         }
@@ -93,6 +102,16 @@ mod tests {
         assert!(!timer.is_recent(start + 3 * MINUTE));
         timer.on_checkpoint_started(start + MINUTE);
         assert!(timer.is_recent(start + 3 * MINUTE));
+    }
+
+    #[test]
+    fn checkpoint_for_a_bucket_begins_early_enough_for_its_upload() {
+        for (minutes, expected) in [(10.0, 9 * MINUTE), (1.0, MINUTE / 2)] {
+            let spec =
+                serde_json::json!({"folder": "a", "bucket": "s3://b", "every_minutes": minutes});
+            let timer = CheckpointTimer::new(&serde_json::from_value(spec).unwrap());
+            assert_eq!(timer.interval, Some(expected));
+        }
     }
 
     #[test]

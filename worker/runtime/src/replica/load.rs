@@ -1,6 +1,6 @@
 //! Loads a job into an engine, so that the worker is ready to join a group.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use convoy_common::best::RankingMetric;
 use convoy_common::ids::{EpochIndex, Generation, StepIndex, WorkerRef};
@@ -22,8 +22,9 @@ pub(crate) struct LoadedJob {
     pub(crate) job: JobDescription,
     /// The metric that selects the best epoch.
     pub(crate) ranking: RankingMetric,
-    /// The expected sample count and hash sum of the first epoch.
-    first_epoch: Accounting,
+    /// The expected sample count and hash sum of the first epoch. They take seconds for a billion
+    /// samples, which the first step should not wait for.
+    first_epoch: OnceLock<Accounting>,
     pub(crate) numerics: NumericsClass,
     pub(crate) engine: Box<dyn Engine>,
 }
@@ -59,7 +60,7 @@ impl LoadedJob {
         };
         Ok(Self {
             ranking: ranking.map_err(EngineError::fatal)?,
-            first_epoch: Accounting::planned(&job.plan.samples, EpochIndex(0)),
+            first_epoch: OnceLock::new(),
             numerics: engine.numerics_class()?,
             files: files.clone(),
             spec,
@@ -72,10 +73,11 @@ impl LoadedJob {
     /// What the samples of `epoch` must add up to.
     pub(super) fn planned_sums(&self, epoch: EpochIndex) -> Accounting {
         let plan = &self.job.plan.samples;
-        if plan.epoch_samples(epoch) == self.first_epoch.samples {
-            return self.first_epoch;
+        let planned = || Accounting::planned(plan, epoch);
+        if plan.epoch_samples(epoch) == plan.epoch_samples(EpochIndex(0)) {
+            return *self.first_epoch.get_or_init(planned);
         }
-        Accounting::planned(plan, epoch)
+        planned()
     }
 
     /// Ranks an epoch's evaluation, and records it in the state. Returns its metrics.
