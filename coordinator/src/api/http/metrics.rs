@@ -4,6 +4,7 @@
 mod data_waits;
 mod gpus;
 mod queue;
+mod training;
 
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::{Duration, SystemTime};
@@ -22,7 +23,7 @@ use convoy_telemetry::metrics_page;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::{Registry, Unit};
+use prometheus_client::registry::Registry;
 use tonic::{Request, Status};
 
 use super::super::{Api, convert};
@@ -143,7 +144,10 @@ async fn register_nodes(registry: &mut Registry, api: &Api) -> Result<(), ApiErr
 
 async fn register_jobs(registry: &mut Registry, api: &Api) -> Result<(), ApiError> {
     let by_state = Family::<Labels, IntGauge>::default();
-    let (training, evaluation_metrics) = (TrainingMetrics::default(), EvaluationMetrics::default());
+    let (training, evaluation_metrics) = (
+        training::TrainingMetrics::default(),
+        EvaluationMetrics::default(),
+    );
     let queue_metrics = queue::QueueMetrics::default();
     let data_waits = data_waits::DataWaitMetrics::default();
     let gpus = gpus::GpuMetrics::default();
@@ -276,125 +280,5 @@ impl EvaluationMetrics {
         registry.register("job_evaluation", help, self.metrics);
         let help = "Share of right answers in the newest evaluation";
         registry.register("job_test_accuracy_ratio", help, self.accuracy);
-    }
-}
-
-/// The metrics of each training job.
-#[derive(Default)]
-struct TrainingMetrics {
-    step: Family<Labels, IntGauge>,
-    steps: Family<Labels, IntGauge>,
-    generation: Family<Labels, IntGauge>,
-    workers: Family<Labels, IntGauge>,
-    spares_wanted: Family<Labels, IntGauge>,
-    spares_ready: Family<Labels, IntGauge>,
-    speed: Family<Labels, FloatGauge>,
-    speed_after_loss: Family<Labels, FloatGauge>,
-    loss: Family<Labels, FloatGauge>,
-    images_per_second: Family<Labels, FloatGauge>,
-    goodput: Family<Labels, FloatGauge>,
-    time: Family<Labels, FloatGauge>,
-    shard_time: Family<Labels, FloatGauge>,
-    warnings: Family<Labels, IntGauge>,
-    cannot_save: Family<Labels, IntGauge>,
-}
-
-impl TrainingMetrics {
-    fn add(&self, job: &Job) {
-        let labels = vec![("job", job.job.clone())];
-        let set_gauge = |family: &Family<Labels, IntGauge>, value: u64| {
-            let value = i64::try_from(value).unwrap_or(i64::MAX);
-            family.get_or_create(&labels).set(value);
-        };
-        let members = job.workers.iter().filter(|worker| worker.is_training());
-        set_gauge(&self.generation, job.generation);
-        set_gauge(&self.workers, members.clone().count() as u64);
-        set_gauge(&self.cannot_save, job.cannot_save.into());
-        set_gauge(&self.warnings, job.warnings.len() as u64);
-        if let Some(capacity) = &job.capacity {
-            set_gauge(&self.spares_wanted, capacity.spares_wanted.into());
-            set_gauge(&self.spares_ready, capacity.spares_ready.into());
-            self.speed.get_or_create(&labels).set(capacity.speed);
-            let after_loss = self.speed_after_loss.get_or_create(&labels);
-            after_loss.set(capacity.speed_after_loss);
-        }
-        if let Some(progress) = &job.progress {
-            set_gauge(&self.step, progress.step);
-            set_gauge(&self.steps, progress.steps);
-            // A missing loss means divergence if steps were measured; otherwise the loss is
-            // unknown.
-            let diverged = (progress.images_per_second > 0.0).then_some(f64::NAN);
-            if let Some(loss) = progress.loss.or(diverged) {
-                self.loss.get_or_create(&labels).set(loss);
-            }
-            if progress.images_per_second > 0.0 {
-                self.images_per_second
-                    .get_or_create(&labels)
-                    .set(progress.images_per_second);
-            }
-        }
-        for (worker, shard_ms) in
-            members.filter_map(|member| Some((member.worker, member.shard_ms?)))
-        {
-            let labels = vec![("job", job.job.clone()), ("worker", worker.to_string())];
-            self.shard_time.get_or_create(&labels).set(shard_ms / 1e3);
-        }
-        let Some(goodput) = &job.goodput else {
-            return;
-        };
-        if let Some(share) = goodput.share {
-            self.goodput.get_or_create(&labels).set(share);
-        }
-        for (part, seconds) in [
-            ("steps", goodput.steps_seconds),
-            ("evaluation", goodput.evaluation_seconds),
-            ("checkpoints", goodput.checkpoints_seconds),
-            ("recovery", goodput.recovery_seconds),
-            ("waiting", goodput.waiting_seconds),
-            ("rework", goodput.rework_seconds),
-        ] {
-            let labels = vec![("job", job.job.clone()), ("part", part.to_owned())];
-            self.time.get_or_create(&labels).set(seconds);
-        }
-    }
-
-    fn register(self, registry: &mut Registry) {
-        registry.register("job_step", "Completed steps", self.step);
-        registry.register("job_steps", "Steps of the whole job", self.steps);
-        registry.register("job_generation", "The current generation", self.generation);
-        registry.register(
-            "job_workers",
-            "Members of the current generation, without spares",
-            self.workers,
-        );
-        let help = "Spare workers that the job should have";
-        registry.register("job_spares_wanted", help, self.spares_wanted);
-        let help = "Spare workers that can take over at once";
-        registry.register("job_spares_ready", help, self.spares_ready);
-        let help = "Speed relative to that with all requested workers";
-        registry.register("job_speed_ratio", help, self.speed);
-        let help = "Relative speed after one more worker is lost";
-        registry.register("job_speed_after_loss_ratio", help, self.speed_after_loss);
-        let help =
-            "What somebody should do something about, such as checkpoints that can't be written";
-        registry.register("job_warnings", help, self.warnings);
-        let help = "1 while a worker can't write a checkpoint";
-        registry.register("job_cannot_save", help, self.cannot_save);
-        registry.register("job_loss", "Loss of the newest step", self.loss);
-        registry.register(
-            "job_images_per_second",
-            "Images over all workers",
-            self.images_per_second,
-        );
-        registry.register(
-            "job_goodput_ratio",
-            "Share of the wall time in training steps at full speed",
-            self.goodput,
-        );
-        let seconds = Unit::Seconds;
-        let help = "Where the wall time went";
-        registry.register_with_unit("job_time", help, seconds, self.time);
-        let help = "A worker's own computing time for a data shard";
-        registry.register_with_unit("job_shard_time", help, Unit::Seconds, self.shard_time);
     }
 }
