@@ -7,7 +7,7 @@ use std::path::Path;
 use convoy_data::images::layouts::webdataset::append;
 use convoy_data::stream::write_index_file;
 use convoy_stores::mock::{MockBucket, Outage};
-use harness::{SIDE, Site, TestBench, eventually, signal};
+use harness::{Run, SIDE, Site, TestBench, eventually, signal};
 use serde_json::Value;
 
 use crate::bucket_checkpoints::expect_exit;
@@ -303,6 +303,39 @@ fn long_replacement_on_a_new_node_waits_for_new_keys_and_a_new_job_does_not() {
     assert_contains_all(&error.unwrap_err(), &["access is denied", "ExpiredToken"]);
     let job = streamed.finish();
     assert_eq!(job["barred_nodes"], Value::Array(Vec::new()));
+}
+
+#[test]
+fn new_machine_continues_with_the_index_in_the_bucket_and_ignores_added_shards() {
+    let bucket = MockBucket::start();
+    let first = TestBench::new();
+    write_job(first.folder.path(), &bucket);
+    let run = "run job.toml --workers 1 --resume-or-start --set checkpoints.folder=s3://data/runs \
+               --set data.cache_mb=100 --set training.global_batch=60 --set data.test=s3://data/test-0.tar";
+    let run_on = |bench: &TestBench, flags: &str| {
+        let mut command = bench.command(&format!("{run}{flags}"));
+        command.env("CONVOY_CACHE", bench.folder.path().join("cache"));
+        let outcome = Run::start(command, bench.folder.path()).wait();
+        assert_eq!(outcome.code, Some(0), "{}", outcome.text);
+    };
+    run_on(&first, " --pause-after-epoch 1");
+    bucket.put("train-new.tar", bucket.get("train-1.tar").unwrap());
+    bucket.take_reads();
+
+    let second = TestBench::new();
+    let spec_path = |bench: &TestBench| bench.folder.path().join("job.toml");
+    fs::copy(spec_path(&first), spec_path(&second)).unwrap();
+    run_on(&second, "");
+    let mut reads = bucket.take_reads();
+    reads.retain(|(key, _)| key.starts_with("train-"));
+    let fetched: u64 = reads.iter().map(|(_, range)| range.end - range.start).sum();
+    let data_bytes = SHARDS * bucket.get("train-0.tar").unwrap().len() as u64;
+    assert!(
+        fetched < data_bytes * 115 / 100,
+        "{fetched} of {data_bytes}"
+    );
+    run_on(&first, "");
+    assert_eq!(second.weights("shards-2"), first.weights(JOB));
 }
 
 #[test]

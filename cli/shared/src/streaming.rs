@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 
 use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_data::stream::Blocks;
-use convoy_data::{Dataset, Splits};
+use convoy_data::{Dataset, Splits, TaskDataset};
 
 use crate::formatting::{count, grouped, size};
 
 /// With fewer blocks of one class each, the batches of a window are far from a random sample.
 const MIN_SORTED_BLOCKS: u64 = 32;
 const MB: u64 = 1_000_000;
+/// Measured for tar shards. A row of a Parquet file takes more.
+const LISTED_SAMPLE_BYTES: u64 = 187;
+const MAX_LIST_BYTES: u64 = 1_000 * MB;
 /// The Hub allows a free account 5,000 in five minutes (its page "Hub Rate limits").
 const HUB_RESOLVES_PER_HOUR: u64 = 60_000;
 
@@ -42,7 +45,8 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
         size(block_bytes)
     );
     let mut warnings = Vec::new();
-    if per_window < MIN_SORTED_BLOCKS && is_sorted_by_class(train, blocks) {
+    let is_sorted = || !train.has_deferred_labels() && is_sorted_by_class(train, blocks);
+    if per_window < MIN_SORTED_BLOCKS && is_sorted() {
         let megabytes = (MIN_SORTED_BLOCKS * block_bytes).div_ceil(MB);
         let setting = match per_shard >= MIN_SORTED_BLOCKS {
             true => format!("set data.shuffle_mb = {megabytes}"),
@@ -61,6 +65,7 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
         warnings
             .extend(held_out.filter_map(|(name, split)| share_warning(spec, name, split, train)));
     }
+    warnings.extend(memory_warning(spec, train));
     let files = (blocks.objects as f64 * train.sampling_factor()) as u64;
     if is_on_hub(spec) {
         warnings.push(hub_estimate(files, spec.elastic.max_workers));
@@ -74,6 +79,19 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
         "streaming: each data shard shuffles windows of {bytes} ({window}); each node caches up to {cache}{index}"
     );
     Some((line, warnings))
+}
+
+fn memory_warning(spec: &JobSpec, train: &TaskDataset) -> Option<String> {
+    let DataFiles::Images(images) = spec.data_files()? else {
+        return None;
+    };
+    let bytes = train.estimated_len().saturating_mul(LISTED_SAMPLE_BYTES);
+    (bytes > MAX_LIST_BYTES && train.needs_sample_list(images)).then(|| {
+        format!(
+            "warning: each worker and each agent needs {} or more to list the samples; tar shards need no such list if data.test names shards of its own, and the spec has no share and no missing_values",
+            size(bytes)
+        )
+    })
 }
 
 fn is_on_hub(spec: &JobSpec) -> bool {

@@ -1,4 +1,4 @@
-//! Arguments of `convoy data check`, `pack` and `show`.
+//! Arguments of `convoy data check`, `index`, `pack` and `show`.
 
 use std::path::PathBuf;
 
@@ -10,6 +10,8 @@ use convoy_datasets::LayoutChoices;
 pub(crate) enum DataCommand {
     /// Decode every image, and list those that fail.
     Check(CheckArguments),
+    /// Write an index beside each tar shard, so that streamed jobs need not read all shards first.
+    Index(IndexArguments),
     /// Pack images into tar shards (WebDataset), which file servers and other loaders read faster.
     Pack(PackArguments),
     /// Render a spec's samples as the network receives them, with their classes, masks and boxes.
@@ -51,6 +53,12 @@ pub(crate) struct CheckArguments {
     pub(crate) folder: PathBuf,
     #[command(flatten)]
     pub(crate) reading: LayoutArguments,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct IndexArguments {
+    /// A folder of tar shards on this machine, or a folder or pattern in a bucket.
+    pub(crate) shards: PathBuf,
 }
 
 #[derive(Debug, Args)]

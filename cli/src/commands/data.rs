@@ -1,21 +1,24 @@
-//! `convoy data check` and `convoy data pack`, which work on a dataset without a job spec.
+//! `convoy data check`, `index` and `pack`, which work on a dataset without a job spec.
 
 use std::process::ExitCode;
 
-use anyhow::Context;
-use convoy_cli::formatting::{count, printable};
+use anyhow::{Context, ensure};
+use convoy_cli::display::TransferBar;
+use convoy_cli::formatting::{count, printable, short_list};
 use convoy_cli::spec_file;
 use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec, OnBroken, PixelsSpec};
 use convoy_common::task::Task;
+use convoy_data::stream::write_indexes;
 use convoy_data::{Files, Split};
 use convoy_datasets::{PackOptions, RecognitionError, pack, spec_lines};
 use convoy_output::{eprint_line, print_line};
+use convoy_stores::Environment;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use super::broken_images::BrokenSamples;
 use super::new::print_guesses;
 use super::spec::class_list;
-use crate::arguments::{CheckArguments, PackArguments};
+use crate::arguments::{CheckArguments, IndexArguments, PackArguments};
 
 /// Decodes every image, and lists those that fail.
 pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode> {
@@ -94,6 +97,31 @@ fn resolve_images(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Opt
         ..Task::default()
     };
     Ok((images, Some(task)))
+}
+
+/// Fails if some shard is left without an index.
+pub(crate) fn index_data(arguments: &IndexArguments) -> anyhow::Result<ExitCode> {
+    let bar = TransferBar::start(false);
+    let report = write_indexes(
+        &arguments.shards,
+        &Environment::from_process(),
+        bar.progress(),
+    );
+    drop(bar);
+    let report = report?;
+    print_line(format_args!(
+        "{} in {}: indexed {}, and {} had an index",
+        count(report.images, "image"),
+        count(report.written + report.unchanged, "shard"),
+        report.written,
+        report.unchanged
+    ));
+    ensure!(
+        report.foreign.is_empty(),
+        "these files are damaged or belong to another program, and were left alone: {}; move them away, and repeat the command",
+        printable(&short_list(&report.foreign))
+    );
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Writes tar shards, and prints the spec lines for training on them.

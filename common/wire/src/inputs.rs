@@ -225,7 +225,8 @@ pub fn parse_report(report: v1::InputReport) -> Result<InputReport, MalformedMes
     })
 }
 
-fn pins(pins: &Pins) -> Vec<v1::Pin> {
+#[must_use]
+pub fn pins(pins: &Pins) -> Vec<v1::Pin> {
     let pin = |(input_kind, id): (&InputKind, &Digest)| v1::Pin {
         kind: kind(*input_kind),
         id: id.0.to_vec(),
@@ -233,7 +234,9 @@ fn pins(pins: &Pins) -> Vec<v1::Pin> {
     pins.iter().map(pin).collect()
 }
 
-fn parse_pins(pins: &[v1::Pin]) -> Result<Pins, MalformedMessage> {
+/// # Errors
+/// If an id is not a digest.
+pub fn parse_pins(pins: &[v1::Pin]) -> Result<Pins, MalformedMessage> {
     let supported = pins
         .iter()
         .filter_map(|pin| Some((parse_kind(pin.kind)?, &pin.id)));

@@ -8,7 +8,7 @@ use std::time::Instant;
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::DataSpec;
-use convoy_data::{BatchMaker, Pipeline, SampleOrdering, Transform, training_requests};
+use convoy_data::{BatchMaker, Files, Pipeline, SampleOrdering, Transform, training_requests};
 
 const BATCH: u64 = 32;
 
@@ -19,7 +19,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let spec: DataSpec = serde_json::from_str(&json)?;
     let threads = std::thread::available_parallelism()?.get();
     let start = Instant::now();
-    let train = convoy_data::open(&spec, None)?.train;
+    let train = Files::default()
+        .for_training()
+        .open(&spec, None, None)?
+        .train;
     let transform = Transform::training(train.shape(), &[], &[], &spec.augment, 1)?;
     let plan = EpochPlan::new(train.len() as u64, BATCH, 1)?;
     let requests = training_requests(

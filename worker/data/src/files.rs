@@ -41,6 +41,8 @@ pub struct Files {
     /// Memory for decoded images, shared by all datasets opened from this source. Zero by default.
     pub(crate) image_budget: CacheBudget,
     pub(crate) streamed: Option<Arc<Stream>>,
+    /// See [`Files::for_training`].
+    pub(crate) is_for_training: bool,
 }
 
 /// The archives that are read as folders. Each is indexed on first access.

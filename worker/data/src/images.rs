@@ -29,6 +29,7 @@ pub(crate) mod remote;
 pub mod resolved;
 pub mod samples;
 mod selection;
+pub(crate) mod shard_samples;
 pub mod sheet;
 pub mod sources;
 pub mod tasks;
@@ -44,6 +45,7 @@ use convoy_common::task::Task;
 
 use self::listing::Listing;
 use self::resolved::ResolvedSpec;
+use self::samples::SampleList;
 use self::samples::cells::Cell;
 use self::sources::Source;
 use crate::batch::Split;
@@ -91,9 +93,20 @@ pub fn read_classified(
     split: Split,
     known_names: Option<&[String]>,
 ) -> Result<(Listing, Vec<String>), ImagesError> {
+    let (list, names) = read_classified_list(resolved, split, known_names)?;
+    Ok((list.images, names))
+}
+
+/// Like [`read_classified`]. The labels of the list's images are their classes.
+fn read_classified_list(
+    resolved: &ResolvedSpec,
+    split: Split,
+    known_names: Option<&[String]>,
+) -> Result<(SampleList, Vec<String>), ImagesError> {
     let task = Task::classifier([0; 3], 0);
     let mut list = resolved.read(split, &task)?;
     let names = samples::classes::assign(&mut list, &task, known_names)?;
     let labels = list.cells.iter().filter_map(Cell::class);
-    Ok((list.images.with_labels(labels), names))
+    list.images = list.images.with_labels(labels);
+    Ok((list, names))
 }

@@ -19,7 +19,7 @@ use convoy_stores::Environment;
 use crate::error::DataError;
 use crate::files::{Files, PathPolicy, PathUse};
 use crate::images::{self, ImagesError, download, remote};
-use crate::stream::{BlockServer, IndexOptions, IndexPeer, indexing};
+use crate::stream::{BlockServer, IndexOptions, IndexPeer, ScanStore};
 
 /// A job's data, with the spec's paths resolved on one machine.
 #[derive(Clone)]
@@ -112,7 +112,7 @@ impl DataSource {
         };
         let addresses = self.data.files.locations();
         for address in &addresses {
-            indexing::keep_scans(address, pinned, store)?;
+            ScanStore::open(store, address)?.adopt(pinned)?;
         }
         BlockServer::start(
             &addresses,
@@ -218,7 +218,7 @@ impl DataSource {
         if let Some(server) = server {
             files = files.with_block_server(server);
         }
-        let splits = files.open(&self.data, self.classes, task);
+        let splits = files.for_training().open(&self.data, self.classes, task);
         files.check_no_denials()?;
         let splits = splits?;
         // Opening a dataset doesn't read its images and masks, so record those too.

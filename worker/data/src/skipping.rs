@@ -41,7 +41,7 @@ impl Files {
                 continue;
             }
             // Reopen without skipping, to get the error of a broken sample.
-            let strict = self.open(&strict, classes, task)?;
+            let strict = self.for_training().open(&strict, classes, task)?;
             let (_, dataset) = strict.named().nth(split_index).expect("the same splits");
             let samples = dataset.len();
             return match dataset.get(probe_indexes(samples).next().unwrap_or(0), None) {

@@ -11,11 +11,13 @@
 pub(crate) mod block;
 pub(crate) mod blocks;
 mod cache;
+mod index_writing;
 pub(crate) mod indexing;
 mod objects;
 pub(crate) mod order;
 pub(crate) mod range_reader;
 pub(crate) mod read_ahead;
+pub(crate) mod sample_table;
 mod sampling;
 pub(crate) mod shard_index;
 mod socket;
@@ -33,7 +35,8 @@ use convoy_inputs::{EntryKind, PinnedFiles};
 
 use self::block::{Address, Block, Encoding, Part};
 pub use self::blocks::Blocks;
-pub use self::indexing::{IndexOptions, IndexPeer, index_shard};
+pub use self::index_writing::{IndexReport, write_indexes};
+pub use self::indexing::{IndexOptions, IndexPeer, ScanStore, ScanTask, SendToPeer};
 use self::shard_index::ShardIndex;
 pub use self::shard_index::{
     INDEX_EXTENSION, INFO_FILE, is_index_file, parse_index_file, write_index_file,
@@ -43,6 +46,9 @@ pub use self::socket::{BlockServer, SOCKET_VARIABLE};
 use crate::files::locked;
 use crate::images::ImagesError;
 use crate::images::layouts::parquet;
+
+/// One block of a disk.
+const MIN_CACHED_INDEX_BYTES: u64 = 4_096;
 
 /// Called at intervals while a pipeline's consumer waits for streamed data, with the length of that
 /// wait if the store causes it. An error interrupts the wait.
@@ -91,10 +97,20 @@ impl Stream {
         check.map_or(Ok(()), |check| check(store_wait))
     }
 
-    /// Loads a shard's index. Only then can its images be located.
-    pub(crate) fn index(&self, shard: &Path) -> Result<ShardIndex, ImagesError> {
+    pub(crate) fn read_index(&self, shard: &Path) -> Result<ShardIndex, ImagesError> {
         let bytes = self.pinned.read(shard, shard_index::MAX_INDEX_BYTES);
-        let index = ShardIndex::parse(shard, &bytes.map_err(ImagesError::io(shard))?)?;
+        ShardIndex::parse(shard, &bytes.map_err(ImagesError::io(shard))?)
+    }
+
+    /// Where another form of a shard's index may be cached. `None` if it is too small for that.
+    pub(crate) fn index_cache_path(&self, shard: &Path) -> Option<PathBuf> {
+        let content = self.pinned.list().find(shard)?.content()?;
+        (content.bytes >= MIN_CACHED_INDEX_BYTES).then(|| self.pinned.unpacked_path(shard, shard))
+    }
+
+    /// Like [`Self::read_index`], and keeps what is needed to locate the shard's images.
+    pub(crate) fn index(&self, shard: &Path) -> Result<ShardIndex, ImagesError> {
+        let index = self.read_index(shard)?;
         let block = |bytes, encoding| Block {
             object: shard.into(),
             bytes,
@@ -150,18 +166,8 @@ impl Stream {
                     .binary_search_by_key(&bytes.start, |image| image.0)
                     .ok()?;
                 let span = bytes.start..images.get(index + 1).map_or(*length, |next| next.0);
-                Some(Address {
-                    block: Block {
-                        object: shard.into(),
-                        bytes: span.clone(),
-                        encoding: Encoding::Plain,
-                    },
-                    part: Part::Span {
-                        span,
-                        image_bytes: bytes.end - bytes.start,
-                        crc: images[index].1,
-                    },
-                })
+                let image_bytes = bytes.end - bytes.start;
+                Some(Address::span(shard, span, image_bytes, images[index].1))
             }
             ShardLayout::Counted(block) => Some(Address::item(block, bytes.start as usize)),
             ShardLayout::Parquet(_) => None,

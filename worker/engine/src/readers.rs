@@ -51,7 +51,7 @@ impl Readers {
         let memory = memory.and_then(|bytes| bytes.parse().ok());
         // Streamed data are too large for decoded images to be used again.
         let cached_files = match spec.streaming() {
-            Some(_) => files.clone(),
+            Some(_) => files.for_training(),
             None => files.with_image_cache(spec.training.image_cache_bytes(memory)),
         };
         let classes = spec.model.classes;

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use convoy_client::inputs::{RemoteStore, run_on_thread, stream_chunks};
-use convoy_common::inputs::{InputKind, InputSource};
-use convoy_data::stream::{IndexPeer, index_shard};
+use convoy_common::inputs::{InputKind, InputSource, JobInputOrder};
+use convoy_common::limits::MAX_MESSAGE_BYTES;
+use convoy_data::stream::{IndexPeer, ScanStore, ScanTask, SendToPeer};
 use convoy_inputs::Progress;
 use convoy_proto::v1;
 use convoy_stores::{RemoteFile, redacted, relative_name, retry_reason};
@@ -26,6 +27,9 @@ use super::{Inputs, StagingTask, error_chain};
 /// As many as two pinners ask for. Each holds one response of the store in memory.
 pub(super) const MAX_SCANS: usize = 32;
 
+/// A scan must fit into one message with the spec. That is about 30,000 samples.
+const MAX_SENT_SCAN_BYTES: usize = MAX_MESSAGE_BYTES / 4 * 3;
+
 const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
 
 /// A peer waits no longer for the store, which the pinner may be able to reach.
@@ -34,13 +38,30 @@ const MAX_STORE_WAIT: Duration = Duration::from_secs(5);
 pub(super) type IndexStream = ReceiverStream<Result<v1::InputBytes, Status>>;
 
 impl Inputs {
+    /// The nodes that scan for the job of `order`, and those that may only have earlier scans.
+    pub(super) fn index_peers(
+        &self,
+        order: &JobInputOrder,
+        spec_json: &str,
+        progress: &Arc<Progress>,
+    ) -> Vec<IndexPeer> {
+        let is_other =
+            |source: &&InputSource| source.node != self.node && !order.index_peers.contains(source);
+        let others = order.sources.iter().filter(is_other);
+        let peer = |source: &InputSource| IndexPeer {
+            can_scan: order.index_peers.contains(source),
+            send: self.sender_to(source, spec_json, progress),
+        };
+        order.index_peers.iter().chain(others).map(peer).collect()
+    }
+
     /// Connects on first use. The peer's progress counts as `progress`.
-    pub(super) fn index_peer(
+    fn sender_to(
         &self,
         source: &InputSource,
         spec_json: &str,
         progress: &Arc<Progress>,
-    ) -> IndexPeer {
+    ) -> Arc<SendToPeer> {
         let (runtime, spec_json) = (Handle::current(), spec_json.to_owned());
         let endpoints = self.context.endpoints.clone();
         let shared = Arc::new((
@@ -49,27 +70,40 @@ impl Inputs {
             OnceCell::new(),
             Arc::clone(progress),
         ));
-        Arc::new(move |address: &Path, shard: &RemoteFile| {
-            let request = v1::IndexRequest {
-                spec_json: spec_json.clone(),
-                address: address.to_string_lossy().into_owned(),
-                name: shard.name.clone(),
-                bytes: shard.bytes,
-                version: shard.version.clone(),
-            };
-            let (shared, (sender, reply)) = (Arc::clone(&shared), oneshot::channel());
-            runtime.spawn(async move {
-                let (source, endpoints, store, progress) = &*shared;
-                let connect = || RemoteStore::connect(source, endpoints);
-                if let Ok(store) = store.get_or_init(connect).await {
-                    match store.index(request, progress).await {
-                        Ok(index) => drop(sender.send(index)),
-                        Err(error) => tracing::info!(node = %source.node, %error, "a scan failed"),
+        Arc::new(
+            move |address: &Path, shard: &RemoteFile, task: ScanTask<'_>| {
+                let scan = match task {
+                    ScanTask::Store(scan) if scan.len() > MAX_SENT_SCAN_BYTES => {
+                        return Some(Vec::new());
                     }
-                }
-            });
-            reply.blocking_recv().ok()
-        })
+                    ScanTask::Store(scan) => scan.to_vec(),
+                    ScanTask::Find | ScanTask::Scan => Vec::new(),
+                };
+                let request = v1::IndexRequest {
+                    spec_json: spec_json.clone(),
+                    address: address.to_string_lossy().into_owned(),
+                    name: shard.name.clone(),
+                    bytes: shard.bytes,
+                    version: shard.version.clone(),
+                    stored_only: task == ScanTask::Find,
+                    scan,
+                };
+                let (shared, (sender, reply)) = (Arc::clone(&shared), oneshot::channel());
+                runtime.spawn(async move {
+                    let (source, endpoints, store, progress) = &*shared;
+                    let connect = || RemoteStore::connect(source, endpoints);
+                    if let Ok(store) = store.get_or_init(connect).await {
+                        match store.index(request, progress).await {
+                            Ok(index) => drop(sender.send(index)),
+                            Err(error) => {
+                                tracing::info!(node = %source.node, %error, "a scan failed")
+                            }
+                        }
+                    }
+                });
+                reply.blocking_recv().ok()
+            },
+        )
     }
 
     /// Answers the RPC `Index`. Cancels the scan if the caller disconnects.
@@ -114,13 +148,16 @@ impl Inputs {
             bytes: request.bytes,
             version: request.version,
         };
-        tracing::info!(shard = shard.name, "scans for another node");
-        Ok(index_shard(
-            &address,
-            &shard,
-            &data.environment(),
-            progress,
-        )?)
+        let task = if !request.scan.is_empty() {
+            ScanTask::Store(&request.scan)
+        } else if request.stored_only {
+            ScanTask::Find
+        } else {
+            tracing::info!(shard = shard.name, "scans for another node");
+            ScanTask::Scan
+        };
+        let scans = ScanStore::open(self.store(), &address)?;
+        Ok(scans.serve(&shard, task, &data.environment(), progress)?)
     }
 }
 

@@ -78,6 +78,16 @@ impl Files {
         .with_block_server(server))
     }
 
+    /// Lets [`Files::open`] keep streamed tar shards by their counts, so that memory does not grow
+    /// with the samples. It skips the checks of commands, which look at each sample.
+    #[must_use]
+    pub fn for_training(&self) -> Self {
+        Self {
+            is_for_training: true,
+            ..self.clone()
+        }
+    }
+
     /// An address without its secrets.
     #[must_use]
     pub fn streamed_path(address: &Path) -> PathBuf {

@@ -18,6 +18,7 @@ use crate::files::Files;
 use crate::normalisation;
 use crate::stream::Blocks;
 use crate::stream::block::Address;
+use crate::stream::blocks::SampleRun;
 use crate::transform::Transform;
 
 /// The preprocessing that a model trained on this data expects. Returns `None` for IDX or CIFAR
@@ -90,7 +91,7 @@ impl ImageReader {
         let (files, images) = read_split(spec, split, classes)?;
         if let Some(stream) = &files.streamed {
             let addresses = (0..images.len()).map_while(|index| images.address(stream, index));
-            let blocks = Blocks::new(addresses.clone(), None);
+            let blocks = Blocks::new(addresses.clone().map(SampleRun::from), None);
             for (index, mut address) in addresses.enumerate() {
                 address.block.bytes = blocks.range_with(index);
                 self.addresses.insert(images.path(index), address);

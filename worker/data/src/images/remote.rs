@@ -17,9 +17,14 @@ use super::sheet::{self, FILE_COLUMNS, Sheet};
 use super::sources;
 use crate::files::Files;
 use crate::files::archive::Format;
+use crate::stream::INDEX_EXTENSION;
 
 /// A Parquet file ends with the length of its footer and four magic bytes.
 const PARQUET_TAIL_BYTES: u64 = 8;
+
+/// A server may give another version in a listing than for one file, and the lists of earlier jobs
+/// have the latter. So a listing is used only where requests for each file would take minutes.
+const MAX_NAMES_WITHOUT_LISTING: usize = 20_000;
 
 /// The files that an address in `data.train`, `data.test` or `data.validation` refers to.
 #[derive(Debug)]
@@ -29,6 +34,8 @@ pub(crate) struct RemoteFiles {
     /// Sorted by name. Files from a manifest have no size or version unless their bucket can be
     /// listed, and may turn out to be missing.
     pub(crate) files: Vec<RemoteFile>,
+    /// The index files of tar shards that were seen, if the address is a folder or has a `*`.
+    pub(crate) index_files: Option<Vec<RemoteFile>>,
     /// The file name or pattern to open in a copy of the folder; empty for the folder itself.
     pub(crate) entry: String,
 }
@@ -41,21 +48,27 @@ pub(crate) fn remote_files(
     environment: &Environment,
 ) -> Result<RemoteFiles, ImagesError> {
     let (remote, entry) = open(address, environment)?;
+    let mut index_files = None;
+    let mut list_matching = |prefix: &str| {
+        let mut files = remote.list_starting_with(prefix)?;
+        let indexes = files
+            .iter()
+            .filter(|file| has_extension(Path::new(&file.name), &[INDEX_EXTENSION]));
+        index_files = Some(indexes.cloned().collect());
+        keep_matching(&remote, &mut files, &entry).map(|()| files)
+    };
     let mut files = match (sources::expand_range(&entry), entry.split_once('*')) {
-        (Some(names), _) => {
-            add_classes_file(&remote, remote.stat_all(&names.collect::<Vec<_>>())?)?
-        }
-        (None, Some((prefix, _))) => {
-            add_classes_file(&remote, list_matching(&remote, prefix, &entry)?)?
-        }
+        (Some(names), _) => add_classes_file(&remote, find_all(&remote, &Vec::from_iter(names))?)?,
+        (None, Some((prefix, _))) => add_classes_file(&remote, list_matching(prefix)?)?,
         (None, None) if !entry.is_empty() => expand_file(disk, &remote, remote.stat(&entry)?)?,
-        (None, None) => list_matching(&remote, "", &entry)?,
+        (None, None) => list_matching("")?,
     };
     files.sort_by(|a, b| a.name.cmp(&b.name));
     files.dedup_by(|a, b| a.name == b.name);
     Ok(RemoteFiles {
         remote: remote.into(),
         files,
+        index_files,
         entry,
     })
 }
@@ -107,13 +120,24 @@ pub(crate) fn entry_of(address: &str) -> Result<String, StoreError> {
     }
 }
 
-/// Lists the files of a folder or pattern. All their names start with `prefix`.
-fn list_matching(
+/// The files with these names. Many are looked up by a listing, which saves a request for each.
+fn find_all(remote: &Remote, names: &[String]) -> Result<Vec<RemoteFile>, StoreError> {
+    if names.len() <= MAX_NAMES_WITHOUT_LISTING {
+        return remote.stat_all(names);
+    }
+    let mut files = remote.describe(names)?;
+    let unlisted = files.extract_if(.., |file| file.bytes.is_none() || file.version.is_none());
+    let unlisted = Vec::from_iter(unlisted.map(|file| file.name));
+    files.extend(remote.stat_all(&unlisted)?);
+    Ok(files)
+}
+
+/// Keeps the data files of a folder or pattern. Fails if there are none.
+fn keep_matching(
     remote: &Remote,
-    prefix: &str,
+    files: &mut Vec<RemoteFile>,
     entry: &str,
-) -> Result<Vec<RemoteFile>, StoreError> {
-    let mut files = remote.list_starting_with(prefix)?;
+) -> Result<(), StoreError> {
     // A zip archive next to loose images is assumed to be their source, and is skipped.
     let has_images = files.iter().any(|file| is_image(Path::new(&file.name)));
     files.retain(|file| is_included(entry, &file.name, has_images));
@@ -121,7 +145,7 @@ fn list_matching(
         let address = format!("{}/{entry}", remote.address());
         return Err(StoreError::Missing { address });
     }
-    Ok(files)
+    Ok(())
 }
 
 /// Whether `file` matches the pattern `entry` or, if `entry` is empty, is a data file.
@@ -285,7 +309,7 @@ impl Write for LimitedWriter<'_> {
     }
 }
 
-fn temporary_file_error(source: io::Error) -> ImagesError {
+pub(crate) fn temporary_file_error(source: io::Error) -> ImagesError {
     convoy_files::FileError::new("write a file in", &std::env::temp_dir(), source).into()
 }
 

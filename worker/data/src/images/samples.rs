@@ -23,6 +23,7 @@ use self::cells::Cell;
 use super::error::{ImagesError, unusable};
 use super::listing::Listing;
 use super::lookup::to_nfc;
+use super::shard_samples::ShardSamples;
 use crate::files::Audit;
 
 /// The samples of one split. Cells hold indexes into `labels` until [`classes::assign`] runs.
@@ -42,6 +43,8 @@ pub struct SampleList {
     pub(crate) labels_are_names: bool,
     /// The labels `0`, `1` and so on, if some samples get theirs only when they are read.
     pub(crate) deferred_labels: Vec<u32>,
+    /// If set, it has the samples, and `images` only an example of each label.
+    pub(crate) by_shard: Option<ShardSamples>,
 }
 
 /// Assigns an index to each distinct label string of a split.
@@ -145,6 +148,7 @@ impl SampleList {
             class_names: Vec::new(),
             labels_are_names: false,
             deferred_labels: Vec::new(),
+            by_shard: None,
         }
     }
 

@@ -65,10 +65,26 @@ pub(crate) struct DecodedBlock {
 }
 
 impl Address {
-    pub(super) fn item(block: &Block, index: usize) -> Self {
+    pub(crate) fn item(block: &Block, index: usize) -> Self {
         Self {
             block: block.clone(),
             part: Part::Item(index),
+        }
+    }
+
+    /// See [`Part::Span`].
+    pub(crate) fn span(shard: &Path, span: Range<u64>, image_bytes: u64, crc: Option<u32>) -> Self {
+        Self {
+            block: Block {
+                object: shard.into(),
+                bytes: span.clone(),
+                encoding: Encoding::Plain,
+            },
+            part: Part::Span {
+                span,
+                image_bytes,
+                crc,
+            },
         }
     }
 

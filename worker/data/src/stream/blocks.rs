@@ -4,8 +4,9 @@
 //! samples, so a change of these rules changes the weights of running jobs.
 
 use std::ops::Range;
+use std::path::PathBuf;
 
-use super::block::{Address, Block, Encoding, length};
+use super::block::{Address, Encoding, length};
 
 /// A micro-batch is drawn from one window. With this many blocks it is well mixed even if each
 /// block has a single class (Xu et al., "CorgiPile", SIGMOD 2022).
@@ -36,10 +37,30 @@ pub struct Blocks {
     pub objects: u64,
 }
 
+/// Consecutive samples whose images are in the same bytes of an object, which `O` identifies.
+#[derive(Clone)]
+pub(crate) struct SampleRun<O> {
+    pub(crate) object: O,
+    pub(crate) bytes: Range<u64>,
+    pub(crate) encoding: Encoding,
+    pub(crate) samples: u64,
+}
+
+impl From<Address> for SampleRun<PathBuf> {
+    fn from(Address { block, .. }: Address) -> Self {
+        Self {
+            object: block.object,
+            bytes: block.bytes,
+            encoding: block.encoding,
+            samples: 1,
+        }
+    }
+}
+
 impl Blocks {
-    /// `images` yields the address of each sample's image.
-    pub(crate) fn new(
-        images: impl Iterator<Item = Address> + Clone,
+    /// `images` covers all samples in order.
+    pub(crate) fn new<O: PartialEq>(
+        images: impl Iterator<Item = SampleRun<O>> + Clone,
         shuffle_mb: Option<u32>,
     ) -> Self {
         let window_bytes = shuffle_mb.map(|megabytes| u64::from(megabytes) * 1_000_000);
@@ -61,7 +82,10 @@ impl Blocks {
     }
 
     /// Makes the blocks of tar shards larger, and keeps the size of the window.
-    pub(crate) fn for_shuffled(self, images: impl Iterator<Item = Address>) -> Self {
+    pub(crate) fn for_shuffled<O: PartialEq>(
+        self,
+        images: impl Iterator<Item = SampleRun<O>>,
+    ) -> Self {
         let window_bytes = self.per_window * self.mean_bytes();
         let merged_bytes = window_bytes / BLOCKS_PER_SHUFFLED_WINDOW;
         let blocks = Self::merge(images, merged_bytes.min(MAX_MERGED_BYTES));
@@ -79,29 +103,32 @@ impl Blocks {
     }
 
     /// Joins the adjacent images of tar shards until a block has `merged_bytes`.
-    fn merge(images: impl Iterator<Item = Address>, merged_bytes: u64) -> Self {
-        let (mut starts, mut ranges, mut samples) = (Vec::new(), Vec::<Range<u64>>::new(), 0);
-        let mut previous: Option<Block> = None;
+    fn merge<O: PartialEq>(images: impl Iterator<Item = SampleRun<O>>, merged_bytes: u64) -> Self {
+        let mut starts = Vec::new();
+        let mut ranges = Vec::<Range<u64>>::new();
+        let mut previous: Option<SampleRun<O>> = None;
+        let mut samples = 0;
         let mut objects = 0;
-        for Address { block, .. } in images {
-            let is_in_same_object = |previous: &Block| previous.object == block.object;
-            objects += u64::from(!previous.as_ref().is_some_and(is_in_same_object));
-            match previous.as_ref().zip(ranges.last_mut()) {
-                Some((previous, _)) if *previous == block => {}
-                Some((previous, range))
-                    if block.encoding == Encoding::Plain
-                        && (range.end, &previous.object) == (block.bytes.start, &block.object)
+        for run in images {
+            let in_same_object = previous.filter(|previous| previous.object == run.object);
+            objects += u64::from(in_same_object.is_none());
+            match in_same_object.zip(ranges.last_mut()) {
+                Some((previous, _))
+                    if previous.bytes == run.bytes && previous.encoding == run.encoding => {}
+                Some((_, range))
+                    if run.encoding == Encoding::Plain
+                        && range.end == run.bytes.start
                         && length(range) < merged_bytes =>
                 {
-                    range.end = block.bytes.end;
+                    range.end = run.bytes.end;
                 }
                 Some(_) | None => {
                     starts.push(samples);
-                    ranges.push(block.bytes.clone());
+                    ranges.push(run.bytes.clone());
                 }
             }
-            previous = Some(block);
-            samples += 1;
+            samples += run.samples;
+            previous = Some(run);
         }
         starts.push(samples);
         let bytes = ranges.iter().map(length).fold(0, u64::saturating_add);
@@ -145,8 +172,26 @@ impl Blocks {
     }
 }
 
-/// Whether classes change more often than they would if sorted. Even two shuffled classes change at
-/// every other sample.
-pub(crate) fn is_shuffled(classes: &[u32]) -> bool {
-    !classes.is_sorted() && 4 * classes.chunk_by(u32::eq).count() > classes.len()
+/// Finds out whether a sequence of classes is shuffled, without keeping it.
+#[derive(Default)]
+pub(crate) struct ClassOrder {
+    previous: Option<u32>,
+    has_descent: bool,
+    runs: u64,
+    samples: u64,
+}
+
+impl ClassOrder {
+    pub(crate) fn add(&mut self, class: u32) {
+        self.has_descent |= self.previous.is_some_and(|previous| class < previous);
+        self.runs += u64::from(self.previous != Some(class));
+        self.samples += 1;
+        self.previous = Some(class);
+    }
+
+    /// Whether classes change more often than they would if sorted. Even two shuffled classes
+    /// change at every other sample.
+    pub(crate) fn is_shuffled(&self) -> bool {
+        self.has_descent && 4 * self.runs > self.samples
+    }
 }

@@ -2,51 +2,48 @@
 //!
 //! A shard's index is the first of these that exists:
 //!
-//! 1. The file that `convoy data pack` wrote beside it.
+//! 1. The file that `convoy data pack` or `convoy data index` wrote beside it.
 //! 2. Its number of samples in `_info.json`, if the shards there are shuffled (`counts`).
-//! 3. What a scan finds, on this node or a peer. The input store keeps that for later jobs.
+//! 3. What a scan finds, on this node or a peer. Input stores keep that for later jobs (`scans`).
+//!
+//! For very large data, 2 comes before 1.
 
 mod counts;
 mod index_files;
+mod scans;
+mod shared_scans;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use convoy_common::spec::{Balance, DataFiles, JobSpec};
 use convoy_inputs::{
-    Claim, ContentId, EntryKind, ObjectWriter, PinnedFiles, Progress, Stamp, Stamps, Store,
-    digest_of, entry_name, parallel_map,
+    Claim, ContentId, EntryKind, ObjectWriter, digest_of, entry_name, parallel_map,
 };
-use convoy_stores::{Environment, Remote, RemoteFile, StoreError};
+use convoy_stores::{RemoteFile, StoreError};
 
+pub use self::scans::{IndexPeer, ScanStore, ScanTask, SendToPeer};
+use self::shared_scans::SharedScans;
 use super::objects;
-use super::range_reader::RangeReader;
-use super::shard_index::{MAX_INDEX_BYTES, ShardIndex};
-use crate::files::{Files, locked};
+use super::shard_index::{MAX_INDEX_BYTES, MAX_INDEXED_SAMPLES, ShardIndex};
+use crate::files::Files;
 use crate::images::error::unusable;
 use crate::images::folders::{has_extension, is_image};
-use crate::images::layouts::{parquet, webdataset};
+use crate::images::layouts::webdataset;
 use crate::images::names::SplitRole;
-use crate::images::remote::{self, RemoteFiles};
+use crate::images::remote::RemoteFiles;
 use crate::images::{ImagesError, download, sources};
 
-const SCANS_PER_NODE: usize = 16;
-
-/// Each is a thread on the node that makes the list.
-const MAX_SCANS: usize = 1_024;
+/// A command that checks data holds each sample in memory, with about 200 bytes.
+const MAX_CHECKED_SAMPLES: u64 = if cfg!(test) { 5_000 } else { 2_000_000 };
 
 /// For requests that take little more than the store's latency.
 const CONCURRENT_REQUESTS: usize = 48;
 
-/// A tar shard has headers everywhere, while a Parquet file's labels are short runs between images.
-const TAR_REQUEST_BYTES: u64 = 8 << 20;
-const PARQUET_REQUEST_BYTES: u64 = 8 << 10;
-
-/// Runs [`index_shard`] on another node, for a shard at the given address of the spec. After `None`
-/// the shard is indexed locally.
-pub type IndexPeer = Arc<dyn Fn(&Path, &RemoteFile) -> Option<Vec<u8>> + Send + Sync>;
+/// A shard, with its position among those of an address.
+type NumberedShard<'a> = (usize, &'a RemoteFile);
 
 #[derive(Clone, Default)]
 pub struct IndexOptions {
@@ -55,7 +52,8 @@ pub struct IndexOptions {
     /// Whether every label must be known before training.
     pub needs_all_labels: bool,
     /// For commands that only check data: scans evenly spread tar shards of about this size in all,
-    /// and treats the others as empty. [`Files::is_sampled`] says whether that happened.
+    /// and treats the others as empty. It also thins out indexed shards with very many samples.
+    /// [`Files::is_sampled`] says whether that happened.
     pub max_scanned_bytes: Option<u64>,
     /// Likewise scans only the tar shards whose names in the list start with these bytes.
     pub scanned_prefix: Vec<u8>,
@@ -88,40 +86,6 @@ pub(crate) struct Indexer<'a> {
 pub(crate) fn is_streamed(file: &RemoteFile) -> bool {
     let name = Path::new(&file.name);
     is_image(name) || sources::is_packed(&file.name) || has_extension(name, &["zip"])
-}
-
-/// Scans a shard at `address`, and returns its index.
-///
-/// # Errors
-/// If the shard can't be read, is damaged, or is no longer this version.
-pub fn index_shard(
-    address: &Path,
-    file: &RemoteFile,
-    environment: &Environment,
-    progress: &Arc<Progress>,
-) -> Result<Vec<u8>, ImagesError> {
-    let (remote, _) = remote::open(&address.to_string_lossy(), environment)?;
-    Ok(scan(&Arc::new(remote), file, progress)?.to_json())
-}
-
-fn scan(
-    remote: &Arc<Remote>,
-    file: &RemoteFile,
-    progress: &Arc<Progress>,
-) -> Result<ShardIndex, ImagesError> {
-    let (files, path) = (
-        Files::new(None, Arc::clone(progress)),
-        Path::new(remote.address()).join(&file.name),
-    );
-    let reader = |min_request_bytes| RangeReader::new(remote, file, min_request_bytes, progress);
-    Ok(match is_parquet(file) {
-        true => ShardIndex::Parquet(parquet::index(
-            &files,
-            reader(PARQUET_REQUEST_BYTES),
-            &path,
-        )?),
-        false => ShardIndex::Tar(webdataset::index(&files, reader(TAR_REQUEST_BYTES), &path)?),
-    })
 }
 
 pub(super) fn is_parquet(file: &RemoteFile) -> bool {
@@ -193,107 +157,47 @@ impl Indexer<'_> {
         shards: &[&RemoteFile],
         writer: &ObjectWriter<'_>,
     ) -> Result<Vec<ContentId>, ImagesError> {
-        let put = |shard: &RemoteFile, index: ShardIndex| {
-            self.disk.progress().skip(shard.bytes.unwrap_or(0));
-            store(writer, &index.to_json())
+        let scans = SharedScans::new(self, writer)?;
+        let mut indexes = Indexes {
+            indexer: self,
+            writer,
+            shards,
+            contents: vec![None; shards.len()],
         };
         let index_files = self.list_index_files(shards)?;
-        let mut indexes = parallel_map(CONCURRENT_REQUESTS, shards.len(), |index| {
-            self.index_file(shards[index], &index_files)?
-                .map(|found| put(shards[index], found))
-                .transpose()
+        let indexed_samples = index_files.estimated_samples();
+        // So many index files would take hours to copy to each node.
+        if indexed_samples > MAX_INDEXED_SAMPLES {
+            indexes.add_counts(&scans, MAX_INDEXED_SAMPLES + 1)?;
+        }
+        indexes.leave_out(&indexes.lacking_tars(), self.stride_for(indexed_samples))?;
+        let lacking = indexes.lacking_tars();
+        let found = parallel_map(CONCURRENT_REQUESTS, lacking.len(), |index| {
+            let (_, shard) = lacking[index];
+            let file = self.index_file(shard, &index_files)?;
+            file.map(|index| indexes.store(shard, &index)).transpose()
         })?;
-        let lacking = |indexes: &[Option<ContentId>]| {
-            let numbered = shards.iter().copied().enumerate();
-            Vec::from_iter(
-                numbered.filter(|(number, shard)| indexes[*number].is_none() && !is_parquet(shard)),
-            )
-        };
-        for (number, counted) in self.counted(&lacking(&indexes), writer)? {
-            indexes[number] = Some(put(shards[number], counted)?);
+        for ((number, _), content) in lacking.into_iter().zip(found) {
+            indexes.contents[number] = content;
         }
-        for number in self.left_out(&lacking(&indexes)) {
-            self.disk.mark_sampled();
-            let mut empty = webdataset::TarIndex::default();
-            empty.bytes = shards[number].bytes.unwrap_or(0);
-            indexes[number] = Some(put(shards[number], ShardIndex::Tar(empty))?);
+        indexes.add_counts(&scans, 0)?;
+        indexes.leave_out_unscanned()?;
+        let lacking = indexes.lacking();
+        let scanned = scans.index_all(&Vec::from_iter(lacking.iter().map(|(_, shard)| *shard)))?;
+        for ((number, _), content) in lacking.into_iter().zip(scanned) {
+            indexes.contents[number] = Some(content);
         }
-        // A thread takes a node's turn and puts it back, so that faster nodes scan more.
-        let nodes = self.options.peers.iter().map(Some).chain([None]);
-        let threads = (nodes.clone().count() * SCANS_PER_NODE).min(MAX_SCANS);
-        let turns = Mutex::new(VecDeque::from_iter(nodes.cycle().take(threads)));
-        // Limits the local scans even if all peers fail.
-        let permits: [Mutex<()>; SCANS_PER_NODE] = Default::default();
-        parallel_map(threads, shards.len(), |number| {
-            if let Some(content) = indexes[number] {
-                return Ok(content);
-            }
-            let permit = &permits[number % SCANS_PER_NODE];
-            let peer = locked(&turns).pop_front().flatten();
-            let (content, _) = self.scan_once(shards[number], peer, permit, writer)?;
-            locked(&turns).push_back(peer);
-            Ok(content)
-        })
+        Ok(indexes.contents.into_iter().flatten().collect())
     }
 
-    /// The shards that the options leave out. A sample has the first and last shard of each split.
-    fn left_out(&self, shards: &[(usize, &RemoteFile)]) -> Vec<usize> {
-        let bytes = shards
-            .iter()
-            .filter_map(|(_, shard)| shard.bytes)
-            .fold(0, u64::saturating_add);
-        let stride = self
-            .options
-            .max_scanned_bytes
-            .map_or(1, |max| bytes.div_ceil(max.max(1)).max(1));
-        let split = |shard: &RemoteFile| {
-            let name = Path::new(&shard.name);
-            (
-                name.parent().map(Path::to_owned),
-                SplitRole::from_path(name),
-            )
-        };
-        let prefix = &self.options.scanned_prefix;
-        let unwanted = shards
-            .iter()
-            .filter(|(_, shard)| !entry_name(&self.name(shard)).starts_with(prefix));
-        let splits = shards.chunk_by(|a, b| split(a.1) == split(b.1));
-        let inner = splits.flat_map(|split| (0..).zip(&split[..split.len() - 1]));
-        inner
-            .filter(|(rank, _)| rank % stride != 0)
-            .map(|(_, (number, _))| *number)
-            .chain(unwanted.map(|(number, _)| *number))
-            .collect()
-    }
-
-    /// Returns the stored scan of a shard, with its JSON. A local scan holds `permit`.
-    fn scan_once(
-        &self,
-        shard: &RemoteFile,
-        peer: Option<&IndexPeer>,
-        permit: &Mutex<()>,
-        writer: &ObjectWriter<'_>,
-    ) -> Result<(ContentId, Vec<u8>), ImagesError> {
-        let (name, progress) = (self.name(shard), self.disk.progress());
-        let (stamps, stamp) = scan_stamp(writer.store(), &name, shard);
-        let kept = stamps.get(stamp).and_then(|content| {
-            let json = std::fs::read(writer.store().object_path(&content.digest)).ok()?;
-            (digest_of(&json) == content.digest).then_some(json)
-        });
-        // A peer that shuts down may send only a part.
-        let is_whole = |json: &Vec<u8>| ShardIndex::parse(&name, json).is_ok();
-        let json = match kept.or_else(|| peer?(self.address, shard).filter(is_whole)) {
-            Some(json) => json,
-            None => {
-                let _permit = locked(permit);
-                scan(&self.listing.remote, shard, progress)?.to_json()
-            }
-        };
-        let content = store(writer, &json)?;
-        stamps.insert(stamp, content);
-        stamps.finish();
-        progress.advance(shard.bytes.unwrap_or(0))?;
-        Ok((content, json))
+    /// A check keeps one in so many shards, if they have this many `samples` in all.
+    fn stride_for(&self, samples: u64) -> u64 {
+        let is_check = self.options.max_scanned_bytes.is_some();
+        if is_check {
+            samples.div_ceil(MAX_CHECKED_SAMPLES).max(1)
+        } else {
+            1
+        }
     }
 
     /// Empty if there is no such file.
@@ -325,43 +229,118 @@ impl Indexer<'_> {
     }
 }
 
-/// Lets later jobs on this node find the scans in a list that another node made.
-pub(crate) fn keep_scans(
-    address: &Path,
-    pinned: &PinnedFiles,
-    store: &Store,
-) -> Result<(), ImagesError> {
-    let root = download::root_name(address);
-    let entry = remote::entry_of(&address.to_string_lossy())?;
-    for shard in objects::read_table(pinned, &root)?
-        .iter()
-        .filter(|file| sources::is_packed(&file.name))
-    {
-        let name = download::list_name(&root, &entry, shard);
-        let (stamps, stamp) = scan_stamp(store, &name, shard);
-        let is_scan = || {
-            pinned
-                .read(&name, 1 << 10)
-                .is_ok_and(|start| ShardIndex::is_scan(&start))
-        };
-        if let Some(content) = pinned.list().find(&name).and_then(EntryKind::content)
-            && stamps.get(stamp).is_none()
-            && is_scan()
-        {
-            stamps.insert(stamp, content);
-            stamps.finish();
-        }
-    }
-    Ok(())
+/// The stored indexes of the shards at one address, as far as they are known.
+struct Indexes<'a> {
+    indexer: &'a Indexer<'a>,
+    writer: &'a ObjectWriter<'a>,
+    shards: &'a [&'a RemoteFile],
+    contents: Vec<Option<ContentId>>,
 }
 
-fn scan_stamp(store: &Store, name: &Path, shard: &RemoteFile) -> (Stamps, Stamp) {
-    let key = digest_of(&[b"scan of ", &entry_name(name)[..]].concat());
-    let version = shard.version.as_deref().unwrap_or_default();
-    (
-        store.stamps(&key),
-        Stamp::new(&[version.as_bytes(), &shard.bytes.unwrap_or(0).to_le_bytes()]),
-    )
+impl<'a> Indexes<'a> {
+    fn lacking(&self) -> Vec<NumberedShard<'a>> {
+        let numbered = self.shards.iter().copied().enumerate();
+        Vec::from_iter(numbered.filter(|(number, _)| self.contents[*number].is_none()))
+    }
+
+    fn lacking_tars(&self) -> Vec<NumberedShard<'a>> {
+        let mut shards = self.lacking();
+        shards.retain(|(_, shard)| !is_parquet(shard));
+        shards
+    }
+
+    fn store(&self, shard: &RemoteFile, index: &ShardIndex) -> Result<ContentId, ImagesError> {
+        self.report_indexed(shard)?;
+        store(self.writer, &index.to_json())
+    }
+
+    fn report_indexed(&self, shard: &RemoteFile) -> Result<(), ImagesError> {
+        let progress = self.indexer.disk.progress();
+        progress.skip(shard.bytes.unwrap_or(0));
+        Ok(progress.advance(0)?)
+    }
+
+    /// Does nothing if fewer than `min_samples` are counted.
+    fn add_counts(&mut self, scans: &SharedScans<'_>, min_samples: u64) -> Result<(), ImagesError> {
+        let counted = self.indexer.counted(&self.lacking_tars(), scans)?;
+        let samples = counted
+            .iter()
+            .map(|(_, index)| index.counted_images())
+            .sum();
+        if samples < min_samples {
+            return Ok(());
+        }
+        let shards = counted
+            .iter()
+            .map(|(number, _)| (*number, self.shards[*number]));
+        self.leave_out(&Vec::from_iter(shards), self.indexer.stride_for(samples))?;
+        // Many shards have the same size and count, and share one stored file.
+        let mut stored = HashMap::new();
+        for (number, index) in counted {
+            if self.contents[number].is_some() {
+                continue;
+            }
+            self.report_indexed(self.shards[number])?;
+            let content = match stored.entry(index.to_json()) {
+                Entry::Occupied(entry) => *entry.get(),
+                Entry::Vacant(entry) => {
+                    let content = store(self.writer, entry.key())?;
+                    *entry.insert(content)
+                }
+            };
+            self.contents[number] = Some(content);
+        }
+        Ok(())
+    }
+
+    /// Leaves out the tar shards that need a scan, as far as the options ask for that.
+    fn leave_out_unscanned(&mut self) -> Result<(), ImagesError> {
+        let options = self.indexer.options;
+        let shards = self.lacking_tars();
+        let sizes = shards.iter().filter_map(|(_, shard)| shard.bytes);
+        let bytes = sizes.fold(0, u64::saturating_add);
+        let stride = options
+            .max_scanned_bytes
+            .map(|max| bytes.div_ceil(max.max(1)));
+        self.leave_out(&shards, stride.unwrap_or(1).max(1))?;
+        for (number, shard) in shards {
+            if !entry_name(&self.indexer.name(shard)).starts_with(&options.scanned_prefix) {
+                self.treat_as_empty(number)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps one in `stride` of `shards`, and the first and last of each split.
+    fn leave_out(&mut self, shards: &[NumberedShard<'_>], stride: u64) -> Result<(), ImagesError> {
+        if stride == 1 {
+            return Ok(());
+        }
+        let split = |shard: &RemoteFile| {
+            let name = Path::new(&shard.name);
+            (
+                name.parent().map(Path::to_owned),
+                SplitRole::from_path(name),
+            )
+        };
+        for split in shards.chunk_by(|a, b| split(a.1) == split(b.1)) {
+            for (rank, (number, _)) in (0..).zip(&split[..split.len() - 1]) {
+                if rank % stride != 0 {
+                    self.treat_as_empty(*number)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn treat_as_empty(&mut self, number: usize) -> Result<(), ImagesError> {
+        self.indexer.disk.mark_sampled();
+        let shard = self.shards[number];
+        let mut empty = webdataset::TarIndex::default();
+        empty.bytes = shard.bytes.unwrap_or(0);
+        self.contents[number] = Some(self.store(shard, &ShardIndex::Tar(empty))?);
+        Ok(())
+    }
 }
 
 fn store(writer: &ObjectWriter<'_>, bytes: &[u8]) -> Result<ContentId, ImagesError> {

@@ -115,11 +115,14 @@ impl Stream {
     pub(crate) fn scanned_bytes<'a>(&self, shards: impl Iterator<Item = &'a Path>) -> (f64, f64) {
         let (layouts, mut total, mut scanned) = (locked(&self.layouts), 0.0, 0.0);
         for shard in shards {
-            if let Some(ShardLayout::Tar(images, bytes)) = layouts.get(shard) {
-                total += *bytes as f64;
-                if !images.is_empty() {
-                    scanned += *bytes as f64;
-                }
+            let (bytes, is_scanned) = match layouts.get(shard) {
+                Some(ShardLayout::Tar(images, bytes)) => (*bytes, !images.is_empty()),
+                Some(ShardLayout::Counted(block)) => (length(&block.bytes), true),
+                Some(ShardLayout::Parquet(_)) | None => continue,
+            };
+            total += bytes as f64;
+            if is_scanned {
+                scanned += bytes as f64;
             }
         }
         (total, scanned)

@@ -1,8 +1,8 @@
 //! The index of one shard: what its reader would find there, apart from the images themselves.
-//! Stored as JSON, in pinned lists and beside the shards of `convoy data pack`.
+//! Stored as JSON, in pinned lists and beside shards.
 
 use std::fs::File;
-use std::os::unix::fs::FileExt;
+use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,10 @@ pub const INDEX_EXTENSION: &str = "index";
 
 /// About ten million samples in one shard.
 pub(super) const MAX_INDEX_BYTES: u64 = 1 << 30;
+
+/// A larger split is fingerprinted by its shards alone, and prefers counts to index files. Both
+/// would break a job of an earlier release, which needed 19 GB in each process at this size.
+pub(crate) const MAX_INDEXED_SAMPLES: u64 = 100_000_000;
 
 /// A changed format needs a new variant, since jobs pin these files by their hashes.
 #[derive(Serialize, Deserialize)]
@@ -72,6 +76,14 @@ impl ShardIndex {
         }
     }
 
+    /// 0 unless the shard is only counted.
+    pub(super) fn counted_images(&self) -> u64 {
+        match self {
+            Self::Counted { images, .. } => *images as u64,
+            Self::Tar(_) | Self::Parquet(_) => 0,
+        }
+    }
+
     /// Whether JSON with this `start` is from a scan, rather than from a file beside the shard.
     pub(super) fn is_scan(start: &[u8]) -> bool {
         let start = String::from_utf8_lossy(start);
@@ -100,26 +112,29 @@ pub fn parse_index_file(json: &[u8]) -> Option<(Vec<[u64; 2]>, u64)> {
     Some((images.collect(), tar.bytes))
 }
 
-/// Writes the index of a local tar shard beside it, so that no job has to scan the shard. It has
-/// checksums, because nothing else would show that it belongs to an older shard of the same size.
+/// Writes the index of a local tar shard beside it, so that no job has to scan the shard.
 ///
 /// # Errors
 /// If the shard can't be read or the index can't be written.
 pub fn write_index_file(shard: &Path) -> Result<(), ImagesError> {
     let file = File::open(shard).map_err(ImagesError::io(shard))?;
-    let mut tar = webdataset::index(&Files::default(), &file, shard)?;
-    let mut end = tar.bytes;
-    for image in tar.images.iter_mut().rev() {
-        let mut span = vec![0; (end - image.offset) as usize];
-        file.read_exact_at(&mut span, image.offset)
-            .map_err(ImagesError::io(shard))?;
-        image.crc = Some(checksum(&span[..]).map_err(ImagesError::io(shard))?);
-        end = image.offset;
-    }
-    let (path, json) = (
-        shard.with_added_extension(INDEX_EXTENSION),
-        ShardIndex::Tar(tar).to_json(),
-    );
+    let json = ShardIndex::Tar(index_with_checksums(&file, shard)?).to_json();
+    let path = shard.with_added_extension(INDEX_EXTENSION);
     convoy_files::replace(&path, |writer| writer.write_all(&json))?;
     Ok(())
+}
+
+/// An index file has checksums, because nothing else would show that it belongs to an older shard
+/// of the same size. `name` is for messages.
+pub(super) fn index_with_checksums(mut file: &File, name: &Path) -> Result<TarIndex, ImagesError> {
+    file.rewind().map_err(ImagesError::io(name))?;
+    let mut tar = webdataset::index(&Files::default(), file, name)?;
+    let mut end = tar.bytes;
+    for image in tar.images.iter_mut().rev() {
+        let start = file.seek(SeekFrom::Start(image.offset));
+        let crc = start.and_then(|start| checksum(file.take(end.saturating_sub(start))));
+        image.crc = Some(crc.map_err(ImagesError::io(name))?);
+        end = image.offset;
+    }
+    Ok(tar)
 }

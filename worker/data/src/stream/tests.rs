@@ -4,12 +4,13 @@
 #[path = "../../../../tests/harness/wait.rs"]
 mod wait;
 
+mod indexes;
+
 use std::collections::BTreeSet;
 use std::io::{Cursor, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::SystemTime;
 
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
@@ -24,8 +25,9 @@ use tempfile::TempDir;
 
 use self::wait::eventually;
 use super::block::{Address, Block, Encoding, Part};
+use super::blocks::SampleRun;
 use super::order::WindowOrder;
-use super::{BlockServer, Blocks, IndexPeer, index_shard, write_index_file};
+use super::{BlockServer, Blocks, IndexPeer, write_index_file};
 use crate::images::layouts::webdataset::append;
 use crate::{
     BatchMaker, DataError, DataSource, Dataset, Delivery, Files, Pipeline, SampleOrdering,
@@ -136,7 +138,9 @@ impl Node {
         let spec = self.spec(cache_mb);
         let (pinned, server) = self.serve(&spec);
         let files = Files::new(Some(pinned), Arc::default()).with_block_server(server);
-        let splits = files.open(spec.data.as_ref().unwrap(), None, None);
+        let splits = files
+            .for_training()
+            .open(spec.data.as_ref().unwrap(), None, None);
         (splits.unwrap().train, files)
     }
 
@@ -386,26 +390,6 @@ fn missing_object_is_told_from_a_failure_of_the_disk() {
 }
 
 #[test]
-fn shards_are_scanned_once_by_all_nodes_even_if_one_fails() {
-    let (mut node, scans) = (Node::new(sorted), Arc::new(AtomicUsize::new(0)));
-    let environment = DataSource::new(&node.spec(1), Path::new("/"))
-        .unwrap()
-        .environment();
-    let counter = Arc::clone(&scans);
-    node.peers.push(Arc::new(|_, _| None));
-    node.peers.push(Arc::new(|_, _| Some(b"{".to_vec())));
-    node.peers.push(Arc::new(move |address, file| {
-        counter.fetch_add(1, Ordering::Relaxed);
-        index_shard(address, file, &environment, &Arc::default()).ok()
-    }));
-    let hash = node.open(1).0.index_hash();
-    assert!((0.99..1.01).contains(&node.take_fetched_share()));
-    assert!(scans.load(Ordering::Relaxed) > 0);
-    assert_eq!(node.open(1).0.index_hash(), hash);
-    assert_eq!(node.take_fetched_share(), 0.0);
-}
-
-#[test]
 fn index_files_of_many_shards_are_found_by_a_listing() {
     let node = Node::new(mixed);
     let path = node.folder.path().join("shard.tar");
@@ -509,7 +493,7 @@ fn epoch_order(
             bytes: 0..1_000_000,
             encoding: Encoding::Loose,
         };
-        Address::item(&block, 0)
+        SampleRun::from(Address::item(&block, 0))
     };
     let order = WindowOrder::new(
         Blocks::new(block_of.iter().map(address), Some(window_blocks)).into(),

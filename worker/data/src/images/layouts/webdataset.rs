@@ -23,6 +23,7 @@ use crate::images::error::{ImagesError, format_names, unusable};
 use crate::images::folders::is_split;
 use crate::images::listing::{ArchiveLocation, Listing};
 use crate::images::samples::SampleList;
+use crate::images::shard_samples::{Example, ShardSamples, placeholder_name, selects_samples};
 use crate::images::sheet::MAX_BYTES;
 use crate::images::sources::{self, Source};
 use crate::images::unsupported::archive_per_class;
@@ -51,8 +52,10 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         return Err(unusable(request.path, "it names no tar archives"));
     };
     files.check(Subject::Shards(request.path, archives))?;
-    let (mut images, mut embedded_class_lists) = (Vec::new(), Vec::new());
-    for (archive_index, archive) in (0..).zip(archives) {
+    let (by_shard, examples) = read_by_shard(request, archives)?.unzip();
+    let mut images = examples.unwrap_or_default();
+    let mut embedded_class_lists = Vec::new();
+    for (archive_index, archive) in (0..).zip(archives).filter(|_| by_shard.is_none()) {
         embedded_class_lists.extend(
             scan(files, archive, archive_index, &mut images)?.map(|names| (archive, names)),
         );
@@ -85,7 +88,38 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     check_embedded_class_lists(&files.audit, &embedded_class_lists, &list.class_names)?;
     list.images = Listing::from_archives(files, archives).map_err(ImagesError::io(&first()))?;
     push_images(&mut list, images, archives, request.task)?;
+    list.by_shard = by_shard;
     Ok(list)
+}
+
+/// The samples with an example of each label, unless all samples must be listed.
+fn read_by_shard(
+    request: &SplitRequest<'_>,
+    archives: &[PathBuf],
+) -> Result<Option<(ShardSamples, Vec<ArchivedImage>)>, ImagesError> {
+    let files = request.files;
+    let needs_list =
+        !files.is_for_training || request.subset.is_some() || selects_samples(request.spec);
+    let Some(stream) = files.streamed.as_ref().filter(|_| !needs_list) else {
+        return Ok(None);
+    };
+    let Some((samples, examples)) = ShardSamples::load(stream, archives, files.progress())? else {
+        return Ok(None);
+    };
+    let image = |example: Example| ArchivedImage {
+        name: example.name,
+        // The samples have their own locations.
+        location: ArchiveLocation {
+            archive: example.archive,
+            offset: 0,
+            bytes: 0,
+        },
+        label: Some(example.label),
+        has_extra_dots: false,
+        deferred_classes: samples.deferred_classes(),
+    };
+    let images = examples.into_iter().map(image).collect();
+    Ok(Some((samples, images)))
 }
 
 fn push_images(
@@ -221,7 +255,7 @@ pub fn scan(
 /// Stands in for the images of a shard that was only counted, with each class equally often.
 fn placeholders(images_before: usize, count: usize, classes: u32) -> TarIndex {
     let image = |number: usize| TarImage {
-        name: format!("image {number}").into(),
+        name: placeholder_name(number).into(),
         offset: number as u64,
         label: Some(((images_before + number) % classes as usize).to_string()),
         ..TarImage::default()

@@ -46,7 +46,7 @@ impl TaskDataset {
     /// The path of a sample's image. For tasks without images, its table and line number.
     #[must_use]
     pub fn file(&self, index: usize) -> PathBuf {
-        self.samples.images.path(index)
+        self.samples.path(index)
     }
 
     /// Normalises a sample's pixels for the network.
@@ -72,7 +72,8 @@ impl TaskDataset {
         target: usize,
         size: (u32, u32),
     ) -> Result<Vec<f32>, ImagesError> {
-        let cell = &self.samples.cells(index)[self.task.inputs.len() + target];
+        let cells = self.samples.cells(self.samples.row(index)?);
+        let cell = &cells[self.task.inputs.len() + target];
         let (kind, placement) = (&self.task.targets[target].kind, Placement::identity(size));
         self.field_values(index, kind, cell, &placement)
     }
@@ -92,7 +93,7 @@ impl TaskDataset {
     }
 
     fn read(&self, index: usize) -> io::Result<Vec<u8>> {
-        match self.stream().zip(self.address(index)) {
+        match self.stream().zip(self.address(index)?) {
             Some((stream, address)) => stream.client.read(address),
             None => self.samples.images.read(&self.source, index),
         }
@@ -128,7 +129,7 @@ impl TaskDataset {
         let pixels =
             pixels.map_err(|reason| Defect::Image(reason).into_error(&self.file(index)))?;
         let class = self.deferred_class(index)?;
-        let class = class.unwrap_or(self.samples.images.label(index));
+        let class = class.unwrap_or(self.samples.images.label(self.samples.row(index)?));
         Ok(Sample::labelled(pixels, class))
     }
 
@@ -179,7 +180,8 @@ impl TaskDataset {
         let (pixels, placement) = render()?;
         let deferred = self.deferred_class(index)?;
         let class = deferred.map(Cell::Class);
-        let cells = self.task.fields().zip(self.samples.cells(index));
+        let row = self.samples.row(index)?;
+        let cells = self.task.fields().zip(self.samples.cells(row));
         // A view field is the same image rendered again, with new random augmentations.
         let fields = cells.map(|(field, cell)| match field.kind == FieldKind::View {
             true => Ok(self.normalised(&render()?.0)),
@@ -192,18 +194,18 @@ impl TaskDataset {
         });
         Ok(Sample {
             pixels,
-            label: deferred.or(self.class(index)),
+            label: deferred.or(self.samples.class(row, &self.task)),
             fields: fields.collect::<Result<_, _>>()?,
             issues: SampleIssues {
                 is_skipped: false,
-                clipped_boxes: self.clipped_boxes(index, placement.source),
+                clipped_boxes: self.clipped_boxes(row, placement.source),
             },
         })
     }
 
-    fn clipped_boxes(&self, index: usize, size: (u32, u32)) -> u32 {
+    fn clipped_boxes(&self, row: usize, size: (u32, u32)) -> u32 {
         let count_in_cell = |cell: &Cell| boxes::count_clipped(cell.boxes(), size);
-        self.samples.cells(index).iter().map(count_in_cell).sum()
+        self.samples.cells(row).iter().map(count_in_cell).sum()
     }
 
     /// Converts a cell to the values that the network gets. Boxes, masks and paired images are
@@ -261,15 +263,6 @@ impl TaskDataset {
         })
     }
 
-    /// The sample's label or first class target, used for balanced sampling.
-    fn class(&self, index: usize) -> Option<u32> {
-        if self.samples.labels_are_classes {
-            return Some(self.samples.images.label(index));
-        }
-        let mut targets = self.samples.cells(index)[self.task.inputs.len()..].iter();
-        targets.find_map(Cell::class)
-    }
-
     /// The placeholder for a broken sample: a black image, zero inputs and missing targets.
     fn skipped_sample(&self) -> Sample<'_> {
         let filled = |kind, value| vec![value; self.task.value_count(kind)];
@@ -297,7 +290,7 @@ impl TaskDataset {
 
 impl Dataset for TaskDataset {
     fn len(&self) -> usize {
-        self.samples.images.len()
+        self.samples.len()
     }
 
     fn shape(&self) -> ImageShape {
@@ -336,8 +329,10 @@ impl Dataset for TaskDataset {
     }
 
     fn label(&self, index: usize) -> Result<Option<u32>, DataError> {
-        let is_known = index < self.len() && !self.has_deferred_labels();
-        Ok(is_known.then(|| self.class(index)).flatten())
+        if index >= self.len() || self.has_deferred_labels() {
+            return Ok(None);
+        }
+        Ok(self.samples.class(self.samples.row(index)?, &self.task))
     }
 
     fn path(&self, index: usize) -> Option<PathBuf> {
@@ -349,7 +344,7 @@ impl Dataset for TaskDataset {
         if !self.task.without_image {
             self.samples.images.for_each_file(visit);
         }
-        for cell in (0..self.len()).flat_map(|index| self.samples.cells(index)) {
+        for cell in (0..self.samples.images.len()).flat_map(|row| self.samples.cells(row)) {
             if let Cell::File(name) = cell {
                 visit(&self.samples.folder.join(name));
             }
@@ -367,13 +362,7 @@ impl Dataset for TaskDataset {
             hasher.update(&(name.len() as u64).to_le_bytes());
             hasher.update(name.as_bytes());
         }
-        self.samples.images.hash(&mut hasher);
-        for index in 0..self.len() {
-            self.samples
-                .cells(index)
-                .iter()
-                .for_each(|cell| cell.hash(&mut hasher));
-        }
+        self.samples.hash(&mut hasher);
         if let Some(stream) = self.stream() {
             stream.hash(&mut hasher);
         }

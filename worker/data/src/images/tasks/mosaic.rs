@@ -50,7 +50,7 @@ impl TaskDataset {
         let mut fields = Vec::new();
         for (column, field) in self.task.fields().enumerate() {
             let tiles = indexes.iter().zip(&placements).map(|(index, placement)| {
-                let cell = &self.samples.cells(*index)[column];
+                let cell = &self.samples.cells(self.samples.row(*index)?)[column];
                 self.field_values(*index, &field.kind, cell, placement)
             });
             let tiles: Vec<_> = tiles.collect::<Result<_, _>>()?;

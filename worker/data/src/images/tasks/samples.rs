@@ -2,6 +2,7 @@
 //! indexes.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,11 +12,13 @@ use convoy_common::task::{Field, FieldKind, Task};
 use crate::batch::Split;
 use crate::images::error::{ImagesError, format_names, unusable};
 use crate::images::listing::Listing;
-use crate::images::read_classified;
+use crate::images::read_classified_list;
 use crate::images::resolved::ResolvedSpec;
 use crate::images::samples::cells::Cell;
 use crate::images::samples::classes;
 use crate::images::samples::values::check_length;
+use crate::images::shard_samples::ShardSamples;
+use crate::stream::shard_index::MAX_INDEXED_SAMPLES;
 
 #[derive(Default)]
 pub(crate) struct Samples {
@@ -28,6 +31,8 @@ pub(crate) struct Samples {
     field_count: usize,
     /// True for a classifier, whose samples have no cells. That saves memory on large datasets.
     pub(super) labels_are_classes: bool,
+    /// If set, `images` has only an example of each label, which [`Samples::row`] finds.
+    pub(super) by_shard: Option<Arc<ShardSamples>>,
 }
 
 impl Samples {
@@ -40,9 +45,10 @@ impl Samples {
         known_classes: Option<&[String]>,
     ) -> Result<(Self, Vec<String>), ImagesError> {
         let Some(task) = task else {
-            let (images, names) = read_classified(resolved, split, known_classes)?;
+            let (list, names) = read_classified_list(resolved, split, known_classes)?;
             let samples = Self {
-                images,
+                images: list.images,
+                by_shard: list.by_shard.map(Arc::new),
                 labels_are_classes: true,
                 ..Self::default()
             };
@@ -81,22 +87,115 @@ impl Samples {
             cells: list.cells.into(),
             field_count,
             labels_are_classes: false,
+            by_shard: list.by_shard.map(Arc::new),
         };
         Ok((samples, names))
     }
 
-    pub(super) fn cells(&self, index: usize) -> &[Cell] {
-        &self.cells[self.images.label(index) as usize * self.field_count..][..self.field_count]
+    pub(super) fn len(&self) -> usize {
+        let by_shard = self.by_shard.as_ref();
+        by_shard.map_or(self.images.len(), |samples| samples.len)
     }
 
-    /// See [`Listing::split`].
+    pub(super) fn path(&self, index: usize) -> PathBuf {
+        match &self.by_shard {
+            Some(samples) => samples.path(index),
+            None => self.images.path(index),
+        }
+    }
+
+    /// The position in `images` that has the label and the cells of a sample.
+    pub(super) fn row(&self, index: usize) -> Result<usize, ImagesError> {
+        let Some(samples) = &self.by_shard else {
+            return Ok(index);
+        };
+        let row = samples.row(index);
+        row.map_err(|error| ImagesError::io(&samples.path(index))(error))
+    }
+
+    pub(super) fn cells(&self, row: usize) -> &[Cell] {
+        &self.cells[self.images.label(row) as usize * self.field_count..][..self.field_count]
+    }
+
+    /// The label or first class target, used for balanced sampling.
+    pub(super) fn class(&self, row: usize, task: &Task) -> Option<u32> {
+        if self.labels_are_classes {
+            return Some(self.images.label(row));
+        }
+        let mut targets = self.cells(row)[task.inputs.len()..].iter();
+        targets.find_map(Cell::class)
+    }
+
+    /// Hashes the file names, labels and cells.
+    pub(super) fn hash(&self, hasher: &mut blake3::Hasher) {
+        match &self.by_shard {
+            Some(samples) if samples.len as u64 > MAX_INDEXED_SAMPLES => {
+                samples.hash_counts(hasher)
+            }
+            Some(samples) => {
+                // Reading a sample then fails for the same reason, and names the file.
+                if let Err(error) = self.hash_as_listed(samples, hasher) {
+                    tracing::error!(%error, "the index of a shard can't be read");
+                }
+                return;
+            }
+            None => {}
+        }
+        self.images.hash(hasher);
+        for cell in (0..self.images.len()).flat_map(|row| self.cells(row)) {
+            cell.hash(hasher);
+        }
+    }
+
+    /// Hashes the same bytes as for a list of all samples, which earlier jobs have recorded.
+    fn hash_as_listed(
+        &self,
+        samples: &ShardSamples,
+        hasher: &mut blake3::Hasher,
+    ) -> io::Result<()> {
+        // BLAKE3 is several times faster for long inputs.
+        const BUFFER_BYTES: usize = 1 << 16;
+        let mut buffer = Vec::new();
+        let mut index = 0;
+        samples.for_each(|sample| {
+            let class = self
+                .labels_are_classes
+                .then(|| self.images.label(sample.row));
+            buffer.extend_from_slice(&(sample.name.len() as u64).to_le_bytes());
+            buffer.extend_from_slice(sample.name);
+            buffer.extend_from_slice(&class.unwrap_or(index).to_le_bytes());
+            buffer.extend_from_slice(&sample.offset.to_le_bytes());
+            buffer.extend_from_slice(&sample.bytes.to_le_bytes());
+            index += 1;
+            if buffer.len() >= BUFFER_BYTES {
+                hasher.update(&buffer);
+                buffer.clear();
+            }
+        })?;
+        hasher.update(&buffer);
+        if self.field_count == 0 {
+            return Ok(());
+        }
+        samples.for_each(|sample| {
+            self.cells(sample.row)
+                .iter()
+                .for_each(|cell| cell.hash(hasher))
+        })
+    }
+
+    /// See [`Listing::split`]. Samples that are selected in this way are always listed.
     pub(super) fn split(&self, shares: Range<f64>) -> (Self, Self) {
+        assert!(
+            self.by_shard.is_none(),
+            "a share needs a list of all samples"
+        );
         let (rest, selected) = self.images.split(shares);
         [rest, selected]
             .map(|images| Self {
                 images,
                 folder: self.folder.clone(),
                 cells: Arc::clone(&self.cells),
+                by_shard: None,
                 ..*self
             })
             .into()

@@ -1,16 +1,19 @@
 //! What a dataset of image files does differently if it is streamed.
 
+use std::cell::OnceCell;
+use std::io;
 use std::sync::Arc;
 
-use convoy_common::spec::StreamSpec;
+use convoy_common::spec::{ImagesSpec, StreamSpec};
 use convoy_common::units::size;
 
 use super::TaskDataset;
 use crate::dataset::Dataset;
 use crate::images::error::{ImagesError, quote_truncated, unusable};
 use crate::images::samples::cells::{Cell, strip_zero_fraction};
-use crate::stream::block::{Address, Block, MAX_BLOCK_BYTES};
-use crate::stream::blocks::is_shuffled;
+use crate::images::shard_samples::selects_samples;
+use crate::stream::block::{Address, Block, Encoding, MAX_BLOCK_BYTES};
+use crate::stream::blocks::{ClassOrder, SampleRun};
 use crate::stream::{Blocks, INFO_FILE, Stream};
 
 impl TaskDataset {
@@ -23,12 +26,18 @@ impl TaskDataset {
         let default_mb = self
             .sampled_bytes()
             .map(|(total, _)| Blocks::default_shuffle_mb(total as u64));
-        let images = (0..self.len()).map_while(|index| self.address(index));
-        let mut blocks = Blocks::new(images.clone(), spec.shuffle_mb.or(default_mb));
-        let classes = (0..self.len()).filter_map(|index| self.label(index).ok()?);
-        if is_shuffled(&Vec::from_iter(classes)) {
-            blocks = blocks.for_shuffled(images);
-        }
+        let shuffle_mb = spec.shuffle_mb.or(default_mb);
+        let blocks = match &self.samples.by_shard {
+            Some(samples) => {
+                let failure = OnceCell::new();
+                let blocks = self.group(samples.runs(&failure), shuffle_mb)?;
+                failure.into_inner().map_or(Ok(blocks), Err)?
+            }
+            None => {
+                let images = (0..self.len()).map_while(|index| self.address(index).ok()?);
+                self.group(images.map(SampleRun::from), shuffle_mb)?
+            }
+        };
         let located = blocks
             .count()
             .checked_sub(1)
@@ -47,6 +56,46 @@ impl TaskDataset {
         }
         let blocks = Some(blocks.into());
         Ok(Self { blocks, ..self })
+    }
+
+    fn group<O: PartialEq>(
+        &self,
+        images: impl Iterator<Item = SampleRun<O>> + Clone,
+        shuffle_mb: Option<u32>,
+    ) -> Result<Blocks, ImagesError> {
+        let blocks = Blocks::new(images.clone(), shuffle_mb);
+        if self.has_shuffled_classes()? {
+            return Ok(blocks.for_shuffled(images));
+        }
+        Ok(blocks)
+    }
+
+    fn has_shuffled_classes(&self) -> Result<bool, ImagesError> {
+        if self.has_deferred_labels() {
+            return Ok(false);
+        }
+        let mut order = ClassOrder::default();
+        let mut add = |row| {
+            if let Some(class) = self.samples.class(row, &self.task) {
+                order.add(class);
+            }
+        };
+        match &self.samples.by_shard {
+            Some(samples) => {
+                let visited = samples.for_each(|sample| add(sample.row));
+                visited.map_err(ImagesError::io(&self.file(0)))?;
+            }
+            None => (0..self.len()).for_each(add),
+        }
+        Ok(order.is_shuffled())
+    }
+
+    /// Whether the workers of a job with `spec` hold an entry for each sample in memory.
+    #[must_use]
+    pub fn needs_sample_list(&self, spec: &ImagesSpec) -> bool {
+        let is_in_tar =
+            |image: Address| matches!(image.block.encoding, Encoding::Plain | Encoding::Tar { .. });
+        selects_samples(spec) || !self.address(0).ok().flatten().is_some_and(is_in_tar)
     }
 
     #[must_use]
@@ -77,24 +126,32 @@ impl TaskDataset {
         self.source.streamed.as_deref()
     }
 
-    /// The blocks with a sample's image and masks.
+    /// The blocks with a sample's image and masks. Errors are left to the read of the sample.
     pub(crate) fn blocks_of(&self, index: usize) -> impl Iterator<Item = Block> {
-        let files = self.samples.cells(index).iter().filter_map(|cell| {
+        // Tar shards have no masks.
+        let cells = match self.samples.by_shard {
+            Some(_) => &[],
+            None => self.samples.cells(index),
+        };
+        let files = cells.iter().filter_map(|cell| {
             let Cell::File(name) = cell else { return None };
             self.stream()?.locate(&self.samples.folder.join(name))
         });
-        self.address(index)
-            .into_iter()
-            .chain(files)
-            .map(|address| address.block)
+        let image = self.address(index).ok().flatten();
+        image.into_iter().chain(files).map(|address| address.block)
     }
 
-    pub(super) fn address(&self, index: usize) -> Option<Address> {
-        let mut address = self.samples.images.address(self.stream()?, index)?;
-        if let Some(blocks) = &self.blocks {
+    /// `None` unless the image is streamed.
+    pub(super) fn address(&self, index: usize) -> io::Result<Option<Address>> {
+        let mut address = match (&self.samples.by_shard, self.stream()) {
+            (Some(samples), _) => Some(samples.address(index)?),
+            (None, Some(stream)) => self.samples.images.address(stream, index),
+            (None, None) => None,
+        };
+        if let (Some(address), Some(blocks)) = (&mut address, &self.blocks) {
             address.block.bytes = blocks.range_with(index);
         }
-        Some(address)
+        Ok(address)
     }
 
     /// The class of a sample whose shard was only counted; otherwise `None`.
@@ -109,9 +166,8 @@ impl TaskDataset {
             return Ok(None);
         };
         let path = self.file(index);
-        let label = self
-            .address(index)
-            .map_or(Ok(None), |image| stream.read_label(&image));
+        let image = self.address(index).map_err(ImagesError::io(&path))?;
+        let label = image.map_or(Ok(None), |image| stream.read_label(&image));
         let class = |label: String| {
             let number: Option<usize> = strip_zero_fraction(&label).parse().ok();
             number.and_then(|number| classes.get(number).copied()).ok_or_else(|| {

@@ -6,10 +6,14 @@ use std::sync::Arc;
 
 use convoy_common::units::size;
 
-use crate::stream::block::Block;
+use crate::stream::block::{Block, Encoding, length};
 
 /// Bounds the memory of downloads. One block may exceed it.
 const MAX_BYTES_IN_FLIGHT: u64 = 512_000_000;
+
+/// The same for small tar shards that are fetched whole. They come over several connections each,
+/// and need twice their size.
+const MAX_SMALL_SHARD_BYTES_IN_FLIGHT: u64 = 100_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
@@ -85,6 +89,17 @@ impl Entry {
     }
 }
 
+/// `block` waits while so many bytes are being fetched.
+fn max_bytes_in_flight(block: &Block) -> u64 {
+    match block.encoding {
+        // One shard arrives while another is decoded.
+        Encoding::Tar { .. } => length(&block.bytes)
+            .saturating_mul(2)
+            .clamp(MAX_SMALL_SHARD_BYTES_IN_FLIGHT, MAX_BYTES_IN_FLIGHT),
+        Encoding::Loose | Encoding::Plain | Encoding::Parquet(_) => MAX_BYTES_IN_FLIGHT,
+    }
+}
+
 impl Table {
     pub(super) fn new(capacity: u64) -> Self {
         Self {
@@ -143,7 +158,7 @@ impl Table {
             |block: &&Arc<Block>| self.reserved_bytes + in_flight_with(block) <= self.capacity;
         let awaited = self.queue(Queue::Awaited).next();
         let block = awaited.or_else(|| self.queue(Queue::Upcoming).next().filter(fits))?;
-        if self.fetching_bytes >= MAX_BYTES_IN_FLIGHT {
+        if self.fetching_bytes >= max_bytes_in_flight(block) {
             return None;
         }
         let block = Arc::clone(block);
@@ -222,5 +237,26 @@ impl Table {
             (is_cached && entry.reservations > 0).then_some(&mut self.reserved_bytes),
         ];
         totals.into_iter().flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_whole_shards_are_fetched_at_once() {
+        for (megabytes, expected) in [(20, 5), (200, 2), (600, 1)] {
+            let (bytes, mut table) = (megabytes * 1_000_000, Table::new(u64::MAX));
+            for number in 0..10 {
+                let block = Block {
+                    object: format!("{number}.tar").into(),
+                    bytes: 0..bytes,
+                    encoding: Encoding::Tar { images: 1 },
+                };
+                table.reserve(&block, bytes);
+            }
+            assert_eq!(std::iter::from_fn(|| table.start_fetch()).count(), expected);
+        }
     }
 }

@@ -4,19 +4,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Mutex;
 
 use convoy_common::document::decode_text;
 use convoy_common::spec::ImagesSpec;
-use convoy_inputs::ObjectWriter;
-use convoy_stores::RemoteFile;
 use serde::Deserialize;
 
-use super::Indexer;
+use super::shared_scans::SharedScans;
+use super::{Indexer, NumberedShard};
 use crate::images::ImagesError;
 use crate::images::layouts::webdataset::{CLASSES_FILE, TarIndex, parse_classes};
 use crate::images::lookup::parent;
-use crate::stream::blocks;
+use crate::images::shard_samples::selects_samples;
+use crate::stream::blocks::ClassOrder;
 use crate::stream::shard_index::{INFO_FILE, ShardIndex};
 
 #[derive(Default, Deserialize)]
@@ -34,8 +33,8 @@ impl Indexer<'_> {
     /// The indexes of those of the numbered `shards` that need no scan.
     pub(super) fn counted(
         &self,
-        shards: &[(usize, &RemoteFile)],
-        writer: &ObjectWriter<'_>,
+        shards: &[NumberedShard<'_>],
+        scans: &SharedScans<'_>,
     ) -> Result<Vec<(usize, ShardIndex)>, ImagesError> {
         let mut counted = Vec::new();
         if self.options.needs_all_labels {
@@ -68,9 +67,7 @@ impl Indexer<'_> {
                 let Some(&((_, first), images)) = files.first() else {
                     continue;
                 };
-                let (_, scan) = self.scan_once(first, None, &Mutex::default(), writer)?;
-                let scan = ShardIndex::parse(&self.name(first), &scan)?;
-                let ShardIndex::Tar(tar) = scan else {
+                let ShardIndex::Tar(tar) = scans.index_one(first)? else {
                     continue;
                 };
                 if tar.images.len() != images {
@@ -109,11 +106,8 @@ impl Indexer<'_> {
 
 /// Whether the spec needs more of each shard than its number of samples.
 pub(super) fn requires_scan(images: &ImagesSpec) -> bool {
-    // Shares are chosen by the names of samples.
-    let has_share = images.test.is_none() || images.validation_share.is_some();
-    let markers = images.labels.missing_values.as_deref().unwrap_or_default();
-    // The labels of counted shards are class indexes as they stand, and none is left out.
-    has_share || !markers.is_empty() || images.labels.numeric_labels
+    // The labels of counted shards are class indexes as they stand.
+    selects_samples(images) || images.labels.numeric_labels
 }
 
 /// Whether all labels are class indexes, in a shuffled order.
@@ -125,6 +119,12 @@ fn is_shuffled(tar: &TarIndex, classes: u32) -> bool {
             .ok()
             .filter(|class| *class < classes)
     };
-    let labels: Option<Vec<u32>> = tar.images.iter().map(|image| class(&image.label)).collect();
-    labels.is_some_and(|labels| blocks::is_shuffled(&labels))
+    let mut order = ClassOrder::default();
+    for image in &tar.images {
+        let Some(class) = class(&image.label) else {
+            return false;
+        };
+        order.add(class);
+    }
+    order.is_shuffled()
 }

@@ -1,29 +1,42 @@
 //! Finds and reads the index files beside tar shards.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use convoy_stores::{RemoteFile, StoreError};
 
 use super::{Indexer, is_parquet};
 use crate::images::ImagesError;
-use crate::stream::shard_index::{INDEX_EXTENSION, ShardIndex};
+use crate::stream::shard_index::{INDEX_EXTENSION, MAX_INDEX_BYTES, ShardIndex};
 
 /// With more tar shards, a listing is cheaper than a request for each index file. The Hub limits
 /// such requests.
 const MAX_PROBED_SHARDS: usize = 16;
 
+/// About what an index file needs for a sample. It decides the order of very large data, so it must
+/// not change.
+const SAMPLE_BYTES: u64 = 100;
+
 /// Which index files to ask for.
 pub(super) enum IndexFiles {
     Unknown,
-    Listed(BTreeSet<String>),
+    /// Each file's name and size.
+    Listed(BTreeMap<String, u64>),
 }
 
 impl IndexFiles {
     fn may_contain(&self, name: &str) -> bool {
         match self {
             Self::Unknown => true,
-            Self::Listed(names) => names.contains(name),
+            Self::Listed(names) => names.contains_key(name),
+        }
+    }
+
+    /// The samples in all these files, by their sizes.
+    pub(super) fn estimated_samples(&self) -> u64 {
+        match self {
+            Self::Unknown => 0,
+            Self::Listed(sizes) => sizes.values().map(|bytes| bytes / SAMPLE_BYTES).sum(),
         }
     }
 }
@@ -38,19 +51,28 @@ impl Indexer<'_> {
         if tars.len() <= MAX_PROBED_SHARDS {
             return Ok(IndexFiles::Unknown);
         }
-        let first = tars[0].name.chars();
-        let last = tars[tars.len() - 1].name.chars();
-        let common = first.zip(last).take_while(|(a, b)| a == b);
-        let prefix = String::from_iter(common.map(|(character, _)| character));
-        let files = match self.listing.remote.list_starting_with(&prefix) {
+        let files = match &self.listing.index_files {
+            Some(files) => Ok(files.clone()),
+            None => {
+                let prefix = common_prefix(&tars[0].name, &tars[tars.len() - 1].name);
+                self.listing.remote.list_starting_with(&prefix)
+            }
+        };
+        let files = match files {
             Err(StoreError::Forbidden { .. } | StoreError::NotListable { .. }) => {
                 return Ok(IndexFiles::Unknown);
             }
             files => files?,
         };
-        let names = files.into_iter().map(|file| file.name);
-        let is_index = |name: &String| name.ends_with(INDEX_EXTENSION);
-        Ok(IndexFiles::Listed(names.filter(is_index).collect()))
+        // The prefix may also be that of other shards.
+        let is_index = |file: &RemoteFile| {
+            let shard = file.name.strip_suffix(INDEX_EXTENSION);
+            let shard = shard.and_then(|name| name.strip_suffix('.'));
+            shard.is_some_and(|shard| tars.binary_search_by_key(&shard, |tar| &tar.name).is_ok())
+        };
+        let indexes = files.into_iter().filter(is_index);
+        let sizes = indexes.map(|file| (file.name, file.bytes.unwrap_or(0).min(MAX_INDEX_BYTES)));
+        Ok(IndexFiles::Listed(sizes.collect()))
     }
 
     /// The index beside a tar shard, unless it is evidently of another file or another program.
@@ -60,7 +82,7 @@ impl Indexer<'_> {
         files: &IndexFiles,
     ) -> Result<Option<ShardIndex>, ImagesError> {
         let name = format!("{}.{INDEX_EXTENSION}", shard.name);
-        if is_parquet(shard) || !files.may_contain(&name) {
+        if !files.may_contain(&name) {
             return Ok(None);
         }
         let json = self.read_optional(&name)?;
@@ -70,9 +92,15 @@ impl Indexer<'_> {
                 return Ok(Some(ShardIndex::Tar(tar)));
             }
             Ok(_) => "written for another version of the shard",
-            Err(_) => "damaged, or not written by `convoy data pack`",
+            Err(_) => "damaged, or not written by `convoy data pack` or `convoy data index`",
         };
         self.disk.ignore_index(Path::new(&name), reason);
         Ok(None)
     }
+}
+
+fn common_prefix(first: &str, last: &str) -> String {
+    let pairs = first.chars().zip(last.chars());
+    let common = pairs.take_while(|(a, b)| a == b);
+    common.map(|(character, _)| character).collect()
 }

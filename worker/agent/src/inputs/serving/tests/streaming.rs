@@ -92,7 +92,7 @@ async fn peer_scans_only_what_the_spec_may_stream() {
             address: address.clone(),
             name: name.to_owned(),
             bytes: bucket.get("rows.parquet").map(|bytes| bytes.len() as u64),
-            version: None,
+            ..Default::default()
         };
         let parts = node.service.index(Request::new(message)).await.unwrap();
         let parts: Result<Vec<_>, _> = parts.into_inner().collect().await;

@@ -32,12 +32,12 @@ pub(crate) struct TarIndex {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct TarImage {
     #[serde(serialize_with = "lossy")]
-    pub(super) name: PathBuf,
+    pub(crate) name: PathBuf,
     pub(crate) offset: u64,
     pub(crate) bytes: u64,
     pub(crate) label: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) has_extra_dots: bool,
+    pub(crate) has_extra_dots: bool,
     /// Of the bytes from `offset` to the next image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) crc: Option<u32>,

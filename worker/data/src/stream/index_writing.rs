@@ -1,0 +1,244 @@
+//! Writes index files beside existing tar shards, for `convoy data index`.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use convoy_common::spec::is_remote;
+use convoy_inputs::{Progress, parallel_map};
+use convoy_stores::{BucketWriter, Environment, Remote, RemoteFile, StoreError, UploadOptions};
+use serde_json::json;
+
+use super::shard_index::{
+    INDEX_EXTENSION, INFO_FILE, MAX_INDEX_BYTES, ShardIndex, index_with_checksums,
+};
+use crate::files::Files;
+use crate::images::error::unusable;
+use crate::images::folders::{all_files, has_extension};
+use crate::images::lookup::parent;
+use crate::images::{ImagesError, download, remote};
+
+/// Each shard of a bucket passes through a temporary file.
+const CONCURRENT_SHARDS: usize = 4;
+const CONNECTIONS_PER_SHARD: usize = 4;
+
+/// What [`write_indexes`] did.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct IndexReport {
+    pub written: u64,
+    /// The shards that had a current index.
+    pub unchanged: u64,
+    pub images: u64,
+    /// Files with the name of an index and other content. They were left alone.
+    pub foreign: Vec<String>,
+}
+
+enum Outcome {
+    Written { images: usize },
+    Unchanged { images: usize },
+    Foreign,
+}
+
+enum Folder {
+    Local(PathBuf),
+    Bucket(Arc<Remote>, BucketWriter),
+}
+
+/// Writes an index for each tar shard at `location` that has no current one. `location` is a local
+/// folder, or a folder, pattern or shard in a bucket. Folders also get an [`INFO_FILE`], unless
+/// they have one.
+///
+/// # Errors
+/// If there is no tar shard, one is damaged, or a file can't be read or written.
+pub fn write_indexes(
+    location: &Path,
+    environment: &Environment,
+    progress: &Arc<Progress>,
+) -> Result<IndexReport, ImagesError> {
+    let root = download::root_name(location);
+    progress.start_stage(format!("listing {}", root.display()), 0);
+    let (folder, mut shards, is_whole_folder) = Folder::list(location, environment)?;
+    shards.retain(|file| has_extension(Path::new(&file.name), &["tar"]));
+    if shards.is_empty() {
+        let reason = "it has no tar shards; other formats need no index files, and `convoy data pack` writes shards";
+        return Err(unusable(&root, reason));
+    }
+    let sizes = shards.iter().filter_map(|shard| shard.bytes);
+    let bytes = sizes.fold(0, u64::saturating_add);
+    progress.start_stage(format!("indexing {}", root.display()), bytes);
+    let outcomes = parallel_map(CONCURRENT_SHARDS, shards.len(), |number| {
+        let outcome = folder.index(&shards[number])?;
+        progress.advance(shards[number].bytes.unwrap_or(0))?;
+        Ok::<_, ImagesError>(outcome)
+    })?;
+    let mut report = IndexReport::default();
+    let mut counts = Vec::new();
+    for (shard, outcome) in shards.iter().zip(outcomes) {
+        let (counter, images) = match outcome {
+            Outcome::Written { images } => (&mut report.written, images),
+            Outcome::Unchanged { images } => (&mut report.unchanged, images),
+            Outcome::Foreign => {
+                report.foreign.push(index_name(shard));
+                continue;
+            }
+        };
+        *counter += 1;
+        report.images += images as u64;
+        counts.push((Path::new(&shard.name), images));
+    }
+    if is_whole_folder && report.foreign.is_empty() {
+        folder.write_counts(&counts)?;
+    }
+    Ok(report)
+}
+
+fn index_name(shard: &RemoteFile) -> String {
+    format!("{}.{INDEX_EXTENSION}", shard.name)
+}
+
+/// `train` for `train-0001.tar`.
+fn split_name(file_name: &str) -> &str {
+    let start = file_name
+        .split(|next: char| next.is_ascii_digit() || next == '.')
+        .next();
+    start.unwrap_or_default().trim_end_matches(['-', '_'])
+}
+
+impl Folder {
+    /// Also returns its files, and whether `location` names all of them.
+    fn list(
+        location: &Path,
+        environment: &Environment,
+    ) -> Result<(Self, Vec<RemoteFile>, bool), ImagesError> {
+        let disk = Files::default();
+        if is_remote(location) {
+            let address = location.to_string_lossy();
+            let writer = remote::open(&address, environment)?.0.writer()?;
+            let listing = remote::remote_files(&disk, &address, environment)?;
+            let folder = Self::Bucket(listing.remote, writer);
+            return Ok((folder, listing.files, listing.entry.is_empty()));
+        }
+        if location.is_file() {
+            return Err(unusable(
+                location,
+                "it is a file; name the folder of the shards",
+            ));
+        }
+        let file = |name: PathBuf| {
+            Some(RemoteFile {
+                bytes: Some(location.join(&name).metadata().ok()?.len()),
+                name: name.to_str()?.to_owned(),
+                version: None,
+            })
+        };
+        let files = all_files(&disk, location)?.into_iter().filter_map(file);
+        Ok((Self::Local(location.to_owned()), files.collect(), true))
+    }
+
+    fn index(&self, shard: &RemoteFile) -> Result<Outcome, ImagesError> {
+        let name = index_name(shard);
+        let path = self.path(&shard.name);
+        let existing = self.read(&name)?;
+        match existing.as_ref().map(|json| ShardIndex::parse(&path, json)) {
+            Some(Ok(ShardIndex::Tar(tar))) if Some(tar.bytes) == shard.bytes => {
+                let images = tar.images.len();
+                return Ok(Outcome::Unchanged { images });
+            }
+            Some(Err(_)) => return Ok(Outcome::Foreign),
+            Some(Ok(_)) | None => {}
+        }
+        let tar = index_with_checksums(&self.open(shard)?, &path)?;
+        let images = tar.images.len();
+        if let (Self::Bucket(_, writer), Some(_)) = (self, existing) {
+            writer.delete(&name)?;
+        }
+        self.write(&name, &ShardIndex::Tar(tar).to_json())?;
+        Ok(Outcome::Written { images })
+    }
+
+    /// `counts` has each shard with its number of images.
+    fn write_counts(&self, counts: &[(&Path, usize)]) -> Result<(), ImagesError> {
+        #[derive(Default, serde::Serialize)]
+        struct Split {
+            num_samples: usize,
+            filenames: Vec<String>,
+            shard_lengths: Vec<usize>,
+        }
+        let mut folders = BTreeMap::<&Path, BTreeMap<String, Split>>::new();
+        for (shard, images) in counts {
+            let file_name = shard.file_name().unwrap_or_default().to_string_lossy();
+            let splits = folders.entry(parent(shard)).or_default();
+            let split = splits.entry(split_name(&file_name).to_owned()).or_default();
+            split.num_samples += images;
+            split.filenames.push(file_name.into_owned());
+            split.shard_lengths.push(*images);
+        }
+        for (folder, splits) in folders {
+            let name = folder.join(INFO_FILE).to_string_lossy().into_owned();
+            if self.read(&name)?.is_none() {
+                self.write(
+                    &name,
+                    format!("{:#}\n", json!({"splits": splits})).as_bytes(),
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        match self {
+            Self::Local(folder) => folder.join(name),
+            Self::Bucket(remote, _) => Path::new(remote.address()).join(name),
+        }
+    }
+
+    /// `None` if there is no such file. Cuts off a file that is too large for an index.
+    fn read(&self, name: &str) -> Result<Option<Vec<u8>>, ImagesError> {
+        let Self::Bucket(remote, _) = self else {
+            let path = self.path(name);
+            let mut bytes = Vec::new();
+            let file = File::open(&path);
+            return match file.and_then(|file| file.take(MAX_INDEX_BYTES).read_to_end(&mut bytes)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+                read => read.map(|_| Some(bytes)).map_err(ImagesError::io(&path)),
+            };
+        };
+        let file = match remote.stat(name) {
+            Err(StoreError::Missing { .. }) => return Ok(None),
+            file => file?,
+        };
+        let mut bytes = Vec::new();
+        if file.bytes.is_some_and(|bytes| bytes <= MAX_INDEX_BYTES) {
+            remote.read(&file, 0, &mut bytes)?;
+        }
+        Ok(Some(bytes))
+    }
+
+    fn open(&self, shard: &RemoteFile) -> Result<File, ImagesError> {
+        let path = self.path(&shard.name);
+        let Self::Bucket(remote, _) = self else {
+            return File::open(&path).map_err(ImagesError::io(&path));
+        };
+        let mut copy = tempfile::tempfile().map_err(remote::temporary_file_error)?;
+        match remote.download(shard, CONNECTIONS_PER_SHARD, &mut copy) {
+            Ok(()) => Ok(copy),
+            Err(StoreError::Sink { source, .. }) => Err(remote::temporary_file_error(source)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn write(&self, name: &str, mut bytes: &[u8]) -> Result<(), ImagesError> {
+        match self {
+            Self::Local(_) => {
+                convoy_files::replace(&self.path(name), |file| file.write_all(bytes))?
+            }
+            Self::Bucket(_, writer) => {
+                let length = bytes.len() as u64;
+                writer.create(name, &mut bytes, length, &UploadOptions::default())?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,180 @@
+//! Scans shards, and keeps the results in input stores by each shard's version. The node that pins
+//! a job's data and one peer keep each scan, so that it survives the loss of either.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use convoy_inputs::{
+    ContentId, Digest, EntryKind, ObjectWriter, PinnedFiles, Progress, Stamp, Stamps, Store,
+    digest_of, entry_name,
+};
+use convoy_stores::{Environment, Remote, RemoteFile};
+
+use super::{is_parquet, store};
+use crate::files::Files;
+use crate::images::layouts::{parquet, webdataset};
+use crate::images::{ImagesError, download, remote, sources};
+use crate::stream::objects;
+use crate::stream::range_reader::RangeReader;
+use crate::stream::shard_index::ShardIndex;
+
+/// A tar shard has headers everywhere, while a Parquet file's labels are short runs between images.
+const TAR_REQUEST_BYTES: u64 = 8 << 20;
+const PARQUET_REQUEST_BYTES: u64 = 8 << 10;
+
+/// What one node asks another to do about a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScanTask<'a> {
+    /// Return a stored scan, or nothing.
+    Find,
+    Scan,
+    /// Store this scan, and return nothing.
+    Store(&'a [u8]),
+}
+
+/// Runs [`ScanStore::serve`] on another node, for a shard at the given address of the spec. Returns
+/// `None` if that fails.
+pub type SendToPeer = dyn Fn(&Path, &RemoteFile, ScanTask<'_>) -> Option<Vec<u8>> + Send + Sync;
+
+#[derive(Clone)]
+pub struct IndexPeer {
+    /// False for a node of other jobs, which is only asked for the scans that it has.
+    pub can_scan: bool,
+    pub send: Arc<SendToPeer>,
+}
+
+/// The scans that an input store has of the shards at one address.
+pub struct ScanStore<'a> {
+    store: &'a Store,
+    address: &'a Path,
+    root: PathBuf,
+    entry: String,
+}
+
+impl<'a> ScanStore<'a> {
+    /// # Errors
+    /// If `address` is invalid.
+    pub fn open(store: &'a Store, address: &'a Path) -> Result<Self, ImagesError> {
+        Ok(Self {
+            store,
+            address,
+            root: download::root_name(address),
+            entry: remote::entry_of(&address.to_string_lossy())?,
+        })
+    }
+
+    /// Carries out the task of another node.
+    ///
+    /// # Errors
+    /// If the shard can't be read, is damaged, or is no longer this version.
+    pub fn serve(
+        &self,
+        shard: &RemoteFile,
+        task: ScanTask<'_>,
+        environment: &Environment,
+        progress: &Arc<Progress>,
+    ) -> Result<Vec<u8>, ImagesError> {
+        match task {
+            ScanTask::Find => Ok(self.find(shard).unwrap_or_default()),
+            ScanTask::Scan => {
+                let (remote, _) = remote::open(&self.address.to_string_lossy(), environment)?;
+                let json = scan(&Arc::new(remote), shard, progress)?;
+                if let Err(error) = self.keep(shard, &json) {
+                    tracing::warn!(%error, "a scan is not kept");
+                }
+                Ok(json)
+            }
+            ScanTask::Store(json) => {
+                ShardIndex::parse(&self.name(shard), json)?;
+                self.keep(shard, json)?;
+                Ok(Vec::new())
+            }
+        }
+    }
+
+    /// Lets later jobs find the scans in a pinned list, which replace those kept for other nodes.
+    pub(crate) fn adopt(&self, pinned: &PinnedFiles) -> Result<(), ImagesError> {
+        let files = objects::read_table(pinned, &self.root)?;
+        let mut is_scan = BTreeMap::new();
+        for shard in files.iter().filter(|file| sources::is_packed(&file.name)) {
+            let name = self.name(shard);
+            let Some(content) = pinned.list().find(&name).and_then(EntryKind::content) else {
+                continue;
+            };
+            let check = || {
+                let start = pinned.read(&name, 1 << 10);
+                start.is_ok_and(|start| ShardIndex::is_scan(&start))
+            };
+            if *is_scan.entry(content).or_insert_with(check) {
+                self.remember(shard, content);
+            }
+        }
+        let dry_run = false;
+        self.store.free(&[self.claim_id()], dry_run)?;
+        Ok(())
+    }
+
+    pub(super) fn find(&self, shard: &RemoteFile) -> Option<Vec<u8>> {
+        let (stamps, stamp) = self.stamp(shard);
+        let content = stamps.get(stamp)?;
+        let json = std::fs::read(self.store.object_path(&content.digest)).ok()?;
+        (digest_of(&json) == content.digest).then_some(json)
+    }
+
+    /// Records that the object `content` is the scan of `shard`.
+    pub(super) fn remember(&self, shard: &RemoteFile, content: ContentId) {
+        let (stamps, stamp) = self.stamp(shard);
+        if stamps.get(stamp) != Some(content) {
+            stamps.insert(stamp, content);
+            stamps.finish();
+        }
+    }
+
+    fn keep(&self, shard: &RemoteFile, json: &[u8]) -> Result<(), ImagesError> {
+        let claim = self.store.claim(self.claim_id())?;
+        let writer = ObjectWriter::new(&claim)?;
+        let content = store(&writer, json)?;
+        writer.finish()?;
+        self.remember(shard, content);
+        Ok(())
+    }
+
+    /// Claims the scans that belong to no list yet.
+    fn claim_id(&self) -> Digest {
+        digest_of(&[b"scans of ", &entry_name(&self.root)[..]].concat())
+    }
+
+    fn name(&self, shard: &RemoteFile) -> PathBuf {
+        download::list_name(&self.root, &self.entry, shard)
+    }
+
+    fn stamp(&self, shard: &RemoteFile) -> (Stamps, Stamp) {
+        let key = digest_of(&[b"scan of ", &entry_name(&self.name(shard))[..]].concat());
+        let version = shard.version.as_deref().unwrap_or_default();
+        let bytes = shard.bytes.unwrap_or(0).to_le_bytes();
+        let stamp = Stamp::new(&[version.as_bytes(), &bytes]);
+        (self.store.stamps(&key), stamp)
+    }
+}
+
+/// Returns the shard's index as JSON.
+pub(super) fn scan(
+    remote: &Arc<Remote>,
+    file: &RemoteFile,
+    progress: &Arc<Progress>,
+) -> Result<Vec<u8>, ImagesError> {
+    let files = Files::new(None, Arc::clone(progress));
+    let path = Path::new(remote.address()).join(&file.name);
+    let reader = |min_request_bytes| RangeReader::new(remote, file, min_request_bytes, progress);
+    let index = if is_parquet(file) {
+        ShardIndex::Parquet(parquet::index(
+            &files,
+            reader(PARQUET_REQUEST_BYTES),
+            &path,
+        )?)
+    } else {
+        ShardIndex::Tar(webdataset::index(&files, reader(TAR_REQUEST_BYTES), &path)?)
+    };
+    Ok(index.to_json())
+}
