@@ -4,12 +4,15 @@ Each decodes JPEG files, crops them randomly to 224 x 224, mirrors and normalise
 """
 
 import argparse
+import io
 import itertools
 import json
+import math
 import os
 import statistics
 import subprocess
 import sys
+import tarfile
 import tempfile
 import time
 from pathlib import Path
@@ -41,8 +44,22 @@ def prepared_sample(sample: dict[str, Any]) -> tuple[torch.Tensor, int]:
     return TRANSFORM(decode_jpeg(encoded, mode=ImageReadMode.RGB)), int(sample["cls"])
 
 
+def write_sorted_shards(photos: list[Path], folder: Path) -> None:
+    """Writes the photographs class by class, as `tar` would."""
+    folder.mkdir()
+    photos = sorted(photos, key=lambda photo: photo.parent)
+    shards = math.ceil(sum(photo.stat().st_size for photo in photos) / (SHARD_MB * 1e6))
+    for number in range(shards):
+        with tarfile.open(folder / f"train-{number:03}.tar", "w", format=tarfile.USTAR_FORMAT) as shard:
+            for photo in photos[number * len(photos) // shards : (number + 1) * len(photos) // shards]:
+                for suffix, content in (("jpg", photo.read_bytes()), ("cls", photo.parent.name.encode())):
+                    entry = tarfile.TarInfo(f"{photo.stem}.{suffix}")
+                    entry.size = len(content)
+                    shard.addfile(entry, io.BytesIO(content))
+
+
 def upload(arguments: argparse.Namespace) -> None:
-    """Repeats the photographs, and stores them as tar shards and in LitData's format."""
+    """Repeats the photographs, and stores them as shuffled and as sorted tar shards, and in LitData's format."""
     photos = itertools.cycle(sorted(Path(arguments.photos).resolve().rglob("*.[jJ][pP]*")))
     with tempfile.TemporaryDirectory() as scratch:
         links = [
@@ -55,6 +72,7 @@ def upload(arguments: argparse.Namespace) -> None:
             link.symlink_to(next(photos))
         stored = Path(scratch, "stored")
         subprocess.run([arguments.convoy, "data", "pack", f"{scratch}/links", "--out", stored / "tar", "--shard-mb", str(SHARD_MB)], check=True)
+        write_sorted_shards(links[: arguments.images], stored / "sorted")
         litdata.optimize(
             stored_sample, list(map(str, links[: arguments.images])), output_dir=str(stored / "litdata"), chunk_bytes=f"{SHARD_MB}MB", num_workers=1
         )
@@ -62,13 +80,14 @@ def upload(arguments: argparse.Namespace) -> None:
         store.create_bucket(Bucket=BUCKET)
         for file in stored.glob("*/*"):
             store.upload_file(file, BUCKET, str(file.relative_to(stored)))
+    subprocess.run([arguments.convoy, "data", "index", f"s3://{BUCKET}/sorted"], check=True)
 
 
 def run_peer(arguments: argparse.Namespace) -> None:
     """Prints the images and seconds of one epoch. Imports are not timed."""
     torch.set_num_threads(1)
     store = boto3.client("s3")
-    keys = [entry["Key"] for entry in store.list_objects_v2(Bucket=BUCKET, Prefix="tar/train-")["Contents"] if entry["Key"].endswith(".tar")]
+    keys = [entry["Key"] for entry in store.list_objects_v2(Bucket=BUCKET, Prefix=f"{arguments.folder}/train-")["Contents"] if entry["Key"].endswith(".tar")]
     shards = [store.generate_presigned_url("get_object", {"Bucket": BUCKET, "Key": key}) for key in keys]
     start = time.perf_counter()
     if arguments.name == "litdata":
@@ -84,12 +103,13 @@ def run_peer(arguments: argparse.Namespace) -> None:
 
 def compare(arguments: argparse.Namespace) -> None:
     relay = Relay(os.environ["AWS_ENDPOINT_URL"], arguments.delay_ms / 1000)
-    splits = {split: f"s3://{BUCKET}/tar/{split}-*.tar" for split in ("train", "test")}
+    folder, peers = ("sorted", ["webdataset"]) if arguments.sorted else ("tar", ["litdata", "webdataset"])
+    splits = {"train": f"s3://{BUCKET}/{folder}/train-*.tar", "test": f"s3://{BUCKET}/tar/test-*.tar"}
     data = {"format": "images", "stream": True, "augment": {"random_resized_crop": [0.08, 1.0], "flip": True}, **splits}
     commands = {"Convoy": [arguments.example, json.dumps(data)], "Convoy, shuffle_mb = 256": [arguments.example, json.dumps({**data, "shuffle_mb": 256})]}
     cores = len(os.sched_getaffinity(0))
-    for name, processes in itertools.product(("litdata", "webdataset"), (cores, 2 * cores)):
-        commands[f"{name}, {processes} processes"] = [sys.executable, __file__, "peer", name, str(processes)]
+    for name, processes in itertools.product(peers, (cores, 2 * cores)):
+        commands[f"{name}, {processes} processes"] = [sys.executable, __file__, "peer", name, str(processes), folder]
     rates: dict[str, list[float]] = {name: [] for name in commands}
     names = list(commands)
     for turn in range(arguments.rounds):
@@ -117,10 +137,12 @@ def main() -> None:
     command.add_argument("--example", default="target/release/examples/stream")
     command.add_argument("--delay-ms", type=float, default=30)
     command.add_argument("--rounds", type=int, default=3)
+    command.add_argument("--sorted", action="store_true", help="read the shards that are sorted by class")
     command.set_defaults(run=compare)
     command = commands.add_parser("peer")
     command.add_argument("name")
     command.add_argument("processes", type=int)
+    command.add_argument("folder")
     command.set_defaults(run=run_peer)
     arguments = parser.parse_args()
     arguments.run(arguments)

@@ -2,6 +2,7 @@
 
 upload: writes tar shards that are sorted by class, and packed ones, also with ten times the samples or bytes.
 faults: three nodes with small caches go through an outage and a kill.
+first_epoch: the bytes that it fetches, without an index and with each kind.
 disks: a cluster loses all its disks in mid-epoch, and a new one continues from the bucket.
 start: the time to the first step and the memory, for each of the packed sets.
 accuracy: the sorted shards, streamed and fully shuffled.
@@ -175,6 +176,26 @@ def faults() -> None:
     print("all jobs passed their audits, with the weights of one undisturbed worker")
 
 
+def first_epoch() -> None:
+    store, folder = boto3.client("s3"), str(uuid.uuid4())
+    shards = store.list_objects_v2(Bucket=BUCKET, Prefix="sorted/")["Contents"]
+    for shard in shards:
+        store.copy_object(Bucket=BUCKET, Key=shard["Key"].replace("sorted", folder), CopySource={"Bucket": BUCKET, "Key": shard["Key"]})
+    submit = "submit job.toml --workers 3" + "".join(f" --set data.{split}=s3://{BUCKET}/{folder}/{split}-*.tar" for split in ("train", "test"))
+
+    def measure(cluster: Cluster, index: str) -> None:
+        cluster.relay.response_bytes = 0
+        weights = cluster.finish(cluster.convoy(submit))["weights_sha256"]
+        print(f"{index}: fetched {cluster.relay.response_bytes / sum(shard['Size'] for shard in shards):.3f} times the data; weights {weights[:12]}")
+
+    with running_cluster(3) as cluster:
+        measure(cluster, "no index")
+        measure(cluster, "an earlier job's scan")
+        cluster.convoy(f"data index s3://{BUCKET}/{folder}")
+    with running_cluster(3) as cluster:
+        measure(cluster, "index files, in a new cluster")
+
+
 def disks() -> None:
     submit = f"submit job.toml --workers 3 --resume-or-start --set checkpoints.every_steps=100 --set checkpoints.folder=s3://{BUCKET}/{uuid.uuid4()}"
     with running_cluster(3) as cluster:
@@ -212,7 +233,7 @@ def accuracy() -> None:
 
 
 if __name__ == "__main__":
-    parts = {part.__name__: part for part in (upload, faults, disks, start, accuracy)}
+    parts = {part.__name__: part for part in (upload, faults, first_epoch, disks, start, accuracy)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("part", choices=parts)
     parts[parser.parse_args().part]()

@@ -1,0 +1,125 @@
+"""Very many samples in SeaweedFS, the S3 server in AWS_ENDPOINT_URL. Convoy's programs and `weed` must be on the PATH.
+
+upload: writes counted and indexed shards. Their objects share the content of a few real ones.
+start: the time to the first step and the memory, for each set.
+"""
+
+import argparse
+import io
+import json
+import random
+import struct
+import subprocess
+import tarfile
+import tempfile
+import time
+from pathlib import Path
+
+import boto3
+from PIL import Image
+from stream_jobs import running_cluster
+
+BUCKET = "scale"
+SHARD_SAMPLES = 10_000
+# Each folder's number of shards, and whether they have index files instead of counts.
+FOLDERS = {"counted-6": (6, False), "counted-10000": (10_000, False), "counted-100000": (100_000, False), "indexed-6": (6, True), "indexed-1000": (1_000, True)}
+
+
+def make_shard(seed: int, images: int) -> bytes:
+    generator = random.Random(seed)
+    shard = io.BytesIO()
+    with tarfile.open(fileobj=shard, mode="w") as archive:
+        for number in range(images):
+            png = io.BytesIO()
+            Image.frombytes("L", (8, 8), generator.randbytes(64)).save(png, "PNG")
+            for suffix, content in [("png", png.getvalue()), ("cls", b"%d" % generator.randrange(10))]:
+                entry = tarfile.TarInfo(f"{seed}-{number:05}.{suffix}")
+                entry.size = len(content)
+                archive.addfile(entry, io.BytesIO(content))
+    return shard.getvalue()
+
+
+def weed_shell(master: str, command: str) -> None:
+    subprocess.run(["weed", "shell", f"-master={master}"], input=command, text=True, check=True, stdout=subprocess.DEVNULL)
+
+
+def protobuf_field(number: int, content: bytes) -> bytes:
+    length, header = len(content), bytes([number << 3 | 2])
+    while length >= 0x80:
+        header += bytes([length & 0x7F | 0x80])
+        length >>= 7
+    return header + bytes([length]) + content
+
+
+def link_objects(master: str, originals: str, links: dict[str, str]) -> None:
+    """Gives each key of `links` the content of the object in the folder `originals` whose name is its value."""
+    with tempfile.TemporaryDirectory() as scratch:
+        file = Path(scratch, "entries.meta")
+        weed_shell(master, f"fs.meta.save -o {file} /buckets/{BUCKET}/{originals}")
+        saved, entries = file.read_bytes(), []
+        while saved:
+            (length,) = struct.unpack_from(">I", saved)
+            entries.append(saved[4 : 4 + length])
+            saved = saved[4 + length :]
+        by_name = {name: next(entry for entry in entries if protobuf_field(1, name.encode()) in entry) for name in set(links.values())}
+        with file.open("wb") as output:
+            for key, original in links.items():
+                folder, name = key.rsplit("/", 1)
+                # Later fields of a protobuf message override earlier ones: here the folder and the name.
+                entry = by_name[original] + protobuf_field(1, f"/buckets/{BUCKET}/{folder}".encode()) + protobuf_field(2, protobuf_field(1, name.encode()))
+                output.write(struct.pack(">I", len(entry)) + entry)
+        weed_shell(master, f"fs.meta.load -v=false {file}")
+
+
+def upload(arguments: argparse.Namespace) -> None:
+    store = boto3.client("s3")
+    store.create_bucket(Bucket=BUCKET)
+    originals = [f"original-{seed}.tar" for seed in range(6)]
+    for seed, name in enumerate(originals):
+        store.put_object(Bucket=BUCKET, Key=f"originals/{name}", Body=make_shard(seed, SHARD_SAMPLES))
+    store.put_object(Bucket=BUCKET, Key="test/test-0.tar", Body=make_shard(len(originals), 1_000))
+    subprocess.run(["convoy", "data", "index", f"s3://{BUCKET}/originals"], check=True)
+    links = {}
+    for folder, (shards, is_indexed) in FOLDERS.items():
+        names = [f"train-{number:06}.tar" for number in range(shards)]
+        for number, name in enumerate(names):
+            for suffix in ("", ".index") if is_indexed else ("",):
+                links[f"{folder}/{name}{suffix}"] = originals[number % len(originals)] + suffix
+        info = {"splits": {"train": {"filenames": names, "shard_lengths": [SHARD_SAMPLES] * shards}}}
+        store.put_object(Bucket=BUCKET, Key=f"{folder}/_info.json", Body=json.dumps(info).encode())
+    link_objects(arguments.master, "originals", links)
+
+
+def peak_mb(pid: int) -> float:
+    return int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) * 1024 / 1e6
+
+
+def start(arguments: argparse.Namespace) -> None:
+    for folder in arguments.folders or FOLDERS:
+        with running_cluster(1) as cluster:
+            data, started = f"s3://{BUCKET}", time.monotonic()
+            settings = f"--set data.train={data}/{folder}/train-*.tar --set data.test={data}/test/test-*.tar"
+            name = cluster.convoy(f"submit job.toml --workers 1 {settings}")
+            cluster.wait_for_step(name, 1)
+            seconds = time.monotonic() - started
+            job = cluster.wait_for_step(name, 200)
+            worker, agent = peak_mb(job["workers"][0]["pid"]), peak_mb(cluster.processes[1].pid)
+            samples = FOLDERS[folder][0] * SHARD_SAMPLES
+            print(f"{folder}, {samples:,} samples: first step after {seconds:.1f} s; peak of the worker {worker:.0f} MB, of the agent {agent:.0f} MB")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    commands = parser.add_subparsers(required=True)
+    command = commands.add_parser("upload")
+    command.add_argument("--master", default="127.0.0.1:9333", help="the address of SeaweedFS's master")
+    command.set_defaults(run=upload)
+    command = commands.add_parser("start")
+    command.add_argument("folders", nargs="*")
+    command.set_defaults(run=start)
+    arguments = parser.parse_args()
+    arguments.run(arguments)
+
+
+if __name__ == "__main__":
+    main()
