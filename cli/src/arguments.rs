@@ -35,7 +35,8 @@ pub(crate) use cluster::{
 };
 pub(crate) use convoy_cli::arguments::DEFAULT_WORK_DIR;
 pub(crate) use data::{
-    CheckArguments, DataCommand, LayoutArguments, PackArguments, ShowDataArguments, SplitName,
+    CheckArguments, DataCommand, IndexArguments, LayoutArguments, PackArguments, ShowDataArguments,
+    SplitName,
 };
 pub(crate) use host::{HostOptions, InitArguments, JoinArguments};
 pub(crate) use jobs::{

@@ -105,6 +105,7 @@ pub(crate) fn dispatch(command: &mut Command) -> anyhow::Result<ExitCode> {
         Command::Checkpoint(CheckpointCommand::Show(arguments)) => checkpoint::show(arguments),
         Command::Model(ModelCommand::Export(arguments)) => model::export_network(arguments),
         Command::Data(DataCommand::Check(arguments)) => data::check_data(arguments),
+        Command::Data(DataCommand::Index(arguments)) => data::index_data(arguments),
         Command::Data(DataCommand::Pack(arguments)) => data::pack_data(arguments),
         Command::Data(DataCommand::Show(arguments)) => show_data::show_data(arguments),
         Command::Top(arguments) => top::top(arguments),

@@ -34,14 +34,18 @@ pub(crate) enum Author {
 }
 
 impl Author {
-    /// A bucket does not record who wrote to it, so its jobs count as another user's.
     pub(crate) async fn from_source(source: &JobSource, job: &LocatedJob) -> anyhow::Result<Self> {
         match source {
             JobSource::Id(_) => Self::from_job(job).await,
-            JobSource::Bucket(address) => Ok(Self::Other(format!(
-                "{address} may come from anyone who can write there"
-            ))),
+            JobSource::Bucket(address) => Ok(Self::from_bucket(address)),
         }
+    }
+
+    /// A bucket does not record who wrote to it, so its jobs count as another user's.
+    pub(crate) fn from_bucket(address: &str) -> Self {
+        Self::Other(format!(
+            "{address} may come from anyone who can write there"
+        ))
     }
 
     pub(crate) async fn from_job(job: &LocatedJob) -> anyhow::Result<Self> {

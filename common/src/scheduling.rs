@@ -14,6 +14,9 @@ pub const GPU_LABEL: &str = "gpu";
 /// script, or a network with operators that are not listed, requires it.
 pub const SANDBOX_LABEL: (&str, &str) = ("convoy/sandbox", "yes");
 
+/// The label of a node whose machine may vanish with its disk at any time, and its value.
+pub const EPHEMERAL_LABEL: (&str, &str) = ("convoy/ephemeral", "yes");
+
 /// A job can preempt (shrink or pause) jobs of lower priority.
 #[derive(
     Clone,

@@ -227,8 +227,8 @@ pub struct CheckpointSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000_000))]
     pub every_steps: Option<u32>,
-    /// Minutes after any checkpoint until the next, at most; may have decimals. It changes no
-    /// result. Default: none.
+    /// The most minutes between two checkpoints, such as 10 or 0.5. It changes no result. Default:
+    /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.001, max = 100_000.0))]
     pub every_minutes: Option<f64>,

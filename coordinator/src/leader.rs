@@ -66,7 +66,7 @@ use coordinators::Coordinators;
 use copies::Copies;
 pub(crate) use copies::{
     CheckpointRef, CopyOutcome, CopyReport, CopySource, ExpectedCopy, KeepCopy, SyncBucket,
-    SyncResult,
+    SyncResult, SyncedBucket,
 };
 use decide::RoundTask;
 pub(crate) use error::LeaderError;
@@ -123,8 +123,8 @@ pub(crate) struct Leader<L> {
     failure: FatalErrorHandler,
     timings: Timings,
     clock: LeaderClock,
-    /// See [`LeaderParams::is_ephemeral`].
-    is_ephemeral: bool,
+    /// See [`LeaderParams::is_single_run`].
+    is_single_run: bool,
     /// Set when something changed that calls for a new round: a pass over all jobs and sessions.
     /// Heartbeats don't set it.
     needs_round: bool,
@@ -147,7 +147,7 @@ pub(crate) struct LeaderParams<L> {
     pub(crate) shutdown_stops_agents: bool,
     /// Whether the cluster lasts only as long as a `convoy run`. Then no job waits for a node to be
     /// added or repaired, and a checkpoint with a single copy causes no warning.
-    pub(crate) is_ephemeral: bool,
+    pub(crate) is_single_run: bool,
     pub(crate) failure: FatalErrorHandler,
     /// Receives the number of the newest cluster event, on followers too.
     pub(crate) newest_event: watch::Sender<u64>,
@@ -234,7 +234,7 @@ impl<L: Log> Leader<L> {
             failure: params.failure,
             clock: LeaderClock::new(ms(timings.tick)),
             timings,
-            is_ephemeral: params.is_ephemeral,
+            is_single_run: params.is_single_run,
             needs_round: false,
             round: VecDeque::new(),
             next_round_at: MonotonicTime::default(),
@@ -369,6 +369,7 @@ impl<L: Log> Leader<L> {
         }
         self.copies.sweep(&self.cluster, &self.sessions, now);
         self.sweep_uploads();
+        self.forget_ephemeral_nodes();
         if self.verifies_copies() {
             self.copies
                 .inventory
@@ -379,7 +380,7 @@ impl<L: Log> Leader<L> {
     }
 
     fn verifies_copies(&self) -> bool {
-        !self.is_ephemeral && self.cluster.version() >= ClusterVersion::COPY_VERIFICATION
+        !self.is_single_run && self.cluster.version() >= ClusterVersion::COPY_VERIFICATION
     }
 
     /// This coordinator's copy of the replicated state.

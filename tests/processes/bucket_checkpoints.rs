@@ -3,6 +3,7 @@
 use std::fs;
 
 use convoy_stores::mock::{MockBucket, WriteFault};
+use harness::python::ScriptJob;
 use harness::{Run, TestBench};
 
 const RUN: &str = "run tiny.toml --workers 1 --resume-or-start";
@@ -35,7 +36,8 @@ pub(crate) fn expect_exit(
 /// Marks the only job in the bucket, as a continuation does that waits in a cluster's queue.
 fn expect_queued_continuation_to_block_removal(bucket: &MockBucket, bench: &TestBench) {
     let keys = bucket.keys();
-    let (folder, _) = keys[0].split_once("/record-").unwrap();
+    let record = keys.iter().find_map(|key| key.split_once("/record-"));
+    let (folder, _) = record.unwrap();
     bucket.put(&format!("{folder}/continued-17"), Vec::new());
     let remove = "rm s3://b/runs/tiny-1 --unfinished";
     expect_exit(bucket, bench, remove, 1, "tiny-1 after step 17");
@@ -133,6 +135,64 @@ fn expect_removal_to_keep_what_job_2_may_need(bucket: &MockBucket, bench: &TestB
     for (key, bytes) in inherited.into_iter().chain(records) {
         bucket.put(&key, bytes);
     }
+}
+
+/// Copies the folder of job 1, as if another machine had continued it and trained further.
+fn add_duplicate_run(bucket: &MockBucket) {
+    for key in bucket.keys() {
+        let copy = key.replace("tiny-1.", "tiny-7.");
+        let copy = copy.replace("step-00", "step-09");
+        if !key.contains("/record-") {
+            bucket.put(&copy, bucket.get(&key).unwrap());
+        }
+    }
+}
+
+#[test]
+fn old_disk_that_returns_notices_the_run_that_came_further() {
+    let (bucket, bench) = (MockBucket::start(), machine());
+    let endless = format!("{RUN} --set training.epochs=10000");
+    let pause = format!("{endless} --pause-after-epoch 1");
+    expect_exit(&bucket, &bench, &pause, 0, "");
+    add_duplicate_run(&bucket);
+    let mut command = bench.command(&endless);
+    command.envs(bucket.variables());
+    let mut run = Run::start(command, bench.folder.path());
+    run.wait_for_line_with("another run continues the same training, in s3://b/runs/tiny-7.");
+}
+
+#[test]
+#[ignore = "long"]
+fn long_machine_without_any_file_continues_a_script_by_its_address() {
+    let (Some(mut first), Some(mut second)) = (ScriptJob::tiny(""), ScriptJob::new("")) else {
+        return;
+    };
+    let bucket = MockBucket::start();
+    for job in [&mut first, &mut second] {
+        let variables = bucket.variables().into_iter();
+        job.variables
+            .extend(variables.map(|(name, value)| (name, value.into())));
+    }
+    let run = "run train.toml --workers 1 --set checkpoints.folder=s3://b/runs --set env.TEAM=a";
+    first.expect(&format!("{run} --pause-after-epoch 1"), 0, &[]);
+    for file in ["train.py", "train.toml"] {
+        fs::remove_file(second.path(file)).unwrap();
+    }
+    let resume = "run s3://b/runs/train-1 --workers 1";
+    second.expect(resume, 2, &["add --resume"]);
+    second.expect(&format!("{resume} --resume"), 1, &["had TEAM"]);
+    let resume = format!("{resume} --resume --set env.TEAM=a");
+    second.expect(&resume, 1, &["add --trust"]);
+    let changed = format!("{resume} --trust --set training.seed=5");
+    second.expect(&changed, 1, &["convoy fork s3://b/runs/train-1"]);
+    second.expect(&format!("{resume} --trust"), 0, &["continues job train-1"]);
+    second.expect("audit train-2", 0, &["4 of 4 proven"]);
+    second.expect(&resume, 1, &["train-2", "has finished"]);
+    first.expect(&format!("{run} --resume"), 0, &[]);
+    assert_eq!(
+        second.bench.weights("train-2"),
+        first.bench.weights("train-1")
+    );
 }
 
 #[test]

@@ -88,7 +88,7 @@ fn run_uploads_its_last_step_after_a_notice_although_the_machine_shuts_down() {
 }
 
 #[test]
-fn agent_hands_over_its_job_and_exits_after_a_notice() {
+fn agent_hands_over_its_job_after_a_notice_and_is_forgotten() {
     let mut site = start_site(&[], ENDLESS_EPOCHS);
     let metadata = Metadata::start();
     let mut command = Command::new(binary("convoy-agent"));
@@ -110,4 +110,7 @@ fn agent_hands_over_its_job_and_exits_after_a_notice() {
     assert!(agent.log().contains(NOTICE), "{}", agent.last_lines());
     let job = site.wait_for_job("photos-1", "training on the other node", is_training);
     assert_eq!(job["goodput"]["rework_seconds"], 0.0, "{job}");
+    eventually("the node is forgotten", || {
+        site.json("nodes")["nodes"].as_array().unwrap().len() == 1
+    });
 }

@@ -1,32 +1,29 @@
 //! Finds the jobs whose checkpoints are in a bucket, to show or to continue them. Requests block.
 
+mod lineage;
+
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
 use convoy_bucket::{CheckpointBucket, JobFolder, slices_digest};
-use convoy_client::JobsClient;
-use convoy_common::bucket::DATA_ANNOTATION;
 use convoy_common::ids::JobId;
+use convoy_common::inputs::{InputKind, Pins};
 use convoy_common::redaction::masked_spec;
-use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::{JobSpec, WeightsSource};
-use convoy_common::units::short_list;
 use convoy_coordinator::backup::Backup;
-use convoy_coordinator::{Checkpoint, JobRecord, decode_record, encode_record};
-use convoy_data::DataSource;
-use convoy_inputs::FileList;
-use convoy_output::eprint_line;
+use convoy_coordinator::{Checkpoint, JobRecord, decode_record};
 
+pub use self::lineage::Lineage;
 use crate::archive::Archive;
 
 /// A job of which a bucket has a record.
+#[derive(Clone)]
 pub struct StoredJob {
     /// The job's folder in the bucket.
     folder: String,
     pub address: String,
-    /// Lists only complete checkpoints, with their addresses.
+    /// Lists only complete checkpoints, with their addresses, and the inputs to take over.
     pub record: JobRecord,
 }
 
@@ -87,6 +84,24 @@ impl ListedJob {
         jobs.pop().context("the job has uploaded no checkpoint")
     }
 
+    /// The job that has come furthest, of this one and those that continue it or that it continues.
+    pub fn read_furthest(&self) -> anyhow::Result<StoredJob> {
+        let own = self.read()?;
+        let may_be_related = |other: &JobFolder| {
+            other
+                .began_unix_ms
+                .is_none_or(|began| Some(began) == own.record.began_unix_ms)
+        };
+        let jobs = stored_jobs(&self.bucket, &self.name, &self.folders, &may_be_related)?;
+        Ok(own.furthest_among(jobs))
+    }
+
+    /// All jobs with the same name.
+    #[must_use]
+    pub fn folders(&self) -> &[JobFolder] {
+        &self.folders
+    }
+
     /// A checkpoint that a successor of this job needs, and that no folder would have once those
     /// with the addresses `removed` are gone.
     pub fn checkpoint_needed_by_successor(
@@ -133,7 +148,13 @@ impl ListedJob {
                     }));
                 }
             }
+            let other_inputs = other.pins();
+            let has_inputs = own
+                .pins()
+                .keys()
+                .all(|kind| other_inputs.contains_key(kind));
             has_successor_uploaded |= other.last_step().is_some_and(|last| last >= continued_step)
+                && (has_inputs || other.has_final_model())
                 && own_start.is_none_or(|start| start == other_job.record.began_unix_ms);
         }
         Ok((!has_successor_uploaded).then_some(NeededCheckpoint {
@@ -210,6 +231,7 @@ pub fn is_same_job(json: &str, spec: &JobSpec, folder: &Path) -> bool {
         }
         spec.checkpoints.folder = folder.to_owned();
         spec.checkpoints.bucket = None;
+        spec.checkpoints.every_minutes = None;
         spec.elastic.spares = 0;
         spec.elastic.step_timeout_s = 0;
         Some(spec)
@@ -229,6 +251,7 @@ impl StoredJob {
         };
         let mut record = decode_record(&bytes).map_err(anyhow::Error::msg)?;
         locate_checkpoints(&mut record, bucket, &folder.name, all);
+        record.inputs = folder.pins();
         record.is_finished &= record.checkpoints.iter().any(|entry| entry.key.last);
         Ok(Some(Self {
             folder: folder.name.clone(),
@@ -252,126 +275,45 @@ impl StoredJob {
         let Some(other) = jobs.last().map(|job| job.address.clone()) else {
             return Ok(None);
         };
-        let same = jobs
-            .into_iter()
-            .rfind(|job| is_same_job(&job.record.spec_json, spec, folder));
+        let is_same = |job: &&Self| is_same_job(&job.record.spec_json, spec, folder);
+        let same = jobs.iter().rfind(is_same).cloned().map(|job| {
+            let mut job = job.furthest_among(jobs);
+            // The spec's own code and weights are used. Data that were listed anew would have the
+            // objects that were added since.
+            job.record.inputs.retain(|kind, _| *kind == InputKind::Data);
+            job
+        });
         same.map(Some).with_context(|| {
             format!("{other} can't be resumed: it began with another spec than this one; undo the changes, choose another name, or continue with the changes by `convoy fork {other} --set KEY=VALUE`")
         })
     }
 
-    /// Names the streamed objects that may keep this job from being continued. Its record has only
-    /// a hash of their versions, so the error of its successor can't name them.
-    fn newer_objects_warning(&self, spec: &JobSpec) -> Option<String> {
-        let began = UNIX_EPOCH.checked_add(Duration::from_millis(self.record.began_unix_ms?))?;
-        let data = DataSource::new(spec, Path::new("/"))?;
-        // The nodes may have other credentials.
-        let objects = data.objects_written_after(began).ok()?;
-        (!objects.is_empty()).then(|| {
-            format!(
-                "warning: objects of the data were written after the job began: {}. It fails if they are new or have new ETags; then `convoy fork {}` continues with the current data",
-                short_list(&objects),
-                self.address
-            )
-        })
+    /// The furthest job of the same training. `jobs` are sorted by [`stored_jobs`]. If it was lost
+    /// before it had uploaded some input, it gets that of a predecessor.
+    fn furthest_among(self, mut jobs: Vec<Self>) -> Self {
+        let began = self.record.began_unix_ms;
+        jobs.retain(|job| began.is_some() && job.record.began_unix_ms == began);
+        let inputs = Pins::from_iter(jobs.iter().flat_map(|job| job.record.inputs.clone()));
+        let Some(mut furthest) = jobs.pop() else {
+            return self;
+        };
+        furthest.record.inputs = inputs;
+        furthest
+    }
+
+    /// The job's spec, in which the values of `[env]` are masked.
+    pub fn masked_spec(&self) -> anyhow::Result<JobSpec> {
+        let mut spec = JobSpec::from_masked_json(&self.record.spec_json)?;
+        // The folder may have been copied from another bucket.
+        let root = self.address.rsplit_once('/').map(|(root, _)| root);
+        spec.checkpoints.bucket = root.map(str::to_owned);
+        Ok(spec)
     }
 
     /// Starts a coordinator that shows this job.
     pub async fn open(&self) -> anyhow::Result<Archive> {
-        let mut spec = JobSpec::from_masked_json(&self.record.spec_json)?;
-        // The values are masked, and the folder may have been copied from another bucket.
+        let mut spec = self.masked_spec()?;
         spec.env.clear();
-        spec.checkpoints.bucket = self
-            .address
-            .rsplit_once('/')
-            .map(|(root, _)| root.to_owned());
         Archive::start(vec![Backup::from_record(self.record.clone(), &spec)?], None).await
-    }
-}
-
-/// What a job with a bucket is submitted with. The default is for any other job.
-#[derive(Default)]
-pub struct Lineage {
-    /// Of the job to continue; empty for a new start.
-    record: Vec<u8>,
-    data_digest: Option<String>,
-}
-
-impl Lineage {
-    /// `data` are the job's data files, if this machine has them. Checks that `earlier` had the
-    /// same, and protects its checkpoints from its own retention.
-    pub fn new(
-        spec: &JobSpec,
-        earlier: Option<StoredJob>,
-        data: Option<FileList>,
-    ) -> anyhow::Result<Self> {
-        let mut data_digest = data.map(|list| {
-            let mut hasher = blake3::Hasher::new();
-            for content in list.entries().filter_map(|(_, entry)| entry.kind.content()) {
-                hasher.update(&content.digest.0);
-            }
-            hasher.finalize().to_string()
-        });
-        let mut record = Vec::new();
-        if let Some(job) = &earlier {
-            let newest = job.record.checkpoints.last().with_context(|| {
-format!("{} has lost all its checkpoints: restore them, or start over without --resume-or-start", job.address)
-})?;
-            if let Some(before) = &job.record.data_digest {
-                let now = data_digest.get_or_insert_with(|| before.clone());
-                ensure!(
-                    *now == *before,
-                    "{0} can't be resumed: it began with other data than these; restore them, choose another name, or, if they have as many samples, continue with these by `convoy fork {0}`",
-                    job.address
-                );
-            }
-            let (id, step) = (&job.record.id, newest.key.step);
-            let bucket = CheckpointBucket::for_spec(spec)?;
-            bucket.mark_continued(&job.folder, step)?;
-            // If the job is alive, its retention may have come before the mark.
-            let mut marked = job.record.clone();
-            locate_checkpoints(
-                &mut marked,
-                &bucket,
-                &job.folder,
-                &bucket.list(&format!("{}-", spec.name))?,
-            );
-            ensure!(
-                marked
-                    .checkpoints
-                    .iter()
-                    .any(|entry| entry.key.step == step),
-                "{} is still running, and has just deleted step {step}: stop it, or try again",
-                job.address
-            );
-            eprint_line(format_args!(
-                "continues job {id} after step {step}, from {}",
-                job.address
-            ));
-            job.newer_objects_warning(spec).iter().for_each(eprint_line);
-            record = encode_record(&marked)?;
-        } else if let (Some(address), None) = (&spec.checkpoints.bucket, &spec.fork) {
-            eprint_line(format_args!("begins anew, with checkpoints in {address}"));
-        }
-        Ok(Self {
-            record,
-            data_digest,
-        })
-    }
-
-    pub async fn submit(
-        &self,
-        jobs: &JobsClient,
-        spec_json: String,
-        workers: u32,
-        request: &JobRequest,
-    ) -> anyhow::Result<JobId> {
-        let job = jobs
-            .submit_continuing(spec_json, workers, request, &self.record)
-            .await?;
-        if let Some(digest) = &self.data_digest {
-            jobs.annotate(&job, DATA_ANNOTATION, Some(digest)).await?;
-        }
-        Ok(job)
     }
 }

@@ -34,6 +34,7 @@ use std::time::Instant;
 use anyhow::Context;
 use convoy_cli::display::Screen;
 use convoy_cli::failure::UsageError;
+use convoy_cli::summary::RunSummary;
 use convoy_cli::{Interrupts, block_on, result_file, summary};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
@@ -73,6 +74,7 @@ pub fn run(
         work_dir: &options.work_dir,
     };
     let mut launch = launch_config(options, &flags)?;
+    launch.is_ephemeral = options.is_ephemeral();
     let is_secondary = launch.is_secondary_task();
     let startup_reporter = reporter.with_summary_file_if(!is_secondary);
     if let Some(file) = startup_reporter.summary_file {
@@ -98,10 +100,7 @@ pub fn run(
         }
         // A script that is rerun or requeued must not train a finished job again.
         if options.resume_or_start {
-            finished_summary = finished::newest_summary(file, &options.work_dir);
-            if matches!(finished_summary, Ok(None)) {
-                finished_summary = uploads::finished_summary(options, file);
-            }
+            finished_summary = summary_if_finished(options, file);
         } else if local_workers.is_none() {
             finished_summary = Ok(finished::summary_before_requeue(file, &options.work_dir));
         }
@@ -124,6 +123,19 @@ pub fn run(
             ControlFlow::Break(code) => Ok(code),
         }
     })
+}
+
+/// The summary of the job that `--resume-or-start` means, from the work folder or the bucket.
+fn summary_if_finished(
+    options: &RunOptions,
+    file: &SpecFile,
+) -> anyhow::Result<Option<RunSummary>> {
+    if options.may_resume_locally()
+        && let Some(summary) = finished::newest_summary(file, &options.work_dir)?
+    {
+        return Ok(Some(summary));
+    }
+    uploads::finished_summary(options, file)
 }
 
 fn launch_config(options: &RunOptions, flags: &LaunchFlags<'_>) -> anyhow::Result<LaunchConfig> {

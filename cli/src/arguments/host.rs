@@ -64,6 +64,9 @@ pub(crate) struct JoinArguments {
     /// Train on CPUs even if this host has GPUs.
     #[arg(long)]
     pub(crate) no_gpus: bool,
+    /// This host may vanish with its disk, as a spot machine does; the cluster then forgets it.
+    #[arg(long)]
+    pub(crate) ephemeral: bool,
     /// A folder or URL prefix that jobs of users with the member role may use on this node; can be
     /// repeated.
     #[arg(long = "member-folder", value_name = "FOLDER")]

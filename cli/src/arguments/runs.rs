@@ -15,10 +15,15 @@ use crate::job_locator::{JobLocator, JobSource};
 use crate::spec_source::SpecSource;
 use crate::trust::TrustFlag;
 
+const RUN_SPEC_HELP: &str = "The job spec, a TOML file; relative paths in it are resolved against its folder. With --resume, also a job in a bucket: s3://BUCKET/FOLDER/JOB";
+
 #[derive(Debug, Parser)]
+#[command(mut_arg("path", |argument| argument.help(RUN_SPEC_HELP)))]
 pub(crate) struct RunArguments {
     #[command(flatten)]
     pub(crate) spec: SpecSource,
+    #[command(flatten)]
+    pub(crate) trust: TrustFlag,
     /// Send the job to this tracker, by `convoy track` in the background.
     #[arg(long, value_name = "TRACKER")]
     pub(crate) track: Option<Tracker>,

@@ -1,5 +1,7 @@
 //! `convoy run`: reads the spec and hands it to [`convoy_launch`].
 
+mod from_bucket;
+
 use std::process::ExitCode;
 use std::sync::mpsc::{self, RecvTimeoutError::Timeout};
 use std::time::Duration;
@@ -7,6 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 use convoy_cli::result_file;
 use convoy_cli::spec_file::Workload;
+use convoy_common::bucket::is_bucket;
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
 use convoy_launch::run::{RunOptions, SpecFile};
@@ -17,17 +20,20 @@ use crate::arguments::RunArguments;
 use crate::job_locator::JobLocator;
 use crate::shards::{self, ShardContext, TargetWorkers};
 use crate::spec_source::SpecSource;
+use crate::trust::TrustFlag;
 
 const ID_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) fn run(arguments: &mut RunArguments) -> anyhow::Result<ExitCode> {
     let RunArguments {
         spec,
+        trust,
         track,
         options,
     } = arguments;
+    options.names_stored_job = spec.path.to_str().is_some_and(is_bucket);
     let Some(tracker) = *track else {
-        return launch(spec, options, None);
+        return launch(spec, *trust, options, None);
     };
     let exporter = Exporter::for_run(tracker, options);
     // A file of its own is never stale, and on several nodes only the founder gets one.
@@ -52,7 +58,7 @@ pub(crate) fn run(arguments: &mut RunArguments) -> anyhow::Result<ExitCode> {
                 }
             }
         });
-        launch(spec, options, Some(exporter))
+        launch(spec, *trust, options, Some(exporter))
     });
     exporter.finish();
     result
@@ -60,12 +66,17 @@ pub(crate) fn run(arguments: &mut RunArguments) -> anyhow::Result<ExitCode> {
 
 fn launch(
     spec: &SpecSource,
+    trust: TrustFlag,
     options: &RunOptions,
     exporter: Option<&Exporter>,
 ) -> anyhow::Result<ExitCode> {
     let read_spec = || {
         exporter.map_or(Ok(()), Exporter::check)?;
+        if options.names_stored_job {
+            return from_bucket::read(&spec.path.to_string_lossy(), spec, trust, options);
+        }
         Ok(SpecFile {
+            stored: None,
             spec: spec.read(&JobLocator::for_work_dir(&options.work_dir))?,
             folder: spec.folder()?,
             warning: spec.ranking_warning(&[]),

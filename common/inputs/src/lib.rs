@@ -10,6 +10,7 @@
 //! **Absent:** sockets, runtimes, data formats.
 
 mod batches;
+mod bundle;
 mod code;
 mod error;
 mod lease;
@@ -23,6 +24,7 @@ mod tests;
 mod writer;
 
 pub use batches::{BATCH_BYTES, Batch, MissingFiles, Span};
+pub use bundle::BundleReader;
 pub use code::{CodeFiles, StagedCode};
 pub use convoy_common::inputs::Digest;
 pub use error::InputError;

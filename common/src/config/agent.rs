@@ -15,6 +15,7 @@ use crate::document::{self, Document, Finding, file_path};
 use crate::ids::NodeId;
 use crate::limits::{MAX_COORDINATORS, MAX_SLOTS};
 use crate::listen::ListenPolicy;
+use crate::scheduling::EPHEMERAL_LABEL;
 
 /// Upper bound for timeouts; a longer one is probably a mistake.
 const HOUR_MS: u64 = 3_600_000;
@@ -164,6 +165,12 @@ pub struct AgentConfig {
     #[schemars(with = "SpotCloud")]
     #[garde(skip)]
     pub spot: Option<SpotCloud>,
+    /// The machine may vanish with its disk. Other nodes keep copies of its files, and the cluster
+    /// forgets it once it is gone. `spot` implies this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub ephemeral: bool,
     /// Milliseconds that the coordinators may be unreachable before the workers are terminated.
     #[serde(default = "default_coordinator_timeout_ms")]
     #[garde(range(max = HOUR_MS))]
@@ -259,12 +266,23 @@ impl Document for AgentConfig {
             self.data_port_range,
             self.slots.unwrap_or(1),
         ));
-        findings.extend(rules::check_labels(&self.labels));
+        findings.extend(rules::check_labels(&self.all_labels()));
         findings
     }
 }
 
 impl AgentConfig {
+    /// `labels`, and the one that marks an ephemeral node.
+    #[must_use]
+    pub fn all_labels(&self) -> BTreeMap<String, String> {
+        let mut labels = self.labels.clone();
+        if self.ephemeral || self.spot.is_some() {
+            let (name, value) = EPHEMERAL_LABEL;
+            labels.insert(name.to_owned(), value.to_owned());
+        }
+        labels
+    }
+
     /// Parses and validates TOML. `file_name` is only for messages.
     ///
     /// # Errors

@@ -101,7 +101,7 @@ impl<D: Disk> Coordinator<D> {
             introduction: introduction.clone(),
             timings,
             shutdown_stops_agents: false,
-            is_ephemeral: false,
+            is_single_run: false,
             failure: FatalErrorHandler::Notify(failures),
             newest_event,
             accounts,

@@ -103,7 +103,7 @@ impl Components {
             introduction: started.introduction,
             timings: settings.timings.clone(),
             shutdown_stops_agents: settings.shutdown_stops_agents,
-            is_ephemeral: settings.first_job.is_some(),
+            is_single_run: settings.first_job.is_some(),
             failure: on_failure.clone(),
             newest_event,
             accounts,

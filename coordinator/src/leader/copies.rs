@@ -2,6 +2,7 @@
 //! to delete the obsolete ones that no worker is left to delete. The bytes go from node to node,
 //! never through the coordinator.
 
+mod ephemeral_nodes;
 mod garbage;
 mod inventory;
 mod status;
@@ -24,10 +25,11 @@ use convoy_state_machine::{Cluster, Command};
 use super::AgentDirective;
 use super::planner::Planner;
 use super::sessions::{SessionId, Sessions};
+use ephemeral_nodes::LostEphemeralNodes;
 pub(crate) use inventory::ExpectedCopy;
 use inventory::Inventory;
 use uploads::Uploads;
-pub(crate) use uploads::{SyncBucket, SyncResult};
+pub(crate) use uploads::{SyncBucket, SyncResult, SyncedBucket};
 
 /// The number of backlog jobs checked per sweep. Bounded, because Raft shares this thread.
 const SWEEP_JOBS: usize = 64;
@@ -89,6 +91,7 @@ pub(super) struct Copies {
     planner: Planner<(JobId, StepIndex), CopyOrder>,
     pub(super) inventory: Inventory,
     uploads: Uploads,
+    lost_ephemeral_nodes: LostEphemeralNodes,
     /// The numbers of all jobs that lack a copy. May also contain jobs that don't.
     backlog: BTreeSet<u64>,
     /// The job number at which the next sweep of the backlog begins.
@@ -135,9 +138,15 @@ impl Copies {
     }
 
     /// Call when a node has joined, left or changed its offer.
-    pub(super) fn on_node_changed(&mut self, node: &NodeId) {
+    pub(super) fn on_node_changed(&mut self, node: &NodeId, cluster: &Cluster) {
         self.planner.clear_failures();
         self.backlog.extend(self.inventory.jobs_on(node));
+        // This may be the first stable node that can copy their checkpoints.
+        if !cluster.is_ephemeral_node(node) {
+            for (id, _) in cluster.nodes().filter(|(_, other)| other.is_ephemeral()) {
+                self.backlog.extend(self.inventory.jobs_on(id));
+            }
+        }
     }
 
     /// Checks the next part of the backlog and repairs ended jobs. Open jobs are repaired through

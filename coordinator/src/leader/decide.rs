@@ -83,7 +83,7 @@ impl<L: Log> Leader<L> {
                         &self.cluster,
                         &mut self.sessions,
                         now,
-                        self.is_ephemeral,
+                        self.is_single_run,
                     );
                 }
                 Some(RoundTask::SendToAgent(node)) => self.send_desired_workers(&node),

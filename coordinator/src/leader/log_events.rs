@@ -162,7 +162,7 @@ impl<L: Log> Leader<L> {
                 .for_each(|job| self.copies.on_job_changed(job));
         }
         if let Some(node) = &effects.node {
-            self.copies.on_node_changed(node);
+            self.copies.on_node_changed(node, &self.cluster);
             let has_changed = *result == Ok(Outcome::Done);
             self.inputs.on_node_command(node, has_changed);
             // When a drain begins, verify the copies that will remain. A repeated request

@@ -193,6 +193,7 @@ impl<L: Log> Leader<L> {
             self.job_copy_warning(job)
                 .into_iter()
                 .chain(self.bucket_warning(job))
+                .chain(self.duplicate_run_warning(job))
                 .chain(live.failed_starts_warning(job))
                 .chain(straggler_warning),
         );

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::JobId;
+use convoy_common::scheduling::EPHEMERAL_LABEL;
 use serde::{Deserialize, Serialize};
 
 use crate::text::truncate_reason;
@@ -124,6 +125,20 @@ impl Node {
     #[must_use]
     pub fn is_in_service(&self) -> bool {
         self.is_alive() && self.drain_reason().is_none()
+    }
+
+    /// Whether its machine may vanish with its disk at any time. Other nodes are *stable*.
+    #[must_use]
+    pub fn is_ephemeral(&self) -> bool {
+        let (name, value) = EPHEMERAL_LABEL;
+        self.offer.labels.get(name).is_some_and(|own| own == value)
+    }
+
+    /// Whether its disk is about to go, so that other nodes need its files. A stable node whose
+    /// agent only shuts down keeps its disk.
+    #[must_use]
+    pub fn needs_evacuation(&self) -> bool {
+        self.drained.is_some() || (self.leaving.is_some() && self.is_ephemeral())
     }
 
     /// Why the node is draining, if it is: its workers leave and no new ones are placed.

@@ -168,6 +168,8 @@ impl ClusterVersion {
     pub const WORKER_RESTARTS: Self = Self(7);
     /// Jobs record the values that their scripts log.
     pub const LOGGED_VALUES: Self = Self(7);
+    /// A job that continues another from a bucket can take over its inputs.
+    pub const INHERITED_INPUTS: Self = Self(7);
 }
 
 impl Default for ClusterVersion {

@@ -73,6 +73,9 @@ pub(crate) struct Arguments {
     /// Drain this node as soon as its cloud gives notice of reclaiming it: aws, azure or gcp.
     #[arg(long, value_name = "CLOUD")]
     spot: Option<SpotCloud>,
+    /// This machine may vanish with its disk, and is forgotten once it is gone. --spot implies it.
+    #[arg(long)]
+    ephemeral: bool,
     /// Milliseconds the coordinators may be unreachable before they are considered gone and the
     /// workers are stopped. Should exceed the time of a process restart.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(..=HOUR_MS))]
@@ -120,7 +123,7 @@ pub(crate) struct RunAccess {
 }
 
 /// The flags that a configuration file replaces.
-const CONFIG_FLAGS: [&str; 17] = [
+const CONFIG_FLAGS: [&str; 18] = [
     "coordinator",
     "node_id",
     "slots",
@@ -133,6 +136,7 @@ const CONFIG_FLAGS: [&str; 17] = [
     "stop_grace_ms",
     "drain_s",
     "spot",
+    "ephemeral",
     "coordinator_timeout_ms",
     "credentials",
     "cluster_key",
@@ -190,6 +194,7 @@ impl Arguments {
             stop_grace_ms: self.stop_grace_ms,
             drain_s: self.drain_s,
             spot: self.spot,
+            ephemeral: self.ephemeral,
             coordinator_timeout_ms: self.coordinator_timeout_ms,
             credentials: self.credentials,
             cluster_key: self.cluster_key,

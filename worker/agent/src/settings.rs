@@ -138,7 +138,7 @@ pub(crate) fn warn_of_ineffective(config: &AgentConfig, may_have_cgroups: bool) 
 }
 
 fn hello(config: &AgentConfig, context: &WorkerContext, advertised: IpAddr) -> v1::AgentHello {
-    let mut labels = config.labels.clone();
+    let mut labels = config.all_labels();
     // Add the GPU model as a label, unless the configuration sets it or the labels are at their
     // limit.
     if let Some(model) = context.gpus.model()

@@ -4,6 +4,8 @@
 //! JOB.TOKEN/step-00001170-e2-g3-DIGEST/   slices, then manifest.json; `-final` marks the model
 //! JOB.TOKEN/record-TERM-COUNTER           the job's history; the last name is the newest
 //! JOB.TOKEN/provisional-record            stands in for the first record until that is written
+//! JOB.TOKEN/input-KIND-DIGEST             code, a network, weights or the list of streamed data
+//! JOB.TOKEN/began-UNIX_MS                 the same for all jobs that continue one another
 //! JOB.TOKEN/continued-STEP                another job needs the checkpoints up to this step
 //! ```
 //!
@@ -11,6 +13,7 @@
 //! object. A manifest is written only after the bucket has listed each slice with its size. A
 //! checkpoint is deleted only after a later one and a record of that are complete.
 
+mod inputs;
 mod listing;
 #[cfg(test)]
 mod tests;
@@ -22,14 +25,15 @@ use std::hash::{BuildHasher, RandomState};
 use anyhow::{Context, bail, ensure};
 use convoy_cleanup::KeepCheckpoints;
 use convoy_common::bucket::MAX_RECORD_BYTES;
-use convoy_common::ids::{Attempt, StepIndex};
+use convoy_common::ids::{Attempt, JobId, StepIndex};
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
 use convoy_stores::{
     BucketWriter, Deletion, Environment, Remote, RemoteFile, StoreError, UploadOptions,
 };
 
-use listing::{CONTINUED_PREFIX, CheckpointName, RECORD_PREFIX};
+pub use inputs::keeps_input;
+use listing::{BEGAN_PREFIX, CONTINUED_PREFIX, CheckpointName, RECORD_PREFIX};
 pub use listing::{JobFolder, folder_name, slices_digest};
 
 /// The generations of checkpoints, by step.
@@ -111,6 +115,14 @@ impl CheckpointBucket {
         }
     }
 
+    /// The folders of all jobs with the same name as `job`.
+    pub fn list_same_name(&self, job: &JobId) -> anyhow::Result<Vec<JobFolder>> {
+        let (name, _) = job.as_str().rsplit_once('-').unwrap_or_default();
+        let mut folders = self.list(&format!("{name}-"))?;
+        folders.retain(|folder| folder.number(name).is_some());
+        Ok(folders)
+    }
+
     /// The objects in the folder of one job.
     pub fn folder(&self, name: &str) -> anyhow::Result<JobFolder> {
         Ok(self.list(&format!("{name}/"))?.pop().unwrap_or_default())
@@ -178,6 +190,15 @@ impl CheckpointBucket {
         self.put(&format!("{folder}/{CONTINUED_PREFIX}{step}"), &[])
     }
 
+    /// Notes when the training of the job in `folder` began, so that other jobs that continue the
+    /// same training can recognise it without reading its record.
+    pub fn mark_began(&self, folder: &JobFolder, unix_ms: u64) -> anyhow::Result<()> {
+        if folder.began_unix_ms.is_some() {
+            return Ok(());
+        }
+        self.put(&format!("{}/{BEGAN_PREFIX}{unix_ms}", folder.name), &[])
+    }
+
     /// The newest record in the folder, if it has one.
     pub fn read_record(&self, folder: &JobFolder) -> anyhow::Result<Option<Vec<u8>>> {
         let Some(file) = folder.newest_record() else {
@@ -234,6 +255,7 @@ impl CheckpointBucket {
                 deleted.extend_from_slice(files);
             }
         }
+        deleted.extend(listed.inputs.iter().map(|input| input.file.clone()));
         if kept.is_empty() {
             deleted = [listed.all_records(), deleted, listed.marks.clone()].concat();
         }

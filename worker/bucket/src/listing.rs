@@ -8,9 +8,12 @@ use convoy_common::ids::JobId;
 use convoy_common::owner::OwnerToken;
 use convoy_stores::RemoteFile;
 
+use crate::inputs::{StoredInput, parse_input_name};
+
 pub(crate) const RECORD_PREFIX: &str = "record-";
 pub(crate) const PROVISIONAL_RECORD: &str = "provisional-record";
 pub(crate) const CONTINUED_PREFIX: &str = "continued-";
+pub(crate) const BEGAN_PREFIX: &str = "began-";
 
 /// The objects of one job. All lists are sorted by name, which puts a manifest before its slices.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +27,9 @@ pub struct JobFolder {
     pub(crate) marks: Vec<RemoteFile>,
     /// The highest step from which another job continues this one.
     pub continued: Option<u64>,
+    /// See [`crate::CheckpointBucket::mark_began`]. Older releases did not write it.
+    pub began_unix_ms: Option<u64>,
+    pub(crate) inputs: Vec<StoredInput>,
 }
 
 /// The name of a checkpoint's folder. Sorts in the order of writing.
@@ -119,6 +125,11 @@ pub(crate) fn job_folders(files: Vec<RemoteFile>) -> Vec<JobFolder> {
         } else if let Some(step) = rest.strip_prefix(CONTINUED_PREFIX) {
             folder.continued = folder.continued.max(step.parse().ok());
             folder.marks.push(file);
+        } else if let Some(unix_ms) = rest.strip_prefix(BEGAN_PREFIX) {
+            folder.began_unix_ms = unix_ms.parse().ok();
+            folder.marks.push(file);
+        } else if let Some((kind, id)) = parse_input_name(rest) {
+            folder.inputs.push(StoredInput { kind, id, file });
         } else if rest.starts_with(RECORD_PREFIX) {
             folder.records.push(file);
         } else if rest == PROVISIONAL_RECORD {

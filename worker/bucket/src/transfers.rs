@@ -86,13 +86,10 @@ impl CheckpointBucket {
     /// same name, since a job inherits the checkpoints of the one that it continues.
     pub fn download(&self, manifest: &Manifest, local: &Path) -> anyhow::Result<()> {
         manifest.check().map_err(anyhow::Error::msg)?;
-        let prefix = manifest
-            .job
-            .as_str()
-            .trim_end_matches(|last: char| last.is_ascii_digit());
         let (digest, step) = (CheckpointName::from(manifest).digest, manifest.step);
         let mut result = Err(anyhow!("{} lacks step {step}", self.reader.address()));
-        for source in self.list(prefix)?.iter().filter_map(|job| job.find(digest)) {
+        let folders = self.list_same_name(&manifest.job)?;
+        for source in folders.iter().filter_map(|job| job.find(digest)) {
             result = result.or_else(|_| self.download_from(&source, manifest, local));
         }
         result

@@ -57,6 +57,8 @@ pub struct LaunchConfig {
     pub(super) address: Option<IpAddr>,
     pub(super) port: u16,
     pub(super) is_insecure: bool,
+    /// Whether this machine may vanish at any time.
+    pub(crate) is_ephemeral: bool,
 }
 
 impl LaunchConfig {
@@ -109,6 +111,7 @@ impl LaunchConfig {
                 .transpose()?,
             port: flags.port,
             is_insecure: flags.insecure,
+            is_ephemeral: false,
         }))
     }
 
@@ -124,6 +127,7 @@ impl LaunchConfig {
             address: None,
             port: flags.port,
             is_insecure: flags.insecure,
+            is_ephemeral: false,
         })
     }
 

@@ -333,6 +333,7 @@ fn build_hello(
         gpus: gpus.iter().map(|gpu| gpu.uuid.clone()).collect(),
         resources: TaskResources::measure(launch, &proposal.env),
         findings: proposal.findings,
+        is_ephemeral: launch.is_ephemeral,
         running: None,
     };
     Ok((hello, gpus))

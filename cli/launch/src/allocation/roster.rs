@@ -48,6 +48,8 @@ pub(super) struct Hello {
     #[serde(rename = "placement")]
     pub(super) resources: TaskResources,
     pub(super) findings: Vec<Finding>,
+    #[serde(default)]
+    pub(super) is_ephemeral: bool,
     /// Set to announce a running cluster to a rendezvous host that has restarted.
     pub(super) running: Option<Roster>,
 }
@@ -133,7 +135,7 @@ impl Roster {
             .map(|(hello, assignment)| assignment.slots / hello.slots_per_worker.max(1))
             .fold(0, u32::saturating_add);
         // The node with the best state to resume from comes first, and so becomes the founder.
-        members.sort_by_key(|(hello, _)| Reverse(hello.history.unfinished));
+        members.sort_by_key(|(hello, _)| (Reverse(hello.history.unfinished), hello.is_ephemeral));
         let resumed = members
             .first()
             .and_then(|(hello, _)| hello.history.unfinished);
@@ -151,6 +153,15 @@ impl Roster {
                 (reserve_job_number(newest.unwrap_or(0))?, 1)
             }
         };
+        if members
+            .first()
+            .is_some_and(|(hello, _)| !hello.is_ephemeral)
+        {
+            members.retain(|(hello, _)| !hello.is_ephemeral);
+        } else if let Some(others) = members.get_mut(1..) {
+            // The founder has a newer log than any stable node, and may vanish, so it needs peers.
+            others.sort_by_key(|(hello, _)| hello.is_ephemeral);
+        }
         // Choose the coordinators from the first node of each host: three, or else only one.
         let mut addresses = BTreeSet::new();
         members.retain(|(hello, _)| addresses.insert(hello.address));
@@ -249,6 +260,7 @@ mod tests {
             gpus: gpus.iter().map(|gpu| (*gpu).to_owned()).collect(),
             resources: TaskResources::default(),
             findings: Vec::new(),
+            is_ephemeral: false,
             running: None,
         }
     }
@@ -272,6 +284,21 @@ mod tests {
         assert_eq!(assignments[1].node.as_str(), "n1-2");
         let (four, _) = roster(&[1, 1, 2, 3, 4].map(|host| hello(host, &[])));
         assert_eq!(coordinators(&four), ["n1", "n2", "n3"]);
+    }
+
+    #[test]
+    fn ephemeral_nodes_are_coordinators_only_without_a_stable_one() {
+        for (stable, expected) in [
+            (&[][..], &["n1", "n2", "n3"][..]),
+            (&[4], &["n4"]),
+            (&[2, 4, 5], &["n2", "n4", "n5"]),
+        ] {
+            let hellos = [1, 2, 3, 4, 5].map(|host| Hello {
+                is_ephemeral: !stable.contains(&host),
+                ..hello(host, &[])
+            });
+            assert_eq!(coordinators(&roster(&hellos).0), expected);
+        }
     }
 
     #[test]

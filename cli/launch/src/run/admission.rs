@@ -43,7 +43,7 @@ pub(super) fn local(
     // Resume the newest unfinished run if the flags allow it. Otherwise it is only mentioned to the
     // user.
     let mut unfinished = job_number::newest_unfinished(name, work_dir, options.requested_job())?;
-    let resumed = unfinished.take_if(|_| options.may_resume());
+    let resumed = unfinished.take_if(|_| options.may_resume_locally());
     let is_resume = resumed.is_some();
     let reservation = match resumed {
         Some(run) => run,

@@ -21,7 +21,7 @@ pub(super) fn digest(setup: &RunSetup, hash_contents: bool) -> anyhow::Result<St
     if let Some(workload) = workload {
         hasher.update(&workload.fingerprint.index_hash);
     }
-    if !hash_contents {
+    if !hash_contents || setup.stored.is_some() {
         return Ok(hasher.finalize().to_string());
     }
     if let Some(WeightsSource::File(file)) = &setup.spec.model.init

@@ -70,6 +70,9 @@ fn code(prepared: &PreparedRun<'_>) -> Option<String> {
             "code: as it was when the job began, run by {python}; to continue with later edits, use `convoy fork {job}`"
         ));
     }
+    if prepared.setup.stored.is_some() {
+        return Some(format!("code: from the bucket, run by {python}"));
+    }
     let (files, bytes) = prepared.setup.code.as_ref()?.totals();
     Some(format!(
         "code: {} of {}, run by {python}",

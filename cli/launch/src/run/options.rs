@@ -37,6 +37,10 @@ pub struct RunOptions {
     /// azure or gcp.
     #[arg(long, value_name = "CLOUD")]
     pub spot: Option<SpotCloud>,
+    /// With --nnodes: this machine may vanish, so it runs a coordinator only if all machines may.
+    /// --spot implies it.
+    #[arg(long)]
+    pub ephemeral: bool,
     /// Address that the coordinator listens on; port 0 selects a free one.
     #[arg(long, default_value = "127.0.0.1:0")]
     pub listen: SocketAddr,
@@ -62,13 +66,26 @@ pub struct RunOptions {
     /// Print plain lines instead of a live display.
     #[arg(long)]
     pub plain: bool,
+    /// Whether the command names a job in a bucket instead of a spec.
+    #[arg(skip)]
+    pub names_stored_job: bool,
     #[command(flatten)]
     pub rendezvous: RendezvousFlags,
 }
 
 impl RunOptions {
-    pub(super) fn may_resume(&self) -> bool {
+    #[must_use]
+    pub fn may_resume(&self) -> bool {
         self.resume.is_some() || self.resume_or_start
+    }
+
+    /// A run in `--work-dir` may be far behind the job in a bucket that the command names.
+    pub(super) fn may_resume_locally(&self) -> bool {
+        self.may_resume() && !self.names_stored_job
+    }
+
+    pub(super) fn is_ephemeral(&self) -> bool {
+        self.ephemeral || self.spot.is_some()
     }
 
     /// The job of `--resume=JOB`.

@@ -54,7 +54,7 @@ pub(super) fn previous_runs(
     let requeued = launch.slurm.as_ref().filter(|step| step.restarts > 0);
     let should_resume = |run: &JobReservation| {
         let slurm_job = || read(work_dir, run.job())?.slurm_job;
-        options.may_resume() || requeued.is_some_and(|step| slurm_job() == Some(step.job))
+        options.may_resume_locally() || requeued.is_some_and(|step| slurm_job() == Some(step.job))
     };
     let run =
         job_number::all_unfinished(name, work_dir, options.requested_job())?.find(should_resume);
@@ -81,5 +81,5 @@ pub(super) fn resumes_rendezvous_run(options: &RunOptions, spec: &JobSpec) -> bo
     let run = job_number::newest_unfinished(&spec.name, work_dir, options.requested_job());
     let has_rendezvous_launch =
         |run: JobReservation| replica_folders(work_dir, run.job()).has_rendezvous_launch();
-    options.may_resume() && run.is_ok_and(|run| run.is_some_and(has_rendezvous_launch))
+    options.may_resume_locally() && run.is_ok_and(|run| run.is_some_and(has_rendezvous_launch))
 }

@@ -2,7 +2,7 @@
 //! they produce.
 
 use std::env::current_dir;
-use std::path::{PathBuf, absolute};
+use std::path::{Path, PathBuf, absolute};
 
 use anyhow::Context;
 use convoy_access::Access;
@@ -18,6 +18,7 @@ use convoy_process::python::{EXTENSION_FILE, find_python};
 use super::job_number::{self, JobReservation};
 use super::options::RunOptions;
 use crate::allocation::SlurmStep;
+use crate::bucket::StoredJob;
 
 /// A spec as it was read, with relative paths.
 pub struct SpecFile {
@@ -26,6 +27,8 @@ pub struct SpecFile {
     pub folder: PathBuf,
     /// A warning about the spec, for the description of the run.
     pub warning: Option<String>,
+    /// The job to continue, if the spec is from its record in a bucket.
+    pub stored: Option<StoredJob>,
 }
 
 /// The settings of a run that don't depend on its worker count or job number.
@@ -37,7 +40,7 @@ pub(super) struct RunSetup {
     pub(super) spec_json: String,
     /// The absolute folder against which relative paths are resolved.
     pub(super) spec_dir: PathBuf,
-    /// `None` if a script loads its own data, or they are streamed.
+    /// `None` if a script loads its own data, they are streamed, or the spec is from a bucket.
     pub(super) workload: Option<Workload>,
     /// The Python that runs the job's script, if it has one.
     pub(super) python: Option<PathBuf>,
@@ -57,6 +60,8 @@ pub(super) struct RunSetup {
     pub(super) work_dir: PathBuf,
     /// The highest number of a job of this name in the spec's bucket, or 0.
     pub(super) newest_in_bucket: u64,
+    /// See [`SpecFile::stored`].
+    pub(super) stored: Option<StoredJob>,
 }
 
 impl RunSetup {
@@ -113,8 +118,8 @@ pub(super) fn inspect(
     let mut spec = original_spec.clone();
     spec.resolve_paths(&spec_dir);
     let (mut workload, mut weights_summary) = (None, None);
-    if spec.streaming().is_some() {
-        // The nodes index the data together, and pin one version for all.
+    if spec.streaming().is_some() || spec_file.stored.is_some() {
+        // Only the nodes have the index of streamed data, or the network of a stored job.
         starting_weights::check_built_in_metric(&spec, &spec.model)?;
     } else if spec.data.is_some() {
         let checked = workload.insert(spec_file::check_data(&spec, !options.may_resume())?);
@@ -133,11 +138,9 @@ pub(super) fn inspect(
     if spec.python.is_some() {
         convoy_process::sibling_binary(EXTENSION_FILE)?;
         python = Some(find_python(options.python.as_deref())?);
-        code = match CodeFiles::find(&spec, &[&work_dir, Store::for_user().folder()]) {
-            // If the run turns out to be new, its agent reports the same error.
-            Err(_) if options.may_resume() || is_requeued() => None,
-            found => Some(found.context("python.script can't be used")?),
-        };
+        if spec_file.stored.is_none() {
+            code = find_code(options, &spec, &work_dir)?;
+        }
     } else {
         convoy_cli::worker_program::WorkerProgram::find_with_libtorch()?;
     }
@@ -145,6 +148,7 @@ pub(super) fn inspect(
         newest_in_bucket: super::bucket_access::check(options, &spec)
             .context("checkpoints can't be written to the bucket")?,
         spec_warning: spec_file.warning,
+        stored: spec_file.stored,
         pause_epoch: pause_epoch(options, &spec),
         python,
         code,
@@ -157,6 +161,18 @@ pub(super) fn inspect(
         folder: current_dir().context("the working directory is gone")?,
         work_dir,
     })
+}
+
+fn find_code(
+    options: &RunOptions,
+    spec: &JobSpec,
+    work_dir: &Path,
+) -> anyhow::Result<Option<CodeFiles>> {
+    match CodeFiles::find(spec, &[work_dir, Store::for_user().folder()]) {
+        // If the run turns out to be new, its agent reports the same error.
+        Err(_) if options.may_resume() || is_requeued() => Ok(None),
+        found => found.map(Some).context("python.script can't be used"),
+    }
 }
 
 /// A pause after the last epoch is ignored: the job finishes instead.

@@ -35,7 +35,10 @@ pub(super) fn finished_summary(
     if !starts_from_bucket(options, &file.spec) {
         return Ok(None);
     }
-    let newest = StoredJob::newest(&pinned_spec(file)?, &file.folder, None)?;
+    let newest = match &file.stored {
+        Some(stored) => Some(stored.clone()),
+        None => StoredJob::newest(&pinned_spec(file)?, &file.folder, None)?,
+    };
     let Some(stored) = newest.filter(|job| job.record.is_finished) else {
         return Ok(None);
     };
@@ -64,7 +67,12 @@ pub(super) async fn lineage(prepared: &PreparedRun<'_>) -> anyhow::Result<Lineag
     );
     let (may_resume, resume) = (options.may_resume(), options.resume.clone());
     let task = setup.workload.as_ref().and_then(|data| data.task.clone());
+    let stored = setup.stored.clone();
     let find = move || {
+        // The data can't be listed without the job's network. Its fingerprint has their contents.
+        if stored.is_some() {
+            return Lineage::new(&spec, stored, None);
+        }
         let data = hash_local_data(&spec, task.as_ref(), &work_dir)?;
         let requested = resume.as_ref().and_then(Option::as_ref);
         let earlier = may_resume.then(|| StoredJob::newest(&spec, &folder, requested));

@@ -31,7 +31,7 @@ pub(super) async fn check(
         return Ok(());
     }
     match (&arguments.job, &spec.python) {
-        // A bucket holds no code and no `[env]`, but it names the script of this machine to run.
+        // A fork takes no code or `[env]` from a bucket, but runs the local script it names.
         (JobSource::Bucket(_), Some(python)) if is_users_code(python)? => {}
         _ => author.check_spec(spec)?,
     }

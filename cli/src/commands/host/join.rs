@@ -52,6 +52,7 @@ fn check_flags(arguments: &JoinArguments, role: HostRole) -> Result<(), UsageErr
         ("--name", HostRole::Node, arguments.name.is_some()),
         ("--slots", HostRole::Node, arguments.slots.is_some()),
         ("--no-gpus", HostRole::Node, arguments.no_gpus),
+        ("--ephemeral", HostRole::Node, arguments.ephemeral),
         ("--member-folder", HostRole::Node, has_folders),
     ];
     match flags

@@ -12,7 +12,7 @@ use tonic::Status;
 use super::incoming::job_id;
 use crate::leader::{
     AgentReport, CheckpointRef, CopyOutcome, CopyReport, CopySource, ExpectedCopy, KeepCopy,
-    SyncBucket,
+    SyncBucket, SyncedBucket,
 };
 
 pub(super) fn checkpoint_ref(checkpoint: &CheckpointRef) -> v1::KeptCheckpoint {
@@ -54,13 +54,19 @@ pub(super) fn sync_bucket(order: SyncBucket) -> v1::SyncBucket {
         kept: order.kept,
         record: order.record,
         revision: Some(common_wire::attempt(order.revision)),
+        inputs: common_wire::inputs::pins(&order.inputs),
+        began_unix_ms: order.began_unix_ms,
     }
 }
 
 pub(super) fn parse_synced(synced: v1::BucketSynced) -> AgentReport {
     AgentReport::BucketSynced(match synced.failure {
         Some(reason) => Err(reason[..reason.floor_char_boundary(MAX_REASON_BYTES)].to_owned()),
-        None => Ok((synced.address, synced.uploaded)),
+        None => Ok(SyncedBucket {
+            address: synced.address,
+            uploaded: synced.uploaded,
+            related_jobs: synced.related_jobs,
+        }),
     })
 }
 

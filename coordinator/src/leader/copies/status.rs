@@ -32,6 +32,13 @@ impl<L: Log> Leader<L> {
         Some(format!("a checkpoint can't be downloaded: {reason}"))
     }
 
+    pub(in crate::leader) fn duplicate_run_warning(&self, job: &Job) -> Option<String> {
+        let address = self.copies.uploads.duplicate_run(job)?;
+        Some(format!(
+            "another run continues the same training, in {address}; cancel one of the two, unless you want both"
+        ))
+    }
+
     /// Warns of the job's most endangered checkpoint. Names no step, so that the text is stable
     /// while the job trains.
     pub(in crate::leader) fn job_copy_warning(&self, job: &Job) -> Option<String> {
@@ -103,9 +110,7 @@ impl<L: Log> Leader<L> {
         if self.inputs.must_stay(node) {
             return Some("waits for copies of its inputs".to_owned());
         }
-        // An agent that only shuts down has no time for that, and its disk stays.
-        let is_drained = self.cluster.node(node)?.drained.is_some();
-        if is_drained && !self.is_ephemeral && self.inputs.is_evacuating(node) {
+        if self.awaits_evacuation(self.cluster.node(node)?, node) {
             return Some("waits for copies of its jobs' code, losses and output files".to_owned());
         }
         self.pending_verification(node)
@@ -115,7 +120,7 @@ impl<L: Log> Leader<L> {
     /// workers are evicted. Scans all jobs.
     pub(in crate::leader) fn last_files_on(&self, node: &NodeId) -> Option<String> {
         let is_gone = !self.cluster.node(node)?.is_alive() && !self.cluster.has_workers_on(node);
-        if !is_gone || self.is_ephemeral || !self.leadership.is_leader() {
+        if !is_gone || self.is_single_run || !self.leadership.is_leader() {
             return None;
         }
         let now = self.clock.now();
@@ -126,7 +131,7 @@ impl<L: Log> Leader<L> {
     /// Describes the checkpoints and files of `node` that no remaining node has or can receive.
     pub(in crate::leader) fn would_lose(&self, node: &NodeId) -> Option<String> {
         // A node of an allocation leaves when its time is up, and its files stay where they are.
-        if self.is_ephemeral {
+        if self.is_single_run {
             return None;
         }
         let (mut last_copies, mut reason) = (CheckpointList::default(), None);
@@ -162,13 +167,21 @@ impl<L: Log> Leader<L> {
         };
         // Until the node's departure is committed, its own copies would count as safe.
         let is_in_service = self.cluster.node(node).is_some_and(Node::is_in_service);
+        // A stable node's disk stays, so its agent need not wait.
+        let ephemeral = self.cluster.node(node).filter(|node| node.is_ephemeral());
+        let is_evacuating = ephemeral.is_some_and(|record| self.awaits_evacuation(record, node));
         !is_in_service
             && !self.cluster.has_workers_on(node)
             && !self.inputs.must_stay(node)
             && !is_source
             && !self.awaits_upload(node)
+            && !is_evacuating
             && !self.shortfalls_on(node).any(has_last_copy_to_save)
             && self.pending_verification(node).is_none()
+    }
+
+    fn awaits_evacuation(&self, node: &Node, id: &NodeId) -> bool {
+        node.needs_evacuation() && !self.is_single_run && self.inputs.is_evacuating(id)
     }
 
     fn awaits_upload(&self, node: &NodeId) -> bool {
@@ -218,7 +231,7 @@ impl<L: Log> Leader<L> {
             is_new && !job.busy_nodes().is_empty() && self.obstacle(job, shortfall).is_none()
         };
         let is_in_bucket = shortfall.is_lost || self.copies.uploads.is_safe(job);
-        !self.is_ephemeral && shortfall.copies < COPIES && !is_routine() && !is_in_bucket
+        !self.is_single_run && shortfall.copies < COPIES && !is_routine() && !is_in_bucket
     }
 
     /// Why no further copy can be created, or `None` if one can.

@@ -6,18 +6,21 @@
 //! is uploaded before any other.
 
 mod orders;
+mod related_jobs;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use convoy_common::bucket::{UPLOADED_ANNOTATION, uploaded_note};
 use convoy_common::ids::{Attempt, Generation, JobId, NodeId, StepIndex};
+use convoy_common::inputs::Pins;
 use convoy_common::owner::JobOwner;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::Checkpoint;
 use convoy_state_machine::retention::{Retention, expired_checkpoints};
 use convoy_state_machine::time::MonotonicTime;
 
+use self::related_jobs::RelatedJobs;
 use crate::leader::planner::Planner;
 use crate::leader::sessions::{SessionId, Sessions};
 
@@ -41,10 +44,20 @@ pub(crate) struct SyncBucket {
     pub(crate) kept: Steps,
     pub(crate) record: Vec<u8>,
     pub(crate) revision: Attempt,
+    pub(crate) inputs: Pins,
+    pub(crate) began_unix_ms: Option<u64>,
 }
 
-/// The address of the job's folder and the kept checkpoints in it, or why the order failed.
-pub(crate) type SyncResult = Result<(String, Steps), String>;
+/// See [`convoy_proto::v1::BucketSynced`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SyncedBucket {
+    pub(crate) address: String,
+    pub(crate) uploaded: Steps,
+    pub(crate) related_jobs: BTreeMap<String, u64>,
+}
+
+/// The error says why the order failed.
+pub(crate) type SyncResult = Result<SyncedBucket, String>;
 
 /// The leader's volatile state about buckets. Jobs are identified by their numbers.
 #[derive(Debug, Default)]
@@ -67,6 +80,7 @@ struct BucketState {
     problem: Option<String>,
     /// When to warn that no node with a missing checkpoint is connected.
     reconnect_deadline: Option<MonotonicTime>,
+    related_jobs: RelatedJobs,
 }
 
 #[derive(Clone, Debug)]
@@ -215,6 +229,22 @@ impl Uploads {
 
     pub(super) fn problem(&self, job: &Job) -> Option<&str> {
         self.jobs.get(&job.number)?.problem.as_deref()
+    }
+
+    /// The address of another job that continues the same training as this open one.
+    pub(super) fn duplicate_run(&self, job: &Job) -> Option<&str> {
+        let state = self
+            .jobs
+            .get(&job.number)
+            .filter(|_| !job.phase.is_over())?;
+        state.related_jobs.duplicate()
+    }
+
+    /// Whether the job's bucket is known to have the checkpoint.
+    pub(super) fn has(&self, job: &Job, checkpoint: &Checkpoint) -> bool {
+        let state = self.jobs.get(&job.number);
+        let is_reported = state.is_some_and(|state| contains(&state.uploaded, checkpoint.id()));
+        job.spec.has_bucket() && (is_reported || is_settled(job))
     }
 
     /// The newest step that an agent has found complete in the job's bucket.

@@ -163,7 +163,7 @@ impl Inputs {
     pub(super) fn update_evacuations(&mut self, round: Round<'_>) {
         let mut previous = std::mem::take(&mut self.evacuations);
         for (id, node) in round.cluster.nodes() {
-            if node.drained.is_some() && !round.cluster.has_workers_on(id) {
+            if node.needs_evacuation() && !round.cluster.has_workers_on(id) {
                 let evacuation = previous.remove(id);
                 let evacuation = evacuation.unwrap_or_else(|| self.begin_evacuation(id, round));
                 self.evacuations.insert(id.clone(), evacuation);
@@ -175,9 +175,7 @@ impl Inputs {
         let store = self.stores.get(node).map(|store| &store.report.held);
         let held = store.or(self.last_held.get(node));
         let is_known = held.is_some_and(|held| held.len() < MAX_REPORTED_INPUTS);
-        let is_drained = cluster
-            .node(node)
-            .is_some_and(|node| node.drained.is_some());
+        let needs_evacuation = cluster.node(node).is_some_and(Node::needs_evacuation);
         let mut inputs = BTreeMap::<Digest, Vec<JobId>>::new();
         let mut jobs = BTreeSet::new();
         for job in cluster.jobs() {
@@ -189,9 +187,15 @@ impl Inputs {
             }
             // If an earlier leader has drained the node, an ended job's missing input was evicted.
             let was_copied = || !has_files || job.are_files_copied_from(node, cluster);
-            let was_evacuated = is_drained && job.phase.is_over() && was_copied();
+            let was_evacuated = needs_evacuation && job.phase.is_over() && was_copied();
             let may_hold = !is_known && !was_evacuated;
-            for id in job.pins().into_values() {
+            // An ephemeral node has no time to copy what can be downloaded or listed again.
+            let pins = if cluster.is_ephemeral_node(node) {
+                job.spec.uploads().clone()
+            } else {
+                job.pins()
+            };
+            for id in pins.into_values() {
                 if may_hold || held.is_some_and(|held| held.contains(&id)) {
                     inputs.entry(id).or_default().push(job.id.clone());
                 }

@@ -13,7 +13,8 @@ use super::repair::Repairs;
 use super::{Inputs, Round, source};
 
 impl Inputs {
-    /// Like [`Self::assign`], for a job's files. Prefers a node that has a folder of the job.
+    /// Like [`Self::assign`], for a job's files. Prefers a stable node, and then one that has a
+    /// folder of the job.
     pub(super) fn assign_files(
         &self,
         repairs: &mut Repairs,
@@ -38,7 +39,14 @@ impl Inputs {
             let mut checkpoints = job.checkpoints.iter();
             checkpoints.any(|checkpoint| checkpoint.holder(other).is_some())
         };
-        let rank = |other: &NodeId| (job.holds_file_copies(other), has_checkpoint(other));
+        let rank = |other: &NodeId| {
+            let is_stable = !round.cluster.is_ephemeral_node(other);
+            (
+                is_stable,
+                job.holds_file_copies(other),
+                has_checkpoint(other),
+            )
+        };
         let candidates = || upgraded().map(|other| (other, rank(other)));
         let subject = RepairSubject::JobFiles {
             job: job.id.clone(),

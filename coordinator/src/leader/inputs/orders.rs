@@ -20,14 +20,14 @@ use crate::leader::sessions::{DirectiveSendError, Sessions};
 const MAX_INDEX_PEERS: usize = 63;
 
 impl Inputs {
-    /// Plans repairs, and sends orders to every node for which they have changed. The nodes of an
-    /// ephemeral cluster leave their files where they are.
+    /// Plans repairs, and sends orders to every node for which they have changed. The nodes of a
+    /// single run leave their files where they are.
     pub(in crate::leader) fn send_orders(
         &mut self,
         cluster: &Cluster,
         sessions: &mut Sessions,
         now: MonotonicTime,
-        is_ephemeral: bool,
+        is_single_run: bool,
     ) {
         self.prune(cluster, sessions);
         self.update_unreported(cluster, sessions, now);
@@ -37,7 +37,7 @@ impl Inputs {
             sessions,
             now,
         };
-        if !is_ephemeral {
+        if !is_single_run {
             self.update_evacuations(round);
         }
         self.plan_repairs(round);
@@ -160,7 +160,10 @@ impl Inputs {
     }
 }
 
-/// Whether the nodes of `job` may be waiting for its pinner. Data are pinned last.
+/// Whether the nodes of `job` may be waiting for its pinner. Data are pinned last, unless the job
+/// has inherited them.
 pub(super) fn awaits_pin(job: &Job, unpinned: &[InputKind]) -> bool {
-    !unpinned.is_empty() && !job.inputs.contains_key(&InputKind::Data)
+    let is_pinning_done =
+        job.inputs.contains_key(&InputKind::Data) && !job.has_only_inherited_generations();
+    !unpinned.is_empty() && !is_pinning_done
 }

@@ -194,8 +194,11 @@ impl Inputs {
         for job in cluster.open_jobs() {
             let pins = job.pins().into_values();
             let pins = pins.filter(|id| self.lacks_copy(id, job, is_staying));
+            let uploads = job.spec.uploads().values().copied();
+            let uploads = uploads.filter(|id| self.lacks_stable_copy(id, round));
             under_replicated.extend(
-                pins.map(RepairSubject::Input)
+                pins.chain(uploads)
+                    .map(RepairSubject::Input)
                     .chain(repairs.unpinned_network(job, cluster)),
             );
         }
@@ -237,6 +240,17 @@ impl Inputs {
             && (copies == 0 || !job.busy_nodes().iter().any(is_fetching))
     }
 
+    /// Whether only ephemeral nodes have an input, although a stable one could.
+    fn lacks_stable_copy(&self, id: &Digest, round: Round<'_>) -> bool {
+        let is_stable = |node: &NodeId| {
+            !round.cluster.is_ephemeral_node(node)
+                && self.is_staying(node, round.cluster, round.sessions)
+        };
+        self.holders.contains_key(id)
+            && !self.holders_of(id).any(is_stable)
+            && self.stores.keys().any(is_stable)
+    }
+
     /// An agent keeps a failed repair until it is withdrawn. If it got the same order again before
     /// that, it would neither retry nor report another failure.
     pub(super) fn accepts_repair(&self, node: &NodeId) -> bool {
@@ -259,8 +273,8 @@ impl Inputs {
             .flatten()
     }
 
-    /// Starts a repair of `subject` on an idle node, preferring the one that holds the fewest
-    /// inputs. Returns why no copy can be made, if so.
+    /// Starts a repair of `subject` on an idle node, preferring a stable one, and then the one that
+    /// holds the fewest inputs. Returns why no copy can be made, if so.
     pub(super) fn assign(
         &self,
         repairs: &mut Repairs,
@@ -268,12 +282,19 @@ impl Inputs {
         round: Round<'_>,
     ) -> Option<String> {
         let is_staying = |node: &NodeId| self.is_staying(node, round.cluster, round.sessions);
+        let is_stable = |node: &NodeId| !round.cluster.is_ephemeral_node(node);
+        let copies = self
+            .holders_of_subject(subject)
+            .filter(|node| is_staying(node));
+        // Beyond the usual number of copies, only one on a stable node helps.
+        let must_be_stable = copies.count() >= INPUT_COPIES;
         let candidates = || {
-            let others = self
-                .stores
-                .iter()
-                .filter(|(node, _)| is_staying(node) && !self.holds(node, subject));
-            others.map(|(node, store)| (node, Reverse(store.report.held.len())))
+            let others = self.stores.iter().filter(|(node, _)| {
+                is_staying(node)
+                    && !self.holds(node, subject)
+                    && (is_stable(node) || !must_be_stable)
+            });
+            others.map(|(node, store)| (node, (is_stable(node), Reverse(store.report.held.len()))))
         };
         let ready = candidates().filter(|(node, _)| self.accepts_repair(node));
         if let Some(node) = repairs.planner.choose(subject, ready, round.now) {

@@ -30,8 +30,8 @@ pub(in crate::leader) struct JobContext<'a> {
     /// The scheduler's plan, if it is current.
     pub(super) plan: Option<&'a Plan>,
     pub(super) now: MonotonicTime,
-    /// See [`crate::leader::LeaderParams::is_ephemeral`].
-    pub(super) is_ephemeral: bool,
+    /// See [`crate::leader::LeaderParams::is_single_run`].
+    pub(super) is_single_run: bool,
     pub(super) sessions: &'a mut Sessions,
     pub(super) copies: &'a mut Copies,
     pub(super) inputs: &'a mut Inputs,
@@ -57,7 +57,7 @@ impl<L: Log> Leader<L> {
                 .is_plan_current
                 .then_some(&self.scheduler.plan),
             now: self.clock.now(),
-            is_ephemeral: self.is_ephemeral,
+            is_single_run: self.is_single_run,
             sessions: &mut self.sessions,
             copies: &mut self.copies,
             inputs: &mut self.inputs,

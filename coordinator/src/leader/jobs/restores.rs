@@ -59,7 +59,7 @@ impl LiveJob {
             return self.attempts.end();
         };
         let tracks_copies = cx.cluster.version() >= ClusterVersion::COPY_VERIFICATION;
-        let can_verify = tracks_copies && !cx.is_ephemeral;
+        let can_verify = tracks_copies && !cx.is_single_run;
         let has_holders = !checkpoint.holders.is_empty();
         if can_verify && !has_holders && track_shared(cx, worker) {
             return self.attempts.end();
@@ -108,7 +108,7 @@ impl LiveJob {
     ) {
         self.attempts.end();
         let (job, (generation, step)) = (cx.job.id.clone(), checkpoint.id());
-        if checkpoint.holders.is_empty() && !cx.is_ephemeral {
+        if checkpoint.holders.is_empty() && !cx.is_single_run {
             if let Some(node) = cx.locate(worker).map(|reader| reader.node) {
                 cx.propose_decision(Command::CopyLost(CopyLoss {
                     job,
@@ -120,7 +120,7 @@ impl LiveJob {
             }
             return;
         }
-        let restart_hint = match cx.is_ephemeral {
+        let restart_hint = match cx.is_single_run {
             true => "the same command without --resume or --resume-or-start".to_owned(),
             false => format!("`convoy resume {job} --from-start`"),
         };

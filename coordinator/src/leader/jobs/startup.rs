@@ -185,7 +185,7 @@ fn avoid_bad_nodes(
     stuck: &BTreeMap<WorkerId, &AssignedWorker>,
     reason: &str,
 ) -> Option<Command> {
-    if cx.is_ephemeral || cx.cluster.version() < ClusterVersion::QUEUE_AFTER_BAD_START {
+    if cx.is_single_run || cx.cluster.version() < ClusterVersion::QUEUE_AFTER_BAD_START {
         return None;
     }
     let failed = stuck.values().filter(|worker| !worker.has_lost_node);

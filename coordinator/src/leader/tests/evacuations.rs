@@ -1,11 +1,14 @@
 //! Tests what a drain copies besides checkpoints, and what it and `forget` name if they can't.
 
+mod ephemeral_nodes;
+
 use std::collections::BTreeMap;
 
-use convoy_common::ids::Generation;
+use convoy_common::ids::{Generation, JobId};
 use convoy_common::inputs::{
     CopiedJobFiles, Digest, InputKind, InputOrders, InputReport, RepairSubject,
 };
+use convoy_common::scheduling::EPHEMERAL_LABEL;
 use convoy_common::spec::JobSpec;
 use convoy_state_machine::Command;
 use convoy_state_machine::spec::StoredSpec;
@@ -31,6 +34,8 @@ struct Agent {
 struct Site {
     fixture: Fixture<InMemoryLog>,
     agents: BTreeMap<&'static str, Agent>,
+    /// The nodes that connect as ephemeral.
+    ephemeral: Vec<&'static str>,
 }
 
 fn store(held: &[u8]) -> InputReport {
@@ -44,7 +49,7 @@ fn store(held: &[u8]) -> InputReport {
 impl Site {
     fn new() -> Self {
         let mut fixture = Fixture::training();
-        fixture.leader.is_ephemeral = false;
+        fixture.leader.is_single_run = false;
         let job = job_id("talk-1");
         let reason = "no more".to_owned();
         fixture
@@ -54,13 +59,24 @@ impl Site {
         fixture.report_exit(1, "exit code 0");
         fixture.agent_sends_heartbeats = false;
         let agents = BTreeMap::new();
-        let mut site = Self { fixture, agents };
+        let ephemeral = Vec::new();
+        let mut site = Self {
+            fixture,
+            agents,
+            ephemeral,
+        };
         site.connect("n1", store(&[]));
         site
     }
 
     /// Adds a job that uploaded the input `byte`, and has ended without ever running.
     fn add_ended_job(&mut self, byte: u8) {
+        let job = self.add_waiting_job(byte);
+        let reason = "no more".to_owned();
+        self.change(Command::CancelJob { job, reason }).unwrap();
+    }
+
+    fn add_waiting_job(&mut self, byte: u8) -> JobId {
         let mut spec: JobSpec = serde_json::from_str(SPEC).unwrap();
         spec.inputs.insert(InputKind::Data, Digest([byte; 32]));
         let mut submission = Box::new(Submission {
@@ -72,14 +88,16 @@ impl Site {
         let labels = &mut submission.request.required_labels;
         labels.insert("rack".to_owned(), "none".to_owned());
         let submit = |reply| WriteRequest::Submit { submission, reply };
-        let job = self.fixture.request(submit).unwrap();
-        let reason = "no more".to_owned();
-        self.change(Command::CancelJob { job, reason }).unwrap();
+        self.fixture.request(submit).unwrap()
     }
 
     fn connect(&mut self, name: &'static str, report: InputReport) {
         let mut hello = agent_hello(name, 2);
         hello.offer.copies_address = format!("{name}:7713");
+        if self.ephemeral.contains(&name) {
+            let (label, value) = EPHEMERAL_LABEL;
+            hello.offer.labels.insert(label.into(), value.into());
+        }
         let opened = self.fixture.open_agent(hello).unwrap();
         let agent = Agent {
             session: opened.0,

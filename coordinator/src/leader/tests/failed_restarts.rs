@@ -60,7 +60,7 @@ fn job_survives_nine_nodes_that_are_lost_while_its_replacements_start() {
 #[test]
 fn job_that_has_not_trained_survives_restarts_of_its_only_agent() {
     let mut cluster = RunningCluster::new(&[1]);
-    cluster.fixture.leader.is_ephemeral = false;
+    cluster.fixture.leader.is_single_run = false;
     cluster.blocks_loading = true;
     let job = cluster.submit(1, 0);
     for _ in 0..5 {
@@ -76,7 +76,7 @@ fn job_that_has_not_trained_survives_restarts_of_its_only_agent() {
 fn job_whose_every_start_ends_its_agent_fails_and_can_be_resumed() {
     for has_trained in [false, true] {
         let mut cluster = RunningCluster::new(&[1]);
-        cluster.fixture.leader.is_ephemeral = false;
+        cluster.fixture.leader.is_single_run = false;
         cluster.blocks_loading = !has_trained;
         let job = cluster.submit(1, 0);
         cluster.blocks_loading = true;

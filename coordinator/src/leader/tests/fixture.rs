@@ -77,7 +77,7 @@ pub(super) fn leader_params<L>(log: L) -> LeaderParams<L> {
             ..Timings::default()
         },
         shutdown_stops_agents: true,
-        is_ephemeral: true,
+        is_single_run: true,
         failure: FatalErrorHandler::default(),
         newest_event: watch::Sender::new(0),
         accounts: watch::Sender::default(),

@@ -211,7 +211,7 @@ fn job_avoids_a_node_with_a_full_disk_and_fails_if_no_other_is_left() {
     const FULL: &str = "could not be started: No space left on device (os error 28)";
     for (other_slots, is_failed) in [(2, false), (0, true)] {
         let mut fixture = Fixture::attached();
-        fixture.leader.is_ephemeral = false;
+        fixture.leader.is_single_run = false;
         if other_slots > 0 {
             fixture.attach_agent("n2", other_slots);
         }

@@ -3,7 +3,7 @@
 use convoy_common::ids::{EpochIndex, Generation, Rank, StepIndex};
 use convoy_state_machine::records::CheckpointKey;
 
-use super::super::{AgentDirective, AgentReport, SyncResult, WorkerReport};
+use super::super::{AgentDirective, AgentReport, SyncResult, SyncedBucket, WorkerReport};
 use super::broken_report;
 use super::fixture::{Fixture, dataset, job_id};
 use crate::command_log::InMemoryLog;
@@ -18,6 +18,14 @@ fn finished() -> Fixture<InMemoryLog> {
 
 fn is_order(directive: &AgentDirective) -> bool {
     matches!(directive, AgentDirective::SyncBucket(_))
+}
+
+fn synced(steps: &[u64]) -> SyncedBucket {
+    SyncedBucket {
+        address: "s3://b/a".to_owned(),
+        uploaded: steps.iter().map(|step| (*step, 1)).collect(),
+        ..SyncedBucket::default()
+    }
 }
 
 /// Answers the next order. Returns the job's warning and annotation.
@@ -41,7 +49,7 @@ fn failed_upload_is_a_warning_and_is_repeated_after_the_job_has_finished() {
         answer(&mut fixture, Err("away".to_owned())),
         [Some(warning), None]
     );
-    let uploaded = Ok(("s3://b/a".to_owned(), [(2, 1)].into()));
+    let uploaded = Ok(synced(&[2]));
     let note = "s3://b/a has the final model, of step 2".to_owned();
     assert_eq!(answer(&mut fixture, uploaded), [None, Some(note)]);
 }
@@ -56,7 +64,7 @@ fn unreadable_copy_is_a_warning_until_a_later_order_uploads_it() {
         fixture.advance_ms(40_000, &[]);
         assert!(!fixture.take_agent_directives().iter().any(is_order));
     }
-    let uploaded = Ok(("s3://b/a".to_owned(), [(2, 1)].into()));
+    let uploaded = Ok(synced(&[2]));
     let note = "s3://b/a has the final model, of step 2".to_owned();
     assert_eq!(answer(&mut fixture, uploaded), [None, Some(note)]);
 }
@@ -109,9 +117,7 @@ fn take_uploads(fixture: &mut Fixture<InMemoryLog>) -> Vec<Option<u64>> {
 }
 
 fn report_uploaded(fixture: &mut Fixture<InMemoryLog>, steps: &[u64]) {
-    let uploaded = steps.iter().map(|step| (*step, 1)).collect();
-    let result = Ok(("s3://b/a".to_owned(), uploaded));
-    fixture.agent_reports(AgentReport::BucketSynced(result));
+    fixture.agent_reports(AgentReport::BucketSynced(Ok(synced(steps))));
 }
 
 /// A job that trains, and whose agent is uploading the checkpoint of step 1.

@@ -37,7 +37,10 @@ impl Cluster {
         self.newest_job = number;
         let record = spec.continues.take();
         let mut job = new_job(id.clone(), number, spec, workers, request);
-        if let Some(record) = record {
+        if let Some(mut record) = record {
+            if self.version < ClusterVersion::INHERITED_INPUTS {
+                record.inputs.clear();
+            }
             continue_from(&mut job, *record);
         }
         self.jobs.insert(job);

@@ -8,11 +8,11 @@ use convoy_common::limits::MAX_SLOTS;
 
 use super::Cluster;
 use crate::command::{AgentRef, CommandResult, NodeRemoval, Outcome};
-use crate::job::ExitReport;
+use crate::job::{ExitReport, Job};
 use crate::limits::{MAX_LABELS, MAX_NODES, MAX_RETIRED_AGENTS};
 use crate::lost_copies::CheckpointList;
 use crate::node::{AgentIncarnation, Node, NodeOffer, NodeState};
-use crate::records::Holder;
+use crate::records::{Checkpoint, Holder};
 use crate::rejection::Rejection;
 use crate::text::{TextField, check_labels, truncate_reason};
 use crate::version::ClusterVersion;
@@ -36,6 +36,12 @@ impl Cluster {
             }
         }
         cluster
+    }
+
+    /// See [`Node::is_ephemeral`].
+    #[must_use]
+    pub fn is_ephemeral_node(&self, id: &NodeId) -> bool {
+        self.nodes.get(id).is_some_and(Node::is_ephemeral)
     }
 
     /// Whether a worker still holds a slot of this node.
@@ -237,24 +243,28 @@ impl Cluster {
         }
     }
 
+    /// The checkpoints that no other node has. Scans all jobs.
+    pub fn last_copies_on(&self, node: &NodeId) -> impl Iterator<Item = (&Job, &Checkpoint)> {
+        let is_elsewhere = |holder: &Holder| holder.node != *node && holder.manifest_written;
+        let is_last_copy = move |checkpoint: &&Checkpoint| {
+            checkpoint.manifest_written
+                && checkpoint.holder(node).is_some()
+                && !checkpoint.holders.iter().any(is_elsewhere)
+        };
+        self.jobs_from(0).flat_map(move |job| {
+            let last_copies = job.checkpoints.iter().filter(is_last_copy);
+            last_copies.map(move |checkpoint| (job, checkpoint))
+        })
+    }
+
     /// Checks that removing the node loses no data.
     ///
     /// # Errors
     /// If it has the only copy of a checkpoint.
     pub fn check_last_copies(&self, node: &NodeId) -> Result<(), Rejection> {
         let mut copies = CheckpointList::default();
-        let is_elsewhere = |holder: &Holder| holder.node != *node && holder.manifest_written;
-        for job in self.jobs_from(0) {
-            for checkpoint in job
-                .checkpoints
-                .iter()
-                .filter(|checkpoint| checkpoint.manifest_written)
-            {
-                if checkpoint.holder(node).is_some() && !checkpoint.holders.iter().any(is_elsewhere)
-                {
-                    copies.push(&job.id, checkpoint);
-                }
-            }
+        for (job, checkpoint) in self.last_copies_on(node) {
+            copies.push(&job.id, checkpoint);
         }
         let node = node.clone();
         match copies.is_empty() {

@@ -1,6 +1,7 @@
 //! Assigns owner tokens, which mark the folders that belong to a job; see [`convoy_common::owner`].
 
 use convoy_common::ids::NodeId;
+use convoy_common::inputs::InputKind;
 use convoy_common::owner::{Adoption, JobOwner, OwnerToken};
 
 use super::Cluster;
@@ -23,6 +24,11 @@ impl Cluster {
             && let Some(job) = self.jobs.get_mut(id)
         {
             job.owner.clone_from(&origin.actor);
+            // A member may not supply the list of streamed data: it names objects that nodes read
+            // with their own credentials.
+            if job.is_confined() {
+                job.inputs.remove(&InputKind::Data);
+            }
             job.owner_token = Some(OwnerToken::from_parts(&[
                 origin.client_id.as_bytes(),
                 &origin.sequence.to_le_bytes(),

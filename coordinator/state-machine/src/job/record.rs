@@ -3,6 +3,7 @@
 
 use convoy_common::bucket::DATA_ANNOTATION;
 use convoy_common::ids::{Attempt, Generation, JobId, NodeId, StepIndex};
+use convoy_common::inputs::Pins;
 use serde::{Deserialize, Serialize};
 
 use super::{Job, JobPhase};
@@ -33,6 +34,10 @@ pub struct JobRecord {
     pub data_digest: Option<String>,
     /// Includes those that are not uploaded.
     pub checkpoints: Vec<Checkpoint>,
+    /// The inputs that the continuing job takes over. Only a submission has them: the format in
+    /// buckets is released, and the names of the folder's objects say which it has.
+    #[serde(default, skip_serializing_if = "Pins::is_empty")]
+    pub inputs: Pins,
     generations: Vec<GenerationRecord>,
     evaluations: Vec<Evaluation>,
     forgotten_epochs: u32,
@@ -93,6 +98,12 @@ impl Job {
         all.split_off(all.len().saturating_sub(MAX_CHECKPOINTS))
     }
 
+    /// When the first of the jobs was submitted that this one continues, or else this one.
+    #[must_use]
+    pub fn training_began_unix_ms(&self) -> Option<u64> {
+        self.began_unix_ms.or(self.times.submitted)
+    }
+
     /// `spec_json` is the spec without its secrets.
     #[must_use]
     pub fn record(&self, spec_json: String) -> JobRecord {
@@ -108,11 +119,12 @@ impl Job {
             id: self.id.clone(),
             spec_json,
             workers: self.max_workers,
-            began_unix_ms: self.began_unix_ms.or(self.times.submitted),
+            began_unix_ms: self.training_began_unix_ms(),
             is_finished: matches!(self.phase, JobPhase::Finished { .. }),
             dataset: self.dataset.clone(),
             data_digest: self.annotations.get(DATA_ANNOTATION).cloned(),
             checkpoints: self.bucket_checkpoints().into_iter().cloned().collect(),
+            inputs: Pins::new(),
             generations: generations.collect(),
             evaluations: self.evaluations.clone(),
             forgotten_epochs: self.forgotten_epochs,
@@ -125,7 +137,8 @@ impl Job {
     }
 
     /// Whether the job continues another, and has not trained itself yet.
-    pub(crate) fn has_only_inherited_generations(&self) -> bool {
+    #[must_use]
+    pub fn has_only_inherited_generations(&self) -> bool {
         let newest = self.generations.last();
         self.spec.has_bucket() && newest.is_some_and(GenerationRecord::is_inherited)
     }
@@ -134,6 +147,7 @@ impl Job {
     pub(crate) fn inherit(&mut self, record: JobRecord) {
         self.phase = JobPhase::Training;
         self.dataset = record.dataset;
+        self.inputs = record.inputs;
         self.began_unix_ms = record.began_unix_ms;
         self.generations = record.generations;
         self.evaluations = record.evaluations;

@@ -33,6 +33,16 @@ pub struct Shortfall<'a> {
     pub is_lost: bool,
 }
 
+/// Orders the candidates for a copy; the greatest is the best. All fields but the first say how
+/// soon the job could resume on the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CopyRank {
+    is_first_stable_holder: bool,
+    runs_job: bool,
+    fitting_workers: usize,
+    accepts_workers: bool,
+}
+
 /// The holders whose copy can be relied on: their node is neither lost nor draining, and the copy
 /// has its manifest. A copy whose manifest a worker is about to write counts too, but only while
 /// all holders are in service.
@@ -118,7 +128,14 @@ impl<'a> Shortfall<'a> {
             self.copies == COPIES && self.holders().any(|holder| holder.is_shared);
         self.copies < COPIES
             || self.blocks_job
-            || (may_be_one_copy && self.candidates().next().is_some())
+            || ((may_be_one_copy || self.is_only_on_ephemeral_nodes())
+                && self.candidates().next().is_some())
+    }
+
+    /// Spot machines are often reclaimed together, so such copies count for little.
+    fn is_only_on_ephemeral_nodes(&self) -> bool {
+        self.holders()
+            .all(|holder| self.cluster.is_ephemeral_node(&holder.node))
     }
 
     /// See [`healthy_holders`].
@@ -136,15 +153,18 @@ impl<'a> Shortfall<'a> {
         })
     }
 
-    /// The nodes that could make the copy, ranked by (runs workers of the job, number of workers
-    /// that fit, accepts workers). The job could resume soonest on the highest-ranked node.
-    pub fn candidates(&self) -> impl Iterator<Item = (&'a NodeId, (bool, usize, bool))> {
+    /// The nodes that could make the copy.
+    pub fn candidates(&self) -> impl Iterator<Item = (&'a NodeId, CopyRank)> {
         let Self { cluster, job, .. } = *self;
+        // A job that waits for the copy needs it where it can run.
+        let prefers_stable = !self.blocks_job && !self.is_lost && self.is_only_on_ephemeral_nodes();
+        let may_be_ephemeral = !prefers_stable || self.copies < COPIES;
         let (node_filter, busy) = (NodeFilter::new(cluster, job), job.busy_nodes());
         let others = cluster.nodes().filter(move |(id, node)| {
             node.is_in_service()
                 && !node.offer.copies_address.is_empty()
                 && !job.is_faulty_node(id)
+                && (may_be_ephemeral || !node.is_ephemeral())
                 && self.holders().all(|holder| holder.node != **id)
         });
         let ranked = others.map(move |(id, node)| {
@@ -152,7 +172,13 @@ impl<'a> Shortfall<'a> {
                 .allows(id, node)
                 .then(|| free_slots(cluster, id, node).len());
             let workers = free.unwrap_or(0) / job.spec.slots_per_worker() as usize;
-            (id, (busy.contains(id), workers, node.accepts_workers()))
+            let rank = CopyRank {
+                is_first_stable_holder: prefers_stable && !node.is_ephemeral(),
+                runs_job: busy.contains(id),
+                fitting_workers: workers,
+                accepts_workers: node.accepts_workers(),
+            };
+            (id, rank)
         });
         // If there are enough copies and the job only needs one that it can restore from, the node
         // must be able to run a worker.
@@ -160,7 +186,7 @@ impl<'a> Shortfall<'a> {
         // Without a source, the nodes can only look for the checkpoint in a shared folder.
         let is_search = is_idle(job) && self.sources().next().is_none();
         ranked
-            .filter(move |(_, (is_busy, workers, _))| !must_fit_worker || *is_busy || *workers > 0)
+            .filter(move |(_, rank)| !must_fit_worker || rank.runs_job || rank.fitting_workers > 0)
             .take(if is_search {
                 MAX_SEARCHING_NODES
             } else {

@@ -17,7 +17,7 @@ fn name(text: &str) -> UserName {
 }
 
 /// Wraps a command for `user`. All users get the same client id.
-fn from_user(user: &str, role: Role, sequence: u64, command: Command) -> Envelope {
+pub(super) fn from_user(user: &str, role: Role, sequence: u64, command: Command) -> Envelope {
     command.with_origin(Some(Origin {
         client_id: "client".to_owned(),
         sequence,

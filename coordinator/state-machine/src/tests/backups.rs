@@ -46,6 +46,34 @@ fn checkpoint_of_a_job_on_one_node_is_copied_to_another_one() {
     assert_eq!(next_copy(&scenario), None);
 }
 
+fn register_ephemeral(scenario: &mut Scenario, name: &str, incarnation: u64) {
+    let mut command = register_with_copies(name, incarnation);
+    if let Command::RegisterNode { offer, .. } = &mut command {
+        let (label, value) = convoy_common::scheduling::EPHEMERAL_LABEL;
+        offer.labels.insert(label.to_owned(), value.to_owned());
+    }
+    scenario.apply_ok(command);
+}
+
+#[test]
+fn checkpoint_on_ephemeral_nodes_gets_a_copy_on_a_stable_one() {
+    let mut scenario = Scenario::saved_on_one_node();
+    for (name, incarnation) in [("a", 1), ("b", 2), ("c", 3)] {
+        register_ephemeral(&mut scenario, name, incarnation);
+    }
+    let mut with_stable = Scenario::saved_on_one_node();
+    with_stable.cluster = scenario.cluster.clone();
+    with_stable.apply_ok(register_with_copies("z", 4));
+    assert_eq!(next_copy(&with_stable).unwrap().0, node("z"));
+
+    scenario.apply_ok(copy_stored(&scenario, "b", 2));
+    assert!(shortfalls(&scenario.cluster, scenario.job()).is_empty());
+    scenario.apply_ok(register_with_copies("z", 4));
+    assert_eq!(next_copy(&scenario).unwrap().0, node("z"));
+    scenario.apply_ok(copy_stored(&scenario, "z", 4));
+    assert!(shortfalls(&scenario.cluster, scenario.job()).is_empty());
+}
+
 #[test]
 fn job_waits_for_its_lost_node_until_another_node_has_a_copy() {
     let mut scenario = Scenario::saved_on_one_node();

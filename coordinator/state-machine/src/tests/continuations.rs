@@ -3,6 +3,7 @@
 use convoy_common::ids::{Attempt, Generation, StepIndex};
 use convoy_common::inputs::InputKind;
 
+use super::accounts::from_user;
 use super::fixtures::*;
 use crate::backups::shortfalls;
 use crate::codec::{decode_record, encode_record};
@@ -75,4 +76,29 @@ fn record_with_a_checkpoint_outside_its_history_is_rejected() {
     let mut record = record();
     record.checkpoints[0].key.generation = Generation(9);
     assert!(decode_record(&encode_record(&record).unwrap()).is_err());
+}
+
+#[test]
+fn continued_job_takes_over_inputs_but_a_member_no_list_of_data() {
+    use convoy_common::accounts::Role;
+    use convoy_common::inputs::Digest;
+
+    for (version, role, expected) in [
+        (ClusterVersion::BUCKETS, Role::Admin, &[][..]),
+        (ClusterVersion::NEWEST, Role::Admin, &InputKind::ALL),
+        (ClusterVersion::NEWEST, Role::Member, &InputKind::ALL[..2]),
+    ] {
+        let mut submit = submit();
+        if let Command::SubmitJob { spec, .. } = &mut submit {
+            let pins = InputKind::ALL.map(|kind| (kind, Digest([1; 32])));
+            spec.continues.as_mut().unwrap().inputs = pins.into();
+        }
+        let mut cluster = Cluster::default();
+        cluster
+            .apply(Command::SetClusterVersion { version })
+            .unwrap();
+        cluster.apply(from_user("one", role, 1, submit)).unwrap();
+        let pins = cluster.job(&job("digits-1")).unwrap().pins();
+        assert_eq!(Vec::from_iter(pins.into_keys()), expected);
+    }
 }

@@ -1,11 +1,16 @@
-//! Uploads checkpoints to a job's bucket, and downloads those that no node can provide.
+//! Uploads checkpoints and inputs to a job's bucket, and downloads the checkpoints that no node can
+//! provide.
 
-use convoy_bucket::{CheckpointBucket, folder_name};
+use std::collections::BTreeMap;
+
+use anyhow::Context;
+use convoy_bucket::{CheckpointBucket, JobFolder, folder_name, keeps_input};
 use convoy_checkpoint::{CheckpointError, Manifest, checkpoint_folder, write_manifest};
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_stores::Cancellation;
+use convoy_wire::inputs::parse_pins;
 use convoy_wire::owner::parse_owner_or_derive;
 use convoy_wire::{parse_attempt, parse_job_id};
 
@@ -68,11 +73,47 @@ fn try_sync(
         spec.checkpoints.keep_every,
     );
     let uploaded = bucket.commit(&folder, revision, &order.record, &kept, keep_every)?;
+    let folders = bucket.list_same_name(&job)?;
+    // Without a checkpoint there is nothing to continue, and the job should leave nothing behind.
+    let has_own_checkpoint = |own: &&JobFolder| own.name == folder && own.last_step().is_some();
+    if let Some(own) = folders.iter().find(has_own_checkpoint) {
+        if let Some(unix_ms) = order.began_unix_ms {
+            bucket.mark_began(own, unix_ms)?;
+        }
+        let mut pins = parse_pins(&order.inputs)?;
+        pins.retain(|kind, _| keeps_input(&spec, *kind) && !own.has_final_model());
+        for (kind, id) in pins {
+            let uploaded = bucket.upload_input(own, kind, id, &context.store, cancellation);
+            // The next order repeats it.
+            if !cancellation.is_cancelled() {
+                uploaded.with_context(|| format!("cannot upload the {}", kind.noun(&spec)))?;
+            }
+        }
+    }
     Ok(v1::BucketSynced {
         failure: None,
         address: bucket.address_of(&folder),
         uploaded,
+        related_jobs: related_jobs(&bucket, &folders, &folder, order.began_unix_ms),
     })
+}
+
+/// See [`v1::BucketSynced::related_jobs`].
+fn related_jobs(
+    bucket: &CheckpointBucket,
+    folders: &[JobFolder],
+    own_name: &str,
+    began_unix_ms: Option<u64>,
+) -> BTreeMap<String, u64> {
+    let is_related = |other: &&JobFolder| {
+        other.name != own_name && began_unix_ms.is_some() && other.began_unix_ms == began_unix_ms
+    };
+    let last_step = |other: &JobFolder| Some((bucket.address_of(&other.name), other.last_step()?));
+    folders
+        .iter()
+        .filter(is_related)
+        .filter_map(last_step)
+        .collect()
 }
 
 pub(super) async fn download(

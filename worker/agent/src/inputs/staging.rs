@@ -1,9 +1,10 @@
 //! Stages a job's inputs (network or code, weights and data) on this node before its workers start.
 //! An input is first *pinned*, which fixes its file list and hashes, and then fetched.
 
+mod fetched;
 mod origin;
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,10 +14,12 @@ use convoy_common::ids::JobId;
 use convoy_common::inputs::{Digest, InputKind, InputSource, JobInputOrder, StagingStep};
 use convoy_common::spec::{JobSpec, PythonSpec, WeightsSource, is_remote};
 use convoy_data::stream::SOCKET_VARIABLE;
-use convoy_inputs::{Claim, PinnedFiles, Progress, StagedCode};
+use convoy_inputs::{Claim, PinnedFiles, StagedCode};
 use convoy_session::agent::Assignment;
 use tokio::time::timeout;
 
+use self::fetched::discard_if_damaged;
+pub(super) use self::fetched::single_file;
 use super::fetching::{Fetch, FetchedInput, MissingInput};
 use super::members::{Trust, check_operators};
 use super::streaming::JobCache;
@@ -258,8 +261,8 @@ impl Stager<'_> {
             .with_context(|| format!("on node {}, which has the data", source.node))
     }
 
-    /// Fetches the input from other nodes, or else from its origin. Keeps retrying while a node
-    /// that may have it is unreachable; the leader ends the wait when it sees no progress.
+    /// Fetches the input from other nodes, the job's bucket or its origin. Keeps retrying while a
+    /// node that may have it is unreachable; the leader ends a wait without progress.
     async fn fetch(&mut self, kind: InputKind, id: Digest) -> anyhow::Result<FetchedInput> {
         let (inputs, progress) = (self.inputs, &self.task.progress);
         if kind != InputKind::Data {
@@ -269,6 +272,8 @@ impl Stager<'_> {
         let mut fetch = Fetch::new(inputs, id, format!("the {noun}"), progress)
             .await?
             .for_workers();
+        let mut has_tried_bucket = false;
+        let mut bucket_error = None;
         let mut has_tried_origin = false;
         loop {
             let order = inputs.wait_for_order(self.job, |_| true).await;
@@ -276,6 +281,11 @@ impl Stager<'_> {
                 Ok(fetched) => return Ok(fetched),
                 Err(missing) => missing,
             };
+            if order.has_trained && !has_tried_bucket {
+                has_tried_bucket = true;
+                bucket_error = self.download_from_bucket(kind, id).await.err();
+                continue;
+            }
             // Uploaded data and code have no origin that this node could read again.
             let is_code = kind == InputKind::Network && self.spec.python.is_some();
             let is_one_file = kind != InputKind::Data && !is_code;
@@ -292,6 +302,9 @@ impl Stager<'_> {
             // reported their inputs, so that no further source can appear.
             let files_changed = missing.is_in_place && !self.lacks_data().await;
             if missing.source_error.is_none() && (files_changed || order.all_nodes_reported) {
+                if let Some(error) = bucket_error {
+                    return Err(error.context(format!("cannot read the {noun} from the bucket")));
+                }
                 if kind == InputKind::Data && self.spec.streaming().is_some() {
                     return Err(self.lost_objects_error());
                 }
@@ -350,48 +363,4 @@ fn missing_input_error(
              the same folder, which also lets this job resume"
         ),
     }
-}
-
-/// Discards corrupt files of a network or weights. Each worker reads these in full anyway, so they
-/// are verified at every start.
-async fn discard_if_damaged(
-    inputs: &Inputs,
-    id: Digest,
-    progress: &Arc<Progress>,
-) -> anyhow::Result<()> {
-    let Some(files) = inputs.pinned_files(id).await? else {
-        return Ok(());
-    };
-    let (store, progress) = (inputs.store().clone(), Arc::clone(progress));
-    let check = move || {
-        for content in files
-            .list()
-            .entries()
-            .filter_map(|(_, entry)| entry.kind.content())
-        {
-            store.discard_if_damaged(&content.digest, &progress);
-        }
-    };
-    run_on_thread(check).await;
-    Ok(())
-}
-
-/// Returns a path to the input's only file, preferably one that ends in its original name.
-pub(super) async fn single_file(
-    FetchedInput { claim, files }: &FetchedInput,
-) -> anyhow::Result<PathBuf> {
-    let (claim, files): (_, Arc<PinnedFiles>) = (Arc::clone(claim), Arc::clone(files));
-    let link = move || {
-        let (Some(entry), None) = (files.list().get(0), files.list().get(1)) else {
-            bail!("input {} is not a single file", claim.id().short());
-        };
-        let link = claim.view(files.list(), Path::new(""))?.join(entry.name);
-        // An uploaded list may contain any name, including one that points to another local file.
-        let is_plain = |part| matches!(part, Component::Normal(_));
-        if entry.name.components().all(is_plain) && link.is_file() {
-            return Ok(link);
-        }
-        Ok(files.locate(entry.name)?)
-    };
-    run_on_thread(link).await
 }

@@ -204,6 +204,10 @@ fn start_agent(
         .args(["--coordinator-timeout-ms", COORDINATOR_TIMEOUT_MS])
         .args(launch.is_insecure.then_some("--insecure"))
         .envs(admission.gpus.as_ref().map(|gpus| (VISIBLE_GPUS, gpus)));
+    // The other nodes tell from the list of nodes which coordinators are lost, so those must stay.
+    if launch.is_ephemeral && admission.coordinator_index().is_none() {
+        command.arg("--ephemeral");
+    }
     if let Some(cpus) = assignment.cpus_per_slot {
         command.env(convoy_process::SLOT_CPUS_VARIABLE, cpus.to_string());
     }

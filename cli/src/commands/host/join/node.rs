@@ -144,6 +144,9 @@ fn apply_flags(host: &mut Host, arguments: &JoinArguments) -> anyhow::Result<()>
             host.config.set("listen", address);
         }
     }
+    if arguments.ephemeral {
+        host.config.set("ephemeral", true);
+    }
     if arguments.no_gpus {
         host.config.remove("gpus");
     }

@@ -69,7 +69,8 @@ impl<L: Log> Leader<L> {
         let is_older_upload = |order: &Order| {
             let job = self.cluster.job_by_number(order.job);
             let saved = job.and_then(saved_step).map(Checkpoint::id);
-            order.checkpoint.is_some() && order.checkpoint != saved
+            // An order without a checkpoint may be uploading the job's inputs.
+            order.checkpoint != saved
         };
         let is_leaving = |node: &NodeId| !self.cluster.node(node).is_some_and(Node::is_in_service);
         // A job whose own uploads fail would stop those of others for nothing.
@@ -148,6 +149,8 @@ impl<L: Log> Leader<L> {
             kept: summary.kept.clone(),
             record,
             revision: self.leadership.next_attempt(),
+            inputs: job.pins(),
+            began_unix_ms: job.training_began_unix_ms(),
         }));
         let agent = self.sessions.agent(node)?;
         agent.outbound.send(directive).ok()?;
@@ -179,7 +182,7 @@ impl<L: Log> Leader<L> {
             return;
         };
         self.views.mark_changed(&job.id);
-        let (address, uploaded) = match result {
+        let synced = match result {
             Ok(synced) => synced,
             Err(reason) => {
                 state.problem = Some(format!("on node {node}, {reason}"));
@@ -188,7 +191,7 @@ impl<L: Log> Leader<L> {
         };
         let skipped = order
             .checkpoint
-            .filter(|id| !order.is_cancelled && !contains(&uploaded, *id));
+            .filter(|id| !order.is_cancelled && !contains(&synced.uploaded, *id));
         let retry_at = self.clock.now().plus_ms(UNREADABLE_RETRY_MS);
         let earlier = skipped.and_then(|id| state.unreadable.insert((id, node.clone()), retry_at));
         // A retry that failed must not interrupt the warning, whose duration commands measure.
@@ -198,8 +201,11 @@ impl<L: Log> Leader<L> {
         state
             .unreadable
             .retain(|(id, _), _| contains(&order.summary.kept, *id));
-        state.uploaded = uploaded;
-        state.note = state.describe(&order.summary, &address);
+        state.uploaded = synced.uploaded;
+        state.note = state.describe(&order.summary, &synced.address);
+        if let Some((own_step, _)) = order.summary.kept.last_key_value() {
+            state.related_jobs.update(synced.related_jobs, *own_step);
+        }
         state.synced = Some(order.summary);
         // Other jobs get their turn first.
         self.copies.uploads.cursor = order.job + 1;

@@ -1,12 +1,15 @@
-//! Reads an input of a job from its origin on this node: to pin it, or because its copies are lost.
+//! Reads an input of a job from its origin, to pin it or because its copies are lost, or from the
+//! job's bucket.
 
 use std::sync::Arc;
 
+use convoy_bucket::{CheckpointBucket, keeps_input};
 use convoy_client::inputs::run_on_thread;
 use convoy_common::inputs::{Digest, InputKind};
 use convoy_data::DataError;
 
 use super::Stager;
+use crate::inputs::members::Trust;
 use crate::inputs::streaming::{RETRY_DELAY, report_denial};
 
 impl Stager<'_> {
@@ -14,8 +17,7 @@ impl Stager<'_> {
         let (network, progress) = (self.staged.network.as_deref(), &self.task.progress);
         let order = self.inputs.wait_for_order(self.job, |_| true).await;
         let json = self.trust.mark(self.spec)?;
-        let peer = |source| self.inputs.index_peer(source, &json, progress);
-        let peers = order.index_peers.iter().map(peer).collect();
+        let peers = self.inputs.index_peers(&order, &json, progress);
         let claim = self
             .inputs
             .pin_locally(self.spec, kind, self.trust, network, peers, progress)
@@ -43,6 +45,31 @@ impl Stager<'_> {
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Puts the input `id` into the store, if the job's bucket has it.
+    pub(super) async fn download_from_bucket(
+        &self,
+        kind: InputKind,
+        id: Digest,
+    ) -> anyhow::Result<()> {
+        if !keeps_input(self.spec, kind) {
+            return Ok(());
+        }
+        if self.trust == Trust::Confined {
+            self.inputs.context.confinement.check_bucket(self.spec)?;
+        }
+        let progress = Arc::clone(&self.task.progress);
+        let _guard = self.inputs.locks.acquire(id, &progress).await?;
+        let store = self.inputs.store().clone();
+        let spec = self.spec.clone();
+        let job = self.job.clone();
+        let download = move || {
+            let bucket = CheckpointBucket::for_spec(&spec)?;
+            let folders = bucket.list_same_name(&job)?;
+            bucket.download_input(&folders, &store.claim(id)?, kind.noun(&spec), &progress)
+        };
+        run_on_thread(download).await.map(drop)
     }
 
     /// The error for streamed data whose list is on no node, and could not be made again.

@@ -1,0 +1,130 @@
+//! Submits a job with a bucket, which may continue an earlier one.
+
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context, ensure};
+use convoy_bucket::CheckpointBucket;
+use convoy_client::JobsClient;
+use convoy_common::bucket::DATA_ANNOTATION;
+use convoy_common::ids::JobId;
+use convoy_common::inputs::InputKind;
+use convoy_common::scheduling::JobRequest;
+use convoy_common::spec::JobSpec;
+use convoy_common::units::short_list;
+use convoy_coordinator::encode_record;
+use convoy_data::DataSource;
+use convoy_inputs::FileList;
+use convoy_output::eprint_line;
+
+use super::{StoredJob, locate_checkpoints};
+
+/// What a job with a bucket is submitted with. The default is for any other job.
+#[derive(Default)]
+pub struct Lineage {
+    /// Of the job to continue; empty for a new start.
+    record: Vec<u8>,
+    data_digest: Option<String>,
+}
+
+impl Lineage {
+    /// `data` are the job's data files, if this machine has them. Checks that `earlier` had the
+    /// same, and protects its checkpoints from its own retention.
+    pub fn new(
+        spec: &JobSpec,
+        earlier: Option<StoredJob>,
+        data: Option<FileList>,
+    ) -> anyhow::Result<Self> {
+        let mut data_digest = data.map(|list| {
+            let mut hasher = blake3::Hasher::new();
+            for content in list.entries().filter_map(|(_, entry)| entry.kind.content()) {
+                hasher.update(&content.digest.0);
+            }
+            hasher.finalize().to_string()
+        });
+        let mut record = Vec::new();
+        if let Some(job) = &earlier {
+            let newest = job.record.checkpoints.last().with_context(|| {
+                format!("{} has lost all its checkpoints: restore them, or start over without --resume-or-start", job.address)
+            })?;
+            if let Some(before) = &job.record.data_digest {
+                let now = data_digest.get_or_insert_with(|| before.clone());
+                ensure!(
+                    *now == *before,
+                    "{0} can't be resumed: it began with other data than these; restore them, choose another name, or, if they have as many samples, continue with these by `convoy fork {0}`",
+                    job.address
+                );
+            }
+            let (id, step) = (&job.record.id, newest.key.step);
+            let bucket = CheckpointBucket::for_spec(spec)?;
+            bucket.mark_continued(&job.folder, step)?;
+            // If the job is alive, its retention may have come before the mark.
+            let mut marked = job.record.clone();
+            locate_checkpoints(
+                &mut marked,
+                &bucket,
+                &job.folder,
+                &bucket.list(&format!("{}-", spec.name))?,
+            );
+            ensure!(
+                marked
+                    .checkpoints
+                    .iter()
+                    .any(|entry| entry.key.step == step),
+                "{} is still running, and has just deleted step {step}: stop it, or try again",
+                job.address
+            );
+            eprint_line(format_args!(
+                "continues job {id} after step {step}, from {}",
+                job.address
+            ));
+            newer_objects_warning(job, spec)
+                .iter()
+                .for_each(eprint_line);
+            record = encode_record(&marked)?;
+        } else if let (Some(address), None) = (&spec.checkpoints.bucket, &spec.fork) {
+            eprint_line(format_args!("begins anew, with checkpoints in {address}"));
+        }
+        Ok(Self {
+            record,
+            data_digest,
+        })
+    }
+
+    pub async fn submit(
+        &self,
+        jobs: &JobsClient,
+        spec_json: String,
+        workers: u32,
+        request: &JobRequest,
+    ) -> anyhow::Result<JobId> {
+        let job = jobs
+            .submit_continuing(spec_json, workers, request, &self.record)
+            .await?;
+        if let Some(digest) = &self.data_digest {
+            jobs.annotate(&job, DATA_ANNOTATION, Some(digest)).await?;
+        }
+        Ok(job)
+    }
+}
+
+/// Names the streamed objects that may keep `job` from being continued. Without its list of them
+/// there is only a hash of their versions, so the error of its successor can't name them.
+fn newer_objects_warning(job: &StoredJob, spec: &JobSpec) -> Option<String> {
+    let began = UNIX_EPOCH.checked_add(Duration::from_millis(job.record.began_unix_ms?))?;
+    let data = DataSource::new(spec, Path::new("/"))?;
+    // The nodes may have other credentials.
+    let objects = data.objects_written_after(began).ok()?;
+    let effect = if job.record.inputs.contains_key(&InputKind::Data) {
+        "It fails if its own have new ETags, and ignores new ones unless it is a member's job;"
+    } else {
+        "It fails if they are new or have new ETags; then"
+    };
+    (!objects.is_empty()).then(|| {
+        format!(
+            "warning: objects of the data were written after the job began: {}. {effect} `convoy fork {}` continues with the current data",
+            short_list(&objects),
+            job.address
+        )
+    })
+}

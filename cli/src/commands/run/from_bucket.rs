@@ -1,0 +1,139 @@
+//! Reads the spec for `convoy run s3://BUCKET/FOLDER/JOB --resume` from the job's record. The agent
+//! downloads the job's inputs.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use convoy_bucket::keeps_input;
+use convoy_cli::display::TransferBar;
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::{printable, short_list};
+use convoy_cli::settings::{parse_spec, spec_text};
+use convoy_common::inputs::InputKind;
+use convoy_common::spec::JobSpec;
+use convoy_data::DataSource;
+use convoy_inputs::Store;
+use convoy_launch::bucket::{ListedJob, StoredJob, is_same_job};
+use convoy_launch::run::{RunOptions, SpecFile};
+
+use crate::spec_source::SpecSource;
+use crate::trust::{Author, TrustFlag};
+
+/// Relative paths of the spec are resolved against the working directory.
+pub(super) fn read(
+    address: &str,
+    source: &SpecSource,
+    trust: TrustFlag,
+    options: &RunOptions,
+) -> anyhow::Result<SpecFile> {
+    if !options.may_resume() || matches!(options.resume, Some(Some(_))) {
+        bail!(UsageError(format!(
+            "{address} is a job in a bucket: add --resume, without a job's id, to continue it"
+        )));
+    }
+    let listed = ListedJob::resolve(address)?;
+    let stored = listed.read_furthest()?;
+    let folder = std::env::current_dir().context("the working directory is gone")?;
+    let spec = spec_with_settings(&stored, source, &folder)?;
+    if stored.record.is_finished {
+        ensure!(
+            options.resume_or_start,
+            "there is nothing to resume: {0} has finished; `convoy fetch {0}` gets its model",
+            stored.address
+        );
+    } else {
+        check_inputs(&stored, &spec, &folder)?;
+        let author = Author::from_bucket(address).with_flag(trust);
+        check_author(&author, &listed, &stored, &spec)?;
+    }
+    Ok(SpecFile {
+        spec,
+        folder,
+        warning: None,
+        stored: Some(stored),
+    })
+}
+
+/// The values of `[env]` come from `--set`, or else from this process.
+fn spec_with_settings(
+    stored: &StoredJob,
+    source: &SpecSource,
+    folder: &Path,
+) -> anyhow::Result<JobSpec> {
+    let mut recorded = stored.masked_spec()?;
+    let settings = source.spares.added_to(&source.settings);
+    let names = std::mem::take(&mut recorded.env).into_keys();
+    let mut unknown = Vec::new();
+    for name in names {
+        let key = format!("env.{name}");
+        let value = std::env::var(&name).ok();
+        if value.is_none() && settings.iter().all(|setting| setting.key() != key) {
+            unknown.push(name.clone());
+        }
+        recorded.env.insert(name, value.unwrap_or_default());
+    }
+    let address = &stored.address;
+    ensure!(
+        unknown.is_empty(),
+        printable(&format!(
+            "a bucket does not keep the values of [env], and {address} had {}: set them as variables, or by --set env.NAME=VALUE",
+            short_list(&unknown)
+        ))
+    );
+    let name = format!("the spec in {address}");
+    let spec = parse_spec(spec_text(&recorded)?.as_bytes(), &name, &settings)?;
+    ensure!(
+        is_same_job(&stored.record.spec_json, &spec, folder),
+        "{address} can't be resumed with these changes: leave them out, or continue with them by `convoy fork {address} --set KEY=VALUE`"
+    );
+    Ok(spec)
+}
+
+fn check_inputs(stored: &StoredJob, spec: &JobSpec, folder: &Path) -> anyhow::Result<()> {
+    let address = &stored.address;
+    for kind in spec.input_kinds() {
+        // Without their list, streamed data are listed again.
+        let is_needed = keeps_input(spec, kind) && kind != InputKind::Data;
+        ensure!(
+            !is_needed || stored.record.inputs.contains_key(&kind),
+            "{address} lacks the job's {}, because an older release wrote it or its machines were lost too early; continue with the job's own files: `convoy run SPEC --resume`",
+            kind.noun(spec)
+        );
+    }
+    let data = DataSource::new(spec, folder);
+    if let Some(path) = data.as_ref().and_then(DataSource::missing_path) {
+        bail!(printable(&format!(
+            "{address} trains on files that a bucket does not keep, and there is no {}: put the data there, or run this command in the folder of the job's spec",
+            path.display()
+        )));
+    }
+    Ok(())
+}
+
+fn check_author(
+    author: &Author,
+    listed: &ListedJob,
+    stored: &StoredJob,
+    spec: &JobSpec,
+) -> anyhow::Result<()> {
+    // The values of `[env]` are this user's.
+    author.check_spec(&JobSpec {
+        env: BTreeMap::new(),
+        ..spec.clone()
+    })?;
+    let network = stored.record.inputs.get(&InputKind::Network);
+    let Some(id) = network.filter(|_| !author.is_trusted()) else {
+        return Ok(());
+    };
+    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let store = Store::new(folder.path().into(), None);
+    let claim = store.claim(*id)?;
+    let bar = TransferBar::start(false);
+    let bucket = &listed.bucket;
+    bucket.download_input(listed.folders(), &claim, "network", bar.progress())?;
+    let list = store.list(id)?.context("the bucket has lost the network")?;
+    let content = list.get(0).and_then(|entry| entry.kind.content());
+    let content = content.context("the network in the bucket is not a file")?;
+    author.check_network(&store.object_path(&content.digest))
+}

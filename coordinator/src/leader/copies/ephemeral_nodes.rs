@@ -1,0 +1,79 @@
+//! Forgets ephemeral nodes once they are gone and nothing depends on them.
+
+use std::collections::BTreeMap;
+
+use convoy_common::ids::NodeId;
+use convoy_state_machine::Command;
+use convoy_state_machine::command::NodeRemoval;
+use convoy_state_machine::time::MonotonicTime;
+use convoy_state_machine::version::ClusterVersion;
+
+use crate::command_log::Log;
+use crate::leader::Leader;
+use crate::leader::proposals::Waiter;
+
+/// Until then, a lost node may only be restarting or cut off.
+const RETURN_TIMEOUT_MS: u64 = 300_000;
+
+/// A check scans all jobs, so it is rare.
+const RECHECK_MS: u64 = 10_000;
+
+#[derive(Debug, Default)]
+pub(super) struct LostEphemeralNodes(BTreeMap<NodeId, LostNode>);
+
+#[derive(Clone, Copy, Debug)]
+struct LostNode {
+    since: MonotonicTime,
+    next_check: MonotonicTime,
+}
+
+impl<L: Log> Leader<L> {
+    /// Checks at most one node.
+    pub(in crate::leader) fn forget_ephemeral_nodes(&mut self) {
+        if self.cluster.version() < ClusterVersion::GUARDED_NODE_REMOVAL {
+            return;
+        }
+        let now = self.clock.now();
+        let LostEphemeralNodes(lost) = &mut self.copies.lost_ephemeral_nodes;
+        let previous = std::mem::take(lost);
+        let newly_lost = LostNode {
+            since: now,
+            next_check: now,
+        };
+        for (id, node) in self.cluster.nodes() {
+            if !node.is_alive() && node.is_ephemeral() {
+                lost.insert(id.clone(), previous.get(id).copied().unwrap_or(newly_lost));
+            }
+        }
+        if let Some((id, node)) = lost.iter_mut().find(|(_, node)| now >= node.next_check) {
+            node.next_check = now.plus_ms(RECHECK_MS);
+            let may_return = now.ms_since(node.since) < RETURN_TIMEOUT_MS;
+            let id = id.clone();
+            self.forget_if_unneeded(id, may_return);
+        }
+    }
+
+    fn forget_if_unneeded(&mut self, node: NodeId, may_return: bool) {
+        // A node that an admin has drained would lose that state in a restart.
+        let record = self.cluster.node(&node);
+        let has_left = record.is_some_and(|node| node.leaving.is_some() && node.drained.is_none());
+        if self.cluster.has_workers_on(&node) || (may_return && !has_left) {
+            return;
+        }
+        let last_copies = Vec::from_iter(self.cluster.last_copies_on(&node));
+        let uploads = &self.copies.uploads;
+        if !last_copies.iter().all(|(job, copy)| uploads.has(job, copy)) {
+            return;
+        }
+        // A job does not wait for these, and keeping the node's name would not bring them back.
+        if let Some(files) = self.last_files_on(&node) {
+            if may_return {
+                return;
+            }
+            tracing::warn!(%node, files, "an ephemeral node is gone with the only copy of files");
+        }
+        let force = !last_copies.is_empty();
+        let command = Command::ForgetNode(NodeRemoval { node, force });
+        self.proposals.propose(command, Waiter::Nobody);
+    }
+}

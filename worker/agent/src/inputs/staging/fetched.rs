@@ -1,0 +1,56 @@
+//! Checks and opens the files of a fetched network or of starting weights.
+
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::bail;
+use convoy_client::inputs::run_on_thread;
+use convoy_common::inputs::Digest;
+use convoy_inputs::{PinnedFiles, Progress};
+
+use crate::inputs::Inputs;
+use crate::inputs::fetching::FetchedInput;
+
+/// Discards corrupt files of a network or weights. Each worker reads these in full anyway, so they
+/// are verified at every start.
+pub(super) async fn discard_if_damaged(
+    inputs: &Inputs,
+    id: Digest,
+    progress: &Arc<Progress>,
+) -> anyhow::Result<()> {
+    let Some(files) = inputs.pinned_files(id).await? else {
+        return Ok(());
+    };
+    let (store, progress) = (inputs.store().clone(), Arc::clone(progress));
+    let check = move || {
+        for content in files
+            .list()
+            .entries()
+            .filter_map(|(_, entry)| entry.kind.content())
+        {
+            store.discard_if_damaged(&content.digest, &progress);
+        }
+    };
+    run_on_thread(check).await;
+    Ok(())
+}
+
+/// Returns a path to the input's only file, preferably one that ends in its original name.
+pub(in crate::inputs) async fn single_file(
+    FetchedInput { claim, files }: &FetchedInput,
+) -> anyhow::Result<PathBuf> {
+    let (claim, files): (_, Arc<PinnedFiles>) = (Arc::clone(claim), Arc::clone(files));
+    let link = move || {
+        let (Some(entry), None) = (files.list().get(0), files.list().get(1)) else {
+            bail!("input {} is not a single file", claim.id().short());
+        };
+        let link = claim.view(files.list(), Path::new(""))?.join(entry.name);
+        // An uploaded list may contain any name, including one that points to another local file.
+        let is_plain = |part| matches!(part, Component::Normal(_));
+        if entry.name.components().all(is_plain) && link.is_file() {
+            return Ok(link);
+        }
+        Ok(files.locate(entry.name)?)
+    };
+    run_on_thread(link).await
+}

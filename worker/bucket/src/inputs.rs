@@ -1,0 +1,111 @@
+//! Keeps a job's inputs beside its checkpoints, so that a new machine needs only the bucket. Each
+//! is one object, which keeps listings short.
+
+use std::path::Path;
+use std::{io, thread};
+
+use convoy_common::inputs::{Digest, InputKind, Pins};
+use convoy_common::spec::JobSpec;
+use convoy_inputs::{BundleReader, Claim, Progress, Store};
+use convoy_stores::{Cancellation, MAX_CONNECTIONS, RemoteFile, StoreError, UploadOptions};
+
+use crate::{CheckpointBucket, JobFolder};
+
+const PREFIX: &str = "input-";
+
+#[derive(Clone, Debug)]
+pub(crate) struct StoredInput {
+    pub(crate) kind: InputKind,
+    pub(crate) id: Digest,
+    pub(crate) file: RemoteFile,
+}
+
+pub(crate) fn parse_input_name(name: &str) -> Option<(InputKind, Digest)> {
+    let (kind_name, id) = name.strip_prefix(PREFIX)?.split_once('-')?;
+    let mut kinds = InputKind::ALL.into_iter();
+    let kind = kinds.find(|kind| kind.to_string() == kind_name)?;
+    Some((kind, id.parse().ok()?))
+}
+
+/// Whether a bucket keeps this input of `spec`. Of the data it keeps only the list of streamed
+/// ones, which has their indexes and labels but no images.
+#[must_use]
+pub fn keeps_input(spec: &JobSpec, kind: InputKind) -> bool {
+    spec.checkpoints.bucket.is_some()
+        && spec.input_kinds().contains(&kind)
+        && (kind != InputKind::Data || spec.streaming().is_some())
+}
+
+impl JobFolder {
+    /// The inputs that the folder has.
+    #[must_use]
+    pub fn pins(&self) -> Pins {
+        Pins::from_iter(self.inputs.iter().map(|input| (input.kind, input.id)))
+    }
+}
+
+impl CheckpointBucket {
+    /// Uploads an input to `folder`, unless that has it or `store` lacks it.
+    pub fn upload_input(
+        &self,
+        folder: &JobFolder,
+        kind: InputKind,
+        id: Digest,
+        store: &Store,
+        cancellation: &Cancellation,
+    ) -> anyhow::Result<()> {
+        if folder.pins().get(&kind) == Some(&id) || !store.is_complete(&id) {
+            return Ok(());
+        }
+        let claim = store.claim(id)?;
+        let Some(mut bundle) = BundleReader::open(&claim)? else {
+            return Ok(());
+        };
+        let name = format!("{}/{PREFIX}{kind}-{id}", folder.name);
+        let options = UploadOptions {
+            cancellation: cancellation.clone(),
+            ..UploadOptions::default()
+        };
+        let bytes = bundle.bytes;
+        Ok(self.writer.create(&name, &mut bundle, bytes, &options)?)
+    }
+
+    /// Stores the input of `claim` from any of `folders`. Returns false if none has it. `noun` is
+    /// what `progress` calls it.
+    pub fn download_input(
+        &self,
+        folders: &[JobFolder],
+        claim: &Claim,
+        noun: &str,
+        progress: &Progress,
+    ) -> anyhow::Result<bool> {
+        let mut result = Ok(false);
+        let inputs = folders.iter().flat_map(|folder| &folder.inputs);
+        for input in inputs.filter(|input| input.id == claim.id()) {
+            let stage = format!("downloading the {noun} from the bucket");
+            progress.start_stage(stage, input.file.bytes.unwrap_or(0));
+            match self.import(&input.file, claim, progress) {
+                Ok(()) => return Ok(true),
+                Err(error) => result = Err(error),
+            }
+        }
+        result
+    }
+
+    fn import(&self, file: &RemoteFile, claim: &Claim, progress: &Progress) -> anyhow::Result<()> {
+        let (mut reader, mut writer) = io::pipe()?;
+        let address = self.address_of(&file.name);
+        thread::scope(|scope| {
+            let download =
+                scope.spawn(move || self.reader.download(file, MAX_CONNECTIONS, &mut writer));
+            let imported = claim.import_bundle(Path::new(&address), &mut reader, progress);
+            // This ends a download that is no longer read.
+            drop(reader);
+            match download.join() {
+                Ok(Ok(()) | Err(StoreError::Sink { .. })) => Ok(imported?),
+                Ok(Err(error)) => Err(error.into()),
+                Err(panic) => std::panic::resume_unwind(panic),
+            }
+        })
+    }
+}
