@@ -125,7 +125,7 @@ impl Fixture<InMemoryLog> {
 }
 
 impl<L: Log> Fixture<L> {
-    fn new(log: L) -> Self {
+    pub(super) fn new(log: L) -> Self {
         Self::from_params(leader_params(log))
     }
 

@@ -70,13 +70,16 @@ fn upload_of_an_open_job_gets_a_third_copy_on_a_stable_node() {
 #[test]
 fn node_with_a_last_copy_is_forgotten_only_if_the_bucket_has_it() {
     for bucket in [None, Some("s3://b")] {
-        let mut fixture = Fixture::training_with_bucket(1, bucket);
+        let mut fixture = Fixture::new(InMemoryLog::default());
         let mut hello = agent_hello("n1", 1);
         let (label, value) = EPHEMERAL_LABEL;
         hello.offer.labels.insert(label.into(), value.into());
+        hello.offer.copies_address = "n1:7713".to_owned();
         fixture.attach_agent_with(hello).unwrap();
+        let mut fixture = Fixture::training_in(fixture, 1, bucket);
         fixture.report_completion(Generation(1));
-        fixture.advance_ms(1_000, &[]);
+        assert!(fixture.phase().is_over());
+        fixture.advance_ms(30_000, &[]);
         let synced = crate::leader::SyncedBucket {
             uploaded: [(2, 1)].into(),
             ..Default::default()
