@@ -109,6 +109,9 @@ pub(crate) fn index_data(arguments: &IndexArguments) -> anyhow::Result<ExitCode>
     );
     drop(bar);
     let report = report?;
+    for warning in &report.warnings {
+        eprint_line(format_args!("warning: {}", printable(warning)));
+    }
     print_line(format_args!(
         "{} in {}: indexed {}, and {} had an index",
         count(report.images, "image"),

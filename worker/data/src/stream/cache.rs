@@ -192,7 +192,7 @@ impl Cache {
             {
                 let shard = self.objects.address(&address.block);
                 return Ok(Reply::Failed(format!(
-                    "{shard} has changed since it was packed; delete {shard}.index, and start a new job"
+                    "{shard} has changed since it was indexed; delete {shard}.index, and start a new job"
                 )));
             }
             content.truncate(image_bytes);

@@ -11,12 +11,14 @@ use convoy_inputs::{Progress, parallel_map};
 use convoy_stores::{BucketWriter, Environment, Remote, RemoteFile, StoreError, UploadOptions};
 use serde_json::json;
 
+use super::indexing::Info;
 use super::shard_index::{
     INDEX_EXTENSION, INFO_FILE, MAX_INDEX_BYTES, ShardIndex, index_with_checksums,
 };
 use crate::files::Files;
 use crate::images::error::unusable;
 use crate::images::folders::{all_files, has_extension};
+use crate::images::layouts::webdataset::TarIndex;
 use crate::images::lookup::parent;
 use crate::images::{ImagesError, download, remote};
 
@@ -33,12 +35,28 @@ pub struct IndexReport {
     pub images: u64,
     /// Files with the name of an index and other content. They were left alone.
     pub foreign: Vec<String>,
+    /// About shards that are cut off or compressed, and counts that are out of date.
+    pub warnings: Vec<String>,
 }
 
 enum Outcome {
-    Written { images: usize },
-    Unchanged { images: usize },
+    Written(Contents),
+    Unchanged(Contents),
     Foreign,
+}
+
+struct Contents {
+    images: usize,
+    warning: Option<String>,
+}
+
+impl From<&TarIndex> for Contents {
+    fn from(tar: &TarIndex) -> Self {
+        Self {
+            images: tar.images.len(),
+            warning: tar.warning.clone(),
+        }
+    }
 }
 
 enum Folder {
@@ -60,9 +78,16 @@ pub fn write_indexes(
     let root = download::root_name(location);
     progress.start_stage(format!("listing {}", root.display()), 0);
     let (folder, mut shards, is_whole_folder) = Folder::list(location, environment)?;
+    let mut report = IndexReport::default();
+    for RemoteFile { name, .. } in &shards {
+        if name.ends_with(".tar.gz") || name.ends_with(".tgz") {
+            let warning = format!("{name} is compressed, and got no index; gunzip it first");
+            report.warnings.push(warning);
+        }
+    }
     shards.retain(|file| has_extension(Path::new(&file.name), &["tar"]));
     if shards.is_empty() {
-        let reason = "it has no tar shards; other formats need no index files, and `convoy data pack` writes shards";
+        let reason = "it has no uncompressed tar shards; other formats need no index files, and `convoy data pack` writes shards";
         return Err(unusable(&root, reason));
     }
     let sizes = shards.iter().filter_map(|shard| shard.bytes);
@@ -73,12 +98,11 @@ pub fn write_indexes(
         progress.advance(shards[number].bytes.unwrap_or(0))?;
         Ok::<_, ImagesError>(outcome)
     })?;
-    let mut report = IndexReport::default();
     let mut counts = Vec::new();
     for (shard, outcome) in shards.iter().zip(outcomes) {
-        let (counter, images) = match outcome {
-            Outcome::Written { images } => (&mut report.written, images),
-            Outcome::Unchanged { images } => (&mut report.unchanged, images),
+        let (counter, Contents { images, warning }) = match outcome {
+            Outcome::Written(contents) => (&mut report.written, contents),
+            Outcome::Unchanged(contents) => (&mut report.unchanged, contents),
             Outcome::Foreign => {
                 report.foreign.push(index_name(shard));
                 continue;
@@ -86,10 +110,13 @@ pub fn write_indexes(
         };
         *counter += 1;
         report.images += images as u64;
+        if let Some(warning) = warning {
+            report.warnings.push(format!("{}: {warning}", shard.name));
+        }
         counts.push((Path::new(&shard.name), images));
     }
     if is_whole_folder && report.foreign.is_empty() {
-        folder.write_counts(&counts)?;
+        report.warnings.extend(folder.write_counts(&counts)?);
     }
     Ok(report)
 }
@@ -143,23 +170,23 @@ impl Folder {
         let existing = self.read(&name)?;
         match existing.as_ref().map(|json| ShardIndex::parse(&path, json)) {
             Some(Ok(ShardIndex::Tar(tar))) if Some(tar.bytes) == shard.bytes => {
-                let images = tar.images.len();
-                return Ok(Outcome::Unchanged { images });
+                return Ok(Outcome::Unchanged((&tar).into()));
             }
             Some(Err(_)) => return Ok(Outcome::Foreign),
             Some(Ok(_)) | None => {}
         }
         let tar = index_with_checksums(&self.open(shard)?, &path)?;
-        let images = tar.images.len();
+        let contents = Contents::from(&tar);
         if let (Self::Bucket(_, writer), Some(_)) = (self, existing) {
             writer.delete(&name)?;
         }
         self.write(&name, &ShardIndex::Tar(tar).to_json())?;
-        Ok(Outcome::Written { images })
+        Ok(Outcome::Written(contents))
     }
 
-    /// `counts` has each shard with its number of images.
-    fn write_counts(&self, counts: &[(&Path, usize)]) -> Result<(), ImagesError> {
+    /// `counts` has each shard with its number of images. An existing file may be of another
+    /// program, so it only gets a warning if it disagrees.
+    fn write_counts(&self, counts: &[(&Path, usize)]) -> Result<Vec<String>, ImagesError> {
         #[derive(Default, serde::Serialize)]
         struct Split {
             num_samples: usize,
@@ -175,16 +202,30 @@ impl Folder {
             split.filenames.push(file_name.into_owned());
             split.shard_lengths.push(*images);
         }
+        let actual = BTreeMap::from_iter(counts.iter().copied());
+        let mut warnings = Vec::new();
         for (folder, splits) in folders {
             let name = folder.join(INFO_FILE).to_string_lossy().into_owned();
-            if self.read(&name)?.is_none() {
-                self.write(
-                    &name,
-                    format!("{:#}\n", json!({"splits": splits})).as_bytes(),
-                )?;
+            let Some(existing) = self.read(&name)? else {
+                let json = format!("{:#}\n", json!({"splits": splits}));
+                self.write(&name, json.as_bytes())?;
+                continue;
+            };
+            let is_wrong = |(shard, images): &(String, usize)| {
+                let found = actual.get(&*folder.join(shard));
+                found.is_some_and(|found| found != images)
+            };
+            if let Some((shard, _)) = Info::parse(&existing)
+                .unwrap_or_default()
+                .into_counts()
+                .find(is_wrong)
+            {
+                warnings.push(format!(
+                    "{name} is wrong about the number of images in {shard}; delete it, and repeat the command"
+                ));
             }
         }
-        Ok(())
+        Ok(warnings)
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -24,6 +24,7 @@ use convoy_inputs::{
 };
 use convoy_stores::{RemoteFile, StoreError};
 
+pub(super) use self::counts::Info;
 pub use self::scans::{IndexPeer, ScanStore, ScanTask, SendToPeer};
 use self::shared_scans::SharedScans;
 use super::objects;

@@ -19,7 +19,7 @@ use crate::stream::blocks::ClassOrder;
 use crate::stream::shard_index::{INFO_FILE, ShardIndex};
 
 #[derive(Default, Deserialize)]
-struct Info {
+pub(in crate::stream) struct Info {
     splits: BTreeMap<String, SplitInfo>,
 }
 
@@ -27,6 +27,18 @@ struct Info {
 struct SplitInfo {
     filenames: Vec<String>,
     shard_lengths: Vec<usize>,
+}
+
+impl Info {
+    pub(in crate::stream) fn parse(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_str(&decode_text(bytes, INFO_FILE).ok()?).ok()
+    }
+
+    /// Each shard's name and number of images.
+    pub(in crate::stream) fn into_counts(self) -> impl Iterator<Item = (String, usize)> {
+        let splits = self.splits.into_values();
+        splits.flat_map(|split| split.filenames.into_iter().zip(split.shard_lengths))
+    }
 }
 
 impl Indexer<'_> {
@@ -94,9 +106,8 @@ impl Indexer<'_> {
 
     /// Has no splits if the file is missing or invalid.
     fn parse_info(&self, name: &Path, bytes: &[u8]) -> Info {
-        let text = decode_text(bytes, INFO_FILE).unwrap_or_default();
-        let info = serde_json::from_str(&text);
-        if info.is_err() && !bytes.is_empty() {
+        let info = Info::parse(bytes);
+        if info.is_none() && !bytes.is_empty() {
             let reason = "not JSON with `filenames` and `shard_lengths` for each of `splits`";
             self.disk.ignore_index(name, reason);
         }

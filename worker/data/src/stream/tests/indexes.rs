@@ -125,6 +125,24 @@ fn stale_index_is_written_again_and_a_file_of_another_program_is_left_alone() {
     assert_eq!(node.open(100).0.get(1, None).unwrap().label, Some(3));
 }
 
+#[test]
+fn indexing_warns_of_empty_and_compressed_shards_and_of_stale_counts() {
+    let node = Node::new(sorted);
+    assert_eq!(node.write_indexes("s3://data").warnings, [""; 0]);
+    node.bucket.put("train-1.tar", Vec::new());
+    node.bucket.put("train-9.tar.gz", vec![0x1f, 0x8b]);
+    let warnings = node.write_indexes("s3://data").warnings;
+    let starts = [
+        "train-9.tar.gz is compressed",
+        "train-1.tar: ",
+        "_info.json is wrong",
+    ];
+    assert_eq!(warnings.len(), starts.len(), "{warnings:?}");
+    for (warning, start) in warnings.iter().zip(starts) {
+        assert!(warning.starts_with(start), "{warning}");
+    }
+}
+
 /// All that a job's results and fingerprint depend on.
 fn observe(node: &Node, dataset: &Arc<dyn Dataset>) -> String {
     let blocks = dataset.as_streamed().unwrap().blocks();

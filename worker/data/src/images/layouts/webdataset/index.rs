@@ -26,7 +26,7 @@ pub(crate) struct TarIndex {
     pub(crate) images: Vec<TarImage>,
     /// The list of classes within the archive.
     pub(super) classes: Option<Vec<String>>,
-    pub(super) warning: Option<String>,
+    pub(crate) warning: Option<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
