@@ -116,13 +116,13 @@ fn newer_objects_warning(job: &StoredJob, spec: &JobSpec) -> Option<String> {
     // The nodes may have other credentials.
     let objects = data.objects_written_after(began).ok()?;
     let effect = if job.record.inputs.contains_key(&InputKind::Data) {
-        "It fails if its own have new ETags, and ignores new ones unless it is a member's job;"
+        "Added objects are ignored, except by a member's job. If one that the job uses has a new ETag, it fails."
     } else {
-        "It fails if they are new or have new ETags; then"
+        "The job fails if they are new or have new ETags."
     };
     (!objects.is_empty()).then(|| {
         format!(
-            "warning: objects of the data were written after the job began: {}. {effect} `convoy fork {}` continues with the current data",
+            "warning: objects of the data were written after the job began: {}. {effect} `convoy fork {}` continues with the current data if they have as many samples; otherwise start a new job with model.init",
             short_list(&objects),
             job.address
         )
