@@ -56,7 +56,7 @@ impl RunResult {
 pub(super) fn resume_hint(view: &v1::JobView) -> String {
     match view.checkpoints.last() {
         Some(newest) => format!(
-            "the same command with --resume-or-start or --resume continues after step {}",
+            "the same command with --resume continues after step {}",
             newest.step
         ),
         None => "the same command with --resume begins again, as there is no checkpoint".to_owned(),
