@@ -33,6 +33,12 @@ pub fn note(work: UnsavedWork) -> Option<String> {
     Some(format!("{} unsaved", duration(time)))
 }
 
+/// `3 min 20 s`, or the steps while their time is unknown, for a table.
+#[must_use]
+pub fn amount(work: UnsavedWork) -> String {
+    time(work).map_or_else(|| count(work.steps, "step"), duration)
+}
+
 fn time(work: UnsavedWork) -> Option<Duration> {
     Duration::try_from_secs_f64(work.seconds?).ok()
 }

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, job_state, list, or_dash};
 use convoy_cli::formatting::{fraction, one_line, percent, rate};
-use convoy_cli::queue;
 use convoy_cli::timestamps::{age, now_unix_ms};
+use convoy_cli::{queue, unsaved};
 use convoy_client::JobsClient;
 use convoy_common::scheduling::Priority;
 use convoy_output::{eprint_line, print_line};
@@ -137,6 +137,11 @@ fn table(jobs: Vec<JobSummary>, is_wide: bool, is_terminal: bool) -> comfy_table
             or_dash(speed.map(|speed| format!("{:.0}%", 100.0 * speed)))
         }));
     }
+    if jobs.iter().any(|job| job.unsaved.is_some()) && (is_wide || is_terminal) {
+        add(Column::always("UNSAVED", |row: &JobRow| {
+            or_dash(row.job.unsaved.map(unsaved::amount))
+        }));
+    }
     let rows = jobs.into_iter().map(|job| JobRow { job, now_unix_ms });
     list(&columns, is_wide, &rows.collect::<Vec<_>>())
 }
@@ -209,6 +214,22 @@ mod tests {
                 " tiny-2  waiting   0/1      -            -               -       waits for 1 more worker slot\u{fffd}[2J",
             ]
         );
+    }
+
+    #[test]
+    fn unsaved_work_is_shown_unless_a_script_may_count_the_columns() {
+        let job = JobSummary::from(v1::JobSummary {
+            samples: 120_000,
+            images_per_second: Some(100.0),
+            recovery_point: Some(v1::RecoveryPoint {
+                step: 1_000,
+                is_in_bucket: true,
+            }),
+            ..training_job()
+        });
+        let text = |is_terminal| table(vec![job.clone()], false, is_terminal).to_string();
+        assert!(text(true).contains("UNSAVED") && text(true).contains("3 min 20 s"));
+        assert!(!text(false).contains("UNSAVED"));
     }
 
     #[test]

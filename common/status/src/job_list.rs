@@ -9,6 +9,7 @@ use crate::evaluation::Evaluation;
 use crate::input::Staging;
 use crate::scheduling::Scheduling;
 use crate::state::JobState;
+use crate::unsaved::UnsavedWork;
 
 /// A page of the job list.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -56,6 +57,8 @@ pub struct JobSummary {
     pub step: Option<u64>,
     /// The total number of steps.
     pub steps: Option<u64>,
+    /// What a total loss would cost now; null before the first step and after the end.
+    pub unsaved: Option<UnsavedWork>,
     /// The current epoch, from 0; equals `epochs` once the job is finished.
     pub epoch: Option<u32>,
     /// The total number of epochs.
@@ -109,6 +112,7 @@ impl From<v1::ListJobsReply> for JobPage {
 impl From<v1::JobSummary> for JobSummary {
     fn from(job: v1::JobSummary) -> Self {
         let state = job.state().into();
+        let unsaved = UnsavedWork::from_summary(&job);
         let times = job.times.unwrap_or_default();
         Self {
             job: job.job_id,
@@ -126,6 +130,7 @@ impl From<v1::JobSummary> for JobSummary {
             generation: job.generation,
             step: job.step,
             steps: job.steps,
+            unsaved,
             epoch: job.epoch,
             epochs: job.epochs,
             images_per_second: job.images_per_second,

@@ -25,14 +25,28 @@ impl UnsavedWork {
         let point = view.recovery_point?;
         let progress = view.progress.as_ref()?;
         let step = progress.position?.step;
+        Some(Self::new(
+            point,
+            step,
+            progress.samples as f64 / progress.images_per_second,
+        ))
+    }
+
+    pub(crate) fn from_summary(job: &v1::JobSummary) -> Option<Self> {
+        let total_seconds = job.samples as f64 / job.images_per_second.unwrap_or(0.0);
+        Some(Self::new(job.recovery_point?, job.step?, total_seconds))
+    }
+
+    /// `total_seconds` is the time of all steps up to `step`, and not finite if that is unknown.
+    fn new(point: v1::RecoveryPoint, step: u64, total_seconds: f64) -> Self {
         let steps = step.saturating_sub(point.step);
-        let step_seconds = progress.samples as f64 / step as f64 / progress.images_per_second;
-        Some(Self {
+        let step_seconds = total_seconds / step as f64;
+        Self {
             saved_step: point.step,
             needs_upload: point.is_in_bucket,
             steps,
             seconds: Some(steps as f64 * step_seconds).filter(|seconds| seconds.is_finite()),
-        })
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use convoy_state_machine::view::{JobSummary, SlotUse};
 use convoy_wire as common_wire;
 
 use super::load;
-use super::outgoing::{job_state, times};
+use super::outgoing::{job_state, recovery_point, times};
 use crate::api::callers;
 use crate::leader::{JobFilter, JobQuery, ListedNode, Page, SubmittedSpec};
 
@@ -117,6 +117,8 @@ fn job_summary(job: JobSummary) -> v1::JobSummary {
         generation: job.generation.0,
         step: job.step.map(|step| step.0),
         steps: job.steps,
+        samples: job.samples,
+        recovery_point: job.recovery_point.map(recovery_point),
         epoch: job.epoch.map(|epoch| epoch.0),
         epochs: job.epochs,
         images_per_second: job.images_per_second,

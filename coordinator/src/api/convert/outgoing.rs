@@ -274,7 +274,7 @@ fn ring(ring: &RingView) -> v1::RingView {
     }
 }
 
-fn recovery_point(point: RecoveryPoint) -> v1::RecoveryPoint {
+pub(super) fn recovery_point(point: RecoveryPoint) -> v1::RecoveryPoint {
     v1::RecoveryPoint {
         step: point.step.0,
         is_in_bucket: point.is_in_bucket,

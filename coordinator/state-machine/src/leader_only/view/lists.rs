@@ -9,7 +9,7 @@ use convoy_common::inputs::StagingView;
 
 use super::capacity::{Capacity, training_workers};
 use super::workers::find_member;
-use super::{LiveState, SchedulingView, progress, reason, stall, warnings};
+use super::{LiveState, RecoveryPoint, SchedulingView, progress, reason, stall, warnings};
 use crate::cluster::Cluster;
 use crate::job::{Job, JobTimes, PhaseName};
 use crate::limits::{MAX_SUMMARY_REASON_BYTES, MAX_SUMMARY_WARNINGS};
@@ -46,6 +46,9 @@ pub struct JobSummary {
     pub generation: Generation,
     /// Completed steps, once known.
     pub step: Option<StepIndex>,
+    /// The samples of those steps.
+    pub samples: u64,
+    pub recovery_point: Option<RecoveryPoint>,
     /// Steps of the whole job, once known.
     pub steps: Option<u64>,
     /// The current epoch, from 0. For a finished job, the number of epochs trained.
@@ -135,6 +138,7 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobSumm
     let warnings = warnings.take(MAX_SUMMARY_WARNINGS);
     let capacity = stall::capacity(job, live);
     let training = training_workers(job);
+    let recovery_point = RecoveryPoint::new(job, live.uploaded);
     // Workers beyond the active size are spares, or will be once they have loaded.
     let live = saturating_u32(job.live_entries().count()).min(scheduling.size.max(training));
     JobSummary {
@@ -155,6 +159,8 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobSumm
         capacity,
         generation: job.current_generation(),
         step: progress.map(|progress| progress.position.step),
+        samples: progress.map_or(0, |progress| progress.samples),
+        recovery_point,
         steps: progress.map(|progress| progress.steps),
         epoch: progress.map(|progress| progress.epoch),
         epochs: progress.map(|progress| progress.epochs),
