@@ -28,7 +28,8 @@ pub struct RunOptions {
     pub resume: Option<Option<JobId>>,
     /// For scripts that are rerun: start a new run, resume an unfinished one, or exit with 0 if the
     /// newest one finished.
-    #[arg(long, conflicts_with = "resume")]
+    // Messages advise adding --resume to a command, which must also work for one with this flag.
+    #[arg(long, overrides_with = "resume")]
     pub resume_or_start: bool,
     /// Save and exit with 0 once this epoch is evaluated; --resume continues the run.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
