@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_cli::host::host_name;
-use convoy_cli::{Interrupts, failure};
+use convoy_cli::{Interrupt, Interrupts, failure};
 use convoy_common::ids::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
@@ -183,6 +183,10 @@ pub async fn join_rendezvous(
     tokio::select! {
         outcome = participate(launch, proposal, reserve_job_number) => outcome,
         interrupt = interrupts.next() => {
+            // Whoever sent a signal knows why this node exits.
+            if interrupt == Interrupt::SpotNotice {
+                convoy_output::eprint_line(interrupt.reason());
+            }
             launch.clean_up();
             Ok(RendezvousOutcome::Exit(interrupt.exit_code().into()))
         }
