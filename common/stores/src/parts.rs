@@ -36,6 +36,20 @@ impl Cancellation {
     }
 }
 
+/// Makes room for `additional` bytes, if there is that much memory.
+///
+/// glibc keeps freed buffers of up to 32 MiB in each thread's arena, which adds up to hundreds of
+/// MB. A larger one goes back to the system, and its unused pages cost nothing.
+pub(crate) fn reserve(buffer: &mut Vec<u8>, additional: u64) {
+    const MIN_LARGE_BYTES: u64 = 6 << 20;
+    const MAX_RETAINED_BYTES: u64 = 32 << 20;
+    let mut capacity = additional;
+    if additional >= MIN_LARGE_BYTES {
+        capacity = capacity.max(MAX_RETAINED_BYTES + 1);
+    }
+    let _ = buffer.try_reserve_exact(capacity as usize);
+}
+
 /// Divides `range` into parts of `part_bytes`. The last may be shorter.
 pub(crate) fn split(range: Range<u64>, part_bytes: u64) -> impl Iterator<Item = Range<u64>> {
     let end = range.end;

@@ -17,6 +17,7 @@ use crate::address::{Location, relative_name, split_last};
 use crate::bucket::Bucket;
 use crate::error::AttemptError;
 use crate::hub::dataset::HubFolder;
+use crate::retry::{MAX_ATTEMPTS, Retrier};
 use crate::transfer::{self, Range};
 use crate::web::WebFolder;
 use crate::{BucketWriter, Environment, StoreError, redacted};
@@ -200,9 +201,9 @@ impl Remote {
     /// If the name escapes the folder, or the file is missing or can't be read.
     pub fn stat(&self, name: &str) -> Result<RemoteFile, StoreError> {
         let name = relative_name(name)?;
-        transfer::stat(&self.file_address(&name), name.clone(), &|range| {
-            self.get(&name, range)
-        })
+        let address = self.file_address(&name);
+        let retrier = Retrier::new(&address, MAX_ATTEMPTS);
+        transfer::stat(retrier, name.clone(), &|range| self.get(&name, range))
     }
 
     /// Runs [`Self::stat`] for all names concurrently and returns the results in order.

@@ -109,8 +109,12 @@ pub(crate) fn normalize_etag(text: &str) -> String {
 }
 
 /// Gets a file's size and version by requesting its first byte.
-pub(crate) fn stat(address: &str, name: String, get: GetFn<'_>) -> Result<RemoteFile, StoreError> {
-    let head = Retrier::new(address, MAX_ATTEMPTS).run(|| {
+pub(crate) fn stat(
+    retrier: Retrier<'_>,
+    name: String,
+    get: GetFn<'_>,
+) -> Result<RemoteFile, StoreError> {
+    let head = retrier.run(|| {
         let mut response = get(Range::Inclusive(0, 0))?;
         // An empty file has no first byte.
         if response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
@@ -204,7 +208,7 @@ pub(crate) fn append_range(
     let mut body = minimum.measure(response.body_mut().as_reader());
     skip(&mut body, from - start, |_| {})?;
     let mut part = body.take(range.end - from);
-    let _ = bytes.try_reserve_exact(part.limit() as usize);
+    crate::parts::reserve(bytes, part.limit());
     part.read_to_end(bytes)
         .map_err(|error| AttemptError::transient(error.to_string()))?;
     if part.limit() > 0 {

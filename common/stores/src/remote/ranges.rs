@@ -33,6 +33,24 @@ impl Remote {
         self.read_range_with(file, range, Retrier::unlimited(&address, on_retry))
     }
 
+    /// Like [`Self::stat`], and waits for the store as [`Self::read_range`] does.
+    ///
+    /// # Errors
+    /// If the file is missing or forbidden.
+    pub fn stat_when_available(
+        &self,
+        name: &str,
+        on_retry: &dyn Fn(&str) -> bool,
+    ) -> Result<RemoteFile, StoreError> {
+        let name = relative_name(name)?;
+        let address = self.file_address(&name);
+        let get = |range| {
+            let response = self.get(&name, range);
+            response.map_err(|error| self.denial_as_outage(error))
+        };
+        transfer::stat(Retrier::unlimited(&address, on_retry), name.clone(), &get)
+    }
+
     /// Like [`Self::read_range`], over several connections if the range is large.
     ///
     /// # Errors
@@ -52,7 +70,7 @@ impl Remote {
             self.read_range(file, part, &is_wanted)
         };
         let mut bytes = Vec::new();
-        let _ = bytes.try_reserve_exact(length as usize);
+        parts::reserve(&mut bytes, length);
         let ranges = parts::split(range, PART_BYTES).map(Ok);
         parts::transfer_in_order(MAX_CONNECTIONS, ranges, read, |part| {
             bytes.extend_from_slice(&part);
@@ -102,6 +120,15 @@ impl Remote {
         file.version.is_some() && self.serves_ranges.load(Ordering::Relaxed)
     }
 
+    fn denial_as_outage(&self, error: AttemptError) -> AttemptError {
+        if self.was_readable.load(Ordering::Relaxed)
+            && let AttemptError::TemporaryDenial(reason) = error
+        {
+            return AttemptError::transient(reason);
+        }
+        error
+    }
+
     fn read_range_with(
         &self,
         file: &RemoteFile,
@@ -109,13 +136,9 @@ impl Remote {
         retrier: Retrier<'_>,
     ) -> Result<Vec<u8>, StoreError> {
         let name = relative_name(&file.name)?;
-        let get = |range| match self.get_listed(file, &name, range) {
-            Err(AttemptError::TemporaryDenial(reason))
-                if self.was_readable.load(Ordering::Relaxed) =>
-            {
-                Err(AttemptError::transient(reason))
-            }
-            response => response,
+        let get = |range| {
+            let response = self.get_listed(file, &name, range);
+            response.map_err(|error| self.denial_as_outage(error))
         };
         let minimum = MinThroughput::for_download();
         let mut bytes = Vec::new();
