@@ -148,13 +148,8 @@ impl ListedJob {
                     }));
                 }
             }
-            let other_inputs = other.pins();
-            let has_inputs = own
-                .pins()
-                .keys()
-                .all(|kind| other_inputs.contains_key(kind));
             has_successor_uploaded |= other.last_step().is_some_and(|last| last >= continued_step)
-                && (has_inputs || other.has_final_model())
+                && (other.has_inputs_like(own) || other.has_final_model())
                 && own_start.is_none_or(|start| start == other_job.record.began_unix_ms);
         }
         Ok((!has_successor_uploaded).then_some(NeededCheckpoint {

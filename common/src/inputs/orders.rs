@@ -38,6 +38,9 @@ pub struct JobInputOrder {
     pub index_peers: Vec<InputSource>,
     /// Whether the job has had a generation, which shows that its data could be read.
     pub has_trained: bool,
+    /// If the job continues others from a bucket: when the first of them began, which identifies
+    /// their folders there.
+    pub continued_training_unix_ms: Option<u64>,
 }
 
 /// A node with an input store.

@@ -75,6 +75,7 @@ pub fn orders(orders: &InputOrders) -> v1::InputOrders {
         all_nodes_reported: order.all_nodes_reported,
         index_peers: sources(&order.index_peers),
         has_trained: order.has_trained,
+        continued_training_unix_ms: order.continued_training_unix_ms,
     });
     let repair = orders.repair.as_ref();
     v1::InputOrders {
@@ -118,6 +119,7 @@ pub fn parse_orders(orders: v1::InputOrders) -> Result<InputOrders, MalformedMes
             all_nodes_reported: job.all_nodes_reported,
             index_peers: parse_sources(job.index_peers)?,
             has_trained: job.has_trained,
+            continued_training_unix_ms: job.continued_training_unix_ms,
         };
         Ok((parse_job_id(&job.job_id)?, order))
     });

@@ -4,11 +4,13 @@
 use std::path::Path;
 use std::{io, thread};
 
+use anyhow::{Context, ensure};
 use convoy_common::inputs::{Digest, InputKind, Pins};
-use convoy_common::spec::JobSpec;
-use convoy_inputs::{BundleReader, Claim, Progress, Store};
+use convoy_common::spec::{JobSpec, is_remote};
+use convoy_inputs::{BundleReader, Claim, FileList, MAX_LIST_BYTES, Progress, Store};
 use convoy_stores::{Cancellation, MAX_CONNECTIONS, RemoteFile, StoreError, UploadOptions};
 
+use crate::listing::DATA_LIST;
 use crate::{CheckpointBucket, JobFolder};
 
 const PREFIX: &str = "input-";
@@ -36,7 +38,21 @@ pub fn keeps_input(spec: &JobSpec, kind: InputKind) -> bool {
         && (kind != InputKind::Data || spec.streaming().is_some())
 }
 
+/// Whether a bucket keeps the file list of the data of `spec`.
+#[must_use]
+pub fn keeps_data_list(spec: &JobSpec) -> bool {
+    spec.checkpoints.bucket.is_some() && spec.data_locations().iter().any(|path| is_remote(path))
+}
+
 impl JobFolder {
+    /// Whether this folder has each kind of input that `other` has.
+    #[must_use]
+    pub fn has_inputs_like(&self, other: &Self) -> bool {
+        let own = self.pins();
+        let has_data_list = self.data_list.is_some() || other.data_list.is_none();
+        has_data_list && other.pins().keys().all(|kind| own.contains_key(kind))
+    }
+
     /// The inputs that the folder has.
     #[must_use]
     pub fn pins(&self) -> Pins {
@@ -68,6 +84,43 @@ impl CheckpointBucket {
         };
         let bytes = bundle.bytes;
         Ok(self.writer.create(&name, &mut bundle, bytes, &options)?)
+    }
+
+    /// Uploads the file list `id` of the job's data, unless `folder` has it or `store` lacks it.
+    pub fn upload_data_list(
+        &self,
+        folder: &JobFolder,
+        id: Digest,
+        store: &Store,
+    ) -> anyhow::Result<()> {
+        if folder.data_list.is_none()
+            && let Some(list) = store.list(&id)?
+        {
+            self.put(&format!("{}/{DATA_LIST}", folder.name), list.as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// The file list of the training that began at this time, if one of `folders` has it.
+    pub fn read_data_list(
+        &self,
+        folders: &[JobFolder],
+        began_unix_ms: u64,
+    ) -> anyhow::Result<Option<FileList>> {
+        let mut related = folders
+            .iter()
+            .filter(|folder| folder.began_unix_ms == Some(began_unix_ms));
+        let Some(file) = related.find_map(|folder| folder.data_list.as_ref()) else {
+            return Ok(None);
+        };
+        let damaged = || format!("{} is damaged; delete it", self.address_of(&file.name));
+        ensure!(
+            file.bytes.is_some_and(|bytes| bytes <= MAX_LIST_BYTES),
+            damaged()
+        );
+        let mut bytes = Vec::new();
+        self.reader.download(file, MAX_CONNECTIONS, &mut bytes)?;
+        FileList::parse(bytes).map(Some).with_context(damaged)
     }
 
     /// Stores the input of `claim` from any of `folders`. Returns false if none has it. `noun` is

@@ -5,6 +5,7 @@
 //! JOB.TOKEN/record-TERM-COUNTER           the job's history; the last name is the newest
 //! JOB.TOKEN/provisional-record            stands in for the first record until that is written
 //! JOB.TOKEN/input-KIND-DIGEST             code, a network, weights or the list of streamed data
+//! JOB.TOKEN/data-list                     names the objects that the data had at the start
 //! JOB.TOKEN/began-UNIX_MS                 the same for all jobs that continue one another
 //! JOB.TOKEN/continued-STEP                another job needs the checkpoints up to this step
 //! ```
@@ -32,7 +33,7 @@ use convoy_stores::{
     BucketWriter, Deletion, Environment, Remote, RemoteFile, StoreError, UploadOptions,
 };
 
-pub use inputs::keeps_input;
+pub use inputs::{keeps_data_list, keeps_input};
 use listing::{BEGAN_PREFIX, CONTINUED_PREFIX, CheckpointName, RECORD_PREFIX};
 pub use listing::{JobFolder, folder_name, slices_digest};
 
@@ -256,6 +257,7 @@ impl CheckpointBucket {
             }
         }
         deleted.extend(listed.inputs.iter().map(|input| input.file.clone()));
+        deleted.extend(listed.data_list.clone());
         if kept.is_empty() {
             deleted = [listed.all_records(), deleted, listed.marks.clone()].concat();
         }

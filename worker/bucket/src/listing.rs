@@ -13,6 +13,7 @@ use crate::inputs::{StoredInput, parse_input_name};
 pub(crate) const RECORD_PREFIX: &str = "record-";
 pub(crate) const PROVISIONAL_RECORD: &str = "provisional-record";
 pub(crate) const CONTINUED_PREFIX: &str = "continued-";
+pub(crate) const DATA_LIST: &str = "data-list";
 pub(crate) const BEGAN_PREFIX: &str = "began-";
 
 /// The objects of one job. All lists are sorted by name, which puts a manifest before its slices.
@@ -30,6 +31,8 @@ pub struct JobFolder {
     /// See [`crate::CheckpointBucket::mark_began`]. Older releases did not write it.
     pub began_unix_ms: Option<u64>,
     pub(crate) inputs: Vec<StoredInput>,
+    /// The file list of data that are at addresses.
+    pub(crate) data_list: Option<RemoteFile>,
 }
 
 /// The name of a checkpoint's folder. Sorts in the order of writing.
@@ -132,6 +135,8 @@ pub(crate) fn job_folders(files: Vec<RemoteFile>) -> Vec<JobFolder> {
             folder.inputs.push(StoredInput { kind, id, file });
         } else if rest.starts_with(RECORD_PREFIX) {
             folder.records.push(file);
+        } else if rest == DATA_LIST {
+            folder.data_list = Some(file);
         } else if rest == PROVISIONAL_RECORD {
             folder.provisional_record = Some(file);
         }

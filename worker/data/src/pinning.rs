@@ -33,6 +33,7 @@ pub struct DataSource {
     policy: Option<Arc<dyn PathPolicy>>,
     stream: Option<StreamSpec>,
     index_options: IndexOptions,
+    earlier_list: Option<Arc<FileList>>,
 }
 
 /// How a job's nodes get data files that are on a disk rather than at a remote address.
@@ -85,6 +86,7 @@ impl DataSource {
             policy: None,
             stream: spec.streaming(),
             index_options: IndexOptions::from_spec(spec),
+            earlier_list: None,
         })
     }
 
@@ -96,6 +98,12 @@ impl DataSource {
     /// Lets other nodes scan some of the shards of streamed data in [`DataSource::list`].
     pub fn share_indexing(&mut self, peers: Vec<IndexPeer>) {
         self.index_options.peers = peers;
+    }
+
+    /// Makes [`DataSource::list`] ignore the remote files that `earlier_list` does not name. That
+    /// only narrows a listing, so the list need not be trusted.
+    pub fn ignore_files_added_since(&mut self, earlier_list: FileList) {
+        self.earlier_list = Some(earlier_list.into());
     }
 
     /// Starts this node's cache for the `pinned` data, if they are streamed. Sends no request.
@@ -206,9 +214,12 @@ impl DataSource {
         let disk = Files::new(None, Arc::clone(progress));
         let mut addresses = self.data.files.locations();
         addresses.retain(|path| is_remote(path));
-        let streaming = self.stream.map(|_| &self.index_options);
+        let selection = download::Selection {
+            streaming: self.stream.map(|_| &self.index_options),
+            earlier_list: self.earlier_list.as_deref(),
+        };
         let (mut entries, downloads) =
-            download::all_into_store(&disk, &addresses, &self.environment(), store, streaming)?;
+            download::all_into_store(&disk, &addresses, &self.environment(), store, selection)?;
         let list = |entries: &_| FileList::new(&self.origin, entries).map_err(ImagesError::from);
         let downloaded = PinnedFiles::new(list(&entries)?, store.clone(), self.origin.base.clone());
         progress.start_stage("listing the data", 0);

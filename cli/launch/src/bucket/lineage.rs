@@ -116,7 +116,7 @@ fn newer_objects_warning(job: &StoredJob, spec: &JobSpec) -> Option<String> {
     // The nodes may have other credentials.
     let objects = data.objects_written_after(began).ok()?;
     let effect = if job.record.inputs.contains_key(&InputKind::Data) {
-        "Added objects are ignored, except by a member's job. If one that the job uses has a new ETag, it fails."
+        "Added objects are ignored. If one that the job uses has a new ETag, it fails."
     } else {
         "The job fails if they are new or have new ETags."
     };

@@ -9,9 +9,12 @@ use super::options::RunOptions;
 
 /// A run that is resumed from `--work-dir` starts even while its bucket is away.
 pub(super) fn starts_from_bucket(options: &RunOptions, spec: &JobSpec) -> bool {
+    spec.checkpoints.bucket.is_some() && !resumes_locally(options, spec)
+}
+
+pub(super) fn resumes_locally(options: &RunOptions, spec: &JobSpec) -> bool {
     let local = || newest_unfinished(&spec.name, &options.work_dir, options.requested_job());
-    spec.checkpoints.bucket.is_some()
-        && !(options.may_resume_locally() && matches!(local(), Ok(Some(_))))
+    options.may_resume_locally() && matches!(local(), Ok(Some(_)))
 }
 
 /// Checks access to the bucket. Returns the highest number of a job of this name in it, or 0.

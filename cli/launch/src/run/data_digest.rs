@@ -11,14 +11,15 @@ use convoy_common::task::Task;
 use convoy_data::{DataSource, Delivery};
 use convoy_inputs::{FileList, Store};
 
-use super::preflight::RunSetup;
+use super::preflight::{RunSetup, has_only_remote_data};
 
 /// Hashes the sample index and labels. With `hash_contents`, also hashes the local data files and
 /// starting weights; the agent then reuses the cached data hashes.
 pub(super) fn digest(setup: &RunSetup, hash_contents: bool) -> anyhow::Result<String> {
     let mut hasher = blake3::Hasher::new();
     let workload = setup.workload.as_ref();
-    if let Some(workload) = workload {
+    // Of remote data there are no copies, and some nodes may not have opened them.
+    if let Some(workload) = workload.filter(|_| !has_only_remote_data(&setup.spec)) {
         hasher.update(&workload.fingerprint.index_hash);
     }
     if !hash_contents || setup.stored.is_some() {

@@ -11,10 +11,11 @@ use convoy_cli::spec_file::{self, PinnedNetwork, Workload};
 use convoy_cli::starting_weights;
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
-use convoy_common::spec::{JobSpec, check_message_size};
+use convoy_common::spec::{JobSpec, check_message_size, is_remote};
 use convoy_inputs::{CodeFiles, Store};
 use convoy_process::python::{EXTENSION_FILE, find_python};
 
+use super::bucket_access::resumes_locally;
 use super::job_number::{self, JobReservation};
 use super::options::RunOptions;
 use crate::allocation::SlurmStep;
@@ -40,7 +41,7 @@ pub(super) struct RunSetup {
     pub(super) spec_json: String,
     /// The absolute folder against which relative paths are resolved.
     pub(super) spec_dir: PathBuf,
-    /// `None` if a script loads its own data, they are streamed, or the spec is from a bucket.
+    /// `None` if a script loads its own data, only nodes check them, or the spec is from a bucket.
     pub(super) workload: Option<Workload>,
     /// The Python that runs the job's script, if it has one.
     pub(super) python: Option<PathBuf>,
@@ -117,9 +118,10 @@ pub(super) fn inspect(
     }
     let mut spec = original_spec.clone();
     spec.resolve_paths(&spec_dir);
+    let newest_in_bucket = super::bucket_access::check(options, &spec)
+        .context("checkpoints can't be written to the bucket")?;
     let (mut workload, mut weights_summary) = (None, None);
-    if spec.streaming().is_some() || spec_file.stored.is_some() {
-        // Only the nodes have the index of streamed data, or the network of a stored job.
+    if spec_file.stored.is_some() || nodes_check_data(options, &spec, newest_in_bucket) {
         starting_weights::check_built_in_metric(&spec, &spec.model)?;
     } else if spec.data.is_some() {
         let checked = workload.insert(spec_file::check_data(&spec, !options.may_resume())?);
@@ -145,8 +147,7 @@ pub(super) fn inspect(
         convoy_cli::worker_program::WorkerProgram::find_with_libtorch()?;
     }
     Ok(RunSetup {
-        newest_in_bucket: super::bucket_access::check(options, &spec)
-            .context("checkpoints can't be written to the bucket")?,
+        newest_in_bucket,
         spec_warning: spec_file.warning,
         stored: spec_file.stored,
         pause_epoch: pause_epoch(options, &spec),
@@ -161,6 +162,18 @@ pub(super) fn inspect(
         folder: current_dir().context("the working directory is gone")?,
         work_dir,
     })
+}
+
+/// Only the nodes have the index of streamed data, and know which of the objects at an address an
+/// earlier job began with.
+fn nodes_check_data(options: &RunOptions, spec: &JobSpec, newest_in_bucket: u64) -> bool {
+    let may_continue =
+        || (options.may_resume() && newest_in_bucket > 0) || resumes_locally(options, spec);
+    spec.streaming().is_some() || (has_only_remote_data(spec) && may_continue())
+}
+
+pub(super) fn has_only_remote_data(spec: &JobSpec) -> bool {
+    spec.data.is_some() && spec.data_locations().iter().all(|path| is_remote(path))
 }
 
 fn find_code(

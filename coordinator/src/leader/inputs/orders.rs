@@ -103,6 +103,7 @@ impl Inputs {
                     all_nodes_reported,
                     index_peers: peers.filter_map(|peer| source(peer, sessions)).collect(),
                     has_trained: !job.generations.is_empty(),
+                    continued_training_unix_ms: job.began_unix_ms,
                 };
                 let orders = orders.entry(node.clone()).or_default();
                 orders.pinned.extend(pins.values());

@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
-use convoy_bucket::{CheckpointBucket, JobFolder, folder_name, keeps_input};
+use convoy_bucket::{CheckpointBucket, JobFolder, folder_name, keeps_data_list, keeps_input};
 use convoy_checkpoint::{CheckpointError, Manifest, checkpoint_folder, write_manifest};
+use convoy_common::inputs::{InputKind, Pins};
 use convoy_common::spec::JobSpec;
+use convoy_inputs::Store;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_stores::Cancellation;
@@ -80,14 +82,9 @@ fn try_sync(
         if let Some(unix_ms) = order.began_unix_ms {
             bucket.mark_began(own, unix_ms)?;
         }
-        let mut pins = parse_pins(&order.inputs)?;
-        pins.retain(|kind, _| keeps_input(&spec, *kind) && !own.has_final_model());
-        for (kind, id) in pins {
-            let uploaded = bucket.upload_input(own, kind, id, &context.store, cancellation);
-            // The next order repeats it.
-            if !cancellation.is_cancelled() {
-                uploaded.with_context(|| format!("cannot upload the {}", kind.noun(&spec)))?;
-            }
+        if !own.has_final_model() {
+            let pins = parse_pins(&order.inputs)?;
+            upload_inputs(&bucket, own, &spec, pins, &context.store, cancellation)?;
         }
     }
     Ok(v1::BucketSynced {
@@ -96,6 +93,29 @@ fn try_sync(
         uploaded,
         related_jobs: related_jobs(&bucket, &folders, &folder, order.began_unix_ms),
     })
+}
+
+fn upload_inputs(
+    bucket: &CheckpointBucket,
+    folder: &JobFolder,
+    spec: &JobSpec,
+    mut pins: Pins,
+    store: &Store,
+    cancellation: &Cancellation,
+) -> anyhow::Result<()> {
+    if let Some(id) = pins.get(&InputKind::Data).filter(|_| keeps_data_list(spec)) {
+        let uploaded = bucket.upload_data_list(folder, *id, store);
+        uploaded.context("cannot upload the list of the data")?;
+    }
+    pins.retain(|kind, _| keeps_input(spec, *kind));
+    for (kind, id) in pins {
+        let uploaded = bucket.upload_input(folder, kind, id, store, cancellation);
+        // The next order repeats it.
+        if !cancellation.is_cancelled() {
+            uploaded.with_context(|| format!("cannot upload the {}", kind.noun(spec)))?;
+        }
+    }
+    Ok(())
 }
 
 /// See [`v1::BucketSynced::related_jobs`].

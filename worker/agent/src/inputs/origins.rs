@@ -14,7 +14,7 @@ use convoy_common::spec::{JobSpec, ModelSpec, WeightsSource};
 use convoy_data::stream::IndexPeer;
 use convoy_data::{DataSource, Delivery, path_identity};
 use convoy_files::{create_with_sha256, ensure_folder, sha256_of};
-use convoy_inputs::{Claim, CodeFiles, Progress, digest_of};
+use convoy_inputs::{Claim, CodeFiles, FileList, Progress, digest_of};
 use convoy_proto::v1;
 
 use super::members::Trust;
@@ -22,6 +22,14 @@ use super::streaming::wait_for_store;
 use super::{Inputs, locked};
 
 const NO_DATA: &str = "the spec names no data";
+
+/// What a job adds to the listing of its data.
+#[derive(Default)]
+pub(super) struct DataListing {
+    pub(super) peers: Vec<IndexPeer>,
+    /// The data of the jobs that it continues.
+    pub(super) earlier_list: Option<FileList>,
+}
 
 impl Inputs {
     /// Lists and hashes the files of the input `kind`, and copies them into the store unless
@@ -33,7 +41,7 @@ impl Inputs {
         kind: InputKind,
         trust: Trust,
         network: Option<&Path>,
-        peers: Vec<IndexPeer>,
+        listing: DataListing,
         progress: &Arc<Progress>,
     ) -> anyhow::Result<Claim> {
         let (inputs, raw_spec) = (Arc::clone(self), spec.clone());
@@ -59,7 +67,7 @@ impl Inputs {
             InputKind::Weights => inputs
                 .pin_weights(&spec, &progress)
                 .context("model.init can't be used"),
-            InputKind::Data => inputs.pin_data(&spec, trust, network, peers, &progress),
+            InputKind::Data => inputs.pin_data(&spec, trust, network, listing, &progress),
         };
         let claim = run_on_thread(pin).await?;
         tracing::info!(%kind, input = claim.id().short(), "listed");
@@ -236,7 +244,7 @@ impl Inputs {
         spec: &JobSpec,
         trust: Trust,
         network: Option<PathBuf>,
-        peers: Vec<IndexPeer>,
+        listing: DataListing,
         progress: &Arc<Progress>,
     ) -> anyhow::Result<Claim> {
         let mut model = self.resolved_spec(spec).model;
@@ -249,7 +257,10 @@ impl Inputs {
             Trust::Full => {}
         }
         let stamps = store.stamps(&data.origin().key());
-        data.share_indexing(peers);
+        data.share_indexing(listing.peers);
+        if let Some(list) = listing.earlier_list {
+            data.ignore_files_added_since(list);
+        }
         let list = || data.list(task.as_ref(), Delivery::InPlace, store, &stamps, progress);
         let listed = match spec.streaming() {
             Some(_) => wait_for_store(progress, list)?,

@@ -33,6 +33,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::indexing::{IndexStream, MAX_SCANS};
 use super::members::{SurveyedIds, Trust};
+use super::origins::DataListing;
 use super::staging::single_file;
 use super::{Inputs, StagingTask, UploadGuard};
 use status::{error_status, input_status, invalid, transfer_status};
@@ -219,7 +220,7 @@ impl inputs_server::Inputs for StoreService {
                                 InputKind::Network,
                                 trust,
                                 None,
-                                Vec::new(),
+                                DataListing::default(),
                                 &progress,
                             )
                             .await?;
@@ -234,7 +235,14 @@ impl inputs_server::Inputs for StoreService {
             }
             let network = network.as_ref().map(|(path, _)| path.as_path());
             let claim = inputs
-                .pin_locally(&spec, kind, trust, network, Vec::new(), &progress)
+                .pin_locally(
+                    &spec,
+                    kind,
+                    trust,
+                    network,
+                    DataListing::default(),
+                    &progress,
+                )
                 .await?;
             // Let the member read back the list and, for data, the cached file hashes (stamps).
             if caller == Trust::Confined {

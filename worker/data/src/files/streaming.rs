@@ -46,8 +46,12 @@ impl Files {
         environment: &Environment,
         store: &Store,
     ) -> Result<Self, ImagesError> {
+        let selection = download::Selection {
+            streaming: Some(options),
+            earlier_list: None,
+        };
         let (entries, claims) =
-            download::all_into_store(self, addresses, environment, store, Some(options))?;
+            download::all_into_store(self, addresses, environment, store, selection)?;
         download::keep_until_exit(claims);
         let root = |address: &PathBuf| Root {
             path: Self::streamed_path(address),

@@ -66,7 +66,7 @@ pub(super) fn for_command(files: &Files, url: &Path) -> Result<PathBuf, ImagesEr
         url,
         &Environment::from_process(),
         &Store::for_user(),
-        None,
+        Selection::default(),
     )?;
     let folder = &list.origin().base;
     let view = claim.view(&list, folder)?;
@@ -77,17 +77,26 @@ pub(super) fn for_command(files: &Files, url: &Path) -> Result<PathBuf, ImagesEr
 
 type Entries = BTreeMap<Vec<u8>, EntryKind>;
 
+/// Which files at an address to download. The default is all of them.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Selection<'a> {
+    /// If set, images and shards are only indexed.
+    pub(crate) streaming: Option<&'a IndexOptions>,
+    /// If set, files that this list does not name are ignored.
+    pub(crate) earlier_list: Option<&'a FileList>,
+}
+
 /// Runs [`into_store`] for each URL, and joins the entries of the lists.
 pub(crate) fn all_into_store(
     files: &Files,
     urls: &[PathBuf],
     environment: &Environment,
     store: &Store,
-    streaming: Option<&IndexOptions>,
+    selection: Selection<'_>,
 ) -> Result<(Entries, Vec<Claim>), ImagesError> {
     let (mut entries, mut claims) = (Entries::new(), Vec::new());
     for url in urls {
-        let (list, claim) = into_store(files, url, environment, store, streaming)?;
+        let (list, claim) = into_store(files, url, environment, store, selection)?;
         entries.extend(
             list.entries()
                 .map(|(_, entry)| (entry_name(entry.name), entry.kind)),
@@ -98,20 +107,24 @@ pub(crate) fn all_into_store(
 }
 
 /// Downloads what is not in `store` yet. The list's base is the folder that holds the files.
-/// `files` must be the disk, where a manifest is copied in order to list its images. With
-/// `streaming`, images and shards are only indexed.
+/// `files` must be the disk, where a manifest is copied in order to list its images.
 fn into_store(
     files: &Files,
     url: &Path,
     environment: &Environment,
     store: &Store,
-    streaming: Option<&IndexOptions>,
+    selection: Selection<'_>,
 ) -> Result<(FileList, Claim), ImagesError> {
     let (root, progress) = (root_name(url), files.progress());
     progress.start_stage(format!("listing {}", root.display()), 0);
     let mut listing = with_server_progress(&root, progress, || {
         remote_files(files, &url.to_string_lossy(), environment)
     })?;
+    if let Some(list) = selection.earlier_list {
+        let is_named = |file: &_| list.find(&list_name(&root, &listing.entry, file)).is_some();
+        listing.files.retain(is_named);
+    }
+    let streaming = selection.streaming;
     let streamed = listing
         .files
         .extract_if(.., |file| streaming.is_some() && is_streamed(file));

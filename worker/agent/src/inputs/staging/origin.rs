@@ -3,13 +3,15 @@
 
 use std::sync::Arc;
 
-use convoy_bucket::{CheckpointBucket, keeps_input};
+use convoy_bucket::{CheckpointBucket, keeps_data_list, keeps_input};
 use convoy_client::inputs::run_on_thread;
 use convoy_common::inputs::{Digest, InputKind};
 use convoy_data::DataError;
+use convoy_inputs::FileList;
 
 use super::Stager;
 use crate::inputs::members::Trust;
+use crate::inputs::origins::DataListing;
 use crate::inputs::streaming::{RETRY_DELAY, report_denial};
 
 impl Stager<'_> {
@@ -17,14 +19,42 @@ impl Stager<'_> {
         let (network, progress) = (self.staged.network.as_deref(), &self.task.progress);
         let order = self.inputs.wait_for_order(self.job, |_| true).await;
         let json = self.trust.mark(self.spec)?;
-        let peers = self.inputs.index_peers(&order, &json, progress);
+        let mut listing = DataListing {
+            peers: self.inputs.index_peers(&order, &json, progress),
+            earlier_list: None,
+        };
+        if let Some(began_unix_ms) = order.continued_training_unix_ms
+            && kind == InputKind::Data
+            && keeps_data_list(self.spec)
+        {
+            listing.earlier_list = self.earlier_data_list(began_unix_ms).await?;
+        }
         let claim = self
             .inputs
-            .pin_locally(self.spec, kind, self.trust, network, peers, progress)
+            .pin_locally(self.spec, kind, self.trust, network, listing, progress)
             .await?;
         let id = claim.id();
         self.staged.claims.push(Arc::new(claim));
         Ok(id)
+    }
+
+    /// The file list of the training that this job continues, if its bucket has it.
+    async fn earlier_data_list(&self, began_unix_ms: u64) -> anyhow::Result<Option<FileList>> {
+        self.check_bucket_access()?;
+        let spec = self.spec.clone();
+        let job = self.job.clone();
+        let download = move || {
+            let bucket = CheckpointBucket::for_spec(&spec)?;
+            bucket.read_data_list(&bucket.list_same_name(&job)?, began_unix_ms)
+        };
+        run_on_thread(download).await
+    }
+
+    fn check_bucket_access(&self) -> anyhow::Result<()> {
+        if self.trust == Trust::Confined {
+            self.inputs.context.confinement.check_bucket(self.spec)?;
+        }
+        Ok(())
     }
 
     /// Like [`Self::pin_locally`], but a job that has trained waits for new keys.
@@ -56,9 +86,7 @@ impl Stager<'_> {
         if !keeps_input(self.spec, kind) {
             return Ok(());
         }
-        if self.trust == Trust::Confined {
-            self.inputs.context.confinement.check_bucket(self.spec)?;
-        }
+        self.check_bucket_access()?;
         let progress = Arc::clone(&self.task.progress);
         let _guard = self.inputs.locks.acquire(id, &progress).await?;
         let store = self.inputs.store().clone();
