@@ -45,6 +45,8 @@ pub struct Workload {
     pub notes: Vec<String>,
     /// Whether only some shards were read. Sizes are then estimates, and classes may be missing.
     pub is_sampled: bool,
+    /// See [`crate::streaming::needs_lazy_index`].
+    pub needs_lazy_index: bool,
 }
 
 impl Workload {
@@ -192,7 +194,7 @@ pub fn inspect_data(
         convoy_datasets::inspect(files, data, classes, task, is_new)
     })?;
     if source.is_sampled() {
-        notes.push("note: only some shards were read, so the numbers of images are estimates, and classes may be missing; the job indexes all before its first step".to_owned());
+        notes.push("note: only some shards were read, so the numbers of images are estimates, and classes may be missing".to_owned());
     }
     Ok((splits, notes.iter().map(|note| printable(note)).collect()))
 }
@@ -231,6 +233,7 @@ pub fn check_data_in(source: &Files, spec: &JobSpec, is_new: bool) -> anyhow::Re
     }
     Ok(Workload {
         is_sampled: source.is_sampled(),
+        needs_lazy_index: crate::streaming::needs_lazy_index(spec, &*splits.train),
         notes: named_splits
             .flat_map(|(name, split)| {
                 split
@@ -242,7 +245,7 @@ pub fn check_data_in(source: &Files, spec: &JobSpec, is_new: bool) -> anyhow::Re
             .collect(),
         plan,
         train_samples: samples,
-        fingerprint: splits.fingerprint(),
+        fingerprint: splits.fingerprint()?,
         task: task.cloned(),
         test_samples: splits.test.estimated_len(),
         validation_samples: splits.validation.map_or(0, |split| split.estimated_len()),

@@ -13,6 +13,8 @@ const MIN_SORTED_BLOCKS: u64 = 32;
 const MB: u64 = 1_000_000;
 /// Measured for tar shards. A row of a Parquet file takes more.
 const LISTED_SAMPLE_BYTES: u64 = 187;
+/// A full index of more samples takes over ten seconds to load, and to copy to each node.
+const MIN_LAZY_INDEX_SAMPLES: u64 = 2_000_000;
 const MAX_LIST_BYTES: u64 = 1_000 * MB;
 /// The Hub allows a free account 5,000 in five minutes (its page "Hub Rate limits").
 const HUB_RESOLVES_PER_HOUR: u64 = 60_000;
@@ -65,7 +67,7 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
         warnings
             .extend(held_out.filter_map(|(name, split)| share_warning(spec, name, split, train)));
     }
-    warnings.extend(memory_warning(spec, train));
+    warnings.extend(index_warning(spec, train));
     let files = (blocks.objects as f64 * train.sampling_factor()) as u64;
     if is_on_hub(spec) {
         warnings.push(hub_estimate(files, spec.elastic.max_workers));
@@ -81,16 +83,35 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
     Some((line, warnings))
 }
 
-fn memory_warning(spec: &JobSpec, train: &TaskDataset) -> Option<String> {
+/// Whether the spec lacks `data.lazy_index`, and its job would start sooner with it.
+#[must_use]
+pub fn needs_lazy_index(spec: &JobSpec, train: &dyn Dataset) -> bool {
+    let Some(DataFiles::Images(images)) = spec.data_files() else {
+        return false;
+    };
+    let is_suitable = |train: &TaskDataset| train.suits_lazy_index(images);
+    !images.lazy_index
+        && train.estimated_len() >= MIN_LAZY_INDEX_SAMPLES
+        && train.as_streamed().is_some_and(is_suitable)
+}
+
+/// Warns if the job would spend much time or memory on the index of its samples.
+fn index_warning(spec: &JobSpec, train: &TaskDataset) -> Option<String> {
     let DataFiles::Images(images) = spec.data_files()? else {
         return None;
     };
+    if needs_lazy_index(spec, train) {
+        return Some("warning: each worker goes through all samples before its first step; for a new job, set data.lazy_index = true".to_owned());
+    }
     let bytes = train.estimated_len().saturating_mul(LISTED_SAMPLE_BYTES);
-    (bytes > MAX_LIST_BYTES && train.needs_sample_list(images)).then(|| {
-        format!(
+    if bytes > MAX_LIST_BYTES && train.needs_sample_list(images) {
+        return Some(format!(
             "warning: each worker and each agent needs {} or more to list the samples; tar shards need no such list if data.test names shards of its own, and the spec has no share and no missing_values",
             size(bytes)
-        )
+        ));
+    }
+    (images.lazy_index && !train.has_deferred_labels()).then(|| {
+        "warning: the whole index is read before the first step despite data.lazy_index, which needs tar shards with class numbers as labels, model.classes or classes.txt, the files of `convoy data index`, and no balance_classes, missing_values or numeric_labels".to_owned()
     })
 }
 
@@ -158,7 +179,8 @@ fn share_warning(
     let bytes = split.as_streamed()?.blocks()?.bytes;
     let of_bytes = bytes as f64 / train.as_streamed()?.blocks()?.bytes as f64;
     let of_samples = split.len() as f64 / train.len() as f64;
-    (path.is_none() && of_bytes > f64::max(0.5, 1.2 * of_samples)).then(|| {
+    let takes_whole_shards = images.lazy_index && train.as_streamed()?.suits_lazy_index(images);
+    (path.is_none() && !takes_whole_shards && of_bytes > f64::max(0.5, 1.2 * of_samples)).then(|| {
         let (bytes, samples) = (size(bytes), count(split.len() as u64, "sample"));
         format!(
             "warning: each evaluation downloads {bytes} again for the {samples} of data.{name}_share, which are spread over most blocks; name files of their own in data.{name}"

@@ -59,6 +59,9 @@ pub(crate) struct CheckArguments {
 pub(crate) struct IndexArguments {
     /// A folder of tar shards on this machine, or a folder or pattern in a bucket.
     pub(crate) shards: PathBuf,
+    /// Also index the shards that have an index, as after an edit that kept their size.
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 #[derive(Debug, Args)]

@@ -8,7 +8,7 @@ use convoy_cli::formatting::{count, printable, short_list};
 use convoy_cli::spec_file;
 use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec, OnBroken, PixelsSpec};
 use convoy_common::task::Task;
-use convoy_data::stream::write_indexes;
+use convoy_data::stream::{ExistingIndexes, write_indexes};
 use convoy_data::{Files, Split};
 use convoy_datasets::{PackOptions, RecognitionError, pack, spec_lines};
 use convoy_output::{eprint_line, print_line};
@@ -102,8 +102,14 @@ fn resolve_images(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Opt
 /// Fails if some shard is left without an index.
 pub(crate) fn index_data(arguments: &IndexArguments) -> anyhow::Result<ExitCode> {
     let bar = TransferBar::start(false);
+    let existing = if arguments.force {
+        ExistingIndexes::Replace
+    } else {
+        ExistingIndexes::Keep
+    };
     let report = write_indexes(
         &arguments.shards,
+        existing,
         &Environment::from_process(),
         bar.progress(),
     );

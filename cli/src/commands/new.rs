@@ -54,30 +54,31 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     check_enough_images(folder)?;
     let data = path_in_spec(folder, &out)?;
     let source = streaming::choose_source(&data, arguments)?;
-    let (dataset, network) = detect_layout(&source, &data, exported, arguments)?;
+    let (mut dataset, network) = detect_layout(&source, &data, exported, arguments)?;
     // Sizing needs the number of samples, so first open the data with an unsized draft.
-    let mut text = render_spec(&name, &dataset.images, &network, None)?;
+    let text = render_spec(&name, &dataset.images, &network, None)?;
     let (draft, workload) =
         parse_and_check(&text, &out).inspect_err(|_| print_guesses(&dataset))?;
     print_dataset_summary(&dataset, &workload);
     if arguments.network.is_some() {
         starting_weights::check(&draft, &workload)?;
     }
+    dataset.images.lazy_index = workload.needs_lazy_index;
     let on_gpus = arguments.gpus;
     let worker_count = arguments.workers.map(|range| range.max);
     let worker_count = worker_count.or(network.recipe.needs_sizing().then_some(DEFAULT_WORKERS));
     let workers = worker_count.map(|count| TargetWorkers { count, on_gpus });
     let min = arguments.workers.and_then(|range| range.min);
+    let samples = workload.train_samples;
     if let Some(workers) = workers {
-        let samples = workload.train_samples;
         check_enough_samples(workers, samples, network.recipe.sample_cost())?;
-        let sizing = Sizing {
-            workers,
-            min,
-            samples,
-        };
-        text = render_spec(&name, &dataset.images, &network, Some(sizing))?;
     }
+    let sizing = workers.map(|workers| Sizing {
+        workers,
+        min,
+        samples,
+    });
+    let text = render_spec(&name, &dataset.images, &network, sizing)?;
     let text = edited_text(&text, &arguments.spares.added_to(&[]))?;
     let spec = JobSpec::parse(&text, &out.display().to_string())?;
     write_new(&out, &text)?;

@@ -56,6 +56,8 @@ pub struct ImagesSpec {
     /// Whether images are fetched during training. See [`ImagesSpec::streaming`].
     pub stream: bool,
     pub stream_sizes: StreamSpec,
+    /// Whether streamed shards are pinned by their numbers of samples wherever that is possible.
+    pub lazy_index: bool,
     /// For the training, test and validation splits, in that order.
     pub folders: Box<[SplitFolders; 3]>,
     /// How labels are encoded.

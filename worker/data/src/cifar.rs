@@ -255,7 +255,7 @@ impl Dataset for CifarDataset {
         Ok(Sample::labelled(pixels.into(), label.into()))
     }
 
-    fn index_hash(&self) -> [u8; 32] {
+    fn index_hash(&self) -> Result<[u8; 32], DataError> {
         let mut hasher = blake3::Hasher::new_derive_key("convoy 2026 CIFAR split v1");
         hasher.update(&self.version.record_bytes().to_le_bytes());
         hasher.update(&(self.files.len() as u64).to_le_bytes());
@@ -263,6 +263,6 @@ impl Dataset for CifarDataset {
             hasher.update(&file.bytes.len().to_le_bytes());
         }
         hasher.update(&self.labels);
-        *hasher.finalize().as_bytes()
+        Ok(*hasher.finalize().as_bytes())
     }
 }

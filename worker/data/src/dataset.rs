@@ -188,5 +188,8 @@ pub trait Dataset: Send + Sync {
 
     /// BLAKE3 over what identifies the split without reading every pixel: headers, lengths and
     /// labels.
-    fn index_hash(&self) -> [u8; 32];
+    ///
+    /// # Errors
+    /// If the index of a streamed shard can't be read.
+    fn index_hash(&self) -> Result<[u8; 32], DataError>;
 }

@@ -72,6 +72,8 @@ struct Shared {
     unpacked: Mutex<BTreeMap<PathBuf, PathBuf>>,
     progress: Arc<Progress>,
     is_sampled: AtomicBool,
+    /// See [`Files::is_estimate`].
+    is_estimate: bool,
     /// See [`Files::ignored_indexes`].
     ignored_indexes: Mutex<BTreeMap<PathBuf, String>>,
 }

@@ -124,7 +124,7 @@ impl Dataset for IdxDataset {
         Ok(Sample::labelled(crate::Pixels::Bytes(pixels), label))
     }
 
-    fn index_hash(&self) -> [u8; 32] {
+    fn index_hash(&self) -> Result<[u8; 32], DataError> {
         let mut hasher = blake3::Hasher::new_derive_key("convoy 2026 IDX split v1");
         let ImageShape { height, width, .. } = self.header.shape;
         // Both at most `MAX_IMAGE_SIDE_PX`.
@@ -146,7 +146,7 @@ impl Dataset for IdxDataset {
                 .collect()
         };
         hasher.update(&bytes.unwrap_or_else(wide_bytes));
-        *hasher.finalize().as_bytes()
+        Ok(*hasher.finalize().as_bytes())
     }
 }
 

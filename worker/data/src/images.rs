@@ -30,6 +30,7 @@ pub mod resolved;
 pub mod samples;
 mod selection;
 pub(crate) mod shard_samples;
+pub(crate) mod shares;
 pub mod sheet;
 pub mod sources;
 pub mod tasks;

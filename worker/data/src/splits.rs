@@ -69,19 +69,19 @@ impl Splits {
     }
 
     /// The same on every machine that has the same files, whether or not they are compressed.
-    #[must_use]
-    pub fn fingerprint(&self) -> Fingerprint {
+    ///
+    /// # Errors
+    /// See [`Dataset::index_hash`].
+    pub fn fingerprint(&self) -> Result<Fingerprint, DataError> {
         let mut hasher = blake3::Hasher::new_derive_key("convoy 2026 dataset fingerprint v1");
-        hasher.update(&self.train.index_hash());
-        hasher.update(&self.test.index_hash());
-        if let Some(validation) = &self.validation {
-            hasher.update(&validation.index_hash());
+        for (_, split) in self.named() {
+            hasher.update(&split.index_hash()?);
         }
-        Fingerprint {
+        Ok(Fingerprint {
             train_samples: self.train.len() as u64,
             test_samples: self.test.len() as u64,
             index_hash: *hasher.finalize().as_bytes(),
-        }
+        })
     }
 }
 

@@ -11,6 +11,7 @@
 pub(crate) mod block;
 pub(crate) mod blocks;
 mod cache;
+pub(crate) mod counted;
 mod index_writing;
 pub(crate) mod indexing;
 mod objects;
@@ -21,6 +22,7 @@ pub(crate) mod sample_table;
 mod sampling;
 pub(crate) mod shard_index;
 mod socket;
+mod tar_parts;
 #[cfg(test)]
 mod tests;
 
@@ -35,7 +37,8 @@ use convoy_inputs::{EntryKind, PinnedFiles};
 
 use self::block::{Address, Block, Encoding, Part};
 pub use self::blocks::Blocks;
-pub use self::index_writing::{IndexReport, write_indexes};
+use self::counted::CountedShard;
+pub use self::index_writing::{ExistingIndexes, IndexReport, write_indexes};
 pub use self::indexing::{IndexOptions, IndexPeer, ScanStore, ScanTask, SendToPeer};
 use self::shard_index::ShardIndex;
 pub use self::shard_index::{
@@ -71,7 +74,7 @@ pub(crate) struct Stream {
 enum ShardLayout {
     /// The offset and checksum of each image, and the length of the shard.
     Tar(Vec<(u64, Option<u32>)>, u64),
-    Counted(Block),
+    Counted(CountedShard),
     /// For each image column, its blocks with their first rows.
     Parquet(Vec<Vec<(usize, Block)>>),
 }
@@ -121,8 +124,8 @@ impl Stream {
                 let images = tar.images.iter().map(|image| (image.offset, image.crc));
                 ShardLayout::Tar(images.collect(), tar.bytes)
             }
-            &ShardIndex::Counted { bytes, images, .. } => {
-                ShardLayout::Counted(block(0..bytes, Encoding::Tar { images }))
+            ShardIndex::Counted(counted) | ShardIndex::Divided(counted) => {
+                ShardLayout::Counted(*counted)
             }
             ShardIndex::Parquet(table) => {
                 let blocks = |chunks: &Vec<parquet::ImageChunk>| {
@@ -169,20 +172,20 @@ impl Stream {
                 let image_bytes = bytes.end - bytes.start;
                 Some(Address::span(shard, span, image_bytes, images[index].1))
             }
-            ShardLayout::Counted(block) => Some(Address::item(block, bytes.start as usize)),
+            ShardLayout::Counted(counted) => Some(counted.address(shard, bytes.start as usize)),
             ShardLayout::Parquet(_) => None,
         }
     }
 
     /// The label of an image in a shard that is only counted; otherwise `None`.
     pub(crate) fn read_label(&self, image: &Address) -> io::Result<Option<String>> {
-        let (Encoding::Tar { images }, &Part::Item(index)) = (image.block.encoding, &image.part)
-        else {
+        let first_label = image.block.encoding.first_label_item();
+        let (Some(first_label), &Part::Item(index)) = (first_label, &image.part) else {
             return Ok(None);
         };
         let label = self
             .client
-            .read(Address::item(&image.block, images + index))?;
+            .read(Address::item(&image.block, first_label + index))?;
         Ok(Some(String::from_utf8_lossy(&label).into_owned()))
     }
 

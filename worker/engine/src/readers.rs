@@ -6,8 +6,8 @@ use convoy_common::ids::{Position, ShardIndex};
 use convoy_common::spec::{DataFiles, DataSpec, JobSpec};
 use convoy_common::task::Task;
 use convoy_data::{
-    BalancedEpochs, BatchMaker, BatchRequest, DataError, Dataset, Files, Layout, PinBatch,
-    Pipeline, SampleOrdering, Splits, Transform,
+    BalancedEpochs, BatchMaker, BatchRequest, DataError, Dataset, Files, Fingerprint, Layout,
+    PinBatch, Pipeline, SampleOrdering, Splits, Transform,
 };
 
 use crate::{EngineError, JobPlan};
@@ -24,6 +24,7 @@ const MAX_DECODING_THREADS: u32 = 16;
 pub struct Readers {
     pub data: DataSpec,
     pub splits: Splits,
+    pub fingerprint: Fingerprint,
     /// Set if epochs use class-balanced sampling instead of visiting each sample once.
     pub balanced: Option<Arc<BalancedEpochs>>,
     pub layout: Layout,
@@ -68,6 +69,7 @@ impl Readers {
             matches!(data.files, DataFiles::Images(_)) || data.augment.needs_pipeline();
         Ok(Self {
             data,
+            fingerprint: splits.fingerprint().map_err(EngineError::fatal)?,
             splits,
             balanced: None,
             layout: Layout::default(),
@@ -81,7 +83,7 @@ impl Readers {
     pub fn plan(&self, spec: &JobSpec) -> Result<JobPlan, EngineError> {
         let validation = self.splits.validation.as_ref();
         let validation_samples = validation.map_or(0, |split| split.len() as u64);
-        JobPlan::new(spec, &self.splits.fingerprint(), validation_samples)
+        JobPlan::new(spec, &self.fingerprint, validation_samples)
     }
 
     /// Starts a pipeline that yields [`JobPlan::requests`].

@@ -40,7 +40,7 @@ impl EngineLoader for GraphLoader {
         let engine = GraphEngine::load(Arc::clone(spec), files, device_type)?;
         let description = JobDescription {
             plan: engine.plan,
-            dataset: engine.readers.splits.fingerprint(),
+            dataset: engine.readers.fingerprint.clone(),
             metric_names: metrics::names(engine.trainer.task(), engine.trainer.metric_names()),
             class_names: engine.readers.splits.train.class_names().to_vec(),
             model_metadata: engine.model_metadata(),

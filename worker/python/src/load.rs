@@ -246,7 +246,7 @@ fn open_with_readers(
     let probes = ProbesAhead::new(plan, spec.recompute_every_steps());
     Ok(OpenedScript {
         replica,
-        dataset: readers.splits.fingerprint(),
+        dataset: readers.fingerprint.clone(),
         plan,
         batches: Box::new(ReaderBatches::new(shared_replica, readers, plan, probes)),
     })

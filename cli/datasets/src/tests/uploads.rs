@@ -88,7 +88,7 @@ fn dump(splits: &Splits) -> String {
     let names = splits.train.class_names();
     format!(
         "{} {names:?} {:?}",
-        splits.fingerprint(),
+        splits.fingerprint().unwrap(),
         Vec::from_iter(samples)
     )
 }

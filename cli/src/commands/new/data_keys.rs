@@ -8,7 +8,7 @@ use convoy_common::spec::{DataSpec, ImagesSpec};
 use serde_json::Value;
 
 /// In output order.
-const KEYS: [&str; 13] = [
+const KEYS: [&str; 14] = [
     "layout",
     "root",
     "train",
@@ -22,6 +22,7 @@ const KEYS: [&str; 13] = [
     "validation_labels",
     "on_broken",
     "stream",
+    "lazy_index",
 ];
 const TABLES: [&str; 3] = ["labels", "pixels", "masks"];
 

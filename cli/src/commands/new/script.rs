@@ -12,7 +12,7 @@ use convoy_cli::{spec_file, starting_weights};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::script::ScriptReport;
-use convoy_common::spec::{ElasticSpec, JobSpec};
+use convoy_common::spec::{ElasticSpec, ImagesSpec, JobSpec};
 use convoy_output::{eprint_line, print_line};
 use serde_json::Value;
 
@@ -20,8 +20,8 @@ use super::chosen_keys::{self, ChosenKeys, DATA_SHARDS, MAIN};
 use super::data_keys::{DataKeys, to_toml};
 use super::recipe::EPOCHS;
 use super::{
-    CHECKPOINT_INTERVAL, DEFAULT_WORKERS, detect_layout, exists_error, job_name_and_spec_path,
-    next_steps, path_in_spec, print_dataset_summary, quote_path, write_new,
+    CHECKPOINT_INTERVAL, DEFAULT_WORKERS, NetworkTemplate, detect_layout, exists_error,
+    job_name_and_spec_path, next_steps, path_in_spec, print_dataset_summary, quote_path, write_new,
 };
 use crate::arguments::NewArguments;
 use crate::commands::spec::describe_length;
@@ -173,8 +173,22 @@ impl Template {
         out: &Path,
     ) -> anyhow::Result<spec_file::Workload> {
         let source = super::streaming::choose_source(data, arguments)?;
-        let (dataset, network) = detect_layout(&source, data, None, arguments)?;
-        let DataKeys { lines, tables } = DataKeys::new(&dataset.images)?;
+        let (mut dataset, network) = detect_layout(&source, data, None, arguments)?;
+        self.set_data_tables(&dataset.images, &network)?;
+        let draft = self.draft(arguments, out)?;
+        let workload = spec_file::check_data(&draft, true)?;
+        print_dataset_summary(&dataset, &workload);
+        dataset.images.lazy_index = workload.needs_lazy_index;
+        self.set_data_tables(&dataset.images, &network)?;
+        starting_weights::check(&draft, &workload).map(|_| workload)
+    }
+
+    fn set_data_tables(
+        &mut self,
+        images: &ImagesSpec,
+        network: &NetworkTemplate,
+    ) -> anyhow::Result<()> {
+        let DataKeys { lines, tables } = DataKeys::new(images)?;
         let model = match network.targets.as_str() {
             "" => String::new(),
             keys => format!("\n# The images and targets that the script gets.\n[model]{keys}\n"),
@@ -183,10 +197,7 @@ impl Template {
             "{model}\n[data]\nformat = \"images\"{lines}{}\n# augment = {{ flip = true }}\n{tables}",
             network.data
         );
-        let draft = self.draft(arguments, out)?;
-        let workload = spec_file::check_data(&draft, true)?;
-        print_dataset_summary(&dataset, &workload);
-        starting_weights::check(&draft, &workload).map(|_| workload)
+        Ok(())
     }
 
     /// Checks the script, and returns the spec that passed. A LightningModule can also train

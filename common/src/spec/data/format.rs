@@ -76,6 +76,7 @@ impl DataFormat {
                 "stream",
                 "cache_mb",
                 "shuffle_mb",
+                "lazy_index",
             ],
         }
     }

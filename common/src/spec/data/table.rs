@@ -146,6 +146,13 @@ pub(super) struct DataTable {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 100_000))]
     shuffle_mb: Option<u32>,
+    /// With `stream`: start from each shard's number of samples, and read its index and labels only
+    /// when they are needed. It changes the order of samples, and a held-out share takes whole tar
+    /// shards. `convoy new` sets it for millions of samples.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    lazy_index: bool,
     /// Subtracted from each channel after scaling to 0..1. With `format = "images"`, a single value
     /// converts images to grey. Default: the ImageNet mean for colour images, 0.5 for others.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -194,7 +201,7 @@ pub(super) enum DataKeyError {
 
 impl DataTable {
     /// Each format-specific key, and whether it is set.
-    fn specific_keys(&self) -> [(&'static str, bool); 25] {
+    fn specific_keys(&self) -> [(&'static str, bool); 26] {
         [
             ("root", self.root.is_some()),
             ("layout", self.layout.is_some()),
@@ -221,6 +228,7 @@ impl DataTable {
             ("stream", self.stream),
             ("cache_mb", self.cache_mb.is_some()),
             ("shuffle_mb", self.shuffle_mb.is_some()),
+            ("lazy_index", self.lazy_index),
         ]
     }
 
@@ -271,6 +279,7 @@ impl TryFrom<DataTable> for DataSpec {
                 interpolation: table.interpolation,
                 on_broken: table.on_broken,
                 stream: table.stream,
+                lazy_index: table.lazy_index,
                 stream_sizes: StreamSpec {
                     cache_mb: table.cache_mb,
                     shuffle_mb: table.shuffle_mb,
@@ -352,6 +361,7 @@ impl DataTable {
             interpolation: images.interpolation,
             on_broken: images.on_broken,
             stream: images.stream,
+            lazy_index: images.lazy_index,
             cache_mb: images.stream_sizes.cache_mb,
             shuffle_mb: images.stream_sizes.shuffle_mb,
             labels: *images.labels,

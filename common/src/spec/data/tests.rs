@@ -332,7 +332,7 @@ fn schema_lists_required_and_forbidden_keys_per_format() {
                     "train_images": false, "train_labels": false, "test_images": false, "test_labels": false,
                     "train": false, "test": false, "test_share": false, "validation": false, "validation_share": false,
                     "image_size": false, "resize": false, "letterbox": false, "interpolation": false, "on_broken": false,
-                    "stream": false, "cache_mb": false, "shuffle_mb": false,
+                    "stream": false, "cache_mb": false, "shuffle_mb": false, "lazy_index": false,
                     "root": false, "layout": false, "validation_images": false, "validation_labels": false,
                     "labels": false, "pixels": false, "masks": false,
                 },

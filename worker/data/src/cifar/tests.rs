@@ -126,12 +126,12 @@ fn parent_of_the_unpacked_folder_is_accepted() {
     let folder = tempfile::tempdir().unwrap();
     let unpacked = folder.path().join("cifar-10-batches-bin");
     let mut spec = write_cifar10_dataset(&unpacked, 13, 6, CLASSES, 3).unwrap();
-    let fingerprint = open(&spec, Some(CLASSES)).unwrap().fingerprint();
+    let fingerprint = open(&spec, Some(CLASSES)).unwrap().fingerprint().unwrap();
     spec.files = DataFiles::Cifar10 {
         folder: folder.path().to_owned(),
     };
     assert_eq!(
-        open(&spec, Some(CLASSES)).unwrap().fingerprint(),
+        open(&spec, Some(CLASSES)).unwrap().fingerprint().unwrap(),
         fingerprint
     );
 }
@@ -242,7 +242,7 @@ fn fingerprint_depends_on_the_files_and_not_their_location() {
     let fingerprint = |change: &dyn Fn(&Path)| -> Fingerprint {
         let (folder, spec) = small_dataset();
         change(folder.path());
-        open(&spec, Some(CLASSES)).unwrap().fingerprint()
+        open(&spec, Some(CLASSES)).unwrap().fingerprint().unwrap()
     };
     let original = fingerprint(&|_| {});
     assert_eq!(fingerprint(&|_| {}), original);

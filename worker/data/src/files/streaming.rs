@@ -72,6 +72,7 @@ impl Files {
             pinned: Some(pinned.into()),
             progress: Arc::clone(self.progress()),
             is_sampled: self.is_sampled().into(),
+            is_estimate: self.is_sampled() && options.max_scanned_bytes.is_some(),
             ignored_indexes: self.ignored_indexes().into(),
             ..Shared::default()
         });
@@ -107,6 +108,11 @@ impl Files {
     #[must_use]
     pub fn is_sampled(&self) -> bool {
         self.shared.is_sampled.load(Ordering::Relaxed)
+    }
+
+    /// Whether a check has left out shards of the very splits that it reads.
+    pub(crate) fn is_estimate(&self) -> bool {
+        self.shared.is_estimate
     }
 
     pub(crate) fn mark_sampled(&self) {

@@ -203,7 +203,8 @@ fn labels_are_independent_of_their_integer_type() {
     let files = small_dataset(folder.path());
     let fingerprint = open(&files.data_spec(), Some(CLASSES))
         .unwrap()
-        .fingerprint();
+        .fingerprint()
+        .unwrap();
     let rewrite = |code: u8, columns: Option<u32>, value: fn(u8) -> Vec<u8>| {
         let folder = tempfile::tempdir().unwrap();
         let files = small_dataset(folder.path());
@@ -216,7 +217,7 @@ fn labels_are_independent_of_their_integer_type() {
             }
             bytes.extend(labels.into_iter().flat_map(value));
         });
-        open(&files.data_spec(), Some(CLASSES)).map(|splits| splits.fingerprint())
+        open(&files.data_spec(), Some(CLASSES)).map(|splits| splits.fingerprint().unwrap())
     };
     let i32s = |label: u8| i32::from(label).to_be_bytes().to_vec();
     let qmnist = |label: u8| [[0, 0, 0, label], [0, 0, 9, 9]].concat().repeat(4);
@@ -391,6 +392,7 @@ fn fingerprint_is_the_same_for_plain_and_compressed_files() {
         open(&files.data_spec(), Some(CLASSES))
             .unwrap()
             .fingerprint()
+            .unwrap()
     };
     let plain = write("plain", FileCompression::Plain);
     assert_eq!(plain, write("gz", FileCompression::Gzip));
@@ -401,7 +403,7 @@ fn fingerprint_is_the_same_for_plain_and_compressed_files() {
 fn fingerprint_changes_with_labels_and_swapped_splits() {
     let folder = tempfile::tempdir().unwrap();
     let files = small_dataset(folder.path());
-    let fingerprint = |spec: &DataSpec| open(spec, Some(CLASSES)).unwrap().fingerprint();
+    let fingerprint = |spec: &DataSpec| open(spec, Some(CLASSES)).unwrap().fingerprint().unwrap();
     let original = fingerprint(&files.data_spec());
     let mut swapped = files.clone();
     std::mem::swap(&mut swapped.train_images, &mut swapped.test_images);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use convoy_common::order::mix;
 
 use super::decode;
+use super::shares::shards_in_shares;
 use crate::files::Files;
 use crate::files::archive::{FileVersion, open_unchanged, version};
 use crate::stream::Stream;
@@ -30,6 +31,8 @@ pub struct Listing {
     locations: Vec<ArchiveLocation>,
     /// The class of each numeric label, if some labels here are placeholders for unread ones.
     pub(crate) deferred_classes: Option<Arc<[u32]>>,
+    /// Whether a share takes whole archives, instead of single images.
+    pub(crate) holds_out_archives: bool,
 }
 
 /// An archive of images, with its version at the time of listing.
@@ -184,6 +187,11 @@ impl Listing {
 
     /// For each image, whether the hash of its name, scaled to 0..1, falls within `shares`.
     pub(crate) fn in_shares(&self, shares: Range<f64>) -> Vec<bool> {
+        if self.holds_out_archives {
+            let is_selected = shards_in_shares(self.archives(), shares);
+            let archives = self.locations.iter().map(|image| image.archive as usize);
+            return archives.map(|archive| is_selected[archive]).collect();
+        }
         // Scale shares from 0..1 to 32-bit integers, to compare them with the top half of the hash.
         let bound = |share: f64| (share * (1_u64 << 32) as f64) as u64;
         let bounds = bound(shares.start)..bound(shares.end);
@@ -207,6 +215,7 @@ impl Listing {
             folder: self.folder.clone(),
             archives: Arc::clone(&self.archives),
             deferred_classes: self.deferred_classes.clone(),
+            holds_out_archives: self.holds_out_archives,
             ..Self::default()
         };
         let (mut rest, mut selected) = (empty(), empty());
@@ -223,16 +232,54 @@ impl Listing {
     }
 
     pub(crate) fn hash(&self, hasher: &mut blake3::Hasher) {
+        let mut hasher = ImageHasher::new(hasher);
         for index in 0..self.len() {
-            let name = self.name(index).as_os_str().as_bytes();
-            hasher.update(&(name.len() as u64).to_le_bytes());
-            hasher.update(name);
-            hasher.update(&self.label(index).to_le_bytes());
-            // Repacking the images changes the hash.
+            hasher.add_image(self.name(index).as_os_str().as_bytes(), self.label(index));
             if let Some(location) = self.locations.get(index) {
-                hasher.update(&location.offset.to_le_bytes());
-                hasher.update(&location.bytes.to_le_bytes());
+                hasher.add_location(location.offset, location.bytes);
             }
         }
+        hasher.flush();
+    }
+}
+
+/// Adds images to the hash of a split. Jobs have recorded that, so these bytes must not change.
+pub(crate) struct ImageHasher<'a> {
+    hasher: &'a mut blake3::Hasher,
+    buffer: Vec<u8>,
+}
+
+impl<'a> ImageHasher<'a> {
+    /// BLAKE3 is several times faster for long inputs whose lengths are powers of two.
+    const BUFFER_BYTES: usize = 1 << 16;
+
+    pub(crate) fn new(hasher: &'a mut blake3::Hasher) -> Self {
+        let buffer = Vec::new();
+        Self { hasher, buffer }
+    }
+
+    #[inline]
+    pub(crate) fn add_image(&mut self, name: &[u8], label: u32) {
+        if self.buffer.len() >= Self::BUFFER_BYTES {
+            let to_boundary =
+                Self::BUFFER_BYTES - self.hasher.count() as usize % Self::BUFFER_BYTES;
+            self.hasher.update(&self.buffer[..to_boundary]);
+            self.buffer.drain(..to_boundary);
+        }
+        self.buffer
+            .extend_from_slice(&(name.len() as u64).to_le_bytes());
+        self.buffer.extend_from_slice(name);
+        self.buffer.extend_from_slice(&label.to_le_bytes());
+    }
+
+    /// For the last image, if it is in an archive. Repacking the images then changes the hash.
+    #[inline]
+    pub(crate) fn add_location(&mut self, offset: u64, bytes: u64) {
+        self.buffer.extend_from_slice(&offset.to_le_bytes());
+        self.buffer.extend_from_slice(&bytes.to_le_bytes());
+    }
+
+    pub(crate) fn flush(self) {
+        self.hasher.update(&self.buffer);
     }
 }

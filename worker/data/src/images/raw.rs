@@ -48,7 +48,7 @@ impl Dataset for AugmentedDataset {
         Ok(sample)
     }
 
-    fn index_hash(&self) -> [u8; 32] {
+    fn index_hash(&self) -> Result<[u8; 32], DataError> {
         self.raw.index_hash()
     }
 }

@@ -6,8 +6,9 @@
 //!
 //! **Invariant:** samples, classes and blocks are those that a list of all samples would have.
 
+mod labels;
+
 use std::cell::OnceCell;
-use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -17,10 +18,14 @@ use std::sync::Arc;
 use convoy_common::spec::ImagesSpec;
 use convoy_inputs::Progress;
 
+use self::labels::DistinctLabels;
+pub(crate) use self::labels::Example;
 use super::ImagesError;
+use super::shares::has_share;
 use crate::stream::Stream;
-use crate::stream::block::{Address, Block, Encoding};
+use crate::stream::block::{Address, Encoding};
 use crate::stream::blocks::SampleRun;
+use crate::stream::counted::CountedShard;
 use crate::stream::sample_table::{SampleTable, TableSample};
 use crate::stream::shard_index::ShardIndex;
 
@@ -32,34 +37,25 @@ pub(crate) struct ShardSamples {
     /// Only those with samples.
     shards: Vec<Shard>,
     pub(crate) len: usize,
-    rows: HashMap<Box<[u8]>, usize>,
-    /// The rows of the labels `0`, `1` and so on, which stand in for those of counted shards.
-    number_rows: Vec<usize>,
+    labels: Arc<DistinctLabels>,
+    /// `data.lazy_index`.
+    pub(crate) is_lazy: bool,
     progress: Arc<Progress>,
 }
 
+#[derive(Clone)]
 struct Shard {
     path: PathBuf,
+    /// Its position among all shards of the split's address.
+    archive: u32,
     first_sample: usize,
     content: Content,
 }
 
+#[derive(Clone)]
 enum Content {
-    /// See [`ShardIndex::Counted`].
-    Counted {
-        bytes: u64,
-        images: usize,
-        classes: u32,
-    },
-    Indexed(SampleTable),
-}
-
-/// The first sample with some label.
-pub(crate) struct Example {
-    /// The position of its shard among all of the split.
-    pub(crate) archive: u32,
-    pub(crate) name: PathBuf,
-    pub(crate) label: String,
+    Counted(CountedShard),
+    Indexed(Arc<SampleTable>),
 }
 
 /// What a list of all samples would have about one.
@@ -72,9 +68,8 @@ pub(crate) struct ListedSample<'a> {
 
 /// Whether the spec takes samples out of a split one by one, by their names or labels.
 pub(crate) fn selects_samples(spec: &ImagesSpec) -> bool {
-    let has_share = spec.test.is_none() || spec.validation_share.is_some();
     let markers = spec.labels.missing_values.as_deref().unwrap_or_default();
-    has_share || !markers.is_empty()
+    (has_share(spec) && !spec.lazy_index) || !markers.is_empty()
 }
 
 /// The name of an image in a counted shard.
@@ -88,19 +83,11 @@ impl Content {
     fn load(stream: &Stream, path: &Path, memory_left: usize) -> Result<Option<Self>, ImagesError> {
         let cache_path = stream.index_cache_path(path);
         if let Some(table) = cache_path.as_deref().and_then(SampleTable::open) {
-            return Ok(Some(Self::Indexed(table)));
+            return Ok(Some(Self::Indexed(table.into())));
         }
         let table = match stream.read_index(path)? {
-            ShardIndex::Counted {
-                bytes,
-                images,
-                classes,
-            } => {
-                return Ok(Some(Self::Counted {
-                    bytes,
-                    images,
-                    classes,
-                }));
+            ShardIndex::Counted(shard) | ShardIndex::Divided(shard) => {
+                return Ok(Some(Self::Counted(shard)));
             }
             ShardIndex::Tar(tar) => SampleTable::from_index(&tar),
             ShardIndex::Parquet(_) => None,
@@ -113,12 +100,12 @@ impl Content {
         {
             tracing::warn!(%error, ?path, "the index of a shard stays in memory");
         }
-        Ok(Some(Self::Indexed(table)))
+        Ok(Some(Self::Indexed(table.into())))
     }
 
     fn len(&self) -> usize {
         match self {
-            Self::Counted { images, .. } => *images,
+            Self::Counted(shard) => shard.images,
             Self::Indexed(table) => table.len,
         }
     }
@@ -129,16 +116,11 @@ impl ShardSamples {
     pub(crate) fn load(
         stream: &Stream,
         archives: &[PathBuf],
+        spec: &ImagesSpec,
         progress: &Arc<Progress>,
     ) -> Result<Option<(Self, Vec<Example>)>, ImagesError> {
-        let mut samples = Self {
-            shards: Vec::with_capacity(archives.len()),
-            len: 0,
-            rows: HashMap::new(),
-            number_rows: Vec::new(),
-            progress: Arc::clone(progress),
-        };
-        let mut examples = Vec::new();
+        let mut shards = Vec::with_capacity(archives.len());
+        let mut labels = DistinctLabels::default();
         let mut memory_left = MAX_MEMORY_BYTES;
         for (archive, path) in (0..).zip(archives) {
             progress.advance(0)?;
@@ -148,58 +130,53 @@ impl ShardSamples {
             if content.len() == 0 {
                 continue;
             }
-            if let Content::Indexed(table) = &content {
-                memory_left = memory_left.saturating_sub(table.memory_bytes());
+            match &content {
+                Content::Counted(shard) => labels.add_numbers_below(archive, shard.classes),
+                Content::Indexed(table) => {
+                    memory_left = memory_left.saturating_sub(table.memory_bytes());
+                    let read = table.for_each(|sample| {
+                        labels.add(archive, sample.name, sample.label);
+                    });
+                    read.map_err(ImagesError::io(path))?;
+                }
             }
-            let added = samples.add_labels(archive, &content, &mut examples);
-            added.map_err(ImagesError::io(path))?;
-            let first_sample = samples.len;
-            samples.len += content.len();
-            samples.shards.push(Shard {
+            shards.push(Shard {
                 path: path.clone(),
-                first_sample,
+                archive,
+                first_sample: 0,
                 content,
             });
         }
+        let examples = std::mem::take(&mut labels.examples);
+        let samples = Self {
+            len: number_samples(&mut shards),
+            shards,
+            labels: labels.into(),
+            is_lazy: spec.lazy_index,
+            progress: Arc::clone(progress),
+        };
         Ok(Some((samples, examples)))
     }
 
-    fn add_labels(
-        &mut self,
-        archive: u32,
-        content: &Content,
-        examples: &mut Vec<Example>,
-    ) -> io::Result<()> {
-        let mut add = |name: &[u8], label: &[u8]| {
-            if let Some(row) = self.rows.get(label) {
-                return *row;
-            }
-            self.rows.insert(label.into(), examples.len());
-            examples.push(Example {
-                archive,
-                name: OsStr::from_bytes(name).into(),
-                label: String::from_utf8_lossy(label).into_owned(),
-            });
-            examples.len() - 1
-        };
-        match content {
-            Content::Counted { classes, .. } => {
-                for number in self.number_rows.len()..*classes as usize {
-                    let row = add(
-                        placeholder_name(0).as_bytes(),
-                        number.to_string().as_bytes(),
-                    );
-                    self.number_rows.push(row);
-                }
-                Ok(())
-            }
-            Content::Indexed(table) => table.for_each(|sample| _ = add(sample.name, sample.label)),
+    /// The samples of the shards whose positions pass `is_kept`.
+    pub(crate) fn filtered(&self, is_kept: impl Fn(usize) -> bool) -> Self {
+        let kept = self
+            .shards
+            .iter()
+            .filter(|shard| is_kept(shard.archive as usize));
+        let mut shards = Vec::from_iter(kept.cloned());
+        Self {
+            len: number_samples(&mut shards),
+            shards,
+            labels: Arc::clone(&self.labels),
+            is_lazy: self.is_lazy,
+            progress: Arc::clone(&self.progress),
         }
     }
 
     /// The labels of counted shards are numbers below this. 0 if there is no such shard.
     pub(crate) fn deferred_classes(&self) -> u32 {
-        self.number_rows.len() as u32
+        self.labels.by_number.len() as u32
     }
 
     /// The shard of a sample, and the sample's number there.
@@ -216,7 +193,7 @@ impl ShardSamples {
         let (shard, number) = self.find(index);
         let join = |sample: TableSample<'_>| shard.path.join(OsStr::from_bytes(sample.name));
         let path = match &shard.content {
-            Content::Counted { .. } => None,
+            Content::Counted(_) => None,
             Content::Indexed(table) => table.get(number, join).ok(),
         };
         path.unwrap_or_else(|| shard.path.join(placeholder_name(number)))
@@ -225,27 +202,15 @@ impl ShardSamples {
     pub(crate) fn row(&self, index: usize) -> io::Result<usize> {
         let (shard, number) = self.find(index);
         match &shard.content {
-            Content::Counted { classes, .. } => Ok(self.number_rows[index % *classes as usize]),
-            Content::Indexed(table) => table.get(number, |sample| self.row_of(sample.label))?,
+            Content::Counted(shard) => Ok(self.labels.by_number[index % shard.classes as usize]),
+            Content::Indexed(table) => table.get(number, |sample| self.labels.index_of(&sample))?,
         }
-    }
-
-    fn row_of(&self, label: &[u8]) -> io::Result<usize> {
-        let row = self.rows.get(label).copied();
-        row.ok_or_else(|| io::Error::other("the cached copy of its index has changed"))
     }
 
     pub(crate) fn address(&self, index: usize) -> io::Result<Address> {
         let (shard, number) = self.find(index);
         match shard.content {
-            Content::Counted { bytes, images, .. } => {
-                let block = Block {
-                    object: shard.path.clone(),
-                    bytes: 0..bytes,
-                    encoding: Encoding::Tar { images },
-                };
-                Ok(Address::item(&block, number))
-            }
+            Content::Counted(counted) => Ok(counted.address(&shard.path, number)),
             Content::Indexed(ref table) => table.get(number, |sample| {
                 Address::span(&shard.path, sample.span, sample.image_bytes, sample.crc)
             }),
@@ -261,20 +226,19 @@ impl ShardSamples {
         let runs_in = |(object, shard): (usize, &Shard)| {
             let _ = self.progress.advance(0);
             let mut runs = Vec::new();
-            let mut add = |bytes, encoding, samples| {
-                runs.push(SampleRun {
-                    object,
-                    bytes,
-                    encoding,
-                    samples,
-                });
-            };
             match shard.content {
-                Content::Counted { bytes, images, .. } => {
-                    add(0..bytes, Encoding::Tar { images }, images as u64);
+                Content::Counted(counted) => {
+                    runs.extend((0..counted.block_count()).map(|block| counted.run(object, block)));
                 }
                 Content::Indexed(ref table) => {
-                    let read = table.for_each(|sample| add(sample.span, Encoding::Plain, 1));
+                    let read = table.for_each(|sample| {
+                        runs.push(SampleRun {
+                            object,
+                            bytes: sample.span,
+                            encoding: Encoding::Plain,
+                            samples: 1,
+                        });
+                    });
                     if let Err(error) = read {
                         failure.get_or_init(|| ImagesError::io(&shard.path)(error));
                         return None;
@@ -286,26 +250,36 @@ impl ShardSamples {
         self.shards.iter().enumerate().map_while(runs_in).flatten()
     }
 
-    pub(crate) fn for_each(&self, mut visit: impl FnMut(ListedSample<'_>)) -> io::Result<()> {
+    pub(crate) fn for_each(
+        &self,
+        mut visit: impl FnMut(ListedSample<'_>),
+    ) -> Result<(), ImagesError> {
         let mut names = Vec::new();
         for shard in &self.shards {
-            let _ = self.progress.advance(0);
+            self.progress.advance(0)?;
             match &shard.content {
-                Content::Counted {
-                    images, classes, ..
-                } => {
-                    names.extend((names.len()..*images).map(placeholder_name));
-                    for (number, name) in names[..*images].iter().enumerate() {
+                Content::Counted(counted) => {
+                    names.extend((names.len()..counted.images).map(placeholder_name));
+                    let rows = &self.labels.by_number[..counted.classes as usize];
+                    let mut class = shard.first_sample % rows.len();
+                    for (number, name) in names[..counted.images].iter().enumerate() {
                         visit(ListedSample {
                             name: name.as_bytes(),
-                            row: self.number_rows
-                                [(shard.first_sample + number) % *classes as usize],
+                            row: rows[class],
                             offset: number as u64,
                             bytes: 0,
                         });
+                        // A division would take longer than hashing the sample.
+                        class += 1;
+                        if class == rows.len() {
+                            class = 0;
+                        }
                     }
                 }
-                Content::Indexed(table) => self.for_each_in(table, &mut visit)?,
+                Content::Indexed(table) => {
+                    let visited = self.for_each_in(table, &mut visit);
+                    visited.map_err(ImagesError::io(&shard.path))?;
+                }
             }
         }
         Ok(())
@@ -317,7 +291,7 @@ impl ShardSamples {
         visit: &mut impl FnMut(ListedSample<'_>),
     ) -> io::Result<()> {
         let mut result = Ok(());
-        table.for_each(|sample| match self.row_of(sample.label) {
+        table.for_each(|sample| match self.labels.index_of(&sample) {
             Ok(row) => visit(ListedSample {
                 name: sample.name,
                 row,
@@ -329,11 +303,26 @@ impl ShardSamples {
         result
     }
 
-    /// Hashes where each shard begins.
+    /// Hashes what the order of samples depends on, besides the versions of the shards.
     pub(crate) fn hash_counts(&self, hasher: &mut blake3::Hasher) {
-        let starts = self.shards.iter().map(|shard| shard.first_sample);
-        for start in starts.chain([self.len]) {
-            hasher.update(&(start as u64).to_le_bytes());
+        for shard in &self.shards {
+            let counted_blocks = match shard.content {
+                Content::Counted(counted) => counted.block_count(),
+                Content::Indexed(_) => 0,
+            };
+            hasher.update(&shard.archive.to_le_bytes());
+            hasher.update(&(shard.content.len() as u64).to_le_bytes());
+            hasher.update(&counted_blocks.to_le_bytes());
         }
     }
+}
+
+/// Sets the first sample of each shard, and returns the number of all samples.
+fn number_samples(shards: &mut [Shard]) -> usize {
+    let mut samples = 0;
+    for shard in shards {
+        shard.first_sample = samples;
+        samples += shard.content.len();
+    }
+    samples
 }

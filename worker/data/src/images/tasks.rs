@@ -79,7 +79,7 @@ pub(crate) fn open(
     }
     let names = pad_class_names(names, task.classes);
     let normalisation = Transform::evaluation(view.shape(), &data.mean, &data.std)?;
-    let dataset = |samples| -> Result<Arc<dyn Dataset>, ImagesError> {
+    let dataset = |samples| {
         let dataset = TaskDataset {
             task: task.clone(),
             samples,
@@ -92,12 +92,15 @@ pub(crate) fn open(
             on_broken: spec.on_broken,
             blocks: None,
         };
-        Ok(Arc::new(dataset.with_blocks(spec.streaming())?))
+        dataset.with_blocks(spec.streaming()).map(Arc::new)
     };
+    let train = dataset(train)?;
+    train.check_held_out_shards(&resolved.spec)?;
+    let validation = validation.map(dataset).transpose()?;
     Ok(Splits {
-        train: dataset(train)?,
+        train,
         test: dataset(test)?,
-        validation: validation.map(dataset).transpose()?,
+        validation: validation.map(|split| split as Arc<dyn Dataset>),
     })
 }
 
@@ -135,7 +138,13 @@ fn build_splits(
     read: impl Fn(Split) -> Result<Samples, ImagesError>,
 ) -> Result<(Samples, Samples, Option<Samples>), ImagesError> {
     let spec = &resolved.spec;
-    let require_samples = |split_name, samples: Samples| match samples.images.len() {
+    let require_samples = |split_name, samples: Samples| match samples.len() {
+        0 if samples.images.holds_out_archives => {
+            let reason = format!(
+                "data.lazy_index holds out whole shards, and these are too few for a {split_name} split; give each split shards of its own, or leave that key out"
+            );
+            Err(unusable(&spec.train, reason))
+        }
         0 => Err(ImagesError::EmptySplit {
             path: spec.train.clone(),
             split: split_name,

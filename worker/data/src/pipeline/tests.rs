@@ -69,8 +69,8 @@ impl Dataset for IndexDataset {
         })
     }
 
-    fn index_hash(&self) -> [u8; 32] {
-        [0; 32]
+    fn index_hash(&self) -> Result<[u8; 32], DataError> {
+        Ok([0; 32])
     }
 }
 

@@ -4,8 +4,11 @@ use std::io::{self, Cursor, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use convoy_common::units::size;
 use serde::{Deserialize, Serialize};
 
+use super::counted::TarPart;
+use super::shard_index::check_count;
 use crate::files::Files;
 use crate::images::ImagesError;
 use crate::images::error::unusable;
@@ -21,7 +24,7 @@ const NOMINAL_IMAGE_BYTES: u64 = 100_000;
 pub(crate) struct Block {
     /// The name in the pinned list.
     pub(crate) object: PathBuf,
-    /// Only nominal for [`Encoding::Loose`].
+    /// Only nominal for [`Encoding::Loose`] and [`Encoding::TarPart`].
     pub(crate) bytes: Range<u64>,
     pub(crate) encoding: Encoding,
 }
@@ -35,6 +38,8 @@ pub(crate) enum Encoding {
     Plain,
     /// A whole tar shard. The items are its images, and then their labels.
     Tar { images: usize },
+    /// Consecutive samples of a tar shard, with the same kind of items.
+    TarPart(TarPart),
     /// One image column of a row group, with an item for each row.
     Parquet(parquet::ChunkFormat),
 }
@@ -61,6 +66,8 @@ pub(crate) enum Part {
 #[derive(Default)]
 pub(crate) struct DecodedBlock {
     pub(crate) bytes: Vec<u8>,
+    /// Follows `bytes` in the cached file. Appending it here would copy a whole shard.
+    pub(super) labels: Vec<u8>,
     pub(crate) items: Vec<Range<u64>>,
 }
 
@@ -101,7 +108,58 @@ impl Address {
     }
 }
 
+impl Encoding {
+    /// The item that has the label of the first image, if labels come with the block.
+    pub(super) fn first_label_item(self) -> Option<usize> {
+        match self {
+            Self::Tar { images } => Some(images),
+            Self::TarPart(part) => Some(part.images().len()),
+            Self::Loose | Self::Plain | Self::Parquet(_) => None,
+        }
+    }
+}
+
 impl DecodedBlock {
+    /// A block with a single item.
+    pub(super) fn whole(bytes: Vec<u8>) -> Self {
+        let whole = 0..bytes.len() as u64;
+        Self {
+            bytes,
+            labels: Vec::new(),
+            items: vec![whole],
+        }
+    }
+
+    /// See [`Encoding::Tar`].
+    pub(super) fn from_shard(
+        path: &Path,
+        bytes: Vec<u8>,
+        expected_images: usize,
+    ) -> Result<Self, ImagesError> {
+        let tar = webdataset::index(&Files::default(), Cursor::new(&bytes), path)?;
+        check_count(path, tar.images.len(), expected_images)?;
+        Ok(Self::from_tar(bytes, &tar))
+    }
+
+    pub(super) fn from_tar(bytes: Vec<u8>, tar: &webdataset::TarIndex) -> Self {
+        let mut items = Vec::with_capacity(2 * tar.images.len());
+        for image in &tar.images {
+            items.push(image.offset..image.offset + image.bytes);
+        }
+        let mut labels = Vec::new();
+        for image in &tar.images {
+            let label = image.label.as_deref().unwrap_or_default();
+            let start = (bytes.len() + labels.len()) as u64;
+            items.push(start..start + label.len() as u64);
+            labels.extend_from_slice(label.as_bytes());
+        }
+        Self {
+            bytes,
+            labels,
+            items,
+        }
+    }
+
     pub(crate) fn push(&mut self, item: &[u8]) {
         let start = self.bytes.len() as u64;
         self.bytes.extend(item);
@@ -109,40 +167,16 @@ impl DecodedBlock {
     }
 }
 
-impl Block {
-    pub(super) fn decode(&self, bytes: Vec<u8>) -> Result<DecodedBlock, ImagesError> {
-        match self.encoding {
-            Encoding::Loose | Encoding::Plain => {
-                let whole = 0..bytes.len() as u64;
-                Ok(DecodedBlock {
-                    bytes,
-                    items: vec![whole],
-                })
-            }
-            Encoding::Tar { images } => decode_tar(&self.object, bytes, images),
-            Encoding::Parquet(format) => format.decode(&self.object, bytes),
-        }
+pub(super) fn check_block_size(object: &Path, bytes: u64) -> Result<(), ImagesError> {
+    if bytes <= MAX_BLOCK_BYTES {
+        return Ok(());
     }
-}
-
-fn decode_tar(path: &Path, bytes: Vec<u8>, expected: usize) -> Result<DecodedBlock, ImagesError> {
-    let images = webdataset::index(&Files::default(), Cursor::new(&bytes), path)?.images;
-    if images.len() != expected {
-        let (found, info) = (images.len(), super::INFO_FILE);
-        let reason = format!(
-            "it has {found} images, and {info} says {expected}; correct or delete that file, and start a new job"
-        );
-        return Err(unusable(path, reason));
-    }
-    let items = images
-        .iter()
-        .map(|image| image.offset..image.offset + image.bytes)
-        .collect();
-    let mut decoded = DecodedBlock { bytes, items };
-    for image in images {
-        decoded.push(image.label.unwrap_or_default().as_bytes());
-    }
-    Ok(decoded)
+    let reason = format!(
+        "{} of it would be read at once, and the limit is {}; write it with smaller row groups or files",
+        size(bytes),
+        size(MAX_BLOCK_BYTES)
+    );
+    Err(unusable(object, reason))
 }
 
 pub(super) fn length(bytes: &Range<u64>) -> u64 {

@@ -96,6 +96,14 @@ impl Blocks {
         }
     }
 
+    /// The size of the blocks into which `data.lazy_index` divides a shard.
+    pub(crate) fn part_bytes(shuffle_mb: Option<u32>) -> u64 {
+        let from_window = |megabytes| u64::from(megabytes) * 1_000_000 / BLOCKS_PER_WINDOW;
+        shuffle_mb
+            .map_or(MAX_MERGED_BYTES, from_window)
+            .clamp(1, MAX_MERGED_BYTES)
+    }
+
     /// About what `data.shuffle_mb` is by default for tar shards of this size in all.
     pub(crate) fn default_shuffle_mb(bytes: u64) -> u32 {
         let window = BLOCKS_PER_WINDOW * MAX_MERGED_BYTES.min(bytes / MIN_DEFAULT_BLOCKS);

@@ -9,7 +9,7 @@ mod content;
 mod table;
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -238,9 +238,13 @@ impl Cache {
     fn store(
         &self,
         block: &Block,
-        DecodedBlock { bytes, items }: DecodedBlock,
+        DecodedBlock {
+            bytes,
+            labels,
+            items,
+        }: DecodedBlock,
     ) -> Result<Status, String> {
-        let needed = (bytes.len() as u64).next_multiple_of(DISK_BLOCK_BYTES);
+        let needed = ((bytes.len() + labels.len()) as u64).next_multiple_of(DISK_BLOCK_BYTES);
         let free = free_bytes(self.folder.path()).unwrap_or(u64::MAX);
         let mut table = locked(&self.table);
         // Other jobs and checkpoints share the disk, so a fifth of what is available stays free.
@@ -267,7 +271,11 @@ impl Cache {
         };
         drop(table);
         let path = self.path(file);
-        fs::write(&path, bytes).map_err(|source| {
+        let write = |mut file: File| {
+            file.write_all(&bytes)?;
+            file.write_all(&labels)
+        };
+        File::create(&path).and_then(write).map_err(|source| {
             let _ = fs::remove_file(&path);
             FileError::new("write", &path, source).to_string()
         })?;

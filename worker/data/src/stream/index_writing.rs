@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use convoy_common::limits::MAX_CLASSES;
 use convoy_common::spec::is_remote;
 use convoy_inputs::{Progress, parallel_map};
 use convoy_stores::{BucketWriter, Environment, Remote, RemoteFile, StoreError, UploadOptions};
@@ -13,7 +15,7 @@ use serde_json::json;
 
 use super::indexing::Info;
 use super::shard_index::{
-    INDEX_EXTENSION, INFO_FILE, MAX_INDEX_BYTES, ShardIndex, index_with_checksums,
+    INFO_FILE, MAX_INDEX_BYTES, ShardIndex, index_file_name, index_with_checksums,
 };
 use crate::files::Files;
 use crate::images::error::unusable;
@@ -25,6 +27,14 @@ use crate::images::{ImagesError, download, remote};
 /// Each shard of a bucket passes through a temporary file.
 const CONCURRENT_SHARDS: usize = 4;
 const CONNECTIONS_PER_SHARD: usize = 4;
+
+/// What to do with the indexes that Convoy wrote earlier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExistingIndexes {
+    /// Replaces only an index that was written for a shard of another size.
+    Keep,
+    Replace,
+}
 
 /// What [`write_indexes`] did.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -47,13 +57,18 @@ enum Outcome {
 
 struct Contents {
     images: usize,
+    /// The lowest and highest label, if all are numbers.
+    classes: Option<RangeInclusive<u32>>,
     warning: Option<String>,
 }
 
 impl From<&TarIndex> for Contents {
     fn from(tar: &TarIndex) -> Self {
+        let labels: Option<Vec<u32>> = tar.images.iter().map(|image| image.class_index()).collect();
+        let range = |labels: Vec<u32>| Some(*labels.iter().min()?..=*labels.iter().max()?);
         Self {
             images: tar.images.len(),
+            classes: labels.and_then(range),
             warning: tar.warning.clone(),
         }
     }
@@ -72,6 +87,7 @@ enum Folder {
 /// If there is no tar shard, one is damaged, or a file can't be read or written.
 pub fn write_indexes(
     location: &Path,
+    existing: ExistingIndexes,
     environment: &Environment,
     progress: &Arc<Progress>,
 ) -> Result<IndexReport, ImagesError> {
@@ -94,26 +110,26 @@ pub fn write_indexes(
     let bytes = sizes.fold(0, u64::saturating_add);
     progress.start_stage(format!("indexing {}", root.display()), bytes);
     let outcomes = parallel_map(CONCURRENT_SHARDS, shards.len(), |number| {
-        let outcome = folder.index(&shards[number])?;
+        let outcome = folder.index(&shards[number], existing)?;
         progress.advance(shards[number].bytes.unwrap_or(0))?;
         Ok::<_, ImagesError>(outcome)
     })?;
     let mut counts = Vec::new();
     for (shard, outcome) in shards.iter().zip(outcomes) {
-        let (counter, Contents { images, warning }) = match outcome {
+        let (counter, contents) = match outcome {
             Outcome::Written(contents) => (&mut report.written, contents),
             Outcome::Unchanged(contents) => (&mut report.unchanged, contents),
             Outcome::Foreign => {
-                report.foreign.push(index_name(shard));
+                report.foreign.push(index_file_name(&shard.name));
                 continue;
             }
         };
         *counter += 1;
-        report.images += images as u64;
-        if let Some(warning) = warning {
+        report.images += contents.images as u64;
+        if let Some(warning) = &contents.warning {
             report.warnings.push(format!("{}: {warning}", shard.name));
         }
-        counts.push((Path::new(&shard.name), images));
+        counts.push((Path::new(&shard.name), contents));
     }
     if is_whole_folder && report.foreign.is_empty() {
         report.warnings.extend(folder.write_counts(&counts)?);
@@ -121,8 +137,16 @@ pub fn write_indexes(
     Ok(report)
 }
 
-fn index_name(shard: &RemoteFile) -> String {
-    format!("{}.{INDEX_EXTENSION}", shard.name)
+/// The number of classes, if all labels are indexes that start at 0.
+fn class_count<'a>(shards: impl Iterator<Item = &'a Contents>) -> Option<u32> {
+    let mut has_zero = false;
+    let mut highest = 0;
+    for shard in shards.filter(|shard| shard.images > 0) {
+        let classes = shard.classes.as_ref()?;
+        has_zero |= *classes.start() == 0;
+        highest = highest.max(*classes.end());
+    }
+    (has_zero && highest < MAX_CLASSES).then(|| highest + 1)
 }
 
 /// `train` for `train-0001.tar`.
@@ -164,12 +188,14 @@ impl Folder {
         Ok((Self::Local(location.to_owned()), files.collect(), true))
     }
 
-    fn index(&self, shard: &RemoteFile) -> Result<Outcome, ImagesError> {
-        let name = index_name(shard);
+    fn index(&self, shard: &RemoteFile, policy: ExistingIndexes) -> Result<Outcome, ImagesError> {
+        let name = index_file_name(&shard.name);
         let path = self.path(&shard.name);
         let existing = self.read(&name)?;
         match existing.as_ref().map(|json| ShardIndex::parse(&path, json)) {
-            Some(Ok(ShardIndex::Tar(tar))) if Some(tar.bytes) == shard.bytes => {
+            Some(Ok(ShardIndex::Tar(tar)))
+                if Some(tar.bytes) == shard.bytes && policy == ExistingIndexes::Keep =>
+            {
                 return Ok(Outcome::Unchanged((&tar).into()));
             }
             Some(Err(_)) => return Ok(Outcome::Foreign),
@@ -184,9 +210,8 @@ impl Folder {
         Ok(Outcome::Written(contents))
     }
 
-    /// `counts` has each shard with its number of images. An existing file may be of another
-    /// program, so it only gets a warning if it disagrees.
-    fn write_counts(&self, counts: &[(&Path, usize)]) -> Result<Vec<String>, ImagesError> {
+    /// An existing file may be of another program, so it only gets a warning if it disagrees.
+    fn write_counts(&self, counts: &[(&Path, Contents)]) -> Result<Vec<String>, ImagesError> {
         #[derive(Default, serde::Serialize)]
         struct Split {
             num_samples: usize,
@@ -194,7 +219,7 @@ impl Folder {
             shard_lengths: Vec<usize>,
         }
         let mut folders = BTreeMap::<&Path, BTreeMap<String, Split>>::new();
-        for (shard, images) in counts {
+        for (shard, Contents { images, .. }) in counts {
             let file_name = shard.file_name().unwrap_or_default().to_string_lossy();
             let splits = folders.entry(parent(shard)).or_default();
             let split = splits.entry(split_name(&file_name).to_owned()).or_default();
@@ -202,12 +227,17 @@ impl Folder {
             split.filenames.push(file_name.into_owned());
             split.shard_lengths.push(*images);
         }
-        let actual = BTreeMap::from_iter(counts.iter().copied());
+        let actual = BTreeMap::from_iter(
+            counts
+                .iter()
+                .map(|(shard, contents)| (*shard, contents.images)),
+        );
+        let classes = class_count(counts.iter().map(|(_, contents)| contents));
         let mut warnings = Vec::new();
         for (folder, splits) in folders {
             let name = folder.join(INFO_FILE).to_string_lossy().into_owned();
             let Some(existing) = self.read(&name)? else {
-                let json = format!("{:#}\n", json!({"splits": splits}));
+                let json = format!("{:#}\n", json!({"num_classes": classes, "splits": splits}));
                 self.write(&name, json.as_bytes())?;
                 continue;
             };

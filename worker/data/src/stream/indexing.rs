@@ -6,7 +6,7 @@
 //! 2. Its number of samples in `_info.json`, if the shards there are shuffled (`counts`).
 //! 3. What a scan finds, on this node or a peer. Input stores keep that for later jobs (`scans`).
 //!
-//! For very large data, 2 comes before 1.
+//! With `data.lazy_index`, 2 comes first, and also covers sorted shards that have index files.
 
 mod counts;
 mod index_files;
@@ -25,10 +25,12 @@ use convoy_inputs::{
 use convoy_stores::{RemoteFile, StoreError};
 
 pub(super) use self::counts::Info;
+use self::counts::{Counter, LazyIndex};
+use self::index_files::IndexFiles;
 pub use self::scans::{IndexPeer, ScanStore, ScanTask, SendToPeer};
 use self::shared_scans::SharedScans;
 use super::objects;
-use super::shard_index::{MAX_INDEX_BYTES, MAX_INDEXED_SAMPLES, ShardIndex};
+use super::shard_index::{MAX_INDEX_BYTES, ShardIndex};
 use crate::files::Files;
 use crate::images::error::unusable;
 use crate::images::folders::{has_extension, is_image};
@@ -52,6 +54,7 @@ pub struct IndexOptions {
     pub classes: Option<u32>,
     /// Whether every label must be known before training.
     pub needs_all_labels: bool,
+    pub(crate) lazy: Option<LazyIndex>,
     /// For commands that only check data: scans evenly spread tar shards of about this size in all,
     /// and treats the others as empty. It also thins out indexed shards with very many samples.
     /// [`Files::is_sampled`] says whether that happened.
@@ -65,10 +68,13 @@ impl IndexOptions {
     #[must_use]
     pub fn from_spec(spec: &JobSpec) -> Self {
         let is_balanced = spec.training.balance_classes != Balance::None;
-        let needs_scan = matches!(spec.data_files(), Some(DataFiles::Images(images)) if counts::requires_scan(images));
+        let Some(DataFiles::Images(images)) = spec.data_files() else {
+            return Self::default();
+        };
         Self {
             classes: spec.model.classes,
-            needs_all_labels: is_balanced || needs_scan,
+            needs_all_labels: is_balanced || counts::requires_scan(images),
+            lazy: LazyIndex::from_spec(images),
             ..Self::default()
         }
     }
@@ -164,13 +170,14 @@ impl Indexer<'_> {
             writer,
             shards,
             contents: vec![None; shards.len()],
+            shared: HashMap::new(),
         };
         let index_files = self.list_index_files(shards)?;
-        let indexed_samples = index_files.estimated_samples();
-        // So many index files would take hours to copy to each node.
-        if indexed_samples > MAX_INDEXED_SAMPLES {
-            indexes.add_counts(&scans, MAX_INDEXED_SAMPLES + 1)?;
+        let is_lazy = self.options.lazy.is_some();
+        if is_lazy {
+            indexes.add_counts(&scans, &index_files)?;
         }
+        let indexed_samples = index_files.estimated_samples();
         indexes.leave_out(&indexes.lacking_tars(), self.stride_for(indexed_samples))?;
         let lacking = indexes.lacking_tars();
         let found = parallel_map(CONCURRENT_REQUESTS, lacking.len(), |index| {
@@ -181,7 +188,9 @@ impl Indexer<'_> {
         for ((number, _), content) in lacking.into_iter().zip(found) {
             indexes.contents[number] = content;
         }
-        indexes.add_counts(&scans, 0)?;
+        if !is_lazy {
+            indexes.add_counts(&scans, &index_files)?;
+        }
         indexes.leave_out_unscanned()?;
         let lacking = indexes.lacking();
         let scanned = scans.index_all(&Vec::from_iter(lacking.iter().map(|(_, shard)| *shard)))?;
@@ -201,14 +210,20 @@ impl Indexer<'_> {
         }
     }
 
+    fn find_optional(&self, name: &str) -> Result<Option<RemoteFile>, ImagesError> {
+        self.disk.progress().advance(0)?;
+        match self.listing.remote.stat(name) {
+            // S3 reports a missing file as forbidden to a client that may not list its bucket.
+            Err(StoreError::Missing { .. } | StoreError::Forbidden { .. }) => Ok(None),
+            file => Ok(Some(file?)),
+        }
+    }
+
     /// Empty if there is no such file.
     fn read_optional(&self, name: &str) -> Result<Vec<u8>, ImagesError> {
         let (remote, progress) = (&self.listing.remote, self.disk.progress());
-        progress.advance(0)?;
-        let file = match remote.stat(name) {
-            // S3 reports a missing file as forbidden to a client that may not list its bucket.
-            Err(StoreError::Missing { .. } | StoreError::Forbidden { .. }) => return Ok(Vec::new()),
-            file => file?,
+        let Some(file) = self.find_optional(name)? else {
+            return Ok(Vec::new());
         };
         let bytes = file
             .bytes
@@ -236,6 +251,8 @@ struct Indexes<'a> {
     writer: &'a ObjectWriter<'a>,
     shards: &'a [&'a RemoteFile],
     contents: Vec<Option<ContentId>>,
+    /// The stored indexes without samples, by their JSON. Many shards have the same.
+    shared: HashMap<Vec<u8>, ContentId>,
 }
 
 impl<'a> Indexes<'a> {
@@ -261,35 +278,39 @@ impl<'a> Indexes<'a> {
         Ok(progress.advance(0)?)
     }
 
-    /// Does nothing if fewer than `min_samples` are counted.
-    fn add_counts(&mut self, scans: &SharedScans<'_>, min_samples: u64) -> Result<(), ImagesError> {
-        let counted = self.indexer.counted(&self.lacking_tars(), scans)?;
-        let samples = counted
-            .iter()
-            .map(|(_, index)| index.counted_images())
-            .sum();
-        if samples < min_samples {
-            return Ok(());
-        }
+    fn store_shared(&mut self, number: usize, index: &ShardIndex) -> Result<(), ImagesError> {
+        self.report_indexed(self.shards[number])?;
+        let content = match self.shared.entry(index.to_json()) {
+            Entry::Occupied(entry) => *entry.get(),
+            Entry::Vacant(entry) => {
+                let content = store(self.writer, entry.key())?;
+                *entry.insert(content)
+            }
+        };
+        self.contents[number] = Some(content);
+        Ok(())
+    }
+
+    fn add_counts(
+        &mut self,
+        scans: &SharedScans<'_>,
+        index_files: &IndexFiles,
+    ) -> Result<(), ImagesError> {
+        let counter = Counter {
+            indexer: self.indexer,
+            scans,
+            index_files,
+        };
+        let counted = counter.count(&self.lacking_tars())?;
+        let samples = counted.iter().map(|(_, shard)| shard.images as u64).sum();
         let shards = counted
             .iter()
             .map(|(number, _)| (*number, self.shards[*number]));
         self.leave_out(&Vec::from_iter(shards), self.indexer.stride_for(samples))?;
-        // Many shards have the same size and count, and share one stored file.
-        let mut stored = HashMap::new();
-        for (number, index) in counted {
-            if self.contents[number].is_some() {
-                continue;
+        for (number, shard) in counted {
+            if self.contents[number].is_none() {
+                self.store_shared(number, &shard.into())?;
             }
-            self.report_indexed(self.shards[number])?;
-            let content = match stored.entry(index.to_json()) {
-                Entry::Occupied(entry) => *entry.get(),
-                Entry::Vacant(entry) => {
-                    let content = store(self.writer, entry.key())?;
-                    *entry.insert(content)
-                }
-            };
-            self.contents[number] = Some(content);
         }
         Ok(())
     }
@@ -339,8 +360,7 @@ impl<'a> Indexes<'a> {
         let shard = self.shards[number];
         let mut empty = webdataset::TarIndex::default();
         empty.bytes = shard.bytes.unwrap_or(0);
-        self.contents[number] = Some(self.store(shard, &ShardIndex::Tar(empty))?);
-        Ok(())
+        self.store_shared(number, &ShardIndex::Tar(empty))
     }
 }
 

@@ -5,16 +5,19 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use convoy_common::units::size;
 use convoy_inputs::{MAX_LIST_BYTES, PinnedFiles, digest_of};
 use convoy_stores::{Environment, Remote, RemoteFile, StoreError};
 
-use super::block::{Block, DecodedBlock, Encoding, MAX_BLOCK_BYTES, length};
+use super::block::{Block, DecodedBlock, Encoding, check_block_size, length};
+use super::tar_parts::{PartLocations, RemoteShard};
 use crate::images::error::unusable;
 use crate::images::{ImagesError, download, remote};
 
 #[derive(Debug)]
-pub(super) struct Objects(Vec<Folder>);
+pub(super) struct Objects {
+    folders: Vec<Folder>,
+    parts: PartLocations,
+}
 
 #[derive(Debug)]
 struct Folder {
@@ -77,25 +80,27 @@ impl Objects {
         let folder = |address: &PathBuf| {
             let (remote, entry) = remote::open(&address.to_string_lossy(), environment)?;
             let root = download::root_name(address);
-            Ok(Folder {
+            Ok::<_, ImagesError>(Folder {
                 files: read_table(pinned, &root)?,
                 remote,
                 root,
                 entry,
             })
         };
-        addresses
-            .iter()
-            .map(folder)
-            .collect::<Result<_, _>>()
-            .map(Self)
+        Ok(Self {
+            folders: addresses.iter().map(folder).collect::<Result<_, _>>()?,
+            parts: PartLocations::default(),
+        })
     }
 
     /// Reads a byte at each address. A changed or missing object is left for a worker to report.
     pub(super) fn probe(&self, on_retry: &dyn Fn(&str) -> bool) -> Result<(), StoreError> {
-        let mut errors = self.0.iter().filter_map(|Folder { remote, files, .. }| {
-            remote.read_range(files.first()?, 0..1, on_retry).err()
-        });
+        let mut errors = self
+            .folders
+            .iter()
+            .filter_map(|Folder { remote, files, .. }| {
+                remote.read_range(files.first()?, 0..1, on_retry).err()
+            });
         errors.find(is_node_fault).map_or(Ok(()), Err)
     }
 
@@ -128,19 +133,26 @@ impl Objects {
         let (remote, file) = self
             .find(block)
             .ok_or_else(|| unusable(path, "it is not part of the job's data"))?;
-        let bytes = length(&range).max(length(&block.bytes));
-        if bytes > MAX_BLOCK_BYTES {
-            let (bytes, limit) = (size(bytes), size(MAX_BLOCK_BYTES));
-            let reason = format!(
-                "{bytes} of it would be read at once, and the limit is {limit}; write it with smaller row groups or files"
-            );
-            return Err(unusable(path, reason));
+        check_block_size(path, length(&range).max(length(&block.bytes)))?;
+        let read = || remote.read_range_in_parallel(file, range, on_retry);
+        match block.encoding {
+            Encoding::Loose | Encoding::Plain => Ok(DecodedBlock::whole(read()?)),
+            Encoding::Tar { images } => DecodedBlock::from_shard(path, read()?, images),
+            Encoding::TarPart(part) => {
+                let shard = RemoteShard {
+                    remote,
+                    file,
+                    path,
+                    on_retry,
+                };
+                self.parts.fetch(&shard, part)
+            }
+            Encoding::Parquet(format) => format.decode(path, read()?),
         }
-        block.decode(remote.read_range_in_parallel(file, range, on_retry)?)
     }
 
     fn find(&self, block: &Block) -> Option<(&Remote, &RemoteFile)> {
-        self.0.iter().find_map(
+        self.folders.iter().find_map(
             |Folder {
                  remote,
                  root,

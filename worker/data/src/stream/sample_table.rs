@@ -33,6 +33,7 @@ enum Storage {
 /// One sample of a table.
 pub(crate) struct TableSample<'a> {
     pub(crate) name: &'a [u8],
+    /// Empty if the image has no label file.
     pub(crate) label: &'a [u8],
     /// From the image's first byte to that of the next.
     pub(crate) span: Range<u64>,
@@ -104,13 +105,16 @@ fn damaged() -> io::Error {
 }
 
 impl SampleTable {
-    /// `None` unless each image has a label file of the usual kind.
+    /// `None` if a label is empty, or its file has an unusual name.
     pub(crate) fn from_index(tar: &TarIndex) -> Option<Self> {
         let len = tar.images.len();
         let mut bytes = (len as u64).to_le_bytes().to_vec();
         let mut text = Vec::<u8>::new();
         for image in &tar.images {
-            let label = image.label.as_ref().filter(|_| !image.has_extra_dots)?;
+            if image.has_extra_dots || image.label.as_deref() == Some("") {
+                return None;
+            }
+            let label = image.label.as_deref().unwrap_or_default();
             let name = image.name.as_os_str().as_bytes();
             let record = Record {
                 offset: image.offset,

@@ -94,7 +94,9 @@ impl Files {
             for layout in locked(&stream.layouts).values() {
                 match layout {
                     ShardLayout::Tar(..) => {}
-                    ShardLayout::Counted(block) => sizes.push(length(&block.bytes)),
+                    ShardLayout::Counted(shard) => {
+                        sizes.extend((0..shard.block_count()).map(|_| shard.block_bytes()));
+                    }
                     ShardLayout::Parquet(columns) => {
                         let chunks = columns.iter().take(1).flatten();
                         sizes.extend(chunks.map(|(_, block)| length(&block.bytes)));
@@ -117,7 +119,7 @@ impl Stream {
         for shard in shards {
             let (bytes, is_scanned) = match layouts.get(shard) {
                 Some(ShardLayout::Tar(images, bytes)) => (*bytes, !images.is_empty()),
-                Some(ShardLayout::Counted(block)) => (length(&block.bytes), true),
+                Some(ShardLayout::Counted(shard)) => (shard.bytes, true),
                 Some(ShardLayout::Parquet(_)) | None => continue,
             };
             total += bytes as f64;

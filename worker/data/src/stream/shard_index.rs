@@ -8,6 +8,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::block::checksum;
+use super::counted::CountedShard;
 use crate::files::Files;
 use crate::images::ImagesError;
 use crate::images::error::unusable;
@@ -23,22 +24,25 @@ pub const INDEX_EXTENSION: &str = "index";
 /// About ten million samples in one shard.
 pub(super) const MAX_INDEX_BYTES: u64 = 1 << 30;
 
-/// A larger split is fingerprinted by its shards alone, and prefers counts to index files. Both
-/// would break a job of an earlier release, which needed 19 GB in each process at this size.
-pub(crate) const MAX_INDEXED_SAMPLES: u64 = 100_000_000;
-
 /// A changed format needs a new variant, since jobs pin these files by their hashes.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ShardIndex {
     Tar(TarIndex),
-    /// A tar shard that was not read. Its labels are expected to be numbers below `classes`.
-    Counted {
-        bytes: u64,
-        images: usize,
-        classes: u32,
-    },
+    /// Has no `parts`, which older releases would ignore.
+    Counted(CountedShard),
+    /// Has `parts`.
+    Divided(CountedShard),
     Parquet(ParquetIndex),
+}
+
+impl From<CountedShard> for ShardIndex {
+    fn from(shard: CountedShard) -> Self {
+        match shard.parts {
+            Some(_) => Self::Divided(shard),
+            None => Self::Counted(shard),
+        }
+    }
 }
 
 impl ShardIndex {
@@ -52,9 +56,7 @@ impl ShardIndex {
             .ok_or_else(|| invalid("it does not fit the shard"))
     }
 
-    pub(super) fn is_consistent(&self) -> bool {
-        /// A header and a block of content, for both the image and its label.
-        const MIN_SAMPLE_BYTES: u64 = 4 * 512;
+    fn is_consistent(&self) -> bool {
         match self {
             Self::Tar(tar) => {
                 let bounds = tar
@@ -63,36 +65,36 @@ impl ShardIndex {
                     .flat_map(|image| [image.offset, image.offset.saturating_add(image.bytes)]);
                 bounds.chain([tar.bytes]).is_sorted()
             }
-            Self::Counted {
-                bytes,
-                images,
-                classes,
-            } => {
-                *bytes <= super::block::MAX_BLOCK_BYTES
-                    && *images as u64 <= bytes / MIN_SAMPLE_BYTES
-                    && (1..=convoy_common::limits::MAX_CLASSES).contains(classes)
-            }
+            Self::Counted(shard) | Self::Divided(shard) => shard.is_consistent(),
             Self::Parquet(_) => true,
-        }
-    }
-
-    /// 0 unless the shard is only counted.
-    pub(super) fn counted_images(&self) -> u64 {
-        match self {
-            Self::Counted { images, .. } => *images as u64,
-            Self::Tar(_) | Self::Parquet(_) => 0,
         }
     }
 
     /// Whether JSON with this `start` is from a scan, rather than from a file beside the shard.
     pub(super) fn is_scan(start: &[u8]) -> bool {
         let start = String::from_utf8_lossy(start);
-        !start.starts_with("{\"counted\"") && !start.contains("\"crc\":")
+        let lists_samples = start.starts_with("{\"tar\"") || start.starts_with("{\"parquet\"");
+        lists_samples && !start.contains("\"crc\":")
     }
 
     pub(super) fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("an index has only texts and numbers")
     }
+}
+
+/// Compares the images in a shard with their number in [`INFO_FILE`].
+pub(super) fn check_count(shard: &Path, found: usize, expected: usize) -> Result<(), ImagesError> {
+    if found == expected {
+        return Ok(());
+    }
+    let reason = format!(
+        "it has {found} images, and {INFO_FILE} says {expected}; correct or delete that file, and start a new job"
+    );
+    Err(unusable(shard, reason))
+}
+
+pub(super) fn index_file_name(shard_name: &str) -> String {
+    format!("{shard_name}.{INDEX_EXTENSION}")
 }
 
 /// Whether [`write_index_file`] writes files of this name.

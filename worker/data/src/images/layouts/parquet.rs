@@ -203,7 +203,7 @@ fn streamed_index(files: &Files, path: &Path) -> Result<Option<ParquetIndex>, Im
     {
         None => Ok(None),
         Some(ShardIndex::Parquet(index)) => Ok(Some(index)),
-        Some(ShardIndex::Tar(_) | ShardIndex::Counted { .. }) => {
+        Some(ShardIndex::Tar(_) | ShardIndex::Counted(_) | ShardIndex::Divided(_)) => {
             Err(unusable(path, "it is not a Parquet file"))
         }
     }

@@ -87,6 +87,9 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     list.class_names = read_classes_file(files, &first())?;
     check_embedded_class_lists(&files.audit, &embedded_class_lists, &list.class_names)?;
     list.images = Listing::from_archives(files, archives).map_err(ImagesError::io(&first()))?;
+    // An estimate may have read none of the shards that the job holds out.
+    list.images.holds_out_archives =
+        request.spec.lazy_index && files.is_streamed() && !files.is_estimate();
     push_images(&mut list, images, archives, request.task)?;
     list.by_shard = by_shard;
     Ok(list)
@@ -103,7 +106,8 @@ fn read_by_shard(
     let Some(stream) = files.streamed.as_ref().filter(|_| !needs_list) else {
         return Ok(None);
     };
-    let Some((samples, examples)) = ShardSamples::load(stream, archives, files.progress())? else {
+    let loaded = ShardSamples::load(stream, archives, request.spec, files.progress())?;
+    let Some((samples, examples)) = loaded else {
         return Ok(None);
     };
     let image = |example: Example| ArchivedImage {
@@ -114,7 +118,7 @@ fn read_by_shard(
             offset: 0,
             bytes: 0,
         },
-        label: Some(example.label),
+        label: example.label,
         has_extra_dots: false,
         deferred_classes: samples.deferred_classes(),
     };
@@ -228,11 +232,10 @@ pub fn scan(
             0,
         ),
         Some(ShardIndex::Tar(tar)) => (tar, 0),
-        Some(ShardIndex::Counted {
-            images: count,
-            classes,
-            ..
-        }) => (placeholders(images.len(), count, classes), classes),
+        Some(ShardIndex::Counted(shard) | ShardIndex::Divided(shard)) => (
+            placeholders(images.len(), shard.images, shard.classes),
+            shard.classes,
+        ),
         Some(ShardIndex::Parquet(_)) => return Err(unusable(path, "it is not a tar archive")),
     };
     if let Some(warning) = tar.warning {

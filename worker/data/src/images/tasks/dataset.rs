@@ -352,7 +352,7 @@ impl Dataset for TaskDataset {
     }
 
     /// Hashes the file names, labels and cells, without reading images or masks.
-    fn index_hash(&self) -> [u8; 32] {
+    fn index_hash(&self) -> Result<[u8; 32], DataError> {
         let (context, class_names) = match self.samples.labels_are_classes {
             true => ("convoy 2026 image files v1", &*self.class_names),
             false => ("convoy 2026 samples with fields v1", &[][..]),
@@ -362,11 +362,11 @@ impl Dataset for TaskDataset {
             hasher.update(&(name.len() as u64).to_le_bytes());
             hasher.update(name.as_bytes());
         }
-        self.samples.hash(&mut hasher);
+        self.samples.hash(&mut hasher)?;
         if let Some(stream) = self.stream() {
             stream.hash(&mut hasher);
         }
-        *hasher.finalize().as_bytes()
+        Ok(*hasher.finalize().as_bytes())
     }
 }
 

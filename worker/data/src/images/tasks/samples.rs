@@ -2,7 +2,6 @@
 //! indexes.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,14 +10,14 @@ use convoy_common::task::{Field, FieldKind, Task};
 
 use crate::batch::Split;
 use crate::images::error::{ImagesError, format_names, unusable};
-use crate::images::listing::Listing;
+use crate::images::listing::{ImageHasher, Listing};
 use crate::images::read_classified_list;
 use crate::images::resolved::ResolvedSpec;
 use crate::images::samples::cells::Cell;
 use crate::images::samples::classes;
 use crate::images::samples::values::check_length;
 use crate::images::shard_samples::ShardSamples;
-use crate::stream::shard_index::MAX_INDEXED_SAMPLES;
+use crate::images::shares::shards_in_shares;
 
 #[derive(Default)]
 pub(crate) struct Samples {
@@ -127,24 +126,17 @@ impl Samples {
     }
 
     /// Hashes the file names, labels and cells.
-    pub(super) fn hash(&self, hasher: &mut blake3::Hasher) {
+    pub(super) fn hash(&self, hasher: &mut blake3::Hasher) -> Result<(), ImagesError> {
         match &self.by_shard {
-            Some(samples) if samples.len as u64 > MAX_INDEXED_SAMPLES => {
-                samples.hash_counts(hasher)
-            }
-            Some(samples) => {
-                // Reading a sample then fails for the same reason, and names the file.
-                if let Err(error) = self.hash_as_listed(samples, hasher) {
-                    tracing::error!(%error, "the index of a shard can't be read");
-                }
-                return;
-            }
+            Some(samples) if samples.is_lazy => samples.hash_counts(hasher),
+            Some(samples) => return self.hash_as_listed(samples, hasher),
             None => {}
         }
         self.images.hash(hasher);
         for cell in (0..self.images.len()).flat_map(|row| self.cells(row)) {
             cell.hash(hasher);
         }
+        Ok(())
     }
 
     /// Hashes the same bytes as for a list of all samples, which earlier jobs have recorded.
@@ -152,27 +144,20 @@ impl Samples {
         &self,
         samples: &ShardSamples,
         hasher: &mut blake3::Hasher,
-    ) -> io::Result<()> {
-        // BLAKE3 is several times faster for long inputs.
-        const BUFFER_BYTES: usize = 1 << 16;
-        let mut buffer = Vec::new();
-        let mut index = 0;
+    ) -> Result<(), ImagesError> {
+        let mut images = ImageHasher::new(hasher);
+        let mut index = 0_u32;
         samples.for_each(|sample| {
-            let class = self
-                .labels_are_classes
-                .then(|| self.images.label(sample.row));
-            buffer.extend_from_slice(&(sample.name.len() as u64).to_le_bytes());
-            buffer.extend_from_slice(sample.name);
-            buffer.extend_from_slice(&class.unwrap_or(index).to_le_bytes());
-            buffer.extend_from_slice(&sample.offset.to_le_bytes());
-            buffer.extend_from_slice(&sample.bytes.to_le_bytes());
-            index += 1;
-            if buffer.len() >= BUFFER_BYTES {
-                hasher.update(&buffer);
-                buffer.clear();
-            }
+            let label = if self.labels_are_classes {
+                self.images.label(sample.row)
+            } else {
+                index
+            };
+            images.add_image(sample.name, label);
+            images.add_location(sample.offset, sample.bytes);
+            index = index.wrapping_add(1);
         })?;
-        hasher.update(&buffer);
+        images.flush();
         if self.field_count == 0 {
             return Ok(());
         }
@@ -183,22 +168,27 @@ impl Samples {
         })
     }
 
-    /// See [`Listing::split`]. Samples that are selected in this way are always listed.
+    /// See [`Listing::split`].
     pub(super) fn split(&self, shares: Range<f64>) -> (Self, Self) {
-        assert!(
-            self.by_shard.is_none(),
-            "a share needs a list of all samples"
-        );
-        let (rest, selected) = self.images.split(shares);
-        [rest, selected]
-            .map(|images| Self {
-                images,
-                folder: self.folder.clone(),
-                cells: Arc::clone(&self.cells),
-                by_shard: None,
-                ..*self
-            })
-            .into()
+        let with = |images, by_shard| Self {
+            images,
+            folder: self.folder.clone(),
+            cells: Arc::clone(&self.cells),
+            by_shard,
+            ..*self
+        };
+        let Some(samples) = &self.by_shard else {
+            let (rest, selected) = self.images.split(shares);
+            return (with(rest, None), with(selected, None));
+        };
+        assert!(samples.is_lazy, "any other share needs a list of samples");
+        let is_selected = shards_in_shares(self.images.archives(), shares);
+        let rest = samples.filtered(|shard| !is_selected[shard]);
+        let selected = samples.filtered(|shard| is_selected[shard]);
+        (
+            with(self.images.clone(), Some(rest.into())),
+            with(self.images.clone(), Some(selected.into())),
+        )
     }
 
     /// Whether no sample has any target. False if the task needs no labels: it has no targets, or

@@ -12,6 +12,7 @@ use crate::dataset::Dataset;
 use crate::images::error::{ImagesError, quote_truncated, unusable};
 use crate::images::samples::cells::{Cell, strip_zero_fraction};
 use crate::images::shard_samples::selects_samples;
+use crate::images::shares::has_share;
 use crate::stream::block::{Address, Block, Encoding, MAX_BLOCK_BYTES};
 use crate::stream::blocks::{ClassOrder, SampleRun};
 use crate::stream::{Blocks, INFO_FILE, Stream};
@@ -81,10 +82,7 @@ impl TaskDataset {
             }
         };
         match &self.samples.by_shard {
-            Some(samples) => {
-                let visited = samples.for_each(|sample| add(sample.row));
-                visited.map_err(ImagesError::io(&self.file(0)))?;
-            }
+            Some(samples) => samples.for_each(|sample| add(sample.row))?,
             None => (0..self.len()).for_each(add),
         }
         Ok(order.is_shuffled())
@@ -93,9 +91,35 @@ impl TaskDataset {
     /// Whether the workers of a job with `spec` hold an entry for each sample in memory.
     #[must_use]
     pub fn needs_sample_list(&self, spec: &ImagesSpec) -> bool {
-        let is_in_tar =
-            |image: Address| matches!(image.block.encoding, Encoding::Plain | Encoding::Tar { .. });
-        selects_samples(spec) || !self.address(0).ok().flatten().is_some_and(is_in_tar)
+        selects_samples(spec) || !self.is_in_tar_shards()
+    }
+
+    /// Whether `data.lazy_index` has an effect on this training split, and would be accepted.
+    #[must_use]
+    pub fn suits_lazy_index(&self, spec: &ImagesSpec) -> bool {
+        self.is_in_tar_shards() && self.can_hold_out_shards(spec).unwrap_or(false)
+    }
+
+    /// Fails if `data.lazy_index` may have taken whole classes out of this training split.
+    pub(super) fn check_held_out_shards(&self, spec: &ImagesSpec) -> Result<(), ImagesError> {
+        if !spec.lazy_index || !self.is_in_tar_shards() || self.can_hold_out_shards(spec)? {
+            return Ok(());
+        }
+        let reason = "data.lazy_index holds out whole shards, and these seem to be sorted by class; give the test and validation splits shards of their own, or leave that key out";
+        Err(unusable(&spec.train, reason))
+    }
+
+    fn can_hold_out_shards(&self, spec: &ImagesSpec) -> Result<bool, ImagesError> {
+        // With a share, only shuffled shards are counted.
+        Ok(!has_share(spec) || self.has_deferred_labels() || self.has_shuffled_classes()?)
+    }
+
+    fn is_in_tar_shards(&self) -> bool {
+        let image = self.address(0).ok().flatten();
+        image.is_some_and(|image| match image.block.encoding {
+            Encoding::Plain | Encoding::Tar { .. } | Encoding::TarPart(_) => true,
+            Encoding::Loose | Encoding::Parquet(_) => false,
+        })
     }
 
     #[must_use]

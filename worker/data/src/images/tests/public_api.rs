@@ -27,8 +27,8 @@ fn test_and_validation_shares_are_disjoint() {
     super::images_mut(&mut spec).validation_share = None;
     let without_validation = open(&spec, None).unwrap();
     assert_eq!(
-        without_validation.test.index_hash(),
-        splits.test.index_hash()
+        without_validation.test.index_hash().unwrap(),
+        splits.test.index_hash().unwrap()
     );
     assert_eq!(without_validation.train.len(), lengths[0] + lengths[2]);
 }

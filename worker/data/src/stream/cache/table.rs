@@ -11,8 +11,8 @@ use crate::stream::block::{Block, Encoding, length};
 /// Bounds the memory of downloads. One block may exceed it.
 const MAX_BYTES_IN_FLIGHT: u64 = 512_000_000;
 
-/// The same for small tar shards that are fetched whole. They come over several connections each,
-/// and need twice their size.
+/// The same for small counted shards and their parts, which need about twice their size while they
+/// are fetched and parsed.
 const MAX_SMALL_SHARD_BYTES_IN_FLIGHT: u64 = 100_000_000;
 
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl Entry {
 fn max_bytes_in_flight(block: &Block) -> u64 {
     match block.encoding {
         // One shard arrives while another is decoded.
-        Encoding::Tar { .. } => length(&block.bytes)
+        Encoding::Tar { .. } | Encoding::TarPart(_) => length(&block.bytes)
             .saturating_mul(2)
             .clamp(MAX_SMALL_SHARD_BYTES_IN_FLIGHT, MAX_BYTES_IN_FLIGHT),
         Encoding::Loose | Encoding::Plain | Encoding::Parquet(_) => MAX_BYTES_IN_FLIGHT,

@@ -1,26 +1,54 @@
 //! Takes the sizes of tar shards from timm's `_info.json`, which saves reading them all before the
 //! first step. Without offsets, each shard is a single block. A window then has few blocks, so
 //! this is done only if the first shard of a split shows that its samples are shuffled already.
+//!
+//! With `data.lazy_index`, a shard with an index file is divided into blocks, and may be sorted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 
 use convoy_common::document::decode_text;
 use convoy_common::spec::ImagesSpec;
+use convoy_stores::RemoteFile;
 use serde::Deserialize;
+use serde_json::Value;
 
+use super::index_files::IndexFiles;
 use super::shared_scans::SharedScans;
 use super::{Indexer, NumberedShard};
 use crate::images::ImagesError;
 use crate::images::layouts::webdataset::{CLASSES_FILE, TarIndex, parse_classes};
 use crate::images::lookup::parent;
 use crate::images::shard_samples::selects_samples;
-use crate::stream::blocks::ClassOrder;
+use crate::images::shares::has_share;
+use crate::stream::blocks::{Blocks, ClassOrder};
+use crate::stream::counted::CountedShard;
 use crate::stream::shard_index::{INFO_FILE, ShardIndex};
+use crate::stream::tar_parts::{PartLocation, RemoteShard};
+
+/// The settings of a spec with `data.lazy_index`.
+#[derive(Clone, Copy)]
+pub(crate) struct LazyIndex {
+    part_bytes: u64,
+    /// Whole shards are held out, which is refused later if their labels show them to be sorted.
+    has_share: bool,
+}
+
+impl LazyIndex {
+    pub(super) fn from_spec(images: &ImagesSpec) -> Option<Self> {
+        images.lazy_index.then(|| Self {
+            part_bytes: Blocks::part_bytes(images.stream_sizes.shuffle_mb),
+            has_share: has_share(images),
+        })
+    }
+}
 
 #[derive(Default, Deserialize)]
 pub(in crate::stream) struct Info {
     splits: BTreeMap<String, SplitInfo>,
+    /// Written by `convoy data index`. Another program may mean something else by it.
+    #[serde(default)]
+    num_classes: Value,
 }
 
 #[derive(Deserialize)]
@@ -36,72 +64,176 @@ impl Info {
 
     /// Each shard's name and number of images.
     pub(in crate::stream) fn into_counts(self) -> impl Iterator<Item = (String, usize)> {
-        let splits = self.splits.into_values();
-        splits.flat_map(|split| split.filenames.into_iter().zip(split.shard_lengths))
+        self.splits.into_values().flat_map(SplitInfo::into_counts)
     }
 }
 
-impl Indexer<'_> {
-    /// The indexes of those of the numbered `shards` that need no scan.
-    pub(super) fn counted(
+impl SplitInfo {
+    fn into_counts(self) -> impl Iterator<Item = (String, usize)> {
+        self.filenames.into_iter().zip(self.shard_lengths)
+    }
+}
+
+/// Finds the shards that need no index of their samples.
+pub(super) struct Counter<'a> {
+    pub(super) indexer: &'a Indexer<'a>,
+    pub(super) scans: &'a SharedScans<'a>,
+    pub(super) index_files: &'a IndexFiles,
+}
+
+/// A shard that `_info.json` has a count for.
+struct Candidate<'a> {
+    number: usize,
+    file: &'a RemoteFile,
+    counted: CountedShard,
+}
+
+/// The ways to fetch a split's shards, as far as its first shard shows.
+#[derive(Default)]
+struct Allowed {
+    whole: bool,
+    /// The size of a part.
+    in_parts: Option<u64>,
+}
+
+impl Counter<'_> {
+    /// Those of `shards` that can be counted, by their numbers.
+    pub(super) fn count(
         &self,
         shards: &[NumberedShard<'_>],
-        scans: &SharedScans<'_>,
-    ) -> Result<Vec<(usize, ShardIndex)>, ImagesError> {
+    ) -> Result<Vec<(usize, CountedShard)>, ImagesError> {
         let mut counted = Vec::new();
-        if self.options.needs_all_labels {
+        if self.indexer.options.needs_all_labels {
             return Ok(counted);
         }
-        let by_name = BTreeMap::from_iter(
+        let by_name = HashMap::<_, _>::from_iter(
             shards
                 .iter()
                 .map(|shard| (Path::new(&shard.1.name), *shard)),
         );
         for folder in BTreeSet::from_iter(by_name.keys().map(|name| parent(name))) {
-            let read = |name: &str| self.read_optional(&folder.join(name).to_string_lossy());
             let info_name = folder.join(INFO_FILE);
-            let info = self.parse_info(&info_name, &read(INFO_FILE)?);
-            let names = parse_classes(&folder.join(CLASSES_FILE), &read(CLASSES_FILE)?)?;
-            let listed = u32::try_from(names.len()).ok().filter(|count| *count > 0);
-            let Some(classes) = listed.or(self.options.classes) else {
+            let info = self.parse_info(&info_name, &self.read(&info_name)?);
+            let Some(classes) = self.class_count(folder, &info)? else {
                 continue;
             };
+            let candidate = |(name, images): (String, usize)| {
+                let (number, file) = *by_name.get(&*folder.join(name))?;
+                let counted = CountedShard {
+                    bytes: file.bytes.unwrap_or(0),
+                    images,
+                    classes,
+                    parts: None,
+                };
+                Some(Candidate {
+                    number,
+                    file,
+                    counted,
+                })
+            };
             for split in info.splits.into_values() {
-                let files = split
-                    .filenames
-                    .iter()
-                    .map(|name| by_name.get(&*folder.join(name)));
-                let files = Vec::from_iter(
-                    files
-                        .zip(split.shard_lengths)
-                        .filter_map(|(shard, images)| Some((*shard?, images))),
-                );
-                let Some(&((_, first), images)) = files.first() else {
-                    continue;
-                };
-                let ShardIndex::Tar(tar) = scans.index_one(first)? else {
-                    continue;
-                };
-                if tar.images.len() != images {
-                    let reason = "wrong about the number of images in a split's first shard";
-                    self.disk.ignore_index(&info_name, reason);
-                } else if is_shuffled(&tar, classes) {
-                    counted.extend(files.into_iter().map(|((number, shard), images)| {
-                        let bytes = shard.bytes.unwrap_or(0);
-                        (
-                            number,
-                            ShardIndex::Counted {
-                                bytes,
-                                images,
-                                classes,
-                            },
-                        )
-                    }));
-                }
+                let candidates = Vec::from_iter(split.into_counts().filter_map(candidate));
+                counted.append(&mut self.count_split(&candidates, &info_name)?);
             }
         }
-        counted.retain(|(_, index)| index.is_consistent());
+        counted.retain(|(_, shard)| shard.is_consistent());
         Ok(counted)
+    }
+
+    fn class_count(&self, folder: &Path, info: &Info) -> Result<Option<u32>, ImagesError> {
+        let options = self.indexer.options;
+        let list = folder.join(CLASSES_FILE);
+        let names = parse_classes(&list, &self.read(&list)?)?;
+        let listed = u32::try_from(names.len()).ok().filter(|count| *count > 0);
+        // Jobs without `data.lazy_index` must keep the order that they had before this key existed.
+        let recorded = info.num_classes.as_u64().filter(|_| options.lazy.is_some());
+        let recorded = recorded.and_then(|count| u32::try_from(count).ok());
+        Ok(listed.or(options.classes).or(recorded))
+    }
+
+    fn count_split(
+        &self,
+        candidates: &[Candidate<'_>],
+        info_name: &Path,
+    ) -> Result<Vec<(usize, CountedShard)>, ImagesError> {
+        let Some(first) = candidates.first() else {
+            return Ok(Vec::new());
+        };
+        let allowed = self.examine(first, info_name)?;
+        let files = Vec::from_iter(candidates.iter().map(|candidate| candidate.file));
+        let have_indexes = match allowed.in_parts {
+            Some(_) => self.indexer.have_index_files(&files, self.index_files)?,
+            None => vec![false; files.len()],
+        };
+        let mut counted = Vec::new();
+        for (candidate, has_index) in candidates.iter().zip(have_indexes) {
+            let mut shard = candidate.counted;
+            if self.indexer.options.lazy.is_some() {
+                shard = shard.with_rounded_size();
+            }
+            if let Some(part_bytes) = allowed.in_parts.filter(|_| has_index) {
+                counted.push((candidate.number, shard.divided(part_bytes)));
+            } else if allowed.whole {
+                counted.push((candidate.number, shard));
+            }
+        }
+        Ok(counted)
+    }
+
+    fn examine(&self, first: &Candidate<'_>, info_name: &Path) -> Result<Allowed, ImagesError> {
+        let lazy = self.indexer.options.lazy;
+        let index_file = match lazy {
+            Some(_) => self.indexer.index_file(first.file, self.index_files)?,
+            None => None,
+        };
+        let has_index_file = index_file.is_some();
+        let index = index_file.map_or_else(|| self.scans.index_one(first.file), Ok)?;
+        let mut allowed = Allowed::default();
+        let ShardIndex::Tar(tar) = index else {
+            return Ok(allowed);
+        };
+        if tar.images.len() != first.counted.images {
+            let reason = "wrong about the number of images in a split's first shard";
+            self.indexer.disk.ignore_index(info_name, reason);
+            return Ok(allowed);
+        }
+        let Some(order) = class_order(&tar, first.counted.classes) else {
+            return Ok(allowed);
+        };
+        allowed.whole = order.is_shuffled();
+        if let Some(lazy) = lazy
+            && has_index_file
+            && (order.is_shuffled() || !lazy.has_share)
+            && self.has_labels_beside_images(first, &tar, lazy.part_bytes)?
+        {
+            allowed.in_parts = Some(lazy.part_bytes);
+        }
+        Ok(allowed)
+    }
+
+    /// Whether the first part of a shard has all its labels. `tar` without `--sort=name` scatters
+    /// them over the archive.
+    fn has_labels_beside_images(
+        &self,
+        candidate: &Candidate<'_>,
+        tar: &TarIndex,
+        part_bytes: u64,
+    ) -> Result<bool, ImagesError> {
+        let part = candidate.counted.divided(part_bytes).part(0);
+        let progress = self.indexer.disk.progress();
+        let shard = RemoteShard {
+            remote: &self.indexer.listing.remote,
+            file: candidate.file,
+            path: &self.indexer.name(candidate.file),
+            on_retry: &|_| progress.advance(0).is_ok(),
+        };
+        let block = shard.fetch(&PartLocation::new(tar, part), part)?;
+        let labels = &block.items[part.images().len()..];
+        Ok(!labels.is_empty() && labels.iter().all(|label| !label.is_empty()))
+    }
+
+    fn read(&self, name: &Path) -> Result<Vec<u8>, ImagesError> {
+        self.indexer.read_optional(&name.to_string_lossy())
     }
 
     /// Has no splits if the file is missing or invalid.
@@ -109,7 +241,7 @@ impl Indexer<'_> {
         let info = Info::parse(bytes);
         if info.is_none() && !bytes.is_empty() {
             let reason = "not JSON with `filenames` and `shard_lengths` for each of `splits`";
-            self.disk.ignore_index(name, reason);
+            self.indexer.disk.ignore_index(name, reason);
         }
         info.unwrap_or_default()
     }
@@ -121,21 +253,11 @@ pub(super) fn requires_scan(images: &ImagesSpec) -> bool {
     selects_samples(images) || images.labels.numeric_labels
 }
 
-/// Whether all labels are class indexes, in a shuffled order.
-fn is_shuffled(tar: &TarIndex, classes: u32) -> bool {
-    let class = |label: &Option<String>| {
-        label
-            .as_ref()?
-            .parse()
-            .ok()
-            .filter(|class| *class < classes)
-    };
+/// `None` unless all labels are class indexes.
+fn class_order(tar: &TarIndex, classes: u32) -> Option<ClassOrder> {
     let mut order = ClassOrder::default();
     for image in &tar.images {
-        let Some(class) = class(&image.label) else {
-            return false;
-        };
-        order.add(class);
+        order.add(image.class_index().filter(|class| *class < classes)?);
     }
-    order.is_shuffled()
+    Some(order)
 }

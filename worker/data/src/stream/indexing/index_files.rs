@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use convoy_inputs::parallel_map;
 use convoy_stores::{RemoteFile, StoreError};
 
-use super::{Indexer, is_parquet};
+use super::{CONCURRENT_REQUESTS, Indexer, is_parquet};
 use crate::images::ImagesError;
-use crate::stream::shard_index::{INDEX_EXTENSION, MAX_INDEX_BYTES, ShardIndex};
+use crate::stream::shard_index::{INDEX_EXTENSION, MAX_INDEX_BYTES, ShardIndex, index_file_name};
 
 /// With more tar shards, a listing is cheaper than a request for each index file. The Hub limits
 /// such requests.
 const MAX_PROBED_SHARDS: usize = 16;
 
-/// About what an index file needs for a sample. It decides the order of very large data, so it must
-/// not change.
+/// About what an index file needs for a sample.
 const SAMPLE_BYTES: u64 = 100;
 
 /// Which index files to ask for.
@@ -75,13 +75,28 @@ impl Indexer<'_> {
         Ok(IndexFiles::Listed(sizes.collect()))
     }
 
+    /// For each of `shards`, whether it has an index file. Reads none of them.
+    pub(super) fn have_index_files(
+        &self,
+        shards: &[&RemoteFile],
+        files: &IndexFiles,
+    ) -> Result<Vec<bool>, ImagesError> {
+        parallel_map(CONCURRENT_REQUESTS, shards.len(), |number| {
+            let name = index_file_name(&shards[number].name);
+            match files {
+                IndexFiles::Listed(names) => Ok(names.contains_key(&name)),
+                IndexFiles::Unknown => Ok(self.find_optional(&name)?.is_some()),
+            }
+        })
+    }
+
     /// The index beside a tar shard, unless it is evidently of another file or another program.
     pub(super) fn index_file(
         &self,
         shard: &RemoteFile,
         files: &IndexFiles,
     ) -> Result<Option<ShardIndex>, ImagesError> {
-        let name = format!("{}.{INDEX_EXTENSION}", shard.name);
+        let name = index_file_name(&shard.name);
         if !files.may_contain(&name) {
             return Ok(None);
         }

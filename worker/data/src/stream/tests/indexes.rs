@@ -7,7 +7,9 @@ use convoy_common::task::Task;
 
 use super::*;
 use crate::files::locked;
-use crate::stream::{IndexOptions, IndexReport, ScanStore, ScanTask, write_indexes};
+use crate::stream::{
+    ExistingIndexes, IndexOptions, IndexReport, ScanStore, ScanTask, write_indexes,
+};
 
 /// A peer with an input store in `folder`. Also returns the shards that it has scanned.
 fn peer(node: &Node, folder: &TempDir, can_scan: bool) -> (IndexPeer, Arc<Mutex<Vec<String>>>) {
@@ -45,7 +47,13 @@ impl Node {
 
     fn write_indexes(&self, address: &str) -> IndexReport {
         let environment = self.source().environment();
-        write_indexes(Path::new(address), &environment, &Arc::default()).unwrap()
+        write_indexes(
+            Path::new(address),
+            ExistingIndexes::Keep,
+            &environment,
+            &Arc::default(),
+        )
+        .unwrap()
     }
 
     /// Adds copies of the first shard until there are `count`, and counts them in `_info.json`.
@@ -68,11 +76,11 @@ fn shards_are_scanned_once_by_all_nodes_even_if_some_fail() {
     let (mut node, folder) = (Node::new(sorted), TempDir::new().unwrap());
     let (good, scanned) = peer(&node, &folder, true);
     node.peers = vec![broken_peer(None), broken_peer(Some(b"{")), good];
-    let hash = node.open(1).0.index_hash();
+    let hash = node.open(1).0.index_hash().unwrap();
     assert!((0.99..1.01).contains(&node.take_fetched_share()));
     assert!(!locked(&scanned).is_empty());
     node.peers.clear();
-    assert_eq!(node.open(1).0.index_hash(), hash);
+    assert_eq!(node.open(1).0.index_hash().unwrap(), hash);
     assert_eq!(node.take_fetched_share(), 0.0);
 }
 
@@ -81,20 +89,20 @@ fn scans_survive_the_loss_of_the_node_that_made_the_list() {
     let (mut node, folder) = (Node::new(sorted), TempDir::new().unwrap());
     let (helper, scanned) = peer(&node, &folder, true);
     node.peers = vec![helper];
-    let hash = node.open(1).0.index_hash();
+    let hash = node.open(1).0.index_hash().unwrap();
     assert!(locked(&scanned).len() <= SHARDS, "both nodes have scanned");
     node.take_fetched_share();
 
     node.folder = TempDir::new().unwrap();
     node.peers = vec![peer(&node, &folder, false).0];
-    assert_eq!(node.open(1).0.index_hash(), hash);
+    assert_eq!(node.open(1).0.index_hash().unwrap(), hash);
     assert_eq!(node.take_fetched_share(), 0.0);
 }
 
 #[test]
 fn written_indexes_save_the_scan_and_change_no_sample() {
     let mut node = Node::new(sorted);
-    let hash = node.open(1).0.index_hash();
+    let hash = node.open(1).0.index_hash().unwrap();
     let report = node.write_indexes("s3://data");
     assert_eq!((report.written, report.images), (9, 1_350));
     let info: Value = serde_json::from_slice(&node.bucket.get("_info.json").unwrap()).unwrap();
@@ -105,7 +113,7 @@ fn written_indexes_save_the_scan_and_change_no_sample() {
     node.folder = TempDir::new().unwrap();
     node.take_fetched_share();
     let (dataset, _) = node.open(100);
-    assert_eq!(dataset.index_hash(), hash);
+    assert_eq!(dataset.index_hash().unwrap(), hash);
     assert_whole_epoch(node.train(&dataset, &[0, 1, 2, 3], 0, 100).unwrap(), sorted);
     assert!(node.take_fetched_share() < 1.01);
 }
@@ -151,7 +159,7 @@ fn observe(node: &Node, dataset: &Arc<dyn Dataset>) -> String {
         (dataset.path(index), dataset.label(index).unwrap(), sample)
     });
     let order = node.train(dataset, &[2], 20, 100).unwrap();
-    let (hash, names) = (dataset.index_hash(), dataset.class_names());
+    let (hash, names) = (dataset.index_hash().unwrap(), dataset.class_names());
     format!(
         "{hash:?} {names:?} {blocks:?} {:?} {order:?}",
         Vec::from_iter(samples)
@@ -184,7 +192,7 @@ fn samples_by_shard_equal_a_list_of_all_samples() {
 #[test]
 fn damaged_table_is_made_again() {
     let node = Node::new(sorted);
-    let hash = node.open(100).0.index_hash();
+    let hash = node.open(100).0.index_hash().unwrap();
     let tables = Vec::from_iter(
         node.folder
             .path()
@@ -199,7 +207,7 @@ fn damaged_table_is_made_again() {
         bytes[9] ^= 1;
         std::fs::write(table.path(), bytes).unwrap();
     }
-    assert_eq!(node.open(100).0.index_hash(), hash);
+    assert_eq!(node.open(100).0.index_hash().unwrap(), hash);
 }
 
 #[test]

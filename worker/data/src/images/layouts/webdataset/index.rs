@@ -43,6 +43,13 @@ pub(crate) struct TarImage {
     pub(crate) crc: Option<u32>,
 }
 
+impl TarImage {
+    /// The label, if it is a number.
+    pub(crate) fn class_index(&self) -> Option<u32> {
+        self.label.as_ref()?.parse().ok()
+    }
+}
+
 fn lossy<S: Serializer>(name: &Path, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&name.to_string_lossy())
 }

@@ -1,0 +1,158 @@
+//! Fetches the parts of a counted shard. The shard's index file is read with the first of them, and
+//! only the offsets between the parts are kept.
+//!
+//! **Invariant:** images and labels come from the pinned shard alone. Its index file is not pinned,
+//! so a part is parsed as a tar archive, and must have as many images as expected.
+
+use std::collections::HashMap;
+use std::io::Cursor;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use convoy_stores::{Remote, RemoteFile, StoreError};
+
+use super::block::{DecodedBlock, check_block_size, length};
+use super::counted::TarPart;
+use super::shard_index::{MAX_INDEX_BYTES, ShardIndex, check_count, index_file_name};
+use crate::files::{Files, locked};
+use crate::images::ImagesError;
+use crate::images::error::unusable;
+use crate::images::layouts::webdataset::{self, TarIndex};
+
+/// Tar headers begin at multiples of this.
+const TAR_BLOCK_BYTES: u64 = 512;
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// A shard in its store.
+pub(super) struct RemoteShard<'a> {
+    pub(super) remote: &'a Remote,
+    pub(super) file: &'a RemoteFile,
+    /// The name in the pinned list.
+    pub(super) path: &'a Path,
+    /// Requests are repeated while the store is unavailable and this returns true.
+    pub(super) on_retry: &'a (dyn Fn(&str) -> bool + Sync),
+}
+
+/// Where the parts are, for each shard that has been read from.
+#[derive(Debug, Default)]
+pub(super) struct PartLocations(Mutex<HashMap<PathBuf, Arc<Mutex<Vec<PartLocation>>>>>);
+
+#[derive(Clone, Debug)]
+pub(super) struct PartLocation {
+    /// From the end of the previous image to the start of the next, since a label file may stand on
+    /// either side of its image.
+    bytes: Range<u64>,
+    /// The size of the image whose header ends `bytes`. `None` for the last part.
+    next_image_bytes: Option<u64>,
+}
+
+impl PartLocations {
+    pub(super) fn fetch(
+        &self,
+        shard: &RemoteShard<'_>,
+        part: TarPart,
+    ) -> Result<DecodedBlock, ImagesError> {
+        if !part.is_valid() {
+            return Err(unusable(shard.path, "it has no such part"));
+        }
+        shard.fetch(&self.find(shard, part)?, part)
+    }
+
+    fn find(&self, shard: &RemoteShard<'_>, part: TarPart) -> Result<PartLocation, ImagesError> {
+        let entry = Arc::clone(locked(&self.0).entry(shard.path.into()).or_default());
+        // Other parts of this shard wait here, so that its index is read once.
+        let mut locations = locked(&entry);
+        if locations.len() != part.parts as usize {
+            let tar = shard.read_index()?;
+            check_count(shard.path, tar.images.len(), part.shard_images)?;
+            let locate = |number| PartLocation::new(&tar, TarPart { number, ..part });
+            *locations = (0..part.parts).map(locate).collect();
+        }
+        Ok(locations[part.number as usize].clone())
+    }
+}
+
+impl PartLocation {
+    pub(super) fn new(tar: &TarIndex, part: TarPart) -> Self {
+        let images = part.images();
+        let previous = tar.images[..images.start].last();
+        let next = tar.images.get(images.end);
+        let start = previous.map_or(0, |image| image.offset + image.bytes);
+        let end = next.map_or(tar.bytes, |image| image.offset);
+        Self {
+            bytes: start.next_multiple_of(TAR_BLOCK_BYTES).min(end)..end,
+            next_image_bytes: next.map(|image| image.bytes),
+        }
+    }
+}
+
+impl RemoteShard<'_> {
+    pub(super) fn fetch(
+        &self,
+        location: &PartLocation,
+        part: TarPart,
+    ) -> Result<DecodedBlock, ImagesError> {
+        let range = location.bytes.clone();
+        let part_bytes = length(&range);
+        let padded_bytes = part_bytes + location.next_image_bytes.unwrap_or(0);
+        check_block_size(self.path, padded_bytes)?;
+        let mut bytes = self
+            .remote
+            .read_range_in_parallel(self.file, range, self.on_retry)?;
+        // Zeros in place of the next image make the part a complete archive.
+        bytes.reserve_exact((padded_bytes - part_bytes) as usize);
+        bytes.resize(padded_bytes as usize, 0);
+        let mismatch = || self.index_error("does not fit it");
+        let tar = webdataset::index(&Files::default(), Cursor::new(&bytes), self.path);
+        let mut tar = tar.map_err(|_| mismatch())?;
+        let ends_as_indexed = location.next_image_bytes.is_none()
+            || tar
+                .images
+                .pop()
+                .is_some_and(|next| next.offset == part_bytes);
+        if !ends_as_indexed || tar.images.len() != part.images().len() {
+            return Err(mismatch());
+        }
+        bytes.truncate(part_bytes as usize);
+        Ok(DecodedBlock::from_tar(bytes, &tar))
+    }
+
+    fn read_index(&self) -> Result<TarIndex, ImagesError> {
+        let file = self.find_index()?;
+        let range = 0..file.bytes.unwrap_or(0).min(MAX_INDEX_BYTES);
+        let json = self.remote.read_range(&file, range, self.on_retry)?;
+        match ShardIndex::parse(self.path, &json) {
+            Ok(ShardIndex::Tar(tar)) if Some(tar.bytes) == self.file.bytes => Ok(tar),
+            Ok(_) => Err(self.index_error("was written for another version of it")),
+            Err(_) => Err(self.index_error("is damaged")),
+        }
+    }
+
+    fn find_index(&self) -> Result<RemoteFile, ImagesError> {
+        loop {
+            let error = match self.remote.stat(&index_file_name(&self.file.name)) {
+                Ok(file) => return Ok(file),
+                Err(StoreError::Missing { .. }) => return Err(self.index_error("is missing")),
+                Err(error) => ImagesError::from(error),
+            };
+            let is_unreachable =
+                matches!(error, ImagesError::Store(StoreError::Unreachable { .. }));
+            let may_pass = is_unreachable || error.is_temporary_denial();
+            if !may_pass || !(self.on_retry)(&error.to_string()) {
+                return Err(error);
+            }
+            std::thread::sleep(RETRY_DELAY);
+        }
+    }
+
+    fn index_error(&self, problem: &str) -> ImagesError {
+        let address = format!("{}/{}", self.remote.address(), self.file.name);
+        let reason = format!(
+            "its index file {problem}; write that again with `convoy data index --force {address}`, and resume the job"
+        );
+        unusable(self.path, reason)
+    }
+}
