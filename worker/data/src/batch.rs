@@ -1,6 +1,8 @@
 //! Micro-batch requests, and the [`BatchMaker`] that builds each batch from a dataset. A *position*
 //! here is an index into an epoch's sample order.
 
+mod streamed;
+
 use std::any::Any;
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,8 +20,6 @@ use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::error::DataError;
 use crate::sample_rng::SampleRng;
 use crate::stored::StoredImages;
-use crate::stream::Stream;
-use crate::stream::block::Block;
 use crate::stream::order::WindowOrder;
 use crate::transform::{Layout, Transform};
 
@@ -212,31 +212,6 @@ impl BatchMaker {
             plan: Some(plan),
             ..self.with_windows(plan.pass)
         }
-    }
-
-    /// For a streamed dataset: its source, and about how many steps a window lasts.
-    pub(crate) fn stream(&self) -> Option<(&Stream, u64)> {
-        let steps = self.windows.as_ref().map_or(0, WindowOrder::window_steps);
-        Some((self.dataset.as_streamed()?.stream()?, steps))
-    }
-
-    /// The streamed blocks that the request needs, possibly repeated.
-    pub(crate) fn blocks(&self, request: &BatchRequest) -> Vec<Block> {
-        let Some(dataset) = self.dataset.as_streamed() else {
-            return Vec::new();
-        };
-        let order = self.order_of(request.epoch);
-        let sample = |position| match &self.windows {
-            Some(windows) => windows.sample_at(request, position).0,
-            None => {
-                self.entry_and_sample(order.as_ref(), request.epoch, position)
-                    .1
-            }
-        };
-        let samples = request.positions.clone().map(sample);
-        samples
-            .flat_map(|sample| dataset.blocks_of(sample as usize))
-            .collect()
     }
 
     pub(crate) fn pin(&self, batch: Batch) -> Batch {

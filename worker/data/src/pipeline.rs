@@ -22,7 +22,8 @@ use convoy_common::panics::panic_message;
 use crate::batch::{Batch, BatchMaker, BatchRequest, Buffers, SampleOrdering, Split};
 use crate::dataset::Dataset;
 use crate::error::DataError;
-use crate::stream::read_ahead::ReadAhead;
+use crate::stream::block::Block;
+use crate::stream::read_ahead::{BlockFinder, ReadAhead};
 use crate::transform::Transform;
 
 /// Bounds how much a wait for streamed data delays the recovery from a lost worker.
@@ -51,6 +52,16 @@ struct SplitMakers {
     train: BatchMaker,
     test: Option<BatchMaker>,
     validation: Option<BatchMaker>,
+}
+
+impl BlockFinder for Arc<SplitMakers> {
+    fn needed(&self, request: &BatchRequest) -> Vec<Block> {
+        self.for_split(request.split).blocks(request)
+    }
+
+    fn expected_after(&self, request: &BatchRequest) -> Vec<Block> {
+        self.for_split(request.split).expected_blocks(request)
+    }
 }
 
 impl SplitMakers {
@@ -135,12 +146,10 @@ impl Pipeline {
         let (threads, depth) = (threads.max(1), depth.max(1));
         let makers = Arc::new(makers);
         if let Some((stream, steps)) = makers.train.stream() {
-            let (makers, reservations) = (Arc::clone(&makers), stream.client.reservations());
-            let blocks_of =
-                move |request: &BatchRequest| makers.for_split(request.split).blocks(request);
+            let reservations = stream.client.reservations();
             requests = Box::new(ReadAhead::new(
                 requests,
-                blocks_of,
+                Arc::clone(&makers),
                 reservations,
                 steps,
                 depth,

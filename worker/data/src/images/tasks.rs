@@ -91,6 +91,7 @@ pub(crate) fn open(
             masks: (*spec.masks).clone(),
             on_broken: spec.on_broken,
             blocks: None,
+            coalesces_requests: false,
         };
         dataset.with_blocks(spec.streaming()).map(Arc::new)
     };
@@ -268,6 +269,7 @@ impl TaskDataset {
             masks,
             on_broken: OnBroken::Fail,
             blocks: None,
+            coalesces_requests: false,
         };
         Ok(dataset.with_blocks(spec.streaming())?)
     }

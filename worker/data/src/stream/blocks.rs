@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use super::block::{Address, Encoding, length};
+use super::cache::{MAX_COALESCED_BYTES, MAX_EXPECTED_BLOCKS};
 
 /// A micro-batch is drawn from one window. With this many blocks it is well mixed even if each
 /// block has a single class (Xu et al., "CorgiPile", SIGMOD 2022).
@@ -162,6 +163,14 @@ impl Blocks {
     #[must_use]
     pub fn samples(&self, block: u64) -> Range<u64> {
         self.starts[block as usize]..self.starts[block as usize + 1]
+    }
+
+    /// Whether several blocks fit one request, and those that come early can stay in the cache
+    /// until they are needed.
+    pub(crate) fn gain_from_coalescing(&self, cache_bytes: u64) -> bool {
+        self.mean_bytes() <= MAX_COALESCED_BYTES / 2
+            && self.bytes <= cache_bytes / 2
+            && self.count() <= MAX_EXPECTED_BLOCKS as u64
     }
 
     /// The size and the first sample of the largest block.

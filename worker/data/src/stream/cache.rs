@@ -5,11 +5,13 @@
 //!
 //! **Invariant:** the files never take more than the capacity.
 
+mod coalescing;
 mod content;
 mod table;
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -20,6 +22,7 @@ use convoy_files::{FileError, ensure_folder, free_bytes};
 use convoy_stores::StoreError;
 use tempfile::TempDir;
 
+pub(super) use self::coalescing::{MAX_COALESCED_BYTES, MAX_EXPECTED_BLOCKS};
 use self::content::Content;
 use self::table::{Status, Table};
 use super::block::{Address, Block, DecodedBlock, Part, length};
@@ -114,6 +117,18 @@ impl Cache {
         self.has_work.notify_one();
     }
 
+    /// `reader` is the connection that will need these blocks.
+    pub(super) fn expect(&self, reader: RawFd, blocks: &[Block]) {
+        let mut table = locked(&self.table);
+        for block in blocks {
+            table.expected.add(reader, block);
+        }
+    }
+
+    pub(super) fn forget_expected(&self, reader: RawFd) {
+        locked(&self.table).expected.remove_reader(reader);
+    }
+
     /// Sends `Waiting` at intervals, and then the result.
     pub(super) fn read(
         &self,
@@ -166,7 +181,9 @@ impl Cache {
             }
         };
         let range = match part {
-            Part::Item(index) => items.get(*index).cloned(),
+            Part::Item(index) => items
+                .get(*index)
+                .map(|item| u64::from(item.start)..u64::from(item.end)),
             Part::Span { span, .. } => (span.start.checked_sub(block.bytes.start))
                 .filter(|_| span.end <= block.bytes.end)
                 .map(|start| start..start + length(span)),
@@ -210,29 +227,64 @@ impl Cache {
                     .unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
+            let neighbours = table.start_neighbours(&block);
             drop(table);
             // There may be work for one more thread.
             self.has_work.notify_one();
-            let on_retry = |reason: &str| {
-                locked(&self.table).store_error = Some(reason.to_owned());
-                !self.is_closed()
-            };
-            let status = match self.objects.fetch(&block, &on_retry) {
-                Ok(decoded) => self
-                    .store(&block, decoded)
-                    .unwrap_or_else(Status::NodeFailed),
-                Err(ImagesError::Store(error)) if is_node_fault(&error) => {
-                    Status::NodeFailed(error.to_string())
-                }
-                Err(ImagesError::Store(error @ StoreError::Changed { .. })) => {
-                    Status::Failed(format!("{error}. {CHANGED_OBJECT_HINT}"))
-                }
-                Err(error) => Status::Failed(error.to_string()),
-            };
+            if neighbours.is_empty() {
+                self.finish_fetch(&block, self.fetch(&block));
+            } else {
+                self.fetch_together(&block, &neighbours);
+            }
             table = locked(&self.table);
-            table.end_fetch(&block, status);
-            self.has_changed.notify_all();
         }
+    }
+
+    /// The error is the block's new status.
+    fn fetch(&self, block: &Block) -> Result<DecodedBlock, Status> {
+        let on_retry = |reason: &str| {
+            locked(&self.table).store_error = Some(reason.to_owned());
+            !self.is_closed()
+        };
+        match self.objects.fetch(block, &on_retry) {
+            Ok(decoded) => Ok(decoded),
+            Err(ImagesError::Store(error)) if is_node_fault(&error) => {
+                Err(Status::NodeFailed(error.to_string()))
+            }
+            Err(ImagesError::Store(error @ StoreError::Changed { .. })) => {
+                Err(Status::Failed(format!("{error}. {CHANGED_OBJECT_HINT}")))
+            }
+            Err(error) => Err(Status::Failed(error.to_string())),
+        }
+    }
+
+    fn fetch_together(&self, first: &Block, neighbours: &[Block]) {
+        let mut joined = first.clone();
+        for neighbour in neighbours {
+            joined.bytes.start = joined.bytes.start.min(neighbour.bytes.start);
+            joined.bytes.end = joined.bytes.end.max(neighbour.bytes.end);
+        }
+        let fetched = self.fetch(&joined);
+        for block in [first].into_iter().chain(neighbours) {
+            let start = (block.bytes.start - joined.bytes.start) as usize;
+            let end = start + length(&block.bytes) as usize;
+            // A block beyond its object's end stays empty, which its reader reports.
+            let cut = |all: &DecodedBlock| {
+                DecodedBlock::whole(all.bytes.get(start..end).unwrap_or_default().to_vec())
+            };
+            self.finish_fetch(block, fetched.as_ref().map(cut).map_err(Status::clone));
+        }
+    }
+
+    fn finish_fetch(&self, block: &Block, fetched: Result<DecodedBlock, Status>) {
+        let status = match fetched {
+            Ok(decoded) => self
+                .store(block, decoded)
+                .unwrap_or_else(Status::NodeFailed),
+            Err(status) => status,
+        };
+        locked(&self.table).end_fetch(block, status);
+        self.has_changed.notify_all();
     }
 
     fn store(
@@ -279,6 +331,11 @@ impl Cache {
             let _ = fs::remove_file(&path);
             FileError::new("write", &path, source).to_string()
         })?;
+        // A block and its labels have at most twice `MAX_BLOCK_BYTES`.
+        let items = items
+            .iter()
+            .map(|item| item.start as u32..item.end as u32)
+            .collect();
         Ok(Status::Cached { file, items })
     }
 

@@ -77,6 +77,16 @@ impl WindowOrder {
         (window.sample(shuffle.sample_at(index - start)), window)
     }
 
+    /// The first sample of each block that follows the request's window in its data shard.
+    pub(crate) fn later_block_starts(&self, request: &BatchRequest) -> Vec<u64> {
+        let (_, window) = self.sample_at(request, request.positions.start);
+        let sequence = &window.sequence;
+        let share_end = self.share_start(u64::from(request.shard.0) + 1);
+        let ranks = sequence.rank(window.range.end - 1) + 1..=sequence.rank(share_end - 1);
+        let blocks = ranks.map(|rank| sequence.blocks.sample_at(rank));
+        Vec::from_iter(blocks.map(|block| self.blocks.samples(block).start))
+    }
+
     /// Where the part of a data shard begins in the sequence. The parts include the samples that
     /// fill no full batch, so that the shuffle of each part's last window decides which those are.
     fn share_start(&self, shard: u64) -> u64 {

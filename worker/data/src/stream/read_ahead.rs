@@ -4,11 +4,11 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use convoy_common::ids::ShardIndex;
+use convoy_common::ids::{EpochIndex, ShardIndex};
 
 use super::block::Block;
-use super::socket::Reservations;
-use crate::batch::BatchRequest;
+use super::socket::{Reservations, Update};
+use crate::batch::{BatchRequest, Split};
 
 /// Keeps the connections busy if a window is shorter than that.
 const MIN_STEPS_AHEAD: usize = 4;
@@ -16,11 +16,20 @@ const MIN_STEPS_AHEAD: usize = 4;
 /// A window can have millions of samples, and the first batch should not wait for their list.
 const MAX_REQUESTS_PER_CALL: usize = 256;
 
+/// Maps requests to blocks.
+pub(crate) trait BlockFinder {
+    /// The blocks of the request's samples, possibly repeated.
+    fn needed(&self, request: &BatchRequest) -> Vec<Block>;
+
+    /// See [`Update::expected`].
+    fn expected_after(&self, request: &BatchRequest) -> Vec<Block>;
+}
+
 /// Passes requests through, while it looks one window ahead. A block then stays reserved from
 /// before its first sample until after its last.
 pub(crate) struct ReadAhead<I, F> {
     requests: I,
-    blocks_of: F,
+    finder: F,
     reservations: Reservations,
     steps_ahead: usize,
     /// How many of the returned requests may still be in progress.
@@ -31,19 +40,21 @@ pub(crate) struct ReadAhead<I, F> {
     needed: VecDeque<Vec<Arc<Block>>>,
     /// How often each block is in `needed`.
     uses: HashMap<Arc<Block>, usize>,
+    /// The last epoch whose expected blocks were sent, for each data shard.
+    announced: HashMap<ShardIndex, EpochIndex>,
 }
 
-impl<I, F> ReadAhead<I, F> {
+impl<I, F: BlockFinder> ReadAhead<I, F> {
     pub(crate) fn new(
         requests: I,
-        blocks_of: F,
+        finder: F,
         reservations: Reservations,
         window_steps: u64,
         depth: usize,
     ) -> Self {
         Self {
             requests,
-            blocks_of,
+            finder,
             reservations,
             steps_ahead: (window_steps as usize).max(MIN_STEPS_AHEAD),
             depth,
@@ -51,6 +62,7 @@ impl<I, F> ReadAhead<I, F> {
             upcoming: VecDeque::new(),
             needed: VecDeque::new(),
             uses: HashMap::new(),
+            announced: HashMap::new(),
         }
     }
 
@@ -62,6 +74,17 @@ impl<I, F> ReadAhead<I, F> {
             0
         }) += 1;
         block
+    }
+
+    /// Empty unless `request` is the first of its epoch and data shard to get here.
+    fn newly_expected(&mut self, request: &BatchRequest) -> Vec<Block> {
+        if request.split != Split::Train || request.positions.is_empty() {
+            return Vec::new();
+        }
+        if self.announced.insert(request.shard, request.epoch) == Some(request.epoch) {
+            return Vec::new();
+        }
+        self.finder.expected_after(request)
     }
 
     /// Forgets the oldest request, and returns the blocks that no other one needs.
@@ -80,7 +103,7 @@ impl<I, F> ReadAhead<I, F> {
 impl<I, F> Iterator for ReadAhead<I, F>
 where
     I: Iterator<Item = BatchRequest>,
-    F: Fn(&BatchRequest) -> Vec<Block>,
+    F: BlockFinder,
 {
     type Item = BatchRequest;
 
@@ -90,7 +113,7 @@ where
         while self.upcoming.len() <= (self.steps_ahead * self.shards.len()).min(limit)
             && let Some(request) = self.requests.next()
         {
-            let blocks = (self.blocks_of)(&request).into_iter();
+            let blocks = self.finder.needed(&request).into_iter();
             let blocks = blocks
                 .map(|block| self.add_use(block, &mut reserved))
                 .collect();
@@ -98,11 +121,20 @@ where
             self.shards.insert(request.shard);
             self.upcoming.push_back(request);
         }
-        let released = match self.needed.len() >= self.upcoming.len() + self.depth {
-            true => self.finish_oldest(),
-            false => Vec::new(),
+        let has_finished_one = self.needed.len() >= self.upcoming.len() + self.depth;
+        let request = self.upcoming.pop_front();
+        let mut update = Update {
+            reserved,
+            ..Update::default()
         };
-        self.reservations.update(reserved, released);
-        self.upcoming.pop_front()
+        if has_finished_one {
+            update.released = self.finish_oldest();
+            // Not sooner, since larger requests would delay the first batch.
+            if let Some(request) = &request {
+                update.expected = self.newly_expected(request);
+            }
+        }
+        self.reservations.update(update);
+        request
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::HashSet;
 use std::fs::Permissions;
 use std::io::{self, BufReader, Read, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
@@ -61,10 +62,17 @@ const OUTAGE: u8 = 5;
 enum Request {
     Read(Address),
     /// Has no reply. Reservations also end with their connection.
-    Update {
-        reserved: Vec<Block>,
-        released: Vec<Block>,
-    },
+    Update(Update),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Update {
+    pub(super) reserved: Vec<Block>,
+    pub(super) released: Vec<Block>,
+    /// Blocks that will be reserved later in this epoch. They are fetched sooner only if that needs
+    /// no request of their own.
+    #[serde(default)]
+    pub(super) expected: Vec<Block>,
 }
 
 /// A running cache. Dropping it deletes its files.
@@ -160,6 +168,7 @@ fn accept(listener: &UnixListener, cache: &Arc<Cache>) {
         let _ = thread::Builder::new().spawn(move || {
             let mut reservations = HashSet::new();
             let _ = serve(&connection, &cache, &usage, &mut reservations);
+            cache.forget_expected(connection.as_raw_fd());
             let freed = reservation_bytes(&reservations);
             usage.reservation_bytes.fetch_sub(freed, Ordering::Relaxed);
             cache.update(&[], &Vec::from_iter(reservations));
@@ -190,10 +199,12 @@ fn serve(
                 Reply::Failed(reason) => write_frame(connection, FAILED, reason.as_bytes()),
                 Reply::NodeFailed(error) => write_frame(connection, NODE_FAILED, error.as_bytes()),
             })?,
-            Request::Update {
+            Request::Update(Update {
                 mut reserved,
                 mut released,
-            } => {
+                expected,
+            }) => {
+                cache.expect(connection.as_raw_fd(), &expected);
                 let held = &usage.reservation_bytes;
                 // Reservations only affect speed.
                 if held.load(Ordering::Relaxed) + reservation_bytes(&reserved)
@@ -301,11 +312,12 @@ impl BlockClient {
 }
 
 impl Reservations {
-    pub(super) fn update(&self, reserved: Vec<Block>, released: Vec<Block>) {
+    pub(super) fn update(&self, update: Update) {
+        let lists = [&update.reserved, &update.released, &update.expected];
         if let Ok(connection) = &self.0
-            && !(reserved.is_empty() && released.is_empty())
+            && lists.iter().any(|blocks| !blocks.is_empty())
         {
-            let _ = send(connection, &Request::Update { reserved, released });
+            let _ = send(connection, &Request::Update(update));
         }
     }
 }

@@ -40,6 +40,8 @@ pub struct TaskDataset {
     pub(super) on_broken: OnBroken,
     /// Set if the images are streamed.
     pub(super) blocks: Option<Arc<Blocks>>,
+    /// See [`Blocks::gain_from_coalescing`].
+    pub(crate) coalesces_requests: bool,
 }
 
 impl TaskDataset {

@@ -17,6 +17,9 @@ use crate::stream::block::{Address, Block, Encoding, MAX_BLOCK_BYTES};
 use crate::stream::blocks::{ClassOrder, SampleRun};
 use crate::stream::{Blocks, INFO_FILE, Stream};
 
+/// With fewer, a share of whole shards can be far from the requested size.
+const MIN_SHARDS_FOR_SHARES: usize = 100;
+
 impl TaskDataset {
     /// Groups the samples into blocks, if they are streamed.
     pub(super) fn with_blocks(self, spec: Option<StreamSpec>) -> Result<Self, ImagesError> {
@@ -55,8 +58,12 @@ impl TaskDataset {
             );
             return Err(unusable(&self.file(sample as usize), reason));
         }
-        let blocks = Some(blocks.into());
-        Ok(Self { blocks, ..self })
+        Ok(Self {
+            coalesces_requests: self.is_in_tar_shards()
+                && blocks.gain_from_coalescing(spec.cache_bytes()),
+            blocks: Some(blocks.into()),
+            ..self
+        })
     }
 
     fn group<O: PartialEq>(
@@ -94,15 +101,20 @@ impl TaskDataset {
         selects_samples(spec) || !self.is_in_tar_shards()
     }
 
-    /// Whether `data.lazy_index` has an effect on this training split, and would be accepted.
+    /// Whether `data.lazy_index` can be recommended for this training split.
     #[must_use]
     pub fn suits_lazy_index(&self, spec: &ImagesSpec) -> bool {
-        self.is_in_tar_shards() && self.can_hold_out_shards(spec).unwrap_or(false)
+        let shards = self.samples.images.archives().count();
+        self.is_in_tar_shards()
+            && (!has_share(spec) || shards >= MIN_SHARDS_FOR_SHARES)
+            && self.can_hold_out_shards(spec).unwrap_or(false)
     }
 
     /// Fails if `data.lazy_index` may have taken whole classes out of this training split.
     pub(super) fn check_held_out_shards(&self, spec: &ImagesSpec) -> Result<(), ImagesError> {
-        if !spec.lazy_index || !self.is_in_tar_shards() || self.can_hold_out_shards(spec)? {
+        let takes_shards =
+            self.samples.images.holds_out_archives || (spec.lazy_index && self.is_in_tar_shards());
+        if !takes_shards || self.can_hold_out_shards(spec)? {
             return Ok(());
         }
         let reason = "data.lazy_index holds out whole shards, and these seem to be sorted by class; give the test and validation splits shards of their own, or leave that key out";
@@ -115,6 +127,9 @@ impl TaskDataset {
     }
 
     fn is_in_tar_shards(&self) -> bool {
+        if self.samples.len() == 0 {
+            return false;
+        }
         let image = self.address(0).ok().flatten();
         image.is_some_and(|image| match image.block.encoding {
             Encoding::Plain | Encoding::Tar { .. } | Encoding::TarPart(_) => true,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use convoy_common::units::size;
 
+use super::coalescing::{ExpectedBlocks, MAX_COALESCED_BYTES};
 use crate::stream::block::{Block, Encoding, length};
 
 /// Bounds the memory of downloads. One block may exceed it.
@@ -20,6 +21,7 @@ pub(super) struct Table {
     pub(super) capacity: u64,
     /// Why the store last failed, until a fetch ends.
     pub(super) store_error: Option<String>,
+    pub(super) expected: ExpectedBlocks,
     entries: HashMap<Arc<Block>, Entry>,
     /// The blocks of each [`Queue`], by their tickets.
     queues: [BTreeMap<u64, Arc<Block>>; 4],
@@ -45,14 +47,15 @@ struct Entry {
     was_displaced: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) enum Status {
     #[default]
     Absent,
     Fetching,
     Cached {
         file: u64,
-        items: Vec<Range<u64>>,
+        /// Two for each sample of a tar shard, so they are kept small.
+        items: Box<[Range<u32>]>,
     },
     Failed(String),
     NodeFailed(String),
@@ -127,7 +130,8 @@ impl Table {
     pub(super) fn reserve(&mut self, block: &Block, bytes: u64) {
         let ticket = self.next_number();
         self.change(block, |entry| {
-            (entry.bytes, entry.ticket) = (entry.bytes.max(bytes), ticket);
+            entry.bytes = entry.bytes.max(bytes);
+            entry.ticket = ticket;
             entry.reservations += 1;
         });
     }
@@ -141,7 +145,8 @@ impl Table {
         let ticket = self.next_number();
         self.change(block, |entry| {
             if entry.reservations == 0 {
-                (entry.bytes, entry.ticket) = (entry.bytes.max(bytes), ticket);
+                entry.bytes = entry.bytes.max(bytes);
+                entry.ticket = ticket;
             }
             entry.readers += 1;
         });
@@ -166,6 +171,29 @@ impl Table {
         Some(block)
     }
 
+    /// Also starts the fetches of the expected blocks beside `block`, if they would evict nothing.
+    pub(super) fn start_neighbours(&mut self, block: &Block) -> Vec<Block> {
+        self.expected.remove(block);
+        if self.disk_bytes + self.fetching_bytes + MAX_COALESCED_BYTES > self.capacity {
+            return Vec::new();
+        }
+        let is_absent = |block: &Block| {
+            let entry = self.entries.get(block);
+            entry.is_none_or(|entry| matches!(entry.status, Status::Absent))
+        };
+        let neighbours = self.expected.neighbours(block, is_absent);
+        for neighbour in &neighbours {
+            self.expected.remove(neighbour);
+            let ticket = self.next_number();
+            self.change(neighbour, |entry| {
+                entry.status = Status::Fetching;
+                entry.bytes = entry.bytes.max(length(&neighbour.bytes));
+                entry.ticket = ticket;
+            });
+        }
+        neighbours
+    }
+
     /// Makes room for a fetched block, and returns the number of its file. Of reserved blocks, the
     /// newest goes first, since it is needed last. `None` if too few can be evicted now.
     pub(super) fn allocate(
@@ -181,11 +209,13 @@ impl Table {
                 if let Status::Cached { file, .. } = std::mem::take(&mut entry.status) {
                     delete(file);
                 }
-                (entry.is_on_disk, entry.was_displaced) = (false, true);
+                entry.is_on_disk = false;
+                entry.was_displaced = true;
             });
         }
         self.change(block, |entry| {
-            (entry.bytes, entry.is_on_disk) = (bytes, true)
+            entry.bytes = bytes;
+            entry.is_on_disk = true;
         });
         Some(self.next_number())
     }
