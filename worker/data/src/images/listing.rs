@@ -8,10 +8,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use convoy_common::order::mix;
-
 use super::decode;
-use super::shares::shards_in_shares;
+use super::shares::{is_in_shares, shards_in_shares};
 use crate::files::Files;
 use crate::files::archive::{FileVersion, open_unchanged, version};
 use crate::stream::Stream;
@@ -192,9 +190,6 @@ impl Listing {
             let archives = self.locations.iter().map(|image| image.archive as usize);
             return archives.map(|archive| is_selected[archive]).collect();
         }
-        // Scale shares from 0..1 to 32-bit integers, to compare them with the top half of the hash.
-        let bound = |share: f64| (share * (1_u64 << 32) as f64) as u64;
-        let bounds = bound(shares.start)..bound(shares.end);
         let is_inside = |index: usize| {
             let mut hasher = blake3::Hasher::new();
             if let Some(location) = self.locations.get(index) {
@@ -202,9 +197,7 @@ impl Listing {
                 hasher.update(salt.as_os_str().as_bytes());
             }
             hasher.update(self.name(index).as_os_str().as_bytes());
-            let hash = hasher.finalize();
-            let hash = hash.as_bytes().first_chunk().copied().unwrap_or_default();
-            bounds.contains(&(mix(u64::from_le_bytes(hash)) >> 32))
+            is_in_shares(hasher.finalize(), &shares)
         };
         (0..self.len()).map(is_inside).collect()
     }

@@ -1,36 +1,36 @@
-//! Held-out shares of whole tar shards, for `data.lazy_index`. They need no sample's name, and cut
-//! no block.
+//! Chooses the images of a held-out share by the hashes of their names. With `data.lazy_index` it
+//! chooses whole tar shards, which needs no image's name and cuts no block.
+//!
+//! **Invariant:** added data move nothing from one split to another.
 
 use std::ops::Range;
 use std::path::Path;
 
+use convoy_common::order::mix;
 use convoy_common::spec::ImagesSpec;
-
-/// Keeps `(0.1 + 0.2) * 10` from being rounded up to 4.
-const ROUNDING_TOLERANCE: f64 = 1e-9;
 
 /// Whether the test or validation split is taken from the training files.
 pub(crate) fn has_share(spec: &ImagesSpec) -> bool {
     spec.test.is_none() || spec.validation_share.is_some()
 }
 
-/// For each shard, whether it is within `shares`, a part of 0..1. Shards are ranked by the hashes
-/// of their file names, so the choice does not depend on their folder.
+/// Whether `hash`, scaled to 0..1, falls within `shares`.
+pub(crate) fn is_in_shares(hash: blake3::Hash, shares: &Range<f64>) -> bool {
+    // Scale shares from 0..1 to 32-bit integers, to compare them with the top half of the hash.
+    let bound = |share: f64| (share * (1_u64 << 32) as f64) as u64;
+    let bounds = bound(shares.start)..bound(shares.end);
+    let hash = hash.as_bytes().first_chunk().copied().unwrap_or_default();
+    bounds.contains(&(mix(u64::from_le_bytes(hash)) >> 32))
+}
+
+/// For each shard, whether it is within `shares`. That does not depend on its folder.
 pub(crate) fn shards_in_shares<'a>(
     shards: impl Iterator<Item = &'a Path>,
     shares: Range<f64>,
 ) -> Vec<bool> {
-    let hash = |shard: &Path| {
+    let is_selected = |shard: &Path| {
         let name = shard.file_name().unwrap_or_default();
-        *blake3::hash(name.as_encoded_bytes()).as_bytes()
+        is_in_shares(blake3::hash(name.as_encoded_bytes()), &shares)
     };
-    let mut ranked: Vec<(_, usize)> = shards.map(hash).zip(0..).collect();
-    ranked.sort_unstable();
-    let rank_at = |share: f64| (share * ranked.len() as f64 - ROUNDING_TOLERANCE).ceil() as usize;
-    let ranks = rank_at(shares.start)..rank_at(shares.end);
-    let mut is_selected = vec![false; ranked.len()];
-    for (rank, (_, shard)) in ranked.iter().enumerate() {
-        is_selected[*shard] = ranks.contains(&rank);
-    }
-    is_selected
+    shards.map(is_selected).collect()
 }

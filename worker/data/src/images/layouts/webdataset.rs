@@ -88,8 +88,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     check_embedded_class_lists(&files.audit, &embedded_class_lists, &list.class_names)?;
     list.images = Listing::from_archives(files, archives).map_err(ImagesError::io(&first()))?;
     // An estimate may have read none of the shards that the job holds out.
-    list.images.holds_out_archives =
-        request.spec.lazy_index && files.is_streamed() && !files.is_estimate();
+    list.images.holds_out_archives = request.spec.lazy_index && !files.is_estimate();
     push_images(&mut list, images, archives, request.task)?;
     list.by_shard = by_shard;
     Ok(list)
