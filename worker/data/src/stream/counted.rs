@@ -45,7 +45,7 @@ impl TarPart {
         images.start as usize..images.end as usize
     }
 
-    fn share_of(self, total: u64) -> Range<u64> {
+    pub(super) fn share_of(self, total: u64) -> Range<u64> {
         part(total, self.parts.into(), self.number.into())
     }
 }

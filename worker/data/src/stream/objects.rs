@@ -104,15 +104,20 @@ impl Objects {
         errors.find(is_node_fault).map_or(Ok(()), Err)
     }
 
-    /// The bytes to fetch. Empty if the job has no such object.
+    /// The bytes to fetch, estimated for a part of a shard. Empty if the job has no such object.
     pub(super) fn range(&self, block: &Block) -> Range<u64> {
         let bytes = self
             .find(block)
             .and_then(|(_, file)| file.bytes)
             .unwrap_or(0);
-        match block.encoding == Encoding::Loose {
-            true => 0..bytes,
-            false => block.bytes.start..block.bytes.end.min(bytes),
+        match block.encoding {
+            Encoding::Loose => 0..bytes,
+            // The worker's estimate is not used, since limits on memory depend on this one.
+            Encoding::TarPart(part) if part.is_valid() => part.share_of(bytes),
+            Encoding::TarPart(_) => 0..0,
+            Encoding::Plain | Encoding::Tar { .. } | Encoding::Parquet(_) => {
+                block.bytes.start..block.bytes.end.min(bytes)
+            }
         }
     }
 

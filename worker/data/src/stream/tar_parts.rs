@@ -1,5 +1,5 @@
 //! Fetches the parts of a counted shard. The shard's index file is read with the first of them, and
-//! only the offsets between the parts are kept.
+//! only the offsets between the parts are kept. A shard that has lost its index is scanned instead.
 //!
 //! **Invariant:** images and labels come from the pinned shard alone. Its index file is not pinned,
 //! so a part is parsed as a tar archive, and must have as many images as expected.
@@ -9,11 +9,10 @@ use std::io::Cursor;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use convoy_stores::{Remote, RemoteFile, StoreError};
 
-use super::block::{DecodedBlock, check_block_size, length};
+use super::block::{DecodedBlock, MAX_BLOCK_BYTES, check_block_size, length};
 use super::counted::TarPart;
 use super::shard_index::{MAX_INDEX_BYTES, ShardIndex, check_count, index_file_name};
 use crate::files::{Files, locked};
@@ -23,8 +22,6 @@ use crate::images::layouts::webdataset::{self, TarIndex};
 
 /// Tar headers begin at multiples of this.
 const TAR_BLOCK_BYTES: u64 = 512;
-
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A shard in its store.
 pub(super) struct RemoteShard<'a> {
@@ -38,7 +35,11 @@ pub(super) struct RemoteShard<'a> {
 
 /// Where the parts are, for each shard that has been read from.
 #[derive(Debug, Default)]
-pub(super) struct PartLocations(Mutex<HashMap<PathBuf, Arc<Mutex<Vec<PartLocation>>>>>);
+pub(super) struct PartLocations {
+    by_shard: Mutex<HashMap<PathBuf, Arc<Mutex<Vec<PartLocation>>>>>,
+    /// A scan holds its whole shard in memory, so only one runs at a time.
+    scan_permit: Mutex<()>,
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct PartLocation {
@@ -58,15 +59,23 @@ impl PartLocations {
         if !part.is_valid() {
             return Err(unusable(shard.path, "it has no such part"));
         }
-        shard.fetch(&self.find(shard, part)?, part)
+        let block = shard.fetch(&self.find(shard, part)?, part);
+        // The index may be corrected before the next attempt.
+        block.inspect_err(|_| drop(locked(&self.by_shard).remove(shard.path)))
     }
 
     fn find(&self, shard: &RemoteShard<'_>, part: TarPart) -> Result<PartLocation, ImagesError> {
-        let entry = Arc::clone(locked(&self.0).entry(shard.path.into()).or_default());
+        let entry = Arc::clone(locked(&self.by_shard).entry(shard.path.into()).or_default());
         // Other parts of this shard wait here, so that its index is read once.
         let mut locations = locked(&entry);
         if locations.len() != part.parts as usize {
-            let tar = shard.read_index()?;
+            let tar = match shard.read_index()? {
+                Some(tar) => tar,
+                None => {
+                    let _permit = locked(&self.scan_permit);
+                    shard.scan()?
+                }
+            };
             check_count(shard.path, tar.images.len(), part.shard_images)?;
             let locate = |number| PartLocation::new(&tar, TarPart { number, ..part });
             *locations = (0..part.parts).map(locate).collect();
@@ -120,32 +129,42 @@ impl RemoteShard<'_> {
         Ok(DecodedBlock::from_tar(bytes, &tar))
     }
 
-    fn read_index(&self) -> Result<TarIndex, ImagesError> {
-        let file = self.find_index()?;
-        let range = 0..file.bytes.unwrap_or(0).min(MAX_INDEX_BYTES);
-        let json = self.remote.read_range(&file, range, self.on_retry)?;
-        match ShardIndex::parse(self.path, &json) {
-            Ok(ShardIndex::Tar(tar)) if Some(tar.bytes) == self.file.bytes => Ok(tar),
-            Ok(_) => Err(self.index_error("was written for another version of it")),
-            Err(_) => Err(self.index_error("is damaged")),
-        }
+    /// `None` if the file is missing, damaged, or for a shard of another size.
+    fn read_index(&self) -> Result<Option<TarIndex>, ImagesError> {
+        let name = index_file_name(&self.file.name);
+        let read = |file: RemoteFile| {
+            let range = 0..file.bytes.unwrap_or(0).min(MAX_INDEX_BYTES);
+            self.remote.read_range(&file, range, self.on_retry)
+        };
+        let json = match self
+            .remote
+            .stat_when_available(&name, self.on_retry)
+            .and_then(read)
+        {
+            // S3 reports a missing file as forbidden to a client that may not list its bucket.
+            Err(
+                StoreError::Missing { .. }
+                | StoreError::Forbidden { .. }
+                | StoreError::Changed { .. },
+            ) => return Ok(None),
+            json => json?,
+        };
+        let Ok(ShardIndex::Tar(tar)) = ShardIndex::parse(self.path, &json) else {
+            return Ok(None);
+        };
+        Ok(Some(tar).filter(|tar| Some(tar.bytes) == self.file.bytes))
     }
 
-    fn find_index(&self) -> Result<RemoteFile, ImagesError> {
-        loop {
-            let error = match self.remote.stat(&index_file_name(&self.file.name)) {
-                Ok(file) => return Ok(file),
-                Err(StoreError::Missing { .. }) => return Err(self.index_error("is missing")),
-                Err(error) => ImagesError::from(error),
-            };
-            let is_unreachable =
-                matches!(error, ImagesError::Store(StoreError::Unreachable { .. }));
-            let may_pass = is_unreachable || error.is_temporary_denial();
-            if !may_pass || !(self.on_retry)(&error.to_string()) {
-                return Err(error);
-            }
-            std::thread::sleep(RETRY_DELAY);
+    fn scan(&self) -> Result<TarIndex, ImagesError> {
+        let range = 0..self.file.bytes.unwrap_or(0);
+        if range.end > MAX_BLOCK_BYTES {
+            return Err(self.index_error("is missing or invalid"));
         }
+        tracing::warn!(shard = ?self.path, "a shard without a valid index file is scanned");
+        let bytes = self
+            .remote
+            .read_range_in_parallel(self.file, range, self.on_retry)?;
+        webdataset::index(&Files::default(), Cursor::new(&bytes), self.path)
     }
 
     fn index_error(&self, problem: &str) -> ImagesError {
