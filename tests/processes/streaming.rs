@@ -3,9 +3,11 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 use convoy_data::images::layouts::webdataset::append;
-use convoy_data::stream::write_index_file;
+use convoy_data::stream::{ExistingIndexes, write_index_file, write_indexes};
+use convoy_stores::Environment;
 use convoy_stores::mock::{MockBucket, Outage};
 use harness::{Run, SIDE, Site, TestBench, eventually, signal};
 use serde_json::Value;
@@ -78,12 +80,17 @@ impl StreamedJob {
         self.wait_for("the reason", shows_outage)
     }
 
+    /// Waits for the scan, and for more than the caches hold.
     fn wait_for_first_steps(&self) {
+        self.wait_for_fetched_caches(SHARDS + 6);
+    }
+
+    fn wait_for_fetched_caches(&self, caches: u64) {
         let mut bytes = 0;
-        eventually("the scan, and more than the caches hold", || {
+        eventually("enough bytes are fetched", || {
             let reads = self.bucket.take_reads().into_iter();
             bytes += reads.map(|(_, range)| range.end - range.start).sum::<u64>();
-            bytes > (SHARDS + 6) * CACHE_BYTES
+            bytes > caches * CACHE_BYTES
         });
     }
 
@@ -155,6 +162,38 @@ fn job_outlasts_an_outage_of_its_store_and_the_loss_of_a_node_meanwhile() {
     eventually("the caches are deleted", || {
         streamed.cached_bytes()[..2] == [0, 0]
     });
+}
+
+#[test]
+#[ignore = "unit tests cover its parts"]
+fn long_job_with_a_lazy_index_outlasts_an_outage_and_the_loss_of_a_node() {
+    let site = Site::start(&NODES);
+    let bucket = MockBucket::start();
+    write_job(&site.laptop(), &bucket);
+    let environment = Environment::from_process().overridden_by(bucket.variables());
+    write_indexes(
+        Path::new("s3://data"),
+        ExistingIndexes::Keep,
+        &environment,
+        &Arc::default(),
+    )
+    .unwrap();
+    bucket.take_reads();
+    let file = site.laptop().join("job.toml");
+    let spec = fs::read_to_string(&file).unwrap();
+    let lazy = "lazy_index = true, shuffle_mb = 1, test_share = 0.3";
+    fs::write(
+        &file,
+        spec.replace(r#"test = "s3://data/test-*.tar""#, lazy),
+    )
+    .unwrap();
+    site.convoy("submit job.toml --workers 3").unwrap();
+    let mut streamed = StreamedJob { site, bucket };
+    streamed.wait_for_fetched_caches(6);
+    streamed.bucket.set_outage(Some(Outage::Unavailable));
+    streamed.wait_for("the reason", shows_outage);
+    streamed.site.kill("c");
+    assert_eq!(streamed.finish()["generation"], 2);
 }
 
 #[test]
@@ -307,19 +346,29 @@ fn long_replacement_on_a_new_node_waits_for_new_keys_and_a_new_job_does_not() {
 
 #[test]
 fn new_machine_continues_with_the_index_in_the_bucket_and_ignores_added_shards() {
+    assert_added_shard_is_ignored(true);
+}
+
+#[test]
+#[ignore = "starts the workers three times"]
+fn long_new_machine_ignores_shards_that_were_added_to_downloaded_data() {
+    assert_added_shard_is_ignored(false);
+}
+
+fn assert_added_shard_is_ignored(is_streamed: bool) {
     let bucket = MockBucket::start();
     let first = TestBench::new();
     write_job(first.folder.path(), &bucket);
     let run = "run job.toml --workers 1 --resume-or-start --set checkpoints.folder=s3://data/runs \
                --set data.cache_mb=100 --set training.global_batch=60 --set data.test=s3://data/test-0.tar";
     let run_on = |bench: &TestBench, flags: &str| {
-        let mut command = bench.command(&format!("{run}{flags}"));
+        let mut command = bench.command(&format!("{run}{flags} --set data.stream={is_streamed}"));
         command.env("CONVOY_CACHE", bench.folder.path().join("cache"));
         let outcome = Run::start(command, bench.folder.path()).wait();
         assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     };
     run_on(&first, " --pause-after-epoch 1");
-    bucket.put("train-new.tar", bucket.get("train-1.tar").unwrap());
+    bucket.put("train-new.tar", b"half an upload".into());
     bucket.take_reads();
 
     let second = TestBench::new();

@@ -5,6 +5,7 @@
 mod wait;
 
 mod indexes;
+mod lazy_index;
 
 use std::collections::BTreeSet;
 use std::io::{Cursor, Read, Write};
@@ -70,10 +71,24 @@ fn shard(number: usize, class_of: fn(usize) -> usize) -> Vec<u8> {
     archive.into_inner().unwrap()
 }
 
+/// The name and content of each file in an archive.
+fn files_in(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
+    let mut files = Vec::new();
+    for entry in tar::Archive::new(archive).entries().unwrap() {
+        let mut entry = entry.unwrap();
+        let mut content = Vec::new();
+        entry.read_to_end(&mut content).unwrap();
+        files.push((entry.path().unwrap().display().to_string(), content));
+    }
+    files
+}
+
 struct Node {
     bucket: MockBucket,
     folder: TempDir,
     peers: Vec<IndexPeer>,
+    /// Overrides keys of `[data]`.
+    data_keys: Value,
 }
 
 impl Node {
@@ -87,6 +102,7 @@ impl Node {
             bucket,
             folder: TempDir::new().unwrap(),
             peers: Vec::new(),
+            data_keys: json!({}),
         }
     }
 
@@ -99,7 +115,7 @@ impl Node {
     }
 
     fn spec(&self, cache_mb: u32) -> JobSpec {
-        let spec = json!({
+        let mut spec = json!({
             "name": "streamed",
             "model": {"name": "small_cnn", "classes": CLASSES},
             "data": {
@@ -111,6 +127,9 @@ impl Node {
             "checkpoints": {"folder": "checkpoints"},
             "env": Value::from_iter(self.bucket.variables()),
         });
+        let data = spec["data"].as_object_mut().unwrap();
+        data.extend(self.data_keys.as_object().unwrap().clone());
+        data.retain(|_, value| !value.is_null());
         JobSpec::from_json(&spec.to_string()).unwrap()
     }
 
@@ -254,6 +273,28 @@ fn shuffled_shards_take_fewer_requests() {
     node.bucket.take_reads();
     assert_whole_epoch(node.train(&dataset, &[0, 1, 2, 3], 0, 100).unwrap(), mixed);
     assert!(node.bucket.take_reads().len() < SAMPLES / 7);
+}
+
+#[test]
+fn small_blocks_share_requests_if_the_cache_holds_the_data() {
+    let node = Node::new(sorted);
+    let run = |cache_mb: u32| {
+        let (dataset, _) = node.open(cache_mb);
+        node.bucket.take_reads();
+        let samples = node.train(&dataset, &[0, 1, 2, 3], 0, cache_mb.into());
+        let reads = node.bucket.take_reads();
+        let bytes: u64 = reads.iter().map(|(_, range)| range.end - range.start).sum();
+        (samples.unwrap(), reads.len(), bytes)
+    };
+    let (expected, single_requests, needed_bytes) = run(20);
+    let (samples, requests, bytes) = run(100);
+    assert_eq!((samples, bytes), (expected, needed_bytes));
+    assert!(requests < single_requests * 3 / 4, "{requests}");
+
+    let (dataset, _) = node.open(100);
+    node.take_fetched_share();
+    node.train(&dataset, &[0, 2], 0, 100).unwrap();
+    assert!(node.take_fetched_share() < 0.51);
 }
 
 #[test]

@@ -41,11 +41,11 @@ fn broken_peer(reply: Option<&'static [u8]>) -> IndexPeer {
 }
 
 impl Node {
-    fn source(&self) -> DataSource {
+    pub(super) fn source(&self) -> DataSource {
         DataSource::new(&self.spec(1), Path::new("/")).unwrap()
     }
 
-    fn write_indexes(&self, address: &str) -> IndexReport {
+    pub(super) fn write_indexes(&self, address: &str) -> IndexReport {
         let environment = self.source().environment();
         write_indexes(
             Path::new(address),
@@ -248,4 +248,64 @@ fn check_of_very_many_samples_looks_at_some_shards_and_estimates_the_rest() {
     let train = splits.unwrap().train;
     assert!(train.len() <= 5_000, "{}", train.len());
     assert!((6_000..8_000).contains(&train.estimated_len()));
+}
+
+#[test]
+fn shards_with_class_folders_need_no_list_of_all_samples() {
+    let node = Node::new(sorted);
+    for key in node.bucket.keys() {
+        let mut archive = tar::Builder::new(Vec::new());
+        for sample in files_in(&node.bucket.get(&key).unwrap()).chunks(2) {
+            let [(name, image), (_, label)] = sample else {
+                panic!("each image has a label")
+            };
+            let name = format!("./photos/class-{}/{name}", char::from(label[0]));
+            append(&mut archive, &name, image).unwrap();
+        }
+        node.bucket.put(&key, archive.into_inner().unwrap());
+    }
+    let (dataset, files) = node.open(100);
+    assert!(locked(&files.streamed.as_ref().unwrap().layouts).is_empty());
+    let listed = files.open(&node.spec(100).data.unwrap(), None, None);
+    assert_eq!(
+        observe(&node, &dataset),
+        observe(&node, &listed.unwrap().train)
+    );
+    assert_eq!(dataset.class_names()[3], "class-3");
+}
+
+#[test]
+fn unreadable_table_gives_no_fingerprint() {
+    let node = Node::new(sorted);
+    let (dataset, _) = node.open(100);
+    std::fs::remove_dir_all(node.folder.path().join("unpacked")).unwrap();
+    let error = dataset.index_hash().unwrap_err().to_string();
+    assert!(error.contains("s3://data/train-"), "{error}");
+}
+
+#[test]
+fn listing_ignores_the_files_that_an_earlier_list_does_not_name() {
+    for is_streamed in [true, false] {
+        let mut node = Node::new(mixed);
+        node.data_keys = json!({"stream": is_streamed});
+        let list = |source: &DataSource| {
+            let folder = TempDir::new().unwrap();
+            let store = Store::new(folder.path().into(), None);
+            let listed = source.list(
+                None,
+                Delivery::InPlace,
+                &store,
+                &Stamps::default(),
+                &Arc::default(),
+            );
+            listed.map(|listed| listed.list)
+        };
+        let mut source = node.source();
+        let earlier = list(&source).unwrap();
+        let id = earlier.id();
+        node.bucket.put("train-new.tar", b"half an upload".into());
+        assert!(list(&source).is_err());
+        source.ignore_files_added_since(earlier);
+        assert_eq!(list(&source).unwrap().id(), id);
+    }
 }
