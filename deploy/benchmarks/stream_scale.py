@@ -21,8 +21,8 @@ from stream_jobs import running_cluster
 
 BUCKET = "scale"
 SHARD_SAMPLES = 10_000
-# Each folder's number of shards, and whether they have index files instead of counts.
-FOLDERS = {"counted-6": (6, False), "counted-10000": (10_000, False), "counted-100000": (100_000, False), "indexed-6": (6, True), "indexed-1000": (1_000, True)}
+# Each folder's number of shards, and whether they have index files besides their counts.
+FOLDERS = {f"{kind}-{shards}": (shards, kind == "indexed") for kind in ("counted", "indexed") for shards in (6, 10_000, 100_000)}
 
 
 def make_shard(seed: int, images: int) -> bytes:
@@ -99,6 +99,8 @@ def start(arguments: argparse.Namespace) -> None:
         with running_cluster(1) as cluster:
             data, started = f"s3://{BUCKET}", time.monotonic()
             settings = f"--set data.train={data}/{folder}/train-*.tar --set data.test={data}/test/test-*.tar"
+            if not arguments.full_index:
+                settings += " --set data.lazy_index=true"
             name = cluster.convoy(f"submit job.toml --workers 1 {settings}")
             cluster.wait_for_step(name, 1)
             seconds = time.monotonic() - started
@@ -116,6 +118,7 @@ def main() -> None:
     command.set_defaults(run=upload)
     command = commands.add_parser("start")
     command.add_argument("folders", nargs="*")
+    command.add_argument("--full-index", action="store_true", help="leave out data.lazy_index, which `convoy new` sets for such data")
     command.set_defaults(run=start)
     arguments = parser.parse_args()
     arguments.run(arguments)
