@@ -16,7 +16,8 @@ use super::Files;
 
 /// Maximum folder nesting; no real dataset is deeper.
 const MAX_DEPTH: usize = 64;
-const TAR_BLOCK_BYTES: u64 = 512;
+/// Tar headers begin at multiples of this.
+pub(crate) const TAR_BLOCK_BYTES: u64 = 512;
 /// Two blocks of zeros end a tar archive, and writers pad it to a record of 20 blocks.
 const MAX_TAR_END_BYTES: u64 = 22 * TAR_BLOCK_BYTES;
 

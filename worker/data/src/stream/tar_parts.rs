@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::io::Cursor;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use convoy_stores::{Remote, RemoteFile, StoreError};
@@ -15,13 +16,15 @@ use convoy_stores::{Remote, RemoteFile, StoreError};
 use super::block::{DecodedBlock, MAX_BLOCK_BYTES, check_block_size, length};
 use super::counted::TarPart;
 use super::shard_index::{MAX_INDEX_BYTES, ShardIndex, check_count, index_file_name};
+use crate::files::archive::TAR_BLOCK_BYTES;
 use crate::files::{Files, locked};
 use crate::images::ImagesError;
 use crate::images::error::unusable;
 use crate::images::layouts::webdataset::{self, TarIndex};
 
-/// Tar headers begin at multiples of this.
-const TAR_BLOCK_BYTES: u64 = 512;
+/// Enough for 64 TB of shards, in 512 MB. Beyond that, indexes are read again. Workers choose the
+/// number of parts, and may run a user's code.
+const MAX_LOCATIONS: usize = 16_000_000;
 
 /// A shard in its store.
 pub(super) struct RemoteShard<'a> {
@@ -37,6 +40,8 @@ pub(super) struct RemoteShard<'a> {
 #[derive(Debug, Default)]
 pub(super) struct PartLocations {
     by_shard: Mutex<HashMap<PathBuf, Arc<Mutex<Vec<PartLocation>>>>>,
+    /// How many were added since `by_shard` was last empty.
+    added_locations: AtomicUsize,
     /// A scan holds its whole shard in memory, so only one runs at a time.
     scan_permit: Mutex<()>,
 }
@@ -79,8 +84,16 @@ impl PartLocations {
             check_count(shard.path, tar.images.len(), part.shard_images)?;
             let locate = |number| PartLocation::new(&tar, TarPart { number, ..part });
             *locations = (0..part.parts).map(locate).collect();
+            self.limit_memory(locations.len());
         }
         Ok(locations[part.number as usize].clone())
+    }
+
+    fn limit_memory(&self, added: usize) {
+        if self.added_locations.fetch_add(added, Ordering::Relaxed) + added > MAX_LOCATIONS {
+            self.added_locations.store(0, Ordering::Relaxed);
+            locked(&self.by_shard).clear();
+        }
     }
 }
 
