@@ -227,11 +227,6 @@ impl Folder {
             split.filenames.push(file_name.into_owned());
             split.shard_lengths.push(*images);
         }
-        let actual = BTreeMap::from_iter(
-            counts
-                .iter()
-                .map(|(shard, contents)| (*shard, contents.images)),
-        );
         let classes = class_count(counts.iter().map(|(_, contents)| contents));
         let mut warnings = Vec::new();
         for (folder, splits) in folders {
@@ -241,17 +236,19 @@ impl Folder {
                 self.write(&name, json.as_bytes())?;
                 continue;
             };
-            let is_wrong = |(shard, images): &(String, usize)| {
-                let found = actual.get(&*folder.join(shard));
-                found.is_some_and(|found| found != images)
-            };
-            if let Some((shard, _)) = Info::parse(&existing)
-                .unwrap_or_default()
-                .into_counts()
-                .find(is_wrong)
-            {
+            let recorded = Info::parse(&existing).unwrap_or_default().into_counts();
+            let recorded = BTreeMap::from_iter(recorded);
+            let mut actual = splits
+                .values()
+                .flat_map(|split| split.filenames.iter().zip(&split.shard_lengths));
+            let problem = actual.find_map(|(shard, images)| match recorded.get(shard) {
+                Some(count) if count == images => None,
+                Some(_) => Some(format!("is wrong about the number of images in {shard}")),
+                None => Some(format!("does not list {shard}")),
+            });
+            if let Some(problem) = problem {
                 warnings.push(format!(
-                    "{name} is wrong about the number of images in {shard}; delete it, and repeat the command"
+                    "{name} {problem}; delete it, and repeat the command"
                 ));
             }
         }

@@ -217,6 +217,17 @@ fn written_counts_have_the_number_of_classes() {
 }
 
 #[test]
+fn counts_that_lack_an_added_shard_get_a_warning() {
+    let node = lazy_node(sorted, |_| {});
+    node.bucket.put("train-8.tar", shard(8, mixed));
+    let warnings = node.write_indexes("s3://data").warnings;
+    assert!(warnings.concat().contains("does not list train-8.tar"));
+    node.bucket.delete("_info.json");
+    node.write_indexes("s3://data");
+    assert_eq!(node.write_indexes("s3://data").warnings, [""; 0]);
+}
+
+#[test]
 fn counts_without_parts_keep_their_released_format() {
     let json = br#"{"counted":{"bytes":4096,"images":2,"classes":3}}"#;
     let index = crate::stream::ShardIndex::parse(Path::new("a.tar"), json).unwrap();
