@@ -74,6 +74,7 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
     }
     let (bytes, cache) = (size(per_window * block_bytes), size(cache));
     let index = match train.has_deferred_labels() {
+        true if is_lazy(spec) => "; the index is lazy, so labels are checked in training",
         true => "; _info.json counts the shards, whose labels are checked in training",
         false => "",
     };
@@ -81,6 +82,10 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
         "streaming: each data shard shuffles windows of {bytes} ({window}); each node caches up to {cache}{index}"
     );
     Some((line, warnings))
+}
+
+fn is_lazy(spec: &JobSpec) -> bool {
+    matches!(spec.data_files(), Some(DataFiles::Images(images)) if images.lazy_index)
 }
 
 /// Whether the spec lacks `data.lazy_index`, and its job would start sooner with it.
@@ -111,7 +116,7 @@ fn index_warning(spec: &JobSpec, train: &TaskDataset) -> Option<String> {
         ));
     }
     (images.lazy_index && !train.has_deferred_labels()).then(|| {
-        "warning: the whole index is read before the first step despite data.lazy_index, which needs tar shards with class numbers as labels, model.classes or classes.txt, the files of `convoy data index`, and no balance_classes, missing_values or numeric_labels".to_owned()
+        "warning: data.lazy_index does not apply, so the whole index is read before the first step. It needs a class number from 0 for every sample, and no balance_classes, missing_values or numeric_labels. Tar shards also need the files of `convoy data index`, and Parquet files a data.test; docs/reference/streaming.md has all conditions".to_owned()
     })
 }
 

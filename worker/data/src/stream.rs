@@ -77,6 +77,7 @@ enum ShardLayout {
     Counted(CountedShard),
     /// For each image column, its blocks with their first rows.
     Parquet(Vec<Vec<(usize, Block)>>),
+    RowGroups(parquet::RowGroups),
 }
 
 impl Stream {
@@ -127,6 +128,7 @@ impl Stream {
             ShardIndex::Counted(counted) | ShardIndex::Divided(counted) => {
                 ShardLayout::Counted(*counted)
             }
+            ShardIndex::Footer(footer) => ShardLayout::RowGroups(footer.groups.clone()),
             ShardIndex::Parquet(table) => {
                 let blocks = |chunks: &Vec<parquet::ImageChunk>| {
                     let block = |chunk: &parquet::ImageChunk| {
@@ -160,9 +162,9 @@ impl Stream {
         Some(Address::item(block, row - first_row))
     }
 
-    /// Locates the `bytes` of an image in a tar shard. If that is only counted, they start at the
+    /// Locates the `bytes` of an image in a shard. If that is only counted, they start at the
     /// image's number.
-    pub(crate) fn locate_in_tar(&self, shard: &Path, bytes: Range<u64>) -> Option<Address> {
+    pub(crate) fn locate_in_shard(&self, shard: &Path, bytes: Range<u64>) -> Option<Address> {
         match locked(&self.layouts).get(shard)? {
             ShardLayout::Tar(images, length) => {
                 let index = images
@@ -173,6 +175,7 @@ impl Stream {
                 Some(Address::span(shard, span, image_bytes, images[index].1))
             }
             ShardLayout::Counted(counted) => Some(counted.address(shard, bytes.start as usize)),
+            ShardLayout::RowGroups(groups) => Some(groups.address(shard, bytes.start as usize)),
             ShardLayout::Parquet(_) => None,
         }
     }

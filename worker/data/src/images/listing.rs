@@ -149,11 +149,11 @@ impl Listing {
     }
 
     pub(crate) fn address(&self, stream: &Stream, index: usize) -> Option<Address> {
-        let in_tar = self.locations.get(index).and_then(|location| {
+        let in_shard = self.locations.get(index).and_then(|location| {
             let bytes = location.offset..location.offset.saturating_add(location.bytes);
-            stream.locate_in_tar(&self.archives[location.archive as usize].path, bytes)
+            stream.locate_in_shard(&self.archives[location.archive as usize].path, bytes)
         });
-        in_tar.or_else(|| stream.locate(&self.path(index)))
+        in_shard.or_else(|| stream.locate(&self.path(index)))
     }
 
     /// Visits the images that are not stored in an archive.

@@ -1,5 +1,6 @@
-//! The samples of streamed tar shards, without an entry in memory for each. A counted shard needs
-//! only its count, and the [`SampleTable`] of any other lies on the node's disk.
+//! The samples of streamed shards, without an entry in memory for each. A counted tar shard needs
+//! only its count, and a Parquet file its row groups. The [`SampleTable`] of any other tar shard
+//! lies on the node's disk.
 //!
 //! The split's usual list then has one *example* of each distinct label, which passes through the
 //! same checks and gets its class in the same way as any sample. Its position there is its *row*.
@@ -21,6 +22,7 @@ use convoy_inputs::Progress;
 use self::labels::DistinctLabels;
 pub(crate) use self::labels::Example;
 use super::ImagesError;
+use super::layouts::parquet::RowGroups;
 use super::shares::has_share;
 use crate::stream::Stream;
 use crate::stream::block::{Address, Encoding};
@@ -55,6 +57,7 @@ struct Shard {
 #[derive(Clone)]
 enum Content {
     Counted(CountedShard),
+    RowGroups(Arc<RowGroups>),
     Indexed(Arc<SampleTable>),
 }
 
@@ -89,6 +92,7 @@ impl Content {
             ShardIndex::Counted(shard) | ShardIndex::Divided(shard) => {
                 return Ok(Some(Self::Counted(shard)));
             }
+            ShardIndex::Footer(footer) => return Ok(Some(Self::RowGroups(footer.groups.into()))),
             ShardIndex::Tar(tar) => SampleTable::from_index(&tar),
             ShardIndex::Parquet(_) => None,
         };
@@ -106,6 +110,7 @@ impl Content {
     fn len(&self) -> usize {
         match self {
             Self::Counted(shard) => shard.images,
+            Self::RowGroups(groups) => groups.rows(),
             Self::Indexed(table) => table.len,
         }
     }
@@ -132,6 +137,7 @@ impl ShardSamples {
             }
             match &content {
                 Content::Counted(shard) => labels.add_numbers_below(archive, shard.classes),
+                Content::RowGroups(groups) => labels.add_numbers_below(archive, groups.classes),
                 Content::Indexed(table) => {
                     memory_left = memory_left.saturating_sub(table.memory_bytes());
                     let read = table.for_each(|sample| {
@@ -193,7 +199,7 @@ impl ShardSamples {
         let (shard, number) = self.find(index);
         let join = |sample: TableSample<'_>| shard.path.join(OsStr::from_bytes(sample.name));
         let path = match &shard.content {
-            Content::Counted(_) => None,
+            Content::Counted(_) | Content::RowGroups(_) => None,
             Content::Indexed(table) => table.get(number, join).ok(),
         };
         path.unwrap_or_else(|| shard.path.join(placeholder_name(number)))
@@ -203,6 +209,9 @@ impl ShardSamples {
         let (shard, number) = self.find(index);
         match &shard.content {
             Content::Counted(shard) => Ok(self.labels.by_number[index % shard.classes as usize]),
+            Content::RowGroups(groups) => {
+                Ok(self.labels.by_number[index % groups.classes as usize])
+            }
             Content::Indexed(table) => table.get(number, |sample| self.labels.index_of(&sample))?,
         }
     }
@@ -211,6 +220,7 @@ impl ShardSamples {
         let (shard, number) = self.find(index);
         match shard.content {
             Content::Counted(counted) => Ok(counted.address(&shard.path, number)),
+            Content::RowGroups(ref groups) => Ok(groups.address(&shard.path, number)),
             Content::Indexed(ref table) => table.get(number, |sample| {
                 Address::span(&shard.path, sample.span, sample.image_bytes, sample.crc)
             }),
@@ -230,6 +240,7 @@ impl ShardSamples {
                 Content::Counted(counted) => {
                     runs.extend((0..counted.block_count()).map(|block| counted.run(object, block)));
                 }
+                Content::RowGroups(ref groups) => runs.extend(groups.runs(object)),
                 Content::Indexed(ref table) => {
                     let read = table.for_each(|sample| {
                         runs.push(SampleRun {
@@ -257,28 +268,30 @@ impl ShardSamples {
         let mut names = Vec::new();
         for shard in &self.shards {
             self.progress.advance(0)?;
-            match &shard.content {
-                Content::Counted(counted) => {
-                    names.extend((names.len()..counted.images).map(placeholder_name));
-                    let rows = &self.labels.by_number[..counted.classes as usize];
-                    let mut class = shard.first_sample % rows.len();
-                    for (number, name) in names[..counted.images].iter().enumerate() {
-                        visit(ListedSample {
-                            name: name.as_bytes(),
-                            row: rows[class],
-                            offset: number as u64,
-                            bytes: 0,
-                        });
-                        // A division would take longer than hashing the sample.
-                        class += 1;
-                        if class == rows.len() {
-                            class = 0;
-                        }
-                    }
-                }
+            let classes = match &shard.content {
+                Content::Counted(counted) => counted.classes,
+                Content::RowGroups(groups) => groups.classes,
                 Content::Indexed(table) => {
                     let visited = self.for_each_in(table, &mut visit);
                     visited.map_err(ImagesError::io(&shard.path))?;
+                    continue;
+                }
+            };
+            let images = shard.content.len();
+            names.extend((names.len()..images).map(placeholder_name));
+            let rows = &self.labels.by_number[..classes as usize];
+            let mut class = shard.first_sample % rows.len();
+            for (number, name) in names[..images].iter().enumerate() {
+                visit(ListedSample {
+                    name: name.as_bytes(),
+                    row: rows[class],
+                    offset: number as u64,
+                    bytes: 0,
+                });
+                // A division would take longer than hashing the sample.
+                class += 1;
+                if class == rows.len() {
+                    class = 0;
                 }
             }
         }
@@ -308,7 +321,7 @@ impl ShardSamples {
         for shard in &self.shards {
             let counted_blocks = match shard.content {
                 Content::Counted(counted) => counted.block_count(),
-                Content::Indexed(_) => 0,
+                Content::RowGroups(_) | Content::Indexed(_) => 0,
             };
             hasher.update(&shard.archive.to_le_bytes());
             hasher.update(&(shard.content.len() as u64).to_le_bytes());

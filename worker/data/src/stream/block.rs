@@ -42,6 +42,11 @@ pub(crate) enum Encoding {
     TarPart(TarPart),
     /// One image column of a row group, with an item for each row.
     Parquet(parquet::ChunkFormat),
+    /// The same, and then an item for each row's label.
+    RowGroup {
+        images: parquet::ChunkFormat,
+        labels: parquet::LabelChunk,
+    },
 }
 
 /// Where the bytes of one file are.
@@ -114,6 +119,7 @@ impl Encoding {
         match self {
             Self::Tar { images } => Some(images),
             Self::TarPart(part) => Some(part.images().len()),
+            Self::RowGroup { images, .. } => Some(images.rows),
             Self::Loose | Self::Plain | Self::Parquet(_) => None,
         }
     }
@@ -142,22 +148,26 @@ impl DecodedBlock {
     }
 
     pub(super) fn from_tar(bytes: Vec<u8>, tar: &webdataset::TarIndex) -> Self {
-        let mut items = Vec::with_capacity(2 * tar.images.len());
-        for image in &tar.images {
-            items.push(image.offset..image.offset + image.bytes);
-        }
-        let mut labels = Vec::new();
-        for image in &tar.images {
-            let label = image.label.as_deref().unwrap_or_default();
-            let start = (bytes.len() + labels.len()) as u64;
-            items.push(start..start + label.len() as u64);
-            labels.extend_from_slice(label.as_bytes());
-        }
-        Self {
+        let mut block = Self {
             bytes,
-            labels,
-            items,
+            labels: Vec::new(),
+            items: Vec::with_capacity(2 * tar.images.len()),
+        };
+        for image in &tar.images {
+            block.items.push(image.offset..image.offset + image.bytes);
         }
+        for image in &tar.images {
+            block.push_label(image.label.as_deref());
+        }
+        block
+    }
+
+    /// Call after the last image.
+    pub(crate) fn push_label(&mut self, label: Option<&str>) {
+        let label = label.unwrap_or_default();
+        let start = (self.bytes.len() + self.labels.len()) as u64;
+        self.items.push(start..start + label.len() as u64);
+        self.labels.extend_from_slice(label.as_bytes());
     }
 
     pub(crate) fn push(&mut self, item: &[u8]) {

@@ -66,7 +66,7 @@ impl Blocks {
     ) -> Self {
         let window_bytes = shuffle_mb.map(|megabytes| u64::from(megabytes) * 1_000_000);
         let merged_bytes = match window_bytes {
-            Some(bytes) => bytes / BLOCKS_PER_WINDOW,
+            Some(_) => Self::part_bytes(shuffle_mb),
             None => Self::merge(images.clone(), MAX_MERGED_BYTES).bytes / MIN_DEFAULT_BLOCKS,
         };
         let blocks = Self::merge(images, merged_bytes.min(MAX_MERGED_BYTES));
@@ -97,7 +97,7 @@ impl Blocks {
         }
     }
 
-    /// The size of the blocks into which `data.lazy_index` divides a shard.
+    /// The size of the blocks of tar shards, unless small data have smaller ones by default.
     pub(crate) fn part_bytes(shuffle_mb: Option<u32>) -> u64 {
         let from_window = |megabytes| u64::from(megabytes) * 1_000_000 / BLOCKS_PER_WINDOW;
         shuffle_mb

@@ -7,8 +7,10 @@
 //! 3. What a scan finds, on this node or a peer. Input stores keep that for later jobs (`scans`).
 //!
 //! With `data.lazy_index`, 2 comes first, and also covers sorted shards that have index files.
+//! Parquet files are scanned, unless that key lets their footers suffice (`footers`).
 
 mod counts;
+mod footers;
 mod index_files;
 mod scans;
 mod shared_scans;
@@ -26,6 +28,7 @@ use convoy_stores::{RemoteFile, StoreError};
 
 pub(super) use self::counts::Info;
 use self::counts::{Counter, LazyIndex};
+pub(crate) use self::footers::FooterOptions;
 use self::index_files::IndexFiles;
 pub use self::scans::{IndexPeer, ScanStore, ScanTask, SendToPeer};
 use self::shared_scans::SharedScans;
@@ -55,6 +58,7 @@ pub struct IndexOptions {
     /// Whether every label must be known before training.
     pub needs_all_labels: bool,
     pub(crate) lazy: Option<LazyIndex>,
+    pub(crate) footers: Option<FooterOptions>,
     /// For commands that only check data: scans evenly spread tar shards of about this size in all,
     /// and treats the others as empty. It also thins out indexed shards with very many samples.
     /// [`Files::is_sampled`] says whether that happened.
@@ -75,6 +79,7 @@ impl IndexOptions {
             classes: spec.model.classes,
             needs_all_labels: is_balanced || counts::requires_scan(images),
             lazy: LazyIndex::from_spec(images),
+            footers: FooterOptions::from_spec(images).filter(|_| images.lazy_index),
             ..Self::default()
         }
     }
@@ -191,6 +196,7 @@ impl Indexer<'_> {
         if !is_lazy {
             indexes.add_counts(&scans, &index_files)?;
         }
+        indexes.add_footers()?;
         indexes.leave_out_unscanned()?;
         let lacking = indexes.lacking();
         let scanned = scans.index_all(&Vec::from_iter(lacking.iter().map(|(_, shard)| *shard)))?;
@@ -338,14 +344,7 @@ impl<'a> Indexes<'a> {
         if stride == 1 {
             return Ok(());
         }
-        let split = |shard: &RemoteFile| {
-            let name = Path::new(&shard.name);
-            (
-                name.parent().map(Path::to_owned),
-                SplitRole::from_path(name),
-            )
-        };
-        for split in shards.chunk_by(|a, b| split(a.1) == split(b.1)) {
+        for split in shards.chunk_by(are_in_same_split) {
             for (rank, (number, _)) in (0..).zip(&split[..split.len() - 1]) {
                 if rank % stride != 0 {
                     self.treat_as_empty(*number)?;
@@ -362,6 +361,13 @@ impl<'a> Indexes<'a> {
         empty.bytes = shard.bytes.unwrap_or(0);
         self.store_shared(number, &ShardIndex::Tar(empty))
     }
+}
+
+/// Goes by their folders and names.
+fn are_in_same_split((_, first): &NumberedShard<'_>, (_, second): &NumberedShard<'_>) -> bool {
+    let first = Path::new(&first.name);
+    let second = Path::new(&second.name);
+    first.parent() == second.parent() && SplitRole::from_path(first) == SplitRole::from_path(second)
 }
 
 fn store(writer: &ObjectWriter<'_>, bytes: &[u8]) -> Result<ContentId, ImagesError> {

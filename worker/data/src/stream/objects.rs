@@ -115,9 +115,10 @@ impl Objects {
             // The worker's estimate is not used, since limits on memory depend on this one.
             Encoding::TarPart(part) if part.is_valid() => part.share_of(bytes),
             Encoding::TarPart(_) => 0..0,
-            Encoding::Plain | Encoding::Tar { .. } | Encoding::Parquet(_) => {
-                block.bytes.start..block.bytes.end.min(bytes)
-            }
+            Encoding::Plain
+            | Encoding::Tar { .. }
+            | Encoding::Parquet(_)
+            | Encoding::RowGroup { .. } => block.bytes.start..block.bytes.end.min(bytes),
         }
     }
 
@@ -153,6 +154,12 @@ impl Objects {
                 self.parts.fetch(&shard, part)
             }
             Encoding::Parquet(format) => format.decode(path, read()?),
+            Encoding::RowGroup { images, labels } => {
+                let range = labels.bytes().filter(|range| Some(range.end) <= file.bytes);
+                let range = range.ok_or_else(|| unusable(path, "it has no such row group"))?;
+                let label_bytes = remote.read_range(file, range, on_retry)?;
+                labels.decode(path, label_bytes, images.decode(path, read()?)?)
+            }
         }
     }
 

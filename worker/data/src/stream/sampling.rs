@@ -97,6 +97,9 @@ impl Files {
                     ShardLayout::Counted(shard) => {
                         sizes.extend((0..shard.block_count()).map(|_| shard.block_bytes()));
                     }
+                    ShardLayout::RowGroups(groups) => {
+                        sizes.extend(groups.runs(()).map(|run| length(&run.bytes)));
+                    }
                     ShardLayout::Parquet(columns) => {
                         let chunks = columns.iter().take(1).flatten();
                         sizes.extend(chunks.map(|(_, block)| length(&block.bytes)));
@@ -113,13 +116,14 @@ impl Files {
 }
 
 impl Stream {
-    /// The size of these tar shards, and of those among them that were scanned.
+    /// The size of these shards, and of those among them that were scanned.
     pub(crate) fn scanned_bytes<'a>(&self, shards: impl Iterator<Item = &'a Path>) -> (f64, f64) {
         let (layouts, mut total, mut scanned) = (locked(&self.layouts), 0.0, 0.0);
         for shard in shards {
             let (bytes, is_scanned) = match layouts.get(shard) {
                 Some(ShardLayout::Tar(images, bytes)) => (*bytes, !images.is_empty()),
                 Some(ShardLayout::Counted(shard)) => (shard.bytes, true),
+                Some(ShardLayout::RowGroups(groups)) => (groups.file_bytes, true),
                 Some(ShardLayout::Parquet(_)) | None => continue,
             };
             total += bytes as f64;

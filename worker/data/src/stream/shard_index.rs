@@ -12,7 +12,7 @@ use super::counted::CountedShard;
 use crate::files::Files;
 use crate::images::ImagesError;
 use crate::images::error::unusable;
-use crate::images::layouts::parquet::ParquetIndex;
+use crate::images::layouts::parquet::{FooterIndex, ParquetIndex};
 use crate::images::layouts::webdataset::{self, TarIndex};
 
 /// Has the number of samples in each tar shard of its folder, as timm reads it.
@@ -34,6 +34,7 @@ pub(crate) enum ShardIndex {
     /// Has `parts`.
     Divided(CountedShard),
     Parquet(ParquetIndex),
+    Footer(FooterIndex),
 }
 
 impl From<CountedShard> for ShardIndex {
@@ -67,6 +68,7 @@ impl ShardIndex {
             }
             Self::Counted(shard) | Self::Divided(shard) => shard.is_consistent(),
             Self::Parquet(_) => true,
+            Self::Footer(index) => index.groups.is_consistent(),
         }
     }
 

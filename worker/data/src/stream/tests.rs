@@ -4,6 +4,10 @@
 #[path = "../../../../tests/harness/wait.rs"]
 mod wait;
 
+#[path = "../../../../cli/datasets/src/tests/layouts/parquet_writer.rs"]
+mod parquet_writer;
+
+mod footers;
 mod indexes;
 mod lazy_index;
 
@@ -48,16 +52,18 @@ fn mixed(sample: usize) -> usize {
     (sample * 3 + sample / 7) % CLASSES
 }
 
+fn grey_png(level: u8) -> Vec<u8> {
+    let mut png = Cursor::new(Vec::new());
+    RgbImage::from_pixel(2, 2, Rgb([level; 3]))
+        .write_to(&mut png, ImageFormat::Png)
+        .unwrap();
+    png.into_inner()
+}
+
 /// Each image takes 8 kB, and has its class as its colour.
 fn shard(number: usize, class_of: fn(usize) -> usize) -> Vec<u8> {
     let mut archive = tar::Builder::new(Vec::new());
-    let images = [0, 1, 2, 3].map(|class| {
-        let mut png = Cursor::new(Vec::new());
-        RgbImage::from_pixel(2, 2, Rgb([class; 3]))
-            .write_to(&mut png, ImageFormat::Png)
-            .unwrap();
-        [png.into_inner(), vec![0; 8_000]].concat()
-    });
+    let images = [0, 1, 2, 3].map(|class| [grey_png(class), vec![0; 8_000]].concat());
     for sample in number * SHARD_SAMPLES..(number + 1) * SHARD_SAMPLES {
         let class = class_of(sample);
         append(&mut archive, &format!("{sample}.png"), &images[class]).unwrap();

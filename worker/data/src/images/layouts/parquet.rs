@@ -10,8 +10,11 @@
 //! ```
 
 mod chunks;
+mod footer;
+mod lazy;
 mod limited;
 pub mod partitions;
+mod row_groups;
 mod rows;
 mod schema;
 
@@ -39,6 +42,8 @@ use crate::images::sources::{self, Source};
 use crate::stream::shard_index::ShardIndex;
 
 pub(crate) use chunks::{ChunkFormat, ImageChunk, ParquetIndex, index};
+pub(crate) use footer::FooterIndex;
+pub(crate) use row_groups::{LabelChunk, RowGroups};
 pub use schema::ColumnTypes;
 
 /// Number of images read into memory at once.
@@ -73,7 +78,12 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
     if !is_partitioned {
         files.check(Subject::Shards(request.path, &tables))?;
     }
-    files.check(Subject::Parquet(first))?;
+    if !files.is_sampled() {
+        files.check(Subject::Parquet(first))?;
+    }
+    if let Some(list) = lazy::read(request, &tables)? {
+        return Ok(list);
+    }
     let open = |table: &PathBuf| partitions::open(files, table, request.path, &base);
     let sheets = tables.iter().map(open);
     if is_manifest(files, first)? {
@@ -193,17 +203,17 @@ pub(crate) fn parse_image_path(path: &Path) -> Option<(PathBuf, usize, usize)> {
 }
 
 /// The index that stands in for the file, if that is streamed.
-fn streamed_index(files: &Files, path: &Path) -> Result<Option<ParquetIndex>, ImagesError> {
+fn streamed_index(files: &Files, path: &Path) -> Result<Option<ShardIndex>, ImagesError> {
     files.audit.mark_used(path);
-    match files
-        .streamed
-        .as_ref()
-        .map(|stream| stream.index(path))
-        .transpose()?
-    {
-        None => Ok(None),
-        Some(ShardIndex::Parquet(index)) => Ok(Some(index)),
-        Some(ShardIndex::Tar(_) | ShardIndex::Counted(_) | ShardIndex::Divided(_)) => {
+    let stream = files.streamed.as_ref();
+    stream.map(|stream| stream.index(path)).transpose()
+}
+
+fn require_rows(index: ShardIndex, path: &Path) -> Result<ParquetIndex, ImagesError> {
+    match index {
+        ShardIndex::Parquet(index) => Ok(index),
+        ShardIndex::Footer(_) => Err(lazy::mixed_files_error(path)),
+        ShardIndex::Tar(_) | ShardIndex::Counted(_) | ShardIndex::Divided(_) => {
             Err(unusable(path, "it is not a Parquet file"))
         }
     }
@@ -212,7 +222,7 @@ fn streamed_index(files: &Files, path: &Path) -> Result<Option<ParquetIndex>, Im
 /// Whether the file only refers to images instead of embedding them.
 pub fn is_manifest(files: &Files, path: &Path) -> Result<bool, ImagesError> {
     if let Some(index) = streamed_index(files, path)? {
-        return Ok(!index.types.has_images());
+        return Ok(matches!(index, ShardIndex::Parquet(index) if !index.types.has_images()));
     }
     catch_reader_panic(path, || {
         Ok(Table::open(files, path)?.image_columns.is_empty())
@@ -221,10 +231,11 @@ pub fn is_manifest(files: &Files, path: &Path) -> Result<bool, ImagesError> {
 
 /// The number of rows that the file declares.
 pub fn row_count(files: &Files, path: &Path) -> Result<usize, ImagesError> {
-    if let Some(index) = streamed_index(files, path)? {
-        return Ok(index.rows.len());
+    match streamed_index(files, path)? {
+        Some(ShardIndex::Footer(index)) => Ok(index.groups.rows()),
+        Some(index) => Ok(require_rows(index, path)?.rows.len()),
+        None => catch_reader_panic(path, || Ok(Table::open(files, path)?.row_count())),
     }
-    catch_reader_panic(path, || Ok(Table::open(files, path)?.row_count()))
 }
 
 /// Returns the header, rows and column types. An image cell holds a path relative to the file's
@@ -234,6 +245,7 @@ pub(crate) fn rows(
     path: &Path,
 ) -> Result<(Vec<String>, Vec<Value>, ColumnTypes), ImagesError> {
     if let Some(index) = streamed_index(files, path)? {
+        let index = require_rows(index, path)?;
         return Ok((index.header, index.rows, index.types));
     }
     catch_reader_panic(path, || Table::open(files, path)?.rows())

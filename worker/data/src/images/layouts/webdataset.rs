@@ -18,6 +18,7 @@ use tar::{Builder, Header};
 use self::index::TarImage;
 pub(crate) use self::index::{TarIndex, index};
 use super::SplitRequest;
+use super::parquet::FooterIndex;
 use crate::files::{Audit, Files, Subject};
 use crate::images::error::{ImagesError, format_names, unusable};
 use crate::images::folders::is_split;
@@ -52,6 +53,16 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         return Err(unusable(request.path, "it names no tar archives"));
     };
     files.check(Subject::Shards(request.path, archives))?;
+    read_shards(request, archives)
+}
+
+/// `archives` may also be Parquet files that were indexed by their footers.
+pub(super) fn read_shards(
+    request: &SplitRequest<'_>,
+    archives: &[PathBuf],
+) -> Result<SampleList, ImagesError> {
+    let files = request.files;
+    let key = request.key;
     let (by_shard, examples) = read_by_shard(request, archives)?.unzip();
     let mut images = examples.unwrap_or_default();
     let mut embedded_class_lists = Vec::new();
@@ -234,6 +245,10 @@ pub fn scan(
         Some(ShardIndex::Counted(shard) | ShardIndex::Divided(shard)) => (
             placeholders(images.len(), shard.images, shard.classes),
             shard.classes,
+        ),
+        Some(ShardIndex::Footer(FooterIndex { groups, .. })) => (
+            placeholders(images.len(), groups.rows(), groups.classes),
+            groups.classes,
         ),
         Some(ShardIndex::Parquet(_)) => return Err(unusable(path, "it is not a tar archive")),
     };

@@ -15,6 +15,7 @@ use crate::images::shard_samples::selects_samples;
 use crate::images::shares::has_share;
 use crate::stream::block::{Address, Block, Encoding, MAX_BLOCK_BYTES};
 use crate::stream::blocks::{ClassOrder, SampleRun};
+use crate::stream::indexing::FooterOptions;
 use crate::stream::{Blocks, INFO_FILE, Stream};
 
 /// With fewer, a share of whole shards can be far from the requested size.
@@ -29,6 +30,7 @@ impl TaskDataset {
         // A sample gets the windows of the whole split.
         let default_mb = self
             .sampled_bytes()
+            .filter(|_| self.is_in_tar_shards())
             .map(|(total, _)| Blocks::default_shuffle_mb(total as u64));
         let shuffle_mb = spec.shuffle_mb.or(default_mb);
         let blocks = match &self.samples.by_shard {
@@ -98,12 +100,15 @@ impl TaskDataset {
     /// Whether the workers of a job with `spec` hold an entry for each sample in memory.
     #[must_use]
     pub fn needs_sample_list(&self, spec: &ImagesSpec) -> bool {
-        selects_samples(spec) || !self.is_in_tar_shards()
+        selects_samples(spec) || !(self.is_in_tar_shards() || self.has_deferred_labels())
     }
 
     /// Whether `data.lazy_index` can be recommended for this training split.
     #[must_use]
     pub fn suits_lazy_index(&self, spec: &ImagesSpec) -> bool {
+        if matches!(self.first_encoding(), Some(Encoding::Parquet(_))) {
+            return self.samples.labels_are_classes && FooterOptions::from_spec(spec).is_some();
+        }
         let shards = self.samples.images.archives().count();
         self.is_in_tar_shards()
             && (!has_share(spec) || shards >= MIN_SHARDS_FOR_SHARES)
@@ -127,14 +132,19 @@ impl TaskDataset {
     }
 
     fn is_in_tar_shards(&self) -> bool {
+        self.first_encoding()
+            .is_some_and(|encoding| match encoding {
+                Encoding::Plain | Encoding::Tar { .. } | Encoding::TarPart(_) => true,
+                Encoding::Loose | Encoding::Parquet(_) | Encoding::RowGroup { .. } => false,
+            })
+    }
+
+    fn first_encoding(&self) -> Option<Encoding> {
         if self.samples.len() == 0 {
-            return false;
+            return None;
         }
-        let image = self.address(0).ok().flatten();
-        image.is_some_and(|image| match image.block.encoding {
-            Encoding::Plain | Encoding::Tar { .. } | Encoding::TarPart(_) => true,
-            Encoding::Loose | Encoding::Parquet(_) => false,
-        })
+        let image = self.address(0).ok().flatten()?;
+        Some(image.block.encoding)
     }
 
     #[must_use]
@@ -167,7 +177,7 @@ impl TaskDataset {
 
     /// The blocks with a sample's image and masks. Errors are left to the read of the sample.
     pub(crate) fn blocks_of(&self, index: usize) -> impl Iterator<Item = Block> {
-        // Tar shards have no masks.
+        // Such shards have no masks.
         let cells = match self.samples.by_shard {
             Some(_) => &[],
             None => self.samples.cells(index),
@@ -211,8 +221,13 @@ impl TaskDataset {
             let number: Option<usize> = strip_zero_fraction(&label).parse().ok();
             number.and_then(|number| classes.get(number).copied()).ok_or_else(|| {
                 let (label, count) = (quote_truncated(&label), classes.len());
+                let cure = if self.is_in_tar_shards() {
+                    format!("correct classes.txt or model.classes, or delete {INFO_FILE}")
+                } else {
+                    "leave out data.lazy_index".to_owned()
+                };
                 unusable(&path, format!(
-                    "its label {label} is not a number below {count}; correct classes.txt or model.classes, or delete {INFO_FILE} so that all labels are read first"
+                    "its label {label} is not a number below {count}; {cure} so that all labels are read first"
                 ))
             })
         };

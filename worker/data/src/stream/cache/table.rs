@@ -99,7 +99,9 @@ fn max_bytes_in_flight(block: &Block) -> u64 {
         Encoding::Tar { .. } | Encoding::TarPart(_) => length(&block.bytes)
             .saturating_mul(2)
             .clamp(MAX_SMALL_SHARD_BYTES_IN_FLIGHT, MAX_BYTES_IN_FLIGHT),
-        Encoding::Loose | Encoding::Plain | Encoding::Parquet(_) => MAX_BYTES_IN_FLIGHT,
+        Encoding::Loose | Encoding::Plain | Encoding::Parquet(_) | Encoding::RowGroup { .. } => {
+            MAX_BYTES_IN_FLIGHT
+        }
     }
 }
 

@@ -21,7 +21,7 @@ use crate::stream::shard_index::ShardIndex;
 
 /// A tar shard has headers everywhere, while a Parquet file's labels are short runs between images.
 const TAR_REQUEST_BYTES: u64 = 8 << 20;
-const PARQUET_REQUEST_BYTES: u64 = 8 << 10;
+pub(super) const PARQUET_REQUEST_BYTES: u64 = 8 << 10;
 
 /// What one node asks another to do about a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

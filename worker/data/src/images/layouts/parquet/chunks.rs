@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parquet::basic::{Compression, GzipLevel, Type, ZstdLevel};
-use parquet::column::reader::get_column_reader;
+use parquet::column::reader::{ColumnReader, get_column_reader};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::ColumnChunkMetaData;
 use parquet::file::reader::{ChunkReader, Length, SerializedPageReader};
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::limited::{Budget, LimitedPages};
+use super::rows::read_chunk;
 use super::{ColumnTypes, Table, UNSUPPORTED_CODEC, catch_reader_panic, for_each_value};
 use crate::files::Files;
 use crate::images::error::{ImagesError, unusable};
@@ -42,7 +43,7 @@ pub(crate) struct ImageChunk {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ChunkFormat {
-    rows: usize,
+    pub(crate) rows: usize,
     codec: Codec,
     non_null_level: i16,
 }
@@ -85,27 +86,23 @@ pub(crate) fn index(
 impl Table {
     fn chunks(&self, column: usize) -> Result<Vec<ImageChunk>, ImagesError> {
         let (mut chunks, mut first_row) = (Vec::new(), 0);
-        let non_null_level = self.schema().column(column).max_def_level();
         for group in self.reader.metadata().row_groups() {
             let chunk = group.column(column);
-            let rows = chunk.num_values() as usize;
-            let codec = Codec::from_compression(chunk.compression());
-            let codec = codec.ok_or_else(|| self.error(UNSUPPORTED_CODEC))?;
-            let (start, length) = chunk.byte_range();
-            let format = ChunkFormat {
-                rows,
-                codec,
-                non_null_level,
-            };
+            let format = ChunkFormat::new(chunk).ok_or_else(|| self.error(UNSUPPORTED_CODEC))?;
             chunks.push(ImageChunk {
                 first_row,
-                bytes: start..start + length,
+                bytes: byte_range(chunk),
                 format,
             });
-            first_row += rows;
+            first_row += format.rows;
         }
         Ok(chunks)
     }
+}
+
+pub(super) fn byte_range(chunk: &ColumnChunkMetaData) -> Range<u64> {
+    let (start, length) = chunk.byte_range();
+    start..start + length
 }
 
 impl Codec {
@@ -134,6 +131,15 @@ impl Codec {
 }
 
 impl ChunkFormat {
+    /// `None` if the chunk's compression is not supported.
+    pub(super) fn new(chunk: &ColumnChunkMetaData) -> Option<Self> {
+        Some(Self {
+            rows: chunk.num_values() as usize,
+            codec: Codec::from_compression(chunk.compression())?,
+            non_null_level: chunk.column_descr().max_def_level(),
+        })
+    }
+
     /// Returns an item for each row, which is empty for a null.
     pub(crate) fn decode(self, path: &Path, bytes: Vec<u8>) -> Result<DecodedBlock, ImagesError> {
         catch_reader_panic(path, || {
@@ -142,13 +148,23 @@ impl ChunkFormat {
         })
     }
 
-    fn try_decode(self, bytes: Bytes) -> Result<DecodedBlock, ParquetError> {
-        let leaf = Schema::primitive_type_builder("image", Type::BYTE_ARRAY).build()?;
+    /// Returns each row's value as text.
+    pub(super) fn decode_texts(
+        self,
+        bytes: Bytes,
+        value_type: Type,
+    ) -> Result<Vec<Option<String>>, ParquetError> {
+        let reader = self.reader(bytes, value_type)?;
+        read_chunk(reader, self.non_null_level, self.rows)
+    }
+
+    fn reader(self, bytes: Bytes, value_type: Type) -> Result<ColumnReader, ParquetError> {
+        let leaf = Schema::primitive_type_builder("values", value_type).build()?;
         let column = Arc::new(ColumnDescriptor::new(
             leaf.into(),
             self.non_null_level,
             0,
-            "image".into(),
+            "values".into(),
         ));
         let metadata = ColumnChunkMetaData::builder(Arc::clone(&column))
             .set_compression(self.codec.compression())
@@ -157,9 +173,13 @@ impl ChunkFormat {
         let budget = Budget::for_compressed(bytes.len() as u64);
         let pages = SerializedPageReader::new(Arc::new(bytes), &metadata, self.rows, None)?;
         let pages = LimitedPages::new(Box::new(pages), budget);
+        Ok(get_column_reader(column, Box::new(pages)))
+    }
+
+    fn try_decode(self, bytes: Bytes) -> Result<DecodedBlock, ParquetError> {
         let mut decoded = DecodedBlock::default();
         for_each_value(
-            get_column_reader(column, Box::new(pages)),
+            self.reader(bytes, Type::BYTE_ARRAY)?,
             self.non_null_level,
             &mut |image| {
                 decoded.push(image.unwrap_or_default());

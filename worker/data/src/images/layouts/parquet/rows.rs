@@ -90,7 +90,7 @@ impl Table {
     }
 
     /// Validates the counts in the footer, since memory is allocated based on them.
-    fn check_counts(&self) -> Result<(), ImagesError> {
+    pub(super) fn check_counts(&self) -> Result<(), ImagesError> {
         let (rows, bytes) = (self.row_count(), self.bytes);
         if rows > MAX_VALUES {
             return Err(self.error(format!(
@@ -172,8 +172,9 @@ impl Table {
         let (mut values, non_null_level) = (Vec::new(), schema.column(column).max_def_level());
         for group in 0..self.reader.num_row_groups() {
             let group = self.reader.get_row_group(group);
-            let read = group
-                .and_then(|group| read_chunk(group.get_column_reader(column)?, non_null_level));
+            let read = group.and_then(|group| {
+                read_chunk(group.get_column_reader(column)?, non_null_level, MAX_VALUES)
+            });
             values.extend(read.map_err(|error| self.error(error))?);
         }
         Ok(values)
@@ -181,10 +182,11 @@ impl Table {
 }
 
 /// Reads one column chunk as strings. A row is null unless its definition level is
-/// `non_null_level`.
-fn read_chunk(
+/// `non_null_level`. Stops soon after `max_rows`.
+pub(super) fn read_chunk(
     reader: ColumnReader,
     non_null_level: i16,
+    max_rows: usize,
 ) -> Result<Vec<Option<String>>, ParquetError> {
     macro_rules! texts {
         ($reader:ident, $text:expr) => {{
@@ -193,7 +195,7 @@ fn read_chunk(
                 let (mut levels, mut values) = (Vec::new(), Vec::new());
                 let read =
                     $reader.read_records(VALUE_BATCH_SIZE, Some(&mut levels), None, &mut values)?;
-                if read.0 == 0 || texts.len() > MAX_VALUES {
+                if read.0 == 0 || texts.len() > max_rows {
                     break Ok(texts);
                 }
                 levels.resize(read.0, non_null_level);

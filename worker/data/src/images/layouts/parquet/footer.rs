@@ -1,0 +1,130 @@
+//! Indexes a Parquet file of images and class numbers by its footer alone, for `data.lazy_index`.
+//! The labels of a row group are then fetched with its images.
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+use convoy_common::limits::MAX_CLASSES;
+use parquet::basic::Type;
+use parquet::file::statistics::Statistics;
+use serde::{Deserialize, Serialize};
+
+use super::chunks::byte_range;
+use super::row_groups::{LabelChunk, RowGroups};
+use super::{ChunkFormat, Table, catch_reader_panic};
+use crate::files::Files;
+use crate::images::error::ImagesError;
+use crate::images::sheet::{LABEL_COLUMNS, column_name};
+use crate::stream::range_reader::RangeReader;
+
+/// What a job pins of such a file.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FooterIndex {
+    pub(crate) columns: Columns,
+    lowest_label: u32,
+    pub(crate) groups: RowGroups,
+}
+
+/// Must be the same in all files of a split. Names are normalised by [`column_name`].
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Columns {
+    pub(super) names: Vec<String>,
+    pub(crate) image: String,
+    pub(super) label: String,
+    /// Empty unless the file has Hugging Face's metadata.
+    pub(super) class_names: Vec<String>,
+}
+
+impl FooterIndex {
+    /// `None` unless the footer shows that each row has one image and a class number. Without
+    /// `label_column`, that column must have a conventional name.
+    pub(crate) fn read(
+        files: &Files,
+        reader: RangeReader,
+        path: &Path,
+        label_column: Option<&str>,
+    ) -> Result<Option<Self>, ImagesError> {
+        catch_reader_panic(path, || {
+            let table = Table::new(files, reader, path)?;
+            table.check_counts()?;
+            Ok(table.footer_index(label_column))
+        })
+    }
+
+    /// Whether the file shows that the labels of its split are class indexes, and not names.
+    pub(crate) fn has_class_indexes(&self) -> bool {
+        self.lowest_label == 0 || !self.columns.class_names.is_empty()
+    }
+}
+
+impl Table {
+    fn footer_index(&self, label_column: Option<&str>) -> Option<FooterIndex> {
+        let [image_leaf] = self.image_columns[..] else {
+            return None;
+        };
+        let columns = self.columns(label_column)?;
+        let label_leaf = self.schema().columns().iter().position(|leaf| {
+            leaf.max_rep_level() == 0 && column_name(&leaf.path().string()) == columns.label
+        })?;
+        let mut lowest_label = u32::MAX;
+        let mut groups = RowGroups::new(self.bytes);
+        for group in self.reader.metadata().row_groups() {
+            let images = group.column(image_leaf);
+            let labels = group.column(label_leaf);
+            let null_images = images.statistics().and_then(Statistics::null_count_opt);
+            if null_images.unwrap_or(0) > 0 || images.num_values() != labels.num_values() {
+                return None;
+            }
+            if images.num_values() == 0 {
+                continue;
+            }
+            let range = label_range(labels.statistics()?)?;
+            lowest_label = lowest_label.min(*range.start());
+            groups.classes = groups.classes.max(range.end() + 1);
+            let label_bytes = byte_range(labels);
+            let labels = LabelChunk {
+                start: label_bytes.start,
+                end: label_bytes.end,
+                format: ChunkFormat::new(labels)?,
+                has_64_bits: labels.column_type() == Type::INT64,
+            };
+            groups.push(byte_range(images), ChunkFormat::new(images)?, labels);
+        }
+        let named_classes = columns.class_names.len();
+        let has_unnamed_label = (1..groups.classes as usize).contains(&named_classes);
+        (groups.is_consistent() && !has_unnamed_label).then_some(FooterIndex {
+            columns,
+            lowest_label,
+            groups,
+        })
+    }
+
+    fn columns(&self, label_column: Option<&str>) -> Option<Columns> {
+        let fields = self.schema().root_schema().get_fields().iter();
+        let names = Vec::from_iter(fields.map(|field| column_name(field.name())));
+        let is_present = |wanted: &&str| names.iter().any(|name| name == wanted);
+        let conventional = LABEL_COLUMNS.into_iter().find(is_present);
+        let label = column_name(label_column.or(conventional)?);
+        let mut types = self.types();
+        let class_names = types.class_names.remove(&label);
+        Some(Columns {
+            names,
+            image: types.images.pop()?,
+            label,
+            class_names: class_names.unwrap_or_default(),
+        })
+    }
+}
+
+/// `None` unless all values are class indexes.
+fn label_range(statistics: &Statistics) -> Option<RangeInclusive<u32>> {
+    let (lowest, highest) = if let Statistics::Int32(values) = statistics {
+        (i64::from(*values.min_opt()?), i64::from(*values.max_opt()?))
+    } else if let Statistics::Int64(values) = statistics {
+        (*values.min_opt()?, *values.max_opt()?)
+    } else {
+        return None;
+    };
+    let range = u32::try_from(lowest).ok()?..=u32::try_from(highest).ok()?;
+    (statistics.null_count_opt() == Some(0) && *range.end() < MAX_CLASSES).then_some(range)
+}

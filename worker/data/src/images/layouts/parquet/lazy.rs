@@ -1,0 +1,94 @@
+//! Reads a split whose Parquet files were indexed by their footers. They give an image and a class
+//! for each sample, so they are read like counted tar shards.
+
+use std::path::{Path, PathBuf};
+
+use convoy_common::task::{Field, FieldKind};
+
+use super::footer::Columns;
+use crate::images::error::{ImagesError, unusable};
+use crate::images::layouts::table::splits::has_split_name;
+use crate::images::layouts::{SplitRequest, field_aliases, webdataset};
+use crate::images::samples::SampleList;
+use crate::stream::shard_index::ShardIndex;
+
+/// `None` if the files have a full index.
+pub(super) fn read(
+    request: &SplitRequest<'_>,
+    tables: &[PathBuf],
+) -> Result<Option<SampleList>, ImagesError> {
+    let Some(columns) = common_columns(request, tables)? else {
+        return Ok(None);
+    };
+    let is_lacking = |field: &&Field| !provides(&columns, field, request);
+    if let Some(field) = request.task.fields().find(is_lacking) {
+        let reason = format!(
+            "the network takes {:?}, and data.lazy_index reads only the images and the classes in the column {:?}; leave that key out",
+            field.name, columns.label
+        );
+        return Err(unusable(request.path, reason));
+    }
+    if request.task.without_image {
+        let reason = "the network takes no images, so leave out data.lazy_index";
+        return Err(unusable(request.path, reason));
+    }
+    if let Some(name) = columns.names.iter().find(|name| has_split_name(name)) {
+        request.files.audit.warn(format!(
+            "the column {name:?} may name splits and is not used; data.labels.split_column selects rows by it"
+        ));
+    }
+    let mut list = webdataset::read_shards(request, tables)?;
+    list.class_names = columns.class_names;
+    Ok(Some(list))
+}
+
+pub(super) fn mixed_files_error(table: &Path) -> ImagesError {
+    let reason = "data.lazy_index needs the layout \"parquet\", and splits with files of their own, the same columns and class numbers from 0; leave that key out";
+    unusable(table, reason)
+}
+
+fn common_columns(
+    request: &SplitRequest<'_>,
+    tables: &[PathBuf],
+) -> Result<Option<Columns>, ImagesError> {
+    let stream = request.files.streamed.as_ref();
+    let Some(stream) = stream.filter(|_| request.spec.lazy_index) else {
+        return Ok(None);
+    };
+    let mut common = None;
+    // A check may have left out the files that show it.
+    let mut has_class_indexes = request.files.is_sampled();
+    for table in tables {
+        request.files.progress().advance(0)?;
+        request.files.audit.mark_used(table);
+        match stream.read_index(table)? {
+            ShardIndex::Footer(index) => {
+                has_class_indexes |= index.has_class_indexes();
+                if *common.get_or_insert_with(|| index.columns.clone()) != index.columns {
+                    return Err(mixed_files_error(table));
+                }
+            }
+            // A check has left this file out.
+            ShardIndex::Tar(tar) if tar.images.is_empty() => {}
+            ShardIndex::Parquet(_)
+            | ShardIndex::Tar(_)
+            | ShardIndex::Counted(_)
+            | ShardIndex::Divided(_) => return Ok(None),
+        }
+    }
+    if !has_class_indexes {
+        return Err(mixed_files_error(request.path));
+    }
+    Ok(common)
+}
+
+/// Whether a full index would fill `field` from the image or the label column.
+fn provides(columns: &Columns, field: &Field, request: &SplitRequest<'_>) -> bool {
+    if field.kind != FieldKind::Class {
+        return field.kind == FieldKind::View;
+    }
+    let is_named_by_spec = !request.spec.labels.columns.is_empty();
+    let aliases = field_aliases(field, request.task);
+    let found = aliases.iter().find(|name| columns.names.contains(name));
+    is_named_by_spec || found == Some(&columns.label)
+}
