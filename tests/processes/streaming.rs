@@ -8,7 +8,7 @@ use std::sync::Arc;
 use convoy_data::images::layouts::webdataset::append;
 use convoy_data::stream::{ExistingIndexes, write_index_file, write_indexes};
 use convoy_stores::Environment;
-use convoy_stores::mock::{MockBucket, Outage};
+use convoy_stores::mock::{MockBucket, Outage, WriteFault};
 use harness::{Run, SIDE, Site, TestBench, eventually, signal};
 use serde_json::Value;
 
@@ -353,6 +353,34 @@ fn new_machine_continues_with_the_index_in_the_bucket_and_ignores_added_shards()
 #[ignore = "starts the workers three times"]
 fn long_new_machine_ignores_shards_that_were_added_to_downloaded_data() {
     assert_added_shard_is_ignored(false);
+}
+
+#[test]
+#[ignore = "starts the workers twice"]
+fn long_job_whose_nodes_were_all_replaced_ignores_shards_that_were_added_to_downloaded_data() {
+    let mut site = Site::start(&["a"]);
+    let bucket = MockBucket::start();
+    write_job(&site.laptop(), &bucket);
+    let submit = "submit job.toml --workers 1 --set training.epochs=10000 --set data.stream=false \
+                  --set training.global_batch=60 --set checkpoints.folder=s3://data/runs";
+    let has_object = |part: &str| bucket.keys().iter().any(|key| key.contains(part));
+    bucket.set_write_fault("manifest.json", Some(WriteFault::StoresNothing));
+    site.convoy(submit).unwrap();
+    eventually("the list precedes the first checkpoint", || {
+        has_object("/data-list") && has_object("/began-")
+    });
+    bucket.set_write_fault("", None);
+    site.convoy(&format!("pause {JOB}")).unwrap();
+    let paused = site.wait_for_job(JOB, "the upload of its last step", |job| {
+        job["state"] == "paused" && job["unsaved"]["steps"] == 0
+    });
+    site.kill("a");
+    bucket.put("train-new.tar", b"half an upload".into());
+    site.add_nodes(&["b"], &[]);
+    site.convoy(&format!("resume {JOB}")).unwrap();
+    site.wait_for_job(JOB, "training on the new node", |job| {
+        job["generation"] != paused["generation"] && job["workers_training"] == 1
+    });
 }
 
 fn assert_added_shard_is_ignored(is_streamed: bool) {

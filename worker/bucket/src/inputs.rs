@@ -101,16 +101,9 @@ impl CheckpointBucket {
         Ok(())
     }
 
-    /// The file list of the training that began at this time, if one of `folders` has it.
-    pub fn read_data_list(
-        &self,
-        folders: &[JobFolder],
-        began_unix_ms: u64,
-    ) -> anyhow::Result<Option<FileList>> {
-        let mut related = folders
-            .iter()
-            .filter(|folder| folder.began_unix_ms == Some(began_unix_ms));
-        let Some(file) = related.find_map(|folder| folder.data_list.as_ref()) else {
+    /// The file list of a job's data, if its `folder` has it.
+    pub fn read_data_list(&self, folder: &JobFolder) -> anyhow::Result<Option<FileList>> {
+        let Some(file) = &folder.data_list else {
             return Ok(None);
         };
         let damaged = || format!("{} is damaged; delete it", self.address_of(&file.name));

@@ -126,7 +126,11 @@ impl CheckpointBucket {
 
     /// The objects in the folder of one job.
     pub fn folder(&self, name: &str) -> anyhow::Result<JobFolder> {
-        Ok(self.list(&format!("{name}/"))?.pop().unwrap_or_default())
+        let listed = self.list(&format!("{name}/"))?.pop();
+        Ok(JobFolder {
+            name: name.to_owned(),
+            ..listed.unwrap_or_default()
+        })
     }
 
     fn put(&self, name: &str, mut bytes: &[u8]) -> anyhow::Result<()> {

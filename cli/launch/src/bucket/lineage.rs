@@ -116,13 +116,13 @@ fn newer_objects_warning(job: &StoredJob, spec: &JobSpec) -> Option<String> {
     // The nodes may have other credentials.
     let objects = data.objects_written_after(began).ok()?;
     let effect = if job.record.inputs.contains_key(&InputKind::Data) {
-        "Added objects are ignored. If one that the job uses has a new ETag, it fails."
+        "Added objects are ignored, and need no action. A replaced one fails the job."
     } else {
-        "The job fails if they are new or have new ETags."
+        "They may fail the job."
     };
     (!objects.is_empty()).then(|| {
         format!(
-            "warning: objects of the data were written after the job began: {}. {effect} `convoy fork {}` continues with the current data if they have as many samples; otherwise start a new job with model.init",
+            "warning: objects of the data were written after the job began: {}. {effect} In that case, `convoy fork {}` continues with the current data if they have as many samples; otherwise start a new job with model.init",
             short_list(&objects),
             job.address
         )

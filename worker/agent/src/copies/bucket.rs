@@ -55,7 +55,10 @@ fn try_sync(
     if kept.is_empty() {
         bucket.probe()?;
     }
+    let pins = parse_pins(&order.inputs)?;
     if let Some(manifest) = order.checkpoint {
+        let began = order.began_unix_ms;
+        prepare_for_successor(&bucket, &folder, &spec, &pins, began, &context.store)?;
         let manifest = parse_manifest(*manifest)?;
         let root = checkpoints_claim(&spec.checkpoints.folder, &job, owner).find()?;
         let local = root.map(|root| checkpoint_folder(&root, &job, manifest.step));
@@ -78,14 +81,9 @@ fn try_sync(
     let folders = bucket.list_same_name(&job)?;
     // Without a checkpoint there is nothing to continue, and the job should leave nothing behind.
     let has_own_checkpoint = |own: &&JobFolder| own.name == folder && own.last_step().is_some();
-    if let Some(own) = folders.iter().find(has_own_checkpoint) {
-        if let Some(unix_ms) = order.began_unix_ms {
-            bucket.mark_began(own, unix_ms)?;
-        }
-        if !own.has_final_model() {
-            let pins = parse_pins(&order.inputs)?;
-            upload_inputs(&bucket, own, &spec, pins, &context.store, cancellation)?;
-        }
+    let own = folders.iter().find(has_own_checkpoint);
+    if let Some(own) = own.filter(|own| !own.has_final_model()) {
+        upload_inputs(&bucket, own, &spec, pins, &context.store, cancellation)?;
     }
     Ok(v1::BucketSynced {
         failure: None,
@@ -93,6 +91,27 @@ fn try_sync(
         uploaded,
         related_jobs: related_jobs(&bucket, &folders, &folder, order.began_unix_ms),
     })
+}
+
+/// Writes what a successor needs to train on the same objects. That must precede the first
+/// checkpoint, from which the job can be continued at once.
+fn prepare_for_successor(
+    bucket: &CheckpointBucket,
+    folder: &str,
+    spec: &JobSpec,
+    pins: &Pins,
+    began_unix_ms: Option<u64>,
+    store: &Store,
+) -> anyhow::Result<()> {
+    let folder = &bucket.folder(folder)?;
+    if let Some(unix_ms) = began_unix_ms {
+        bucket.mark_began(folder, unix_ms)?;
+    }
+    if let Some(id) = pins.get(&InputKind::Data).filter(|_| keeps_data_list(spec)) {
+        let uploaded = bucket.upload_data_list(folder, *id, store);
+        uploaded.context("cannot upload the list of the data")?;
+    }
+    Ok(())
 }
 
 fn upload_inputs(
@@ -103,10 +122,6 @@ fn upload_inputs(
     store: &Store,
     cancellation: &Cancellation,
 ) -> anyhow::Result<()> {
-    if let Some(id) = pins.get(&InputKind::Data).filter(|_| keeps_data_list(spec)) {
-        let uploaded = bucket.upload_data_list(folder, *id, store);
-        uploaded.context("cannot upload the list of the data")?;
-    }
     pins.retain(|kind, _| keeps_input(spec, *kind));
     for (kind, id) in pins {
         let uploaded = bucket.upload_input(folder, kind, id, store, cancellation);

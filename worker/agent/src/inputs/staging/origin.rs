@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use convoy_bucket::{CheckpointBucket, keeps_data_list, keeps_input};
+use convoy_bucket::{CheckpointBucket, JobFolder, keeps_data_list, keeps_input};
 use convoy_client::inputs::run_on_thread;
-use convoy_common::inputs::{Digest, InputKind};
+use convoy_common::inputs::{Digest, InputKind, JobInputOrder};
 use convoy_data::DataError;
 use convoy_inputs::FileList;
 
@@ -23,11 +23,8 @@ impl Stager<'_> {
             peers: self.inputs.index_peers(&order, &json, progress),
             earlier_list: None,
         };
-        if let Some(began_unix_ms) = order.continued_training_unix_ms
-            && kind == InputKind::Data
-            && keeps_data_list(self.spec)
-        {
-            listing.earlier_list = self.earlier_data_list(began_unix_ms).await?;
+        if kind == InputKind::Data && keeps_data_list(self.spec) {
+            listing.earlier_list = self.earlier_data_list(&order).await?;
         }
         let claim = self
             .inputs
@@ -38,14 +35,48 @@ impl Stager<'_> {
         Ok(id)
     }
 
-    /// The file list of the training that this job continues, if its bucket has it.
-    async fn earlier_data_list(&self, began_unix_ms: u64) -> anyhow::Result<Option<FileList>> {
+    /// The file list of the training that this job continues, or its own if it has trained. `None`
+    /// unless its bucket has that.
+    async fn earlier_data_list(&self, order: &JobInputOrder) -> anyhow::Result<Option<FileList>> {
+        if let Some(unix_ms) = order.continued_training_unix_ms {
+            let is_related = move |folder: &JobFolder| folder.began_unix_ms == Some(unix_ms);
+            return self.find_data_list(is_related, None).await;
+        }
+        if !order.has_trained {
+            return Ok(None);
+        }
+        // Jobs of other clusters may have the same id, so the list must be the pinned one.
+        let Some(pinned) = order.pins.get(&InputKind::Data) else {
+            return Ok(None);
+        };
+        let prefix = format!("{}.", self.job);
+        let has_same_id = move |folder: &JobFolder| folder.name.starts_with(&prefix);
+        let found = self.find_data_list(has_same_id, Some(*pinned)).await;
+        Ok(found.unwrap_or_else(|error| {
+            tracing::warn!(job = %self.job, "cannot read the list of the data: {error:#}");
+            None
+        }))
+    }
+
+    async fn find_data_list(
+        &self,
+        is_candidate: impl Fn(&JobFolder) -> bool + Send + 'static,
+        required_id: Option<Digest>,
+    ) -> anyhow::Result<Option<FileList>> {
         self.check_bucket_access()?;
         let spec = self.spec.clone();
         let job = self.job.clone();
         let download = move || {
             let bucket = CheckpointBucket::for_spec(&spec)?;
-            bucket.read_data_list(&bucket.list_same_name(&job)?, began_unix_ms)
+            let folders = bucket.list_same_name(&job)?;
+            for folder in folders.into_iter().filter(is_candidate) {
+                if let Some(list) = bucket.read_data_list(&folder)?
+                    && required_id.is_none_or(|id| id == list.id())
+                {
+                    return Ok(Some(list));
+                }
+            }
+            anyhow::Ok(None)
         };
         run_on_thread(download).await
     }
