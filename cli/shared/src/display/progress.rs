@@ -144,17 +144,20 @@ fn time_left(progress: &v1::Progress) -> Option<Duration> {
         return None;
     }
     let elapsed_s = progress.step_seconds + progress.other_seconds;
-    let timed = timed_steps(progress, steps).unwrap_or(steps as f64);
-    Duration::try_from_secs_f64(elapsed_s * (total - steps) as f64 / timed).ok()
+    let overhead = Some(elapsed_s / progress.step_seconds).filter(|factor| factor.is_finite());
+    let per_step_s = match paced_step_s(progress, steps) {
+        Some(step_s) => step_s * overhead.unwrap_or(1.0),
+        None => elapsed_s / steps as f64,
+    };
+    Duration::try_from_secs_f64(per_step_s * (total - steps) as f64).ok()
 }
 
-/// How many of `steps` the measured time covers. Steps before a fork or a restored checkpoint were
-/// not timed.
-fn timed_steps(progress: &v1::Progress, steps: u64) -> Option<f64> {
+/// The time of a step by the job's account. A worker's own times don't cover the steps before a
+/// fork or a restored checkpoint.
+fn paced_step_s(progress: &v1::Progress, steps: u64) -> Option<f64> {
     let time = progress.time.as_ref()?;
-    // Multiply the measured time by the speed to get samples, and convert those to steps.
-    let samples = time.steps_us as f64 * time.pace_samples as f64 / time.pace_steps_us as f64;
-    Some(samples * steps as f64 / progress.samples as f64).filter(|timed| timed.is_normal())
+    let sample_s = time.pace_steps_us as f64 / 1e6 / time.pace_samples as f64;
+    Some(sample_s * progress.samples as f64 / steps as f64).filter(|step_s| step_s.is_normal())
 }
 
 #[cfg(test)]
@@ -245,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn time_left_of_a_fork_is_estimated_from_its_own_steps() {
+    fn time_left_of_a_fork_or_a_continued_job_is_estimated_from_its_pace() {
         let fork = v1::Progress {
             samples: 20_000,
             step_seconds: 10.0,
@@ -260,6 +263,14 @@ mod tests {
             ..progress(2_000)
         };
         assert_eq!(time_left(&fork), Some(Duration::from_secs(50)));
+        // The account of a continued job is older than its workers.
+        for step_seconds in [0.0, 0.5] {
+            let continued = v1::Progress {
+                step_seconds,
+                ..fork.clone()
+            };
+            assert_eq!(time_left(&continued), Some(Duration::from_secs(50)));
+        }
     }
 
     #[test]
