@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::Args;
 use convoy_cli::arguments::{ClusterFlags, DEFAULT_WORK_DIR};
+use convoy_cli::formatting::printable;
 use convoy_client::{ClientError, JobsClient};
 use convoy_common::bucket::is_bucket;
 use convoy_common::ids::{InvalidId, JobId};
@@ -128,7 +129,18 @@ impl JobLocator {
         match source {
             JobSource::Id(id) => self.with_job(id, action).await,
             JobSource::Bucket(address) => {
-                let job = convoy_launch::bucket::ListedJob::resolve(address)?.read()?;
+                let listed = convoy_launch::bucket::ListedJob::resolve(address)?;
+                let job = listed.read()?;
+                // The damaged record of another job must not hide this one.
+                if let Ok(furthest) = listed.read_furthest()
+                    && furthest.address != job.address
+                    && !job.record.is_finished
+                {
+                    eprint_line(format_args!(
+                        "note: the newest checkpoint of this training is in {}",
+                        printable(&furthest.address)
+                    ));
+                }
                 with_archive(job.open().await?, None, &job.record.id, action).await
             }
         }

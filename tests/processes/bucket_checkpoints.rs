@@ -84,6 +84,8 @@ fn new_machine_continues_in_mid_epoch_from_the_bucket_alone() {
     let third = machine();
     expect(&third, RUN, 0, "tiny-2 finished before");
     expect(&third, "describe s3://b/runs/tiny-2", 0, "finished");
+    let successor = "this training is in s3://b/runs/tiny-2.";
+    expect(&third, "describe s3://b/runs/tiny-1", 0, successor);
     expect(&third, "checkpoint ls s3://b/runs/tiny-2", 0, "-final");
     expect(&third, "metrics s3://b/runs/tiny-2 -f", 0, "test/accuracy");
     expect(&third, "rm s3://b/runs/tiny-1", 1, "--unfinished");
@@ -185,12 +187,19 @@ fn long_machine_without_any_file_continues_a_script_by_its_address() {
     second.expect(&resume, 1, &["add --trust"]);
     let changed = format!("{resume} --trust --set training.seed=5");
     second.expect(&changed, 1, &["convoy fork s3://b/runs/train-1"]);
-    second.expect(&format!("{resume} --trust"), 0, &["continues job train-1"]);
-    second.expect("audit train-2", 0, &["4 of 4 proven"]);
-    second.expect(&resume, 1, &["train-2", "has finished"]);
+    let paused = format!("{resume} --trust --pause-after-epoch 2");
+    second.expect(&paused, 0, &["continues job train-1"]);
+    take_objects(&bucket, |key| {
+        key.contains("train-2.") && key.contains("/input-")
+    });
+    fs::remove_dir_all(second.path(".convoy")).unwrap();
+    let inherited = ["continues job train-2", "that of the job before it is used"];
+    second.expect(&format!("{resume} --trust"), 0, &inherited);
+    second.expect("audit train-3", 0, &["4 of 4 proven"]);
+    second.expect(&resume, 1, &["train-3", "has finished"]);
     first.expect(&format!("{run} --resume"), 0, &[]);
     assert_eq!(
-        second.bench.weights("train-2"),
+        second.bench.weights("train-3"),
         first.bench.weights("train-1")
     );
 }

@@ -1,5 +1,6 @@
 //! `convoy describe`: prints a job's status, progress, checkpoints and workers.
 
+mod in_bucket;
 mod script_notes;
 
 use std::fmt::Write;
@@ -14,6 +15,7 @@ use convoy_cli::formatting::{
 };
 use convoy_cli::goodput;
 use convoy_cli::timestamps::{age, now_unix_ms, utc};
+use convoy_common::bucket::is_bucket;
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability_note;
 use convoy_common::scheduling::WorkerRange;
@@ -22,7 +24,7 @@ use convoy_status::{Checkpoint, Job, JobGpus, Progress, Ring, StepTimes, Straggl
 
 use super::block_on;
 use crate::arguments::{DescribeArguments, ListFormat};
-use crate::job_locator::LocatedJob;
+use crate::job_locator::{JobSource, LocatedJob};
 
 /// The table lists only the newest evaluations and checkpoints; JSON has all.
 const MAX_LISTED: usize = 5;
@@ -72,6 +74,9 @@ pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode
     notes.extend(convoy_cli::not_finite::warnings(&view.not_finite_steps));
     let early_stop = convoy_cli::early_stop::reason(&view);
     let mut job = Job::from(view);
+    if let JobSource::Bucket(address) = &arguments.job {
+        in_bucket::adapt(&mut job, address);
+    }
     match arguments.output {
         ListFormat::Table | ListFormat::Wide => {
             if let Some(early_stop) = early_stop {
@@ -263,6 +268,9 @@ fn format_times(job: &Job, now_unix_ms: u64) -> Option<String> {
 }
 
 fn format_location(copy: &convoy_status::Copy) -> String {
+    if is_bucket(&copy.folder) {
+        return printable(&copy.folder);
+    }
     printable(&format!("{} on node {}", copy.folder, copy.node))
 }
 

@@ -47,11 +47,32 @@ pub(super) fn read(
         let author = Author::from_bucket(address).with_flag(trust);
         check_author(&author, &listed, &stored, &spec)?;
     }
+    let warning = inherited_code_warning(&listed, &stored, &spec);
     Ok(SpecFile {
         spec,
         folder,
-        warning: None,
+        warning,
         stored: Some(stored),
+    })
+}
+
+/// A job that was lost before it had uploaded its code gets that of a predecessor.
+fn inherited_code_warning(
+    listed: &ListedJob,
+    stored: &StoredJob,
+    spec: &JobSpec,
+) -> Option<String> {
+    let address = &stored.address;
+    let mut folders = listed.folders().iter();
+    let own = folders.find(|folder| listed.bucket.address_of(&folder.name) == *address)?;
+    let is_inherited = keeps_input(spec, InputKind::Network)
+        && !stored.record.is_finished
+        && !own.pins().contains_key(&InputKind::Network);
+    is_inherited.then(|| {
+        format!(
+            "warning: {address} was lost before it had uploaded its {}, so that of the job before it is used; if you changed it in between, stop and use `convoy run SPEC --resume`",
+            InputKind::Network.noun(spec)
+        )
     })
 }
 

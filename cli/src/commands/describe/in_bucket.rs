@@ -1,0 +1,14 @@
+//! Describes a job of which only its record in a bucket is known.
+
+use convoy_status::{Job, JobState};
+
+/// Removes what only the job's cluster could know, and says how to continue it.
+pub(super) fn adapt(job: &mut Job, address: &str) {
+    job.inputs.clear();
+    job.unsaved = None;
+    if job.state == JobState::Paused {
+        job.reason = format!(
+            "it was unfinished at its last upload; unless it is still running, `convoy run {address} --resume` continues it"
+        );
+    }
+}
