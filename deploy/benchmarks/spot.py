@@ -189,12 +189,13 @@ def measure_losses(folder: Path, relay: Relay) -> None:
     steps = 1_500
     spec = script_spec(new_address(), steps, megabytes=50, interval=INTERVAL)
     undisturbed = Machine(folder, relay, script_spec("checkpoints", steps, megabytes=50))
-    undisturbed_run = undisturbed.start(RUN)
     generator = random.Random(0)
     notices = [True, False] * LOSSES
     machines = [Machine(folder, relay, spec) for _ in range(len(notices) + 1)]
     for machine, has_notice in zip(machines, notices, strict=False):
         lose_machine(machine, has_notice, after_s=generator.uniform(INTERVAL_S, 3 * INTERVAL_S))
+    # Before this, it would slow down the checkpoints whose delay is measured.
+    undisturbed_run = undisturbed.start(RUN)
     machines[-1].finish(machines[-1].start(RUN))
     for machine, successor, has_notice in zip(machines, machines[1:], notices, strict=False):
         continued = re.search(r"continues job \S+ after step (\d+)", successor.log.read_text())

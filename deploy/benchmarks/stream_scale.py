@@ -1,6 +1,6 @@
 """Very many samples in SeaweedFS, the S3 server in AWS_ENDPOINT_URL. Convoy's programs and `weed` must be on the PATH.
 
-upload: writes counted and indexed shards. Their objects share the content of a few real ones.
+upload: writes counted and indexed tar shards, and Parquet files. Their objects share the content of a few real ones.
 start: the time to the first step and the memory, for each set.
 """
 
@@ -13,30 +13,49 @@ import subprocess
 import tarfile
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import boto3
+import pyarrow
+import pyarrow.parquet
 from PIL import Image
 from stream_jobs import running_cluster
 
 BUCKET = "scale"
 SHARD_SAMPLES = 10_000
-# Each folder's number of shards, and whether they have index files besides their counts.
-FOLDERS = {f"{kind}-{shards}": (shards, kind == "indexed") for kind in ("counted", "indexed") for shards in (6, 10_000, 100_000)}
+GROUP_ROWS = 1_000
+ORIGINALS = 6
+# The objects of one shard, for each kind of folder.
+SUFFIXES = {"counted": [".tar"], "indexed": [".tar", ".tar.index"], "parquet": [".parquet"]}
+# Each folder's number of shards, and their suffixes.
+FOLDERS = {f"{kind}-{shards}": (shards, suffixes) for kind, suffixes in SUFFIXES.items() for shards in (6, 10_000, 100_000)}
+
+
+def make_samples(seed: int, images: int) -> Iterator[tuple[bytes, int]]:
+    generator = random.Random(seed)
+    for _ in range(images):
+        png = io.BytesIO()
+        Image.frombytes("L", (8, 8), generator.randbytes(64)).save(png, "PNG")
+        yield png.getvalue(), generator.randrange(10)
 
 
 def make_shard(seed: int, images: int) -> bytes:
-    generator = random.Random(seed)
     shard = io.BytesIO()
     with tarfile.open(fileobj=shard, mode="w") as archive:
-        for number in range(images):
-            png = io.BytesIO()
-            Image.frombytes("L", (8, 8), generator.randbytes(64)).save(png, "PNG")
-            for suffix, content in [("png", png.getvalue()), ("cls", b"%d" % generator.randrange(10))]:
+        for number, (png, label) in enumerate(make_samples(seed, images)):
+            for suffix, content in [("png", png), ("cls", b"%d" % label)]:
                 entry = tarfile.TarInfo(f"{seed}-{number:05}.{suffix}")
                 entry.size = len(content)
                 archive.addfile(entry, io.BytesIO(content))
     return shard.getvalue()
+
+
+def make_parquet(seed: int, images: int) -> bytes:
+    rows = [{"image": {"bytes": png}, "label": label} for png, label in make_samples(seed, images)]
+    file = io.BytesIO()
+    pyarrow.parquet.write_table(pyarrow.Table.from_pylist(rows), file, row_group_size=GROUP_ROWS)
+    return file.getvalue()
 
 
 def weed_shell(master: str, command: str) -> None:
@@ -74,17 +93,19 @@ def link_objects(master: str, originals: str, links: dict[str, str]) -> None:
 def upload(arguments: argparse.Namespace) -> None:
     store = boto3.client("s3")
     store.create_bucket(Bucket=BUCKET)
-    originals = [f"original-{seed}.tar" for seed in range(6)]
-    for seed, name in enumerate(originals):
-        store.put_object(Bucket=BUCKET, Key=f"originals/{name}", Body=make_shard(seed, SHARD_SAMPLES))
-    store.put_object(Bucket=BUCKET, Key="test/test-0.tar", Body=make_shard(len(originals), 1_000))
+    for suffix, make in {".tar": make_shard, ".parquet": make_parquet}.items():
+        for seed in range(ORIGINALS):
+            store.put_object(Bucket=BUCKET, Key=f"originals/original-{seed}{suffix}", Body=make(seed, SHARD_SAMPLES))
+        store.put_object(Bucket=BUCKET, Key=f"test/test-0{suffix}", Body=make(ORIGINALS, 1_000))
     subprocess.run(["convoy", "data", "index", f"s3://{BUCKET}/originals"], check=True)
     links = {}
-    for folder, (shards, is_indexed) in FOLDERS.items():
-        names = [f"train-{number:06}.tar" for number in range(shards)]
-        for number, name in enumerate(names):
-            for suffix in ("", ".index") if is_indexed else ("",):
-                links[f"{folder}/{name}{suffix}"] = originals[number % len(originals)] + suffix
+    for folder in arguments.folders or FOLDERS:
+        shards, suffixes = FOLDERS[folder]
+        stems = [f"train-{number:06}" for number in range(shards)]
+        for number, stem in enumerate(stems):
+            for suffix in suffixes:
+                links[f"{folder}/{stem}{suffix}"] = f"original-{number % ORIGINALS}{suffix}"
+        names = [stem + suffixes[0] for stem in stems]
         info = {"splits": {"train": {"filenames": names, "shard_lengths": [SHARD_SAMPLES] * shards}}}
         store.put_object(Bucket=BUCKET, Key=f"{folder}/_info.json", Body=json.dumps(info).encode())
     link_objects(arguments.master, "originals", links)
@@ -96,9 +117,10 @@ def peak_mb(pid: int) -> float:
 
 def start(arguments: argparse.Namespace) -> None:
     for folder in arguments.folders or FOLDERS:
+        shards, (suffix, *_) = FOLDERS[folder]
         with running_cluster(1) as cluster:
             data, started = f"s3://{BUCKET}", time.monotonic()
-            settings = f"--set data.train={data}/{folder}/train-*.tar --set data.test={data}/test/test-*.tar"
+            settings = f"--set data.train={data}/{folder}/train-*{suffix} --set data.test={data}/test/test-*{suffix}"
             if not arguments.full_index:
                 settings += " --set data.lazy_index=true"
             name = cluster.convoy(f"submit job.toml --workers 1 {settings}")
@@ -106,7 +128,7 @@ def start(arguments: argparse.Namespace) -> None:
             seconds = time.monotonic() - started
             job = cluster.wait_for_step(name, 200)
             worker, agent = peak_mb(job["workers"][0]["pid"]), peak_mb(cluster.processes[1].pid)
-            samples = FOLDERS[folder][0] * SHARD_SAMPLES
+            samples = shards * SHARD_SAMPLES
             print(f"{folder}, {samples:,} samples: first step after {seconds:.1f} s; peak of the worker {worker:.0f} MB, of the agent {agent:.0f} MB")
 
 
@@ -114,6 +136,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     commands = parser.add_subparsers(required=True)
     command = commands.add_parser("upload")
+    command.add_argument("folders", nargs="*")
     command.add_argument("--master", default="127.0.0.1:9333", help="the address of SeaweedFS's master")
     command.set_defaults(run=upload)
     command = commands.add_parser("start")
