@@ -108,30 +108,32 @@ where
     type Item = BatchRequest;
 
     fn next(&mut self) -> Option<BatchRequest> {
-        let mut reserved = Vec::new();
+        let mut update = Update::default();
         let limit = self.upcoming.len() + MAX_REQUESTS_PER_CALL;
         while self.upcoming.len() <= (self.steps_ahead * self.shards.len()).min(limit)
             && let Some(request) = self.requests.next()
         {
+            let reserved_before = update.reserved.len();
             let blocks = self.finder.needed(&request).into_iter();
             let blocks = blocks
-                .map(|block| self.add_use(block, &mut reserved))
+                .map(|block| self.add_use(block, &mut update.reserved))
                 .collect();
+            // An evaluation reads its blocks in order, so they can share requests.
+            if request.split != Split::Train {
+                let added = &update.reserved[reserved_before..];
+                update.expected.extend_from_slice(added);
+            }
             self.needed.push_back(blocks);
             self.shards.insert(request.shard);
             self.upcoming.push_back(request);
         }
         let has_finished_one = self.needed.len() >= self.upcoming.len() + self.depth;
         let request = self.upcoming.pop_front();
-        let mut update = Update {
-            reserved,
-            ..Update::default()
-        };
         if has_finished_one {
             update.released = self.finish_oldest();
             // Not sooner, since larger requests would delay the first batch.
             if let Some(request) = &request {
-                update.expected = self.newly_expected(request);
+                update.expected.append(&mut self.newly_expected(request));
             }
         }
         self.reservations.update(update);

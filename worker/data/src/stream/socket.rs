@@ -69,8 +69,8 @@ enum Request {
 pub(super) struct Update {
     pub(super) reserved: Vec<Block>,
     pub(super) released: Vec<Block>,
-    /// Blocks that will be reserved later in this epoch. They are fetched sooner only if that needs
-    /// no request of their own.
+    /// Blocks that are reserved now or later in this epoch. They are fetched sooner only if that
+    /// needs no request of their own.
     #[serde(default)]
     pub(super) expected: Vec<Block>,
 }

@@ -36,7 +36,7 @@ use super::{BlockServer, Blocks, IndexPeer, write_index_file};
 use crate::images::layouts::webdataset::append;
 use crate::{
     BatchMaker, DataError, DataSource, Dataset, Delivery, Files, Pipeline, SampleOrdering,
-    Transform, training_requests,
+    Transform, evaluation_requests, training_requests,
 };
 
 const CLASSES: usize = 4;
@@ -279,6 +279,30 @@ fn shuffled_shards_take_fewer_requests() {
     node.bucket.take_reads();
     assert_whole_epoch(node.train(&dataset, &[0, 1, 2, 3], 0, 100).unwrap(), mixed);
     assert!(node.bucket.take_reads().len() < SAMPLES / 7);
+}
+
+#[test]
+fn evaluation_of_sorted_shards_shares_requests_and_fetches_no_more_bytes() {
+    let node = Node::new(sorted);
+    let (dataset, _) = node.open(100);
+    node.bucket.take_reads();
+    let maker = || {
+        let transform = Transform::evaluation(dataset.shape(), &[], &[]).unwrap();
+        BatchMaker::new(Arc::clone(&dataset), transform, SampleOrdering::Sequential).unwrap()
+    };
+    let requests = evaluation_requests(SAMPLES as u64, 2, &[ShardIndex(1)], 50);
+    let pipeline = Pipeline::start_job(maker(), maker(), None, requests, 2, 3).unwrap();
+    let mut labels = Vec::new();
+    while let Some(batch) = pipeline.next() {
+        labels.extend(batch.unwrap().labels);
+    }
+    let expected = (SAMPLES / 2..SAMPLES).map(|sample| sorted(sample) as i64);
+    assert_eq!(labels, Vec::from_iter(expected));
+    let reads = node.bucket.take_reads();
+    // A reader may get ahead of the announcement of its blocks.
+    assert!(reads.len() < SAMPLES / 8, "{}", reads.len());
+    let bytes: u64 = reads.iter().map(|(_, range)| range.end - range.start).sum();
+    assert!(bytes as usize <= SHARDS / 2 * node.bucket.get("train-0.tar").unwrap().len());
 }
 
 #[test]
