@@ -116,7 +116,7 @@ fn index_warning(spec: &JobSpec, train: &TaskDataset) -> Option<String> {
         ));
     }
     (images.lazy_index && !train.has_deferred_labels()).then(|| {
-        "warning: data.lazy_index does not apply, so the whole index is read before the first step. It needs a class number from 0 for every sample, and no balance_classes, missing_values or numeric_labels. Tar shards also need the files of `convoy data index`, and Parquet files a data.test; docs/reference/streaming.md has all conditions".to_owned()
+        "warning: data.lazy_index does not apply, so the whole index is read before the first step. It needs a class number from 0 for every sample, and no balance_classes, missing_values or numeric_labels. Tar shards also need the files of `convoy data index` and model.classes, and Parquet files column statistics and a data.test; docs/reference/streaming.md has all conditions".to_owned()
     })
 }
 
