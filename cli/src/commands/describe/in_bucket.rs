@@ -8,7 +8,12 @@ pub(super) fn adapt(job: &mut Job, address: &str) {
     job.unsaved = None;
     if job.state == JobState::Paused {
         job.reason = format!(
-            "it was unfinished at its last upload; unless it is still running, `convoy run {address} --resume` continues it"
+            "it was unfinished at its last upload; unless it is still running, `convoy run {address} --resume --workers N` continues it"
         );
+        // The last report may be of another step than the checkpoint.
+        if let Some(progress) = &mut job.progress {
+            progress.loss = None;
+            progress.accuracy = None;
+        }
     }
 }
