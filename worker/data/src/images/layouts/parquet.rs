@@ -30,6 +30,7 @@ use parquet::file::reader::{ChunkReader, FileReader, SerializedFileReader};
 use serde_json::Value;
 use tar::Builder;
 
+use self::chunks::{require_rows, streamed_index};
 use self::limited::{Budget, LimitedFile};
 use super::{SplitRequest, table, webdataset};
 use crate::files::{Files, Subject};
@@ -200,23 +201,6 @@ pub(crate) fn parse_image_path(path: &Path) -> Option<(PathBuf, usize, usize)> {
         row.parse().ok()?,
         column.parse().ok()?,
     ))
-}
-
-/// The index that stands in for the file, if that is streamed.
-fn streamed_index(files: &Files, path: &Path) -> Result<Option<ShardIndex>, ImagesError> {
-    files.audit.mark_used(path);
-    let stream = files.streamed.as_ref();
-    stream.map(|stream| stream.index(path)).transpose()
-}
-
-fn require_rows(index: ShardIndex, path: &Path) -> Result<ParquetIndex, ImagesError> {
-    match index {
-        ShardIndex::Parquet(index) => Ok(index),
-        ShardIndex::Footer(_) => Err(lazy::mixed_files_error(path)),
-        ShardIndex::Tar(_) | ShardIndex::Counted(_) | ShardIndex::Divided(_) => {
-            Err(unusable(path, "it is not a Parquet file"))
-        }
-    }
 }
 
 /// Whether the file only refers to images instead of embedding them.

@@ -16,6 +16,7 @@ use parquet::schema::types::{ColumnDescriptor, Type as Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::lazy::mixed_files_error;
 use super::limited::{Budget, LimitedPages};
 use super::rows::read_chunk;
 use super::{ColumnTypes, Table, UNSUPPORTED_CODEC, catch_reader_panic, for_each_value};
@@ -23,6 +24,7 @@ use crate::files::Files;
 use crate::images::error::{ImagesError, unusable};
 use crate::stream::block::{DecodedBlock, MAX_BLOCK_BYTES};
 use crate::stream::range_reader::RangeReader;
+use crate::stream::shard_index::ShardIndex;
 
 /// A Parquet file without its images.
 #[derive(Serialize, Deserialize)]
@@ -81,6 +83,26 @@ pub(crate) fn index(
             image_chunks,
         })
     })
+}
+
+/// The index that stands in for the file, if that is streamed.
+pub(super) fn streamed_index(
+    files: &Files,
+    path: &Path,
+) -> Result<Option<ShardIndex>, ImagesError> {
+    files.audit.mark_used(path);
+    let stream = files.streamed.as_ref();
+    stream.map(|stream| stream.index(path)).transpose()
+}
+
+pub(super) fn require_rows(index: ShardIndex, path: &Path) -> Result<ParquetIndex, ImagesError> {
+    match index {
+        ShardIndex::Parquet(index) => Ok(index),
+        ShardIndex::Footer(_) => Err(mixed_files_error(path)),
+        ShardIndex::Tar(_) | ShardIndex::Counted(_) | ShardIndex::Divided(_) => {
+            Err(unusable(path, "it is not a Parquet file"))
+        }
+    }
 }
 
 impl Table {
