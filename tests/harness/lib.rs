@@ -148,6 +148,9 @@ pub fn spec(epochs: u32) -> String {
 pub fn convoy() -> Command {
     let mut command = interruptible(binary("convoy"));
     command.env("HF_HUB_OFFLINE", "1");
+    // Without credentials, it would ask a cloud's metadata service for them.
+    command.env("AWS_EC2_METADATA_DISABLED", "true");
+    command.env("NO_GCE_CHECK", "true");
     command
 }
 

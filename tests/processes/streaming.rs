@@ -392,6 +392,8 @@ fn assert_added_shard_is_ignored(is_streamed: bool) {
     let run_on = |bench: &TestBench, flags: &str| {
         let mut command = bench.command(&format!("{run}{flags} --set data.stream={is_streamed}"));
         command.env("CONVOY_CACHE", bench.folder.path().join("cache"));
+        // The command's own download does not use the spec's `[env]`.
+        command.envs(bucket.variables());
         let outcome = Run::start(command, bench.folder.path()).wait();
         assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     };

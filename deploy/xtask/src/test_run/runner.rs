@@ -116,6 +116,9 @@ fn test_command(run: &TestRun<'_>, selection: &Selection, program: &TestProgram)
         // Tests already run in parallel, so more OpenMP threads would only wait for each other.
         .env("OMP_NUM_THREADS", "1")
         .env("OMP_WAIT_POLICY", "passive")
+        // No program that a test starts may ask a cloud's metadata service for credentials.
+        .env("AWS_EC2_METADATA_DISABLED", "true")
+        .env("NO_GCE_CHECK", "true")
         .env("CONVOY_BIN_DIR", run.workspace.test_programs());
     for need in selection.needs() {
         need.configure(run.workspace, &mut command);
