@@ -236,8 +236,14 @@ impl Folder {
                 self.write(&name, json.as_bytes())?;
                 continue;
             };
-            let recorded = Info::parse(&existing).unwrap_or_default().into_counts();
-            let recorded = BTreeMap::from_iter(recorded);
+            let Some(info) = Info::parse(&existing) else {
+                warnings.push(format!(
+                    "{name} is {}; move it away, and repeat the command",
+                    Info::INVALID
+                ));
+                continue;
+            };
+            let recorded = BTreeMap::from_iter(info.into_counts());
             let mut actual = splits
                 .values()
                 .flat_map(|split| split.filenames.iter().zip(&split.shard_lengths));

@@ -58,6 +58,10 @@ struct SplitInfo {
 }
 
 impl Info {
+    /// Describes a file that [`Self::parse`] rejects.
+    pub(in crate::stream) const INVALID: &str =
+        "not JSON with `filenames` and `shard_lengths` for each of `splits`";
+
     pub(in crate::stream) fn parse(bytes: &[u8]) -> Option<Self> {
         serde_json::from_str(&decode_text(bytes, INFO_FILE).ok()?).ok()
     }
@@ -240,8 +244,7 @@ impl Counter<'_> {
     fn parse_info(&self, name: &Path, bytes: &[u8]) -> Info {
         let info = Info::parse(bytes);
         if info.is_none() && !bytes.is_empty() {
-            let reason = "not JSON with `filenames` and `shard_lengths` for each of `splits`";
-            self.indexer.disk.ignore_index(name, reason);
+            self.indexer.disk.ignore_index(name, Info::INVALID);
         }
         info.unwrap_or_default()
     }

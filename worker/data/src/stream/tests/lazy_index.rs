@@ -217,11 +217,14 @@ fn written_counts_have_the_number_of_classes() {
 }
 
 #[test]
-fn counts_that_lack_an_added_shard_get_a_warning() {
+fn counts_that_lack_an_added_shard_or_are_invalid_get_a_warning() {
     let node = lazy_node(sorted, |_| {});
     node.bucket.put("train-8.tar", shard(8, mixed));
     let warnings = node.write_indexes("s3://data").warnings;
     assert!(warnings.concat().contains("does not list train-8.tar"));
+    node.bucket.put("_info.json", b"{,}".into());
+    let warnings = node.write_indexes("s3://data").warnings;
+    assert!(warnings.concat().contains("is not JSON"));
     node.bucket.delete("_info.json");
     node.write_indexes("s3://data");
     assert_eq!(node.write_indexes("s3://data").warnings, [""; 0]);
