@@ -84,6 +84,9 @@ fn long_built_in_tasks_end_with_the_released_weights() {
     ] {
         let project = TestBench::new();
         let spec = project.built_in_spec(task, [16, 24], 2);
+        // Today's `convoy new` writes this key, which the release does not know.
+        let text = fs::read_to_string(&spec).unwrap();
+        fs::write(&spec, text.replace("every_minutes", "# every_minutes")).unwrap();
         let script = format!(
             "convoy run {} --workers 2",
             spec.file_name().unwrap().display()
