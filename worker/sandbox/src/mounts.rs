@@ -23,11 +23,15 @@ const NEW_ROOT: &str = "/sandbox";
 
 pub(crate) const PROC: &str = "/proc";
 const TMP: &str = "/tmp";
+const TERMINALS: &str = "/dev/pts";
+/// All sandboxes share the kernel's limit, which is 4,096 by default.
+const MAX_TERMINALS: u32 = 64;
 
 /// Folders in the host's root that a grant of the whole root leaves out.
 const NEVER_GRANTED: [&str; 3] = ["/dev", PROC, "/run"];
 
-const DEVICE_LINKS: [(&str, &str); 4] = [
+const DEVICE_LINKS: [(&str, &str); 5] = [
+    ("/dev/ptmx", "pts/ptmx"),
     ("/dev/fd", "/proc/self/fd"),
     ("/dev/stdin", "/proc/self/fd/0"),
     ("/dev/stdout", "/proc/self/fd/1"),
@@ -107,6 +111,10 @@ pub(crate) fn enter(policy: &Policy) -> Result<BTreeMap<PathBuf, Access>> {
         mounted.with_context(|| format!("cannot mount {}", source.display()))?;
         paths.insert(target, access);
     }
+    // Training needs no terminals, so a host that forbids them still has sandboxes.
+    if mount_terminals().is_ok() {
+        paths.insert(TERMINALS.into(), Access::Device);
+    }
     chdir(NEW_ROOT)?;
     // This stacks the old root on the new one; see pivot_root(2).
     pivot_root(".", ".")?;
@@ -153,6 +161,16 @@ fn mount_proc() -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// A new set of pseudo-terminals, which has none of the host's.
+fn mount_terminals() -> Result<()> {
+    let folder = below(NEW_ROOT, Path::new(TERMINALS));
+    fs::create_dir_all(&folder)?;
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
+    let options = format!("newinstance,ptmxmode=666,max={MAX_TERMINALS}");
+    let kind = Some("devpts");
+    Ok(mount(kind, &folder, kind, flags, Some(options.as_str()))?)
 }
 
 fn mount_tmpfs(folder: &Path, options: &str) -> Result<()> {
