@@ -145,12 +145,26 @@ impl Child {
 
     /// Sends `SIGTERM` now and, if needed, `SIGKILL` after `grace`. Does not block. Idempotent.
     pub fn begin_stop(&self, grace: Duration) {
+        self.stop_with(grace, kill_process_group);
+    }
+
+    /// Like [`Self::begin_stop`], for a child that passes SIGTERM on. The rest of its group gets
+    /// none directly: the kernel could merge the two signals, and hide the sender of one.
+    pub fn begin_relayed_stop(&self, grace: Duration) {
+        self.stop_with(grace, kill_process);
+    }
+
+    fn stop_with(&self, grace: Duration, kill: fn(Pid, Signal) -> Result<(), Errno>) {
         if self.shared.stopping.swap(true, Ordering::AcqRel) {
             return;
         }
         // Errors are ignored: SIGKILL follows a failed SIGTERM, and nothing can follow a failed
         // SIGKILL.
-        let _ = self.signal(Signal::TERM);
+        let exit = self.lock();
+        if exit.is_none() {
+            let _ = kill(self.shared.pid, Signal::TERM);
+        }
+        drop(exit);
         let child = self.clone();
         let killer = thread::Builder::new()
             .name(format!("stop-{}", self.pid()))
