@@ -4,6 +4,7 @@ mod access;
 mod checkpoint;
 mod cluster;
 mod data;
+mod exec;
 mod host;
 mod jobs;
 mod kubernetes;
@@ -15,6 +16,7 @@ mod replay;
 mod runs;
 mod samples;
 mod sweep;
+mod torchrun;
 mod tracking;
 
 use std::path::PathBuf;
@@ -38,6 +40,7 @@ pub(crate) use data::{
     CheckArguments, DataCommand, IndexArguments, LayoutArguments, PackArguments, ShowDataArguments,
     SplitName,
 };
+pub(crate) use exec::{CommandFlags, ExecArguments};
 pub(crate) use host::{HostOptions, InitArguments, JoinArguments};
 pub(crate) use jobs::{
     CancelArguments, DescribeArguments, DrainArguments, EventsArguments, ForgetArguments,
@@ -50,12 +53,16 @@ pub(crate) use models::{
     EvaluateArguments, ExportModelArguments, ModelCommand, NetworkArguments, NewArguments,
     PredictArguments, PredictionFormat, ResultFormat,
 };
-pub(crate) use queue::{PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments};
+pub(crate) use queue::{
+    LimitArguments, LimitCommand, PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments,
+    SchedulingFlags, UsageArguments, UsageGrouping,
+};
 pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};
 pub(crate) use replay::{ReplayArguments, VerifyArguments};
 pub(crate) use runs::{ForkArguments, RunArguments, RunsArguments};
 pub(crate) use samples::SamplesArguments;
 pub(crate) use sweep::SweepArguments;
+pub(crate) use torchrun::{ProcessCount, TorchrunArguments};
 pub(crate) use tracking::{MetricsArguments, TrackArguments, Tracker};
 
 const AFTER_HELP: &str = "\
@@ -72,7 +79,8 @@ Exit codes:
   0  done
   1  not done: the job failed, the cluster refused or can't be reached, or there is no such job
   2  a wrong command line, spec or configuration
-  `run` and `submit --wait` also 130 after Ctrl-C, 143 after SIGTERM, 129 after the terminal was closed";
+  `run` and `submit --wait` also 130 after Ctrl-C, 143 after SIGTERM, 129 after the terminal was closed
+  `exec` and `torchrun` return the exit code of their command";
 
 /// Convoy trains convolutional networks on several workers that may come and go.
 #[derive(Debug, Parser)]
@@ -103,6 +111,10 @@ pub(crate) enum Command {
     Sweep(SweepArguments),
     /// Submit a job to a cluster, and print its id.
     Submit(SubmitArguments),
+    /// Run any command on a cluster, in a copy of this folder.
+    Exec(ExecArguments),
+    /// Run a torchrun command line on a cluster, unchanged.
+    Torchrun(TorchrunArguments),
     /// List the open jobs of a cluster, each with the reason for its state.
     Ps(PsArguments),
     /// List the nodes of a cluster with their workers.
@@ -129,6 +141,10 @@ pub(crate) enum Command {
     Priority(PriorityArguments),
     /// Set quotas, and list each user's usage.
     Quota(QuotaArguments),
+    /// Limit users' slots and priorities, and set the default time limit of commands.
+    Limit(LimitArguments),
+    /// Show slot-hours and GPU utilization, by user or by job.
+    Usage(UsageArguments),
     /// Cancel jobs.
     Cancel(CancelArguments),
     /// Pause jobs: their state is saved and their slots are freed.

@@ -17,12 +17,14 @@ mod doctor;
 mod drain;
 mod evaluate;
 mod events;
+mod exec;
 mod export;
 mod fetch;
 mod forget;
 mod fork;
 mod host;
 mod kubernetes;
+mod limit;
 mod login;
 mod logs;
 mod metrics;
@@ -49,7 +51,9 @@ mod submission;
 mod submit;
 mod sweep;
 mod top;
+mod torchrun;
 mod track;
+mod usage;
 mod users;
 mod verify;
 
@@ -59,6 +63,7 @@ use convoy_cli::block_on;
 
 use crate::arguments::{CheckpointCommand, Command, DataCommand, ModelCommand};
 
+#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 pub(crate) fn dispatch(command: &mut Command) -> anyhow::Result<ExitCode> {
     convoy_process::check_timeouts()?;
     match command {
@@ -71,6 +76,10 @@ pub(crate) fn dispatch(command: &mut Command) -> anyhow::Result<ExitCode> {
         Command::Setup(arguments) => setup::setup(arguments),
         Command::Doctor(arguments) => doctor::doctor(arguments),
         Command::Submit(arguments) => submit::submit(arguments),
+        Command::Exec(arguments) => exec::exec(arguments),
+        Command::Torchrun(arguments) => torchrun::torchrun(arguments),
+        Command::Limit(arguments) => limit::limit(arguments),
+        Command::Usage(arguments) => usage::usage(arguments),
         Command::Ps(arguments) => ps::ps(arguments),
         Command::Nodes(arguments) => nodes::nodes(arguments),
         Command::Drain(arguments) => drain::drain(arguments),

@@ -9,7 +9,7 @@ use convoy_cli::formatting::printable;
 use convoy_client::{ClientError, JobsClient};
 use convoy_common::bucket::is_bucket;
 use convoy_common::ids::{InvalidId, JobId};
-use convoy_common::spec::JobSpec;
+use convoy_common::spec::{JobSpec, PORTING_HINT};
 use convoy_launch::archive::{self, Archive};
 use convoy_launch::live::{self, LiveRun};
 use convoy_output::eprint_line;
@@ -197,6 +197,16 @@ impl JobLocator {
 }
 
 impl LocatedJob {
+    /// Fails if the job is a command.
+    pub(crate) fn require_steps(&self) -> anyhow::Result<()> {
+        let id = &self.id;
+        anyhow::ensure!(
+            self.view.command.is_none(),
+            "job {id} is a command, and this needs a job whose steps Convoy runs; {PORTING_HINT}"
+        );
+        Ok(())
+    }
+
     /// Whether this is a local run whose process has ended or is about to. Its job then changes no
     /// more, and a command that follows it should read what is left and end.
     pub(crate) fn has_stopped(&self) -> bool {
@@ -263,4 +273,14 @@ async fn with_client<T>(
         work_dir,
     })
     .await
+}
+
+/// Makes `action` refuse a command.
+pub(crate) fn needs_steps<T>(
+    action: impl AsyncFnOnce(&LocatedJob) -> anyhow::Result<T>,
+) -> impl AsyncFnOnce(&LocatedJob) -> anyhow::Result<T> {
+    async move |job| {
+        job.require_steps()?;
+        action(job).await
+    }
 }

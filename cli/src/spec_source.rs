@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use clap::Args;
+use convoy_cli::failure::UsageError;
 use convoy_cli::settings::{Setting, SparesFlag, parse_spec};
 use convoy_common::document::decode_text;
 use convoy_common::spec::JobSpec;
@@ -43,7 +44,7 @@ impl SpecSource {
 
     /// Reads the spec, leaving its paths relative. A job named in `model.init` is found through
     /// `locator`. The result is cached, so all calls must pass the same locator.
-    pub(crate) fn read(&self, locator: &JobLocator) -> anyhow::Result<JobSpec> {
+    pub(crate) fn read_any(&self, locator: &JobLocator) -> anyhow::Result<JobSpec> {
         if let Some(spec) = self.spec.get() {
             return Ok(spec.clone());
         }
@@ -57,6 +58,17 @@ impl SpecSource {
         Ok(self.spec.get_or_init(|| spec).clone())
     }
 
+    /// Like [`Self::read_any`], but refuses a command.
+    pub(crate) fn read(&self, locator: &JobLocator) -> anyhow::Result<JobSpec> {
+        let spec = self.read_any(locator)?;
+        if spec.command.is_some() {
+            let path = self.path.display();
+            let reason = format!("{path} has [command], which only `convoy submit` runs");
+            return Err(UsageError(reason).into());
+        }
+        Ok(spec)
+    }
+
     /// Warns if the spec that was read ranks by a script's own metric, but does not say which way.
     /// `metrics` is empty if the script was not checked.
     pub(crate) fn ranking_warning(&self, metrics: &[String]) -> Option<String> {
@@ -67,9 +79,9 @@ impl SpecSource {
         ranking::warning(spec, metrics)
     }
 
-    /// Like [`Self::read`], with absolute paths.
+    /// Like [`Self::read_any`], with absolute paths.
     pub(crate) fn resolved(&self, locator: &JobLocator) -> anyhow::Result<JobSpec> {
-        let mut spec = self.read(locator)?;
+        let mut spec = self.read_any(locator)?;
         spec.resolve_paths(&self.folder()?);
         Ok(spec)
     }

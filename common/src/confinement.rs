@@ -104,6 +104,10 @@ pub enum MemberSpecError {
 /// # Errors
 /// If it has a variable in `[env]` whose name or value is not allowed.
 pub fn check_member_spec(spec: &JobSpec) -> Result<(), MemberSpecError> {
+    // A command has no downloads, and only its ranks get its variables, inside the sandbox.
+    if spec.command.is_some() {
+        return Ok(());
+    }
     let is_for_script = |name: &str| {
         spec.python.is_some() && SCRIPT_PREFIXES.iter().any(|start| name.starts_with(start))
     };

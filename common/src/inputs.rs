@@ -26,7 +26,7 @@ pub use status::{StagingStatus, StagingView};
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum InputKind {
-    /// `model.file`, or the code of a job with `[python]`.
+    /// `model.file`, or the code of a job with `[python]` or `[command]`.
     Network,
     /// `model.init`.
     Weights,
@@ -42,7 +42,7 @@ impl InputKind {
     #[must_use]
     pub fn noun(self, spec: &JobSpec) -> &'static str {
         match self {
-            Self::Network if spec.python.is_some() => "code",
+            Self::Network if spec.has_code() => "code",
             Self::Network => "network",
             Self::Weights => "weights",
             Self::Data => "data",

@@ -9,6 +9,7 @@ pub mod address;
 pub mod balance;
 pub mod best;
 pub mod bucket;
+pub mod command;
 pub mod config;
 pub mod confinement;
 pub mod digest;
@@ -46,6 +47,7 @@ pub mod timeline;
 pub mod topology;
 pub mod trained;
 pub mod units;
+pub mod user_limits;
 pub mod worker_stage;
 
 pub use nearest::nearest;

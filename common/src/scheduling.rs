@@ -144,6 +144,9 @@ pub struct JobRequest {
     pub priority: Priority,
     /// Labels that each of its nodes must have.
     pub required_labels: BTreeMap<String, String>,
+    /// How long the job may hold slots, since its submission or the last `convoy resume`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_limit_s: Option<u64>,
 }
 
 impl JobRequest {

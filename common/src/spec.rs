@@ -6,6 +6,7 @@
 mod augment;
 mod benchmark;
 mod checks;
+mod command;
 mod data;
 mod fork;
 mod images;
@@ -44,6 +45,7 @@ pub use crate::document::{DocumentErrors as SpecErrors, Problem, SourceLocation}
 pub use augment::{AugmentPreset, AugmentSpec};
 pub use benchmark::{AllreduceBenchmark, AllreduceReport, MAX_ALLREDUCE_BYTES};
 pub use checks::ChecksSpec;
+pub use command::{CommandSpec, PORTING_HINT};
 pub use data::{DataFiles, DataFormat, DataSpec, IdxPaths};
 pub use fork::{EarlierCode, ForkMismatch, ForkSpec, MAX_EARLIER_CODE};
 pub use images::{
@@ -72,8 +74,12 @@ pub use workers::{WorkerBounds, WorkerCountError};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend(
-    "if" = {"required": ["python"]},
-    "else" = {"required": ["model", "data", "optimizer"]},
+    "if" = {"required": ["command"]},
+    "else" = {
+        "required": ["training", "checkpoints"],
+        "if": {"required": ["python"]},
+        "else": {"required": ["model", "data", "optimizer"]},
+    },
 ))]
 pub struct JobSpec {
     /// Name of the job, from which its id is derived. Letters, digits, '-', '_', '.'.
@@ -88,6 +94,11 @@ pub struct JobSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(dive)]
     pub python: Option<PythonSpec>,
+    /// [Any program](../how-to/run-any-command.md). Its spec has only `name`, this table, and
+    /// optionally `[env]` and `checkpoints.folder`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(dive)]
+    pub command: Option<CommandSpec>,
     /// The network to train.
     #[serde(default, skip_serializing_if = "is_default")]
     #[garde(dive)]
@@ -98,6 +109,8 @@ pub struct JobSpec {
     #[garde(dive)]
     pub data: Option<DataSpec>,
     /// Epochs, batch size and other training settings.
+    #[serde(default = "command::unused_training")]
+    #[schemars(!default)]
     #[garde(dive)]
     pub training: TrainingSpec,
     /// The optimizer and its hyperparameters.
@@ -114,6 +127,8 @@ pub struct JobSpec {
     #[garde(dive)]
     pub elastic: ElasticSpec,
     /// Where and when state is saved.
+    #[serde(default = "command::default_checkpoints")]
+    #[schemars(!default)]
     #[garde(dive)]
     pub checkpoints: CheckpointSpec,
     /// How often workers verify that their states and results match.
@@ -332,7 +347,7 @@ impl JobSpec {
     #[must_use]
     pub fn input_kinds(&self) -> Vec<InputKind> {
         let is_used = |kind: &InputKind| match kind {
-            InputKind::Network => self.model.file.is_some() || self.python.is_some(),
+            InputKind::Network => self.model.file.is_some() || self.has_code(),
             InputKind::Weights => self.model.init.is_some(),
             InputKind::Data => self.data.is_some(),
         };

@@ -25,12 +25,16 @@ mod jobs;
 mod leadership;
 mod load_reports;
 mod log_events;
+mod lost_commands;
 mod members;
 mod peers;
 mod planner;
+mod processes;
 mod proposals;
 mod scheduler;
 mod sessions;
+mod tick;
+mod usage_reports;
 mod views;
 
 #[cfg(test)]
@@ -52,6 +56,8 @@ use tokio::time::MissedTickBehavior;
 use crate::command_log::{Log, LogEvent};
 use crate::config::{Timings, ms};
 use crate::replication::{Directory, FatalErrorHandler};
+use lost_commands::LostCommands;
+use usage_reports::UsageReports;
 
 pub(crate) use checkpoint_search::CheckpointQuery;
 use checkpoint_search::CheckpointSearches;
@@ -110,6 +116,8 @@ pub(crate) struct Leader<L> {
     searches: CheckpointSearches,
     /// Which nodes hold or fetch each input.
     inputs: Inputs,
+    lost_commands: LostCommands,
+    usage_reports: UsageReports,
     /// Client requests in flight.
     clients: Clients,
     /// The job views published to watchers.
@@ -226,6 +234,8 @@ impl<L: Log> Leader<L> {
             copies: Copies::default(),
             searches: CheckpointSearches::default(),
             inputs: Inputs::default(),
+            lost_commands: LostCommands::default(),
+            usage_reports: UsageReports::default(),
             clients: Clients::default(),
             views: Views::default(),
             newest_event: params.newest_event,
@@ -339,44 +349,6 @@ impl<L: Log> Leader<L> {
         }
         self.publish_changed();
         self.publish_newest_event();
-    }
-
-    fn tick(&mut self) {
-        let now = self.clock.now();
-        if self.sessions.redirect_timed_out(now) {
-            self.sessions
-                .close_stale(&LeaderError::NotLeader { leader: None });
-        }
-        if !self.leadership.is_leader() {
-            return;
-        }
-        self.proposals.retry_deferred();
-        self.sessions.adjust_slowdown(&self.cluster);
-        self.coordinators
-            .tick(&self.cluster, &self.directory, &mut self.proposals);
-        self.clients.expire(&self.cluster, &self.sessions, now);
-        for (peer, silent_ms) in self.sessions.take_timed_out(now) {
-            self.on_peer_timeout(peer, silent_ms);
-        }
-        for attach in self.sessions.admit_waiting(&self.cluster, now) {
-            self.register(attach);
-        }
-        let jobs = self.jobs.iter().filter(|(_, job)| job.needs_ticks());
-        for id in jobs.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            if let Some((job, mut cx)) = self.job_context(&id) {
-                job.tick(&mut cx);
-            }
-        }
-        self.copies.sweep(&self.cluster, &self.sessions, now);
-        self.sweep_uploads();
-        self.forget_ephemeral_nodes();
-        if self.verifies_copies() {
-            self.copies
-                .inventory
-                .poll(&self.cluster, &self.sessions, now);
-        }
-        self.views.on_tick();
-        (self.needs_round, self.next_round_at) = (true, now);
     }
 
     fn verifies_copies(&self) -> bool {

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic fails the schedule")]
 
 mod checks;
+pub(crate) mod commands;
 mod scenarios;
 
 use std::collections::BTreeMap;
@@ -242,6 +243,7 @@ impl Simulation {
                 } else {
                     BTreeMap::new()
                 },
+                time_limit_s: None,
             },
             steps: self.random.pick(&[10, 100, 300, 1_000]),
             shard_ms: self.random.between(100, 1_500) as f64,

@@ -3,6 +3,7 @@
 
 use crate::runner::{Suite, TimeBudget, run_suite, shrink};
 use crate::scheduler::SCHEDULER;
+use crate::scheduler::commands::COMMANDS;
 use crate::world::plan::{Mutation, Plan};
 use crate::world::run;
 
@@ -381,8 +382,9 @@ fn long_schedules_keep_all_invariants() {
         THREE_COORDINATORS,
         JOBS,
     ];
-    let mut budget = TimeBudget::from_environment(1 + suites.len() as u32);
+    let mut budget = TimeBudget::from_environment(2 + suites.len() as u32);
     budget.run(&SCHEDULER);
+    budget.run(&COMMANDS);
     for suite in &suites {
         budget.run(suite);
     }

@@ -2,7 +2,8 @@
 //! the scheduler simulation.
 //!
 //! A worker joins its job a fixed time after placement. The worker with the most data shards
-//! determines the step time. Workers leave instantly, and no step is lost.
+//! determines the step time. Workers leave instantly, and no step is lost. The workers of
+//! commands are left to the caller.
 
 mod workers;
 
@@ -91,9 +92,15 @@ impl ModelCluster {
         }
     }
 
+    /// The simulated clock.
+    #[must_use]
+    pub fn unix_ms(&self) -> u64 {
+        EPOCH_UNIX_MS + self.now_ms
+    }
+
     /// Commits a command now.
     pub fn apply(&mut self, command: impl Into<Envelope>) -> CommandResult {
-        let unix_ms = Some(EPOCH_UNIX_MS + self.now_ms);
+        let unix_ms = Some(self.unix_ms());
         let result = self.state.apply(Envelope {
             unix_ms,
             ..command.into()
@@ -205,7 +212,7 @@ impl ModelCluster {
     #[must_use]
     pub fn plan(&self, skew_ms: u64) -> Plan {
         let scheduler_context = SchedulerContext {
-            now_unix_ms: EPOCH_UNIX_MS + self.now_ms + skew_ms,
+            now_unix_ms: self.unix_ms() + skew_ms,
             resize_ms: self.resize_ms,
             holders: &BTreeMap::new(),
         };

@@ -89,7 +89,7 @@ impl InputUploader<'_> {
         let needs_sandbox = operators::need_sandbox(self.caller, opened.as_ref()).await?;
         let task = declared_task(&spec.model, opened.as_ref());
         // A fork already has its parent's code.
-        let has_new_code = spec.python.is_some() && !spec.inputs.contains_key(&InputKind::Network);
+        let has_new_code = spec.has_code() && !spec.inputs.contains_key(&InputKind::Network);
         let code = has_new_code
             .then(|| copy_code(spec, self.folder, self.print_line))
             .transpose()?;

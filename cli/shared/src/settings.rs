@@ -230,7 +230,7 @@ pub fn spec_text(spec: &JobSpec) -> anyhow::Result<String> {
     let mut spec = spec.clone();
     spec.inputs.clear();
     let mut document: DocumentMut = toml::to_string(&spec)?.parse()?;
-    for key in JobSpec::keys_replaced_by_script().filter(|_| spec.python.is_some()) {
+    for key in spec.unused_keys() {
         match key.split_once('.') {
             Some((table, key)) => document[table][key] = Item::None,
             None => document[key] = Item::None,

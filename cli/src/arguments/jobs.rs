@@ -2,13 +2,13 @@
 //! `drain`.
 
 use clap::Args;
-use convoy_cli::arguments::{ClusterFlags, job_id, label};
+use convoy_cli::arguments::{ClusterFlags, job_id};
 use convoy_common::ids::{InvalidId, JobId, NodeId, UserName};
 use convoy_common::limits::MAX_TAIL_LINES;
 use convoy_common::scheduling::{Priority, WorkerRange};
 
 use super::access::user_name;
-use super::{ListFormat, OutputFormat, Tracker};
+use super::{ListFormat, OutputFormat, SchedulingFlags, Tracker};
 use crate::job_locator::{JobControl, JobLocator, JobSource};
 use crate::spec_source::SpecSource;
 
@@ -24,12 +24,8 @@ pub(crate) struct SubmitArguments {
     /// shrinks when other jobs need them.
     #[arg(long, value_name = "N|MIN:MAX")]
     pub(crate) workers: WorkerRange,
-    /// Lower-priority jobs shrink or pause to free slots for this one.
-    #[arg(long, value_name = "high|normal|low", default_value_t)]
-    pub(crate) priority: Priority,
-    /// Use only nodes with this label, such as gpu=h100; may be repeated.
-    #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
-    pub(crate) require: Vec<(String, String)>,
+    #[command(flatten)]
+    pub(crate) scheduling: SchedulingFlags,
     /// Upload this machine's data and weights even if the nodes have files at the same paths.
     #[arg(long)]
     pub(crate) upload: bool,

@@ -1,12 +1,14 @@
-//! Arguments of `convoy scale`, `priority` and `quota`.
+//! Arguments of `convoy scale`, `priority`, `quota`, `limit` and `usage`, and the scheduling
+//! flags of submissions.
 
-use clap::{Args, Subcommand};
-use convoy_cli::arguments::{ClusterFlags, job_id};
+use clap::{Args, Subcommand, ValueEnum};
+use convoy_cli::arguments::{ClusterFlags, job_id, label};
+use convoy_cli::failure::UsageError;
 use convoy_common::ids::{JobId, UserName};
-use convoy_common::scheduling::{Priority, WorkerRange};
+use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
 
-use super::OutputFormat;
 use super::access::user_name;
+use super::{OutputFormat, ResultFormat};
 use crate::job_locator::JobControl;
 
 #[derive(Debug, Args)]
@@ -58,4 +60,113 @@ pub(crate) enum QuotaCommand {
         #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
         output: OutputFormat,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SchedulingFlags {
+    /// Lower-priority jobs shrink or pause to free slots for this one.
+    #[arg(long, value_name = "high|normal|low", default_value_t)]
+    pub(crate) priority: Priority,
+    /// Use only nodes with this label, such as gpu=h100; may be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
+    pub(crate) require: Vec<(String, String)>,
+    /// How long the job may hold slots, such as 90m or 2h. Then a training job is saved and paused,
+    /// and a command is stopped.
+    #[arg(long, value_name = "DURATION", value_parser = positive_seconds)]
+    time_limit: Option<u64>,
+}
+
+impl SchedulingFlags {
+    pub(crate) fn request(&self) -> Result<JobRequest, UsageError> {
+        let mut request = JobRequest {
+            priority: self.priority,
+            time_limit_s: self.time_limit,
+            ..JobRequest::default()
+        };
+        for (key, value) in &self.require {
+            let other = request.required_labels.insert(key.clone(), value.clone());
+            if let Some(other) = other.filter(|other| other != value) {
+                return Err(UsageError(format!(
+                    "a node has one value for the label {key}: require either {other} or {value}"
+                )));
+            }
+        }
+        Ok(request)
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LimitArguments {
+    #[command(flatten)]
+    pub(crate) coordinators: ClusterFlags,
+    #[command(subcommand)]
+    pub(crate) command: LimitCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum LimitCommand {
+    /// Change the limits of one user, or the defaults for all.
+    #[command(group = clap::ArgGroup::new("limits").required(true).multiple(true))]
+    Set {
+        /// The user, as `convoy user ls` prints them. Leave it out to change the defaults.
+        #[arg(value_parser = user_name)]
+        user: Option<UserName>,
+        /// The slots that all jobs of a user may hold together; 0 means no limit.
+        #[arg(long, value_name = "SLOTS", group = "limits")]
+        max_slots: Option<u32>,
+        /// The highest priority that a member may ask for.
+        #[arg(long, value_name = "high|normal|low", group = "limits")]
+        max_priority: Option<Priority>,
+        /// The time limit of commands without --time-limit, such as 8h; 0 means none.
+        #[arg(long, value_name = "DURATION", value_parser = seconds, group = "limits")]
+        command_time_limit: Option<u64>,
+    },
+    /// Return one user to the defaults, or remove the defaults.
+    Reset {
+        /// The user. Leave it out to remove the defaults.
+        #[arg(value_parser = user_name)]
+        user: Option<UserName>,
+    },
+    /// List the defaults, and the users with limits of their own.
+    Ls {
+        /// Output format.
+        #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
+        output: OutputFormat,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UsageArguments {
+    /// How far to look back. The period begins at midnight UTC of that day.
+    #[arg(long, value_name = "DURATION", value_parser = seconds, default_value = "30d")]
+    pub(crate) since: u64,
+    /// What each row stands for. JSON has both lists.
+    #[arg(long, value_enum, default_value_t = UsageGrouping::User)]
+    pub(crate) by: UsageGrouping,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = ResultFormat::Table)]
+    pub(crate) output: ResultFormat,
+    #[command(flatten)]
+    pub(crate) coordinators: ClusterFlags,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum UsageGrouping {
+    User,
+    Job,
+}
+
+/// Parses a duration, and rounds it up to whole seconds.
+fn seconds(text: &str) -> Result<u64, &'static str> {
+    let duration = humantime::parse_duration(text)
+        .map_err(|_| "give a number with a unit, such as 45s, 90m, 2h or 30d")?;
+    let has_fraction = duration.subsec_nanos() > 0;
+    Ok(duration.as_secs().saturating_add(has_fraction.into()))
+}
+
+fn positive_seconds(text: &str) -> Result<u64, &'static str> {
+    match seconds(text)? {
+        0 => Err("a time limit must be longer than 0"),
+        seconds => Ok(seconds),
+    }
 }

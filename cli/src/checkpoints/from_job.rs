@@ -33,6 +33,7 @@ pub(crate) async fn read(
     choice: CheckpointChoice,
     check: impl Fn(u64) -> anyhow::Result<()>,
 ) -> anyhow::Result<Checkpoint> {
+    job.require_steps()?;
     let (mut view, mut attempts) = (job.view.clone(), 1);
     loop {
         let committed = select_checkpoint(&view, choice)?;

@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::block_on;
 use crate::arguments::{JobReportArguments, OutputFormat};
 use crate::job_code;
-use crate::job_locator::LocatedJob;
+use crate::job_locator::{LocatedJob, needs_steps};
 
 /// The table lists only the newest contributions of a long history.
 const MAX_LISTED_CONTRIBUTIONS: usize = 12;
@@ -26,7 +26,11 @@ const MAX_LISTED_SKIPPED_STEPS: usize = 5;
 /// Verifies that each sample was trained on exactly once per epoch, and reports any violations.
 pub(crate) fn audit(arguments: &JobReportArguments) -> anyhow::Result<ExitCode> {
     let read = async |job: &LocatedJob| Ok((job.jobs.ledger(&job.id).await?, job.view.clone()));
-    let (mut reply, view) = block_on(arguments.locator.with_job(&arguments.job, read))?;
+    let (mut reply, view) = block_on(
+        arguments
+            .locator
+            .with_job(&arguments.job, needs_steps(read)),
+    )?;
     let not_finite = std::mem::take(&mut reply.not_finite_steps);
     let (ledger, audit) = audit_ledger(reply)?;
     match arguments.output {

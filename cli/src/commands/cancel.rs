@@ -78,6 +78,7 @@ fn format_outcome(view: &v1::JobView) -> String {
         | JobState::Waiting
         | JobState::Forming
         | JobState::Training
+        | JobState::Running
         | JobState::Paused
         | JobState::Finished
         | JobState::Failed) => {

@@ -17,7 +17,7 @@ use super::block_on;
 use super::describe::format_locations;
 use crate::arguments::{ExportArguments, LsArguments, OutputFormat, ShowArguments};
 use crate::checkpoints;
-use crate::job_locator::LocatedJob;
+use crate::job_locator::{LocatedJob, needs_steps};
 
 /// A checkpoint with its evaluation results.
 struct CheckpointRow {
@@ -48,7 +48,11 @@ struct CheckpointsJson {
 /// Lists the checkpoints of a job, the newest last.
 pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
     let view = async |located: &LocatedJob| Ok(Job::from(located.view.clone()));
-    let job = block_on(arguments.locator.with_source(&arguments.job, view))?;
+    let job = block_on(
+        arguments
+            .locator
+            .with_source(&arguments.job, needs_steps(view)),
+    )?;
     // "of-kept": the best of the kept checkpoints, since a better one was not kept.
     let best_label = job.best_not_kept.as_ref().map_or("yes", |_| "of-kept");
     let to_row = |checkpoint: Checkpoint| {

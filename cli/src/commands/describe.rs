@@ -120,8 +120,14 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
         ("job", job.job.clone()),
         ("state", job.state.to_string()),
         ("reason", printable_lines(&job.reason)),
-        ("generation", job.generation.to_string()),
     ];
+    rows.push(match job.command {
+        Some(command) => (
+            "restarts",
+            format!("{} of {}", command.restarts, command.max_restarts),
+        ),
+        None => ("generation", job.generation.to_string()),
+    });
     rows.extend(job.owner.as_deref().map(|owner| ("owner", one_line(owner))));
     rows.extend(format_scheduling(job, now_unix_ms).map(|line| ("scheduling", line)));
     rows.extend(job.capacity.map(|entry| ("capacity", entry.to_string())));
@@ -229,6 +235,15 @@ fn format_scheduling(job: &Job, now_unix_ms: u64) -> Option<String> {
         format!("workers {workers}"),
         format!("{} priority", scheduling.priority),
     ];
+    if let Some(command) = job.command {
+        parts.insert(1, format!("slots per worker {}", command.slots_per_worker));
+        parts.extend(command.resumable.then(|| "resumable".to_owned()));
+    }
+    let limit = scheduling
+        .time_limit_seconds
+        .map(std::time::Duration::from_secs);
+    parts
+        .extend(limit.map(|limit| format!("time limit {}", convoy_common::units::duration(limit))));
     let labels = scheduling.required_labels.iter();
     parts.extend(labels.map(|(key, value)| format!("requires {key}={value}")));
     parts.extend(
@@ -262,7 +277,12 @@ fn format_times(job: &Job, now_unix_ms: u64) -> Option<String> {
             .unwrap_or(now_unix_ms);
         let trained = duration_ms(until.saturating_sub(started).saturating_sub(job.idle_ms));
         // Writing to a String can't fail.
-        let _ = write!(line, "; began after {waited}, trained for {trained}");
+        let verb = if job.command.is_some() {
+            "ran"
+        } else {
+            "trained"
+        };
+        let _ = write!(line, "; began after {waited}, {verb} for {trained}");
     }
     Some(line)
 }

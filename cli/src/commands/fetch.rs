@@ -26,15 +26,20 @@ pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
             matches!(arguments.job, JobSource::Id(_)),
             UsageError(hint.to_owned())
         );
-        let save = async |job: &LocatedJob| files::fetch(job, arguments).await;
-        block_on(arguments.locator.with_source(&arguments.job, save))?;
-        return Ok(ExitCode::SUCCESS);
     }
-    let read = async |job: &LocatedJob| {
-        let check = |step| check_output(&output_path(arguments, &job.id, step), arguments.force);
-        from_job::read(job, arguments.choice, check).await
+    let fetch = async |job: &LocatedJob| {
+        if arguments.files || job.view.command.is_some() {
+            return files::fetch(job, arguments).await;
+        }
+        fetch_model(job, arguments).await
     };
-    let checkpoint = block_on(arguments.locator.with_source(&arguments.job, read))?;
+    block_on(arguments.locator.with_source(&arguments.job, fetch))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn fetch_model(job: &LocatedJob, arguments: &FetchArguments) -> anyhow::Result<()> {
+    let check = |step| check_output(&output_path(arguments, &job.id, step), arguments.force);
+    let checkpoint = from_job::read(job, arguments.choice, check).await?;
     let out = output_path(
         arguments,
         &checkpoint.manifest.job,
@@ -42,7 +47,7 @@ pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
     );
     print_line(export_summary(&checkpoint.export(&out, arguments.force)?));
     warn_about_extension(&out);
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Returns `--out` if it is a file name, otherwise a file named after the job and step.

@@ -31,7 +31,7 @@ use super::submission::{Wait, check_range, submit_job};
 use crate::arguments::{ForkArguments, RunArguments};
 use crate::checkpoints::{Checkpoint, from_job};
 use crate::job_code;
-use crate::job_locator::{JobSource, LocatedJob};
+use crate::job_locator::{JobSource, LocatedJob, needs_steps};
 
 enum NextAction {
     Exit(ExitCode),
@@ -40,7 +40,11 @@ enum NextAction {
 
 pub(crate) fn fork(arguments: &ForkArguments) -> anyhow::Result<ExitCode> {
     let start = async |parent: &LocatedJob| start(arguments, parent).await;
-    match block_on(arguments.locator.with_source(&arguments.job, start))? {
+    match block_on(
+        arguments
+            .locator
+            .with_source(&arguments.job, needs_steps(start)),
+    )? {
         NextAction::Exit(code) => Ok(code),
         NextAction::Run(mut run) => super::run::run(&mut run),
     }

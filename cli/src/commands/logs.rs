@@ -1,6 +1,7 @@
 //! `convoy logs`: prints the logs of a job's workers. They are fetched in chunks as the output is
 //! consumed, so no process has to buffer them.
 
+mod command_status;
 mod files;
 mod printer;
 mod selector;
@@ -45,6 +46,19 @@ pub(crate) fn logs(arguments: &LogsArguments) -> anyhow::Result<ExitCode> {
         files::print(&folder, &workers, arguments.tail).map(|()| ExitCode::SUCCESS)
     };
     ignore_broken_pipe(block_on(arguments.locator.with_job(&arguments.job, show)))
+}
+
+/// Prints a command's output until it has ended, and says what it waits for meanwhile.
+pub(super) async fn follow_command(located: &LocatedJob) -> anyhow::Result<()> {
+    let reader = JobLogReader {
+        located,
+        jobs: &located.jobs,
+        job: &located.id,
+        selector: WorkerSelector::All,
+        start: LogFrom::Offset(0),
+        logs: Vec::new(),
+    };
+    reader.follow(located.view.clone()).await.map(drop)
 }
 
 struct JobLogReader<'a> {
@@ -116,6 +130,10 @@ impl<'a> JobLogReader<'a> {
     /// Starts tracking the logs of workers that are new in `view`.
     fn add_new_workers(&mut self, view: &v1::JobView) -> Result<(), String> {
         for selected in self.selector.select(view)? {
+            // Until the worker has started, its agent would serve the log of an earlier run.
+            if view.command.is_some() && selected.pid == 0 {
+                continue;
+            }
             let worker = WorkerRef {
                 job: self.job.clone(),
                 worker: WorkerId(selected.worker_id),
@@ -136,11 +154,23 @@ impl<'a> JobLogReader<'a> {
     async fn follow(mut self, mut view: v1::JobView) -> anyhow::Result<ExitCode> {
         let (mut last_refresh, mut last_reason) = (Instant::now(), String::new());
         let mut printer: Option<Printer> = None;
+        let is_command = view.command.is_some();
+        let mut status = command_status::CommandStatus::default();
+        // A command may restart, or end, within seconds.
+        let refresh_interval = if is_command {
+            LOG_POLL_INTERVAL
+        } else {
+            JOB_POLL_INTERVAL
+        };
         loop {
+            if is_command {
+                status.print_changes(&view);
+            }
             let is_over = JobState::from(view.state()).has_ended();
             let has_stopped = self.located.has_stopped();
             match self.add_new_workers(&view) {
                 Ok(()) => {}
+                Err(_) if is_command && view.workers.is_empty() => {}
                 Err(reason) if is_over => anyhow::bail!(reason),
                 Err(reason) => {
                     if reason != last_reason {
@@ -150,7 +180,8 @@ impl<'a> JobLogReader<'a> {
                 }
             }
             // The first workers seen decide for good whether lines get a worker prefix.
-            let prefix_lines = self.logs.len() > 1;
+            let follows_all = is_command && self.selector == WorkerSelector::All;
+            let prefix_lines = self.logs.len() > 1 || (follows_all && view.workers.len() > 1);
             let has_grown = match (&mut printer, self.logs.is_empty()) {
                 // No worker has been seen yet.
                 (None, true) => false,
@@ -166,7 +197,7 @@ impl<'a> JobLogReader<'a> {
             if !has_grown {
                 sleep(LOG_POLL_INTERVAL).await;
             }
-            if last_refresh.elapsed() >= JOB_POLL_INTERVAL {
+            if last_refresh.elapsed() >= refresh_interval {
                 view = self.describe_job().await?;
                 last_refresh = Instant::now();
             }

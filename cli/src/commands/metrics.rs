@@ -20,6 +20,7 @@ pub(crate) fn metrics(arguments: &MetricsArguments) -> anyhow::Result<ExitCode> 
     // A job's record in a bucket is read once.
     let follows = arguments.follow && matches!(arguments.job, JobSource::Id(_));
     let mut poll = async |job: &LocatedJob, is_over: bool| {
+        job.require_steps()?;
         rows.extend(reader.read(job, follows).await?);
         let is_last = !follows || (is_over && !reader.is_waiting);
         // CSV has one header, which needs the names of an evaluation.

@@ -18,11 +18,16 @@ pub(crate) fn pause(arguments: &PauseArguments) -> anyhow::Result<ExitCode> {
     let flag = flag.unwrap_or_default();
     let pause = async |job: &JobId| {
         let pause = async |jobs: &JobsClient| {
-            explain_job_error(jobs, job, jobs.pause(job, &arguments.reason).await).await
+            explain_job_error(jobs, job, jobs.pause(job, &arguments.reason).await).await?;
+            Ok(jobs.describe(job).await.unwrap_or_default())
         };
-        arguments.control.with_client(job, pause).await?;
+        let view = arguments.control.with_client(job, pause).await?;
+        let effect = match view.command {
+            Some(_) => "its processes get SIGTERM",
+            None => "its workers save its state and leave",
+        };
         Ok(format!(
-            "job {job} pauses: its workers save its state and leave; `convoy resume {job}{flag}` continues it"
+            "job {job} pauses: {effect}; `convoy resume {job}{flag}` continues it"
         ))
     };
     block_on(async { Ok(for_each_job(&arguments.jobs, pause).await) })
@@ -40,6 +45,7 @@ pub(crate) fn resume(arguments: &ResumeArguments) -> anyhow::Result<ExitCode> {
     let has_lost_checkpoints = !view.lost_checkpoints.is_empty();
     super::print_warnings(&view.warnings);
     print_line(match from_start {
+        _ if view.command.is_some() => format!("job {job} runs again, with the files it has"),
         true => format!("job {job} begins again from its first step"),
         // No checkpoint is left to continue from, so print the job's own explanation.
         false if has_lost_checkpoints && view.checkpoints.is_empty() => {

@@ -21,7 +21,7 @@ use super::block_on;
 use crate::arguments::{OutputFormat, ReplayArguments};
 use crate::checkpoints::{Checkpoint, CheckpointChoice, from_job};
 use crate::job_history::JobHistory;
-use crate::job_locator::LocatedJob;
+use crate::job_locator::{LocatedJob, needs_steps};
 use crate::replay_worker::ReplayWorker;
 use profile::Profile;
 use recorded::{RecordedLoss, RecordedLosses};
@@ -54,7 +54,11 @@ struct ReadyStep {
 pub(crate) fn replay(arguments: &ReplayArguments) -> anyhow::Result<ExitCode> {
     if arguments.pdb {
         let debug = async |job: &LocatedJob| debug_step(job, arguments).await;
-        return block_on(arguments.locator.with_job(&arguments.job, debug));
+        return block_on(
+            arguments
+                .locator
+                .with_job(&arguments.job, needs_steps(debug)),
+        );
     }
     if let Some(file) = &arguments.report {
         result_file::check("--report", file)?;
@@ -63,7 +67,11 @@ pub(crate) fn replay(arguments: &ReplayArguments) -> anyhow::Result<ExitCode> {
         result_file::check("--profile", file)?;
     }
     let replay = async |job: &LocatedJob| replay_step(job, arguments).await;
-    let (report, profile) = block_on(arguments.locator.with_job(&arguments.job, replay))?;
+    let (report, profile) = block_on(
+        arguments
+            .locator
+            .with_job(&arguments.job, needs_steps(replay)),
+    )?;
     if let Some(file) = &arguments.report {
         result_file::write_text(file, &report.html())?;
         eprint_line(format_args!("report: {}", file.display()));

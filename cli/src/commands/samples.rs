@@ -23,7 +23,7 @@ use convoy_replay::losses::ShardLosses;
 use super::block_on;
 use crate::arguments::SamplesArguments;
 use crate::html::gallery::is_wrong;
-use crate::job_locator::LocatedJob;
+use crate::job_locator::{LocatedJob, needs_steps};
 use crate::loss_files::for_each_record;
 use crate::replay_worker::ReplayWorker;
 use output::{MAX_PAGE_SAMPLES, Suspect, SuspectList};
@@ -38,7 +38,11 @@ pub(crate) fn samples(arguments: &SamplesArguments) -> anyhow::Result<ExitCode> 
         result_file::check("--report", file)?;
     }
     let find = async |job: &LocatedJob| find_suspects(job, arguments).await;
-    let list = block_on(arguments.locator.with_job(&arguments.job, find))?;
+    let list = block_on(
+        arguments
+            .locator
+            .with_job(&arguments.job, needs_steps(find)),
+    )?;
     if let Some(file) = &arguments.report {
         result_file::write_text(file, &list.render_page())?;
         eprint_line(format_args!("the report is {}", file.display()));

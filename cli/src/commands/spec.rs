@@ -30,6 +30,14 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         spec.check_workers(workers)?;
         check_message_size(&spec.to_json()?, workers)?;
     }
+    if spec.command.is_some() {
+        convoy_cli::inputs::code_files(&spec)?;
+        print_line(format_args!(
+            "{} is valid; its command was not run",
+            arguments.spec.path.display()
+        ));
+        return Ok(ExitCode::SUCCESS);
+    }
     if spec.python.is_some() && !arguments.no_data {
         return validate_script(arguments, &spec);
     }

@@ -9,7 +9,7 @@ use convoy_status::JobState;
 
 use super::block_on;
 use crate::arguments::{JobReportArguments, OutputFormat};
-use crate::job_locator::LocatedJob;
+use crate::job_locator::{LocatedJob, needs_steps};
 
 pub(crate) fn stack(arguments: &JobReportArguments) -> anyhow::Result<ExitCode> {
     let job = &arguments.job;
@@ -24,7 +24,7 @@ pub(crate) fn stack(arguments: &JobReportArguments) -> anyhow::Result<ExitCode> 
         ensure!(!stacks.groups.is_empty(), no_workers);
         Ok(stacks)
     };
-    let stacks = block_on(arguments.locator.with_job(job, read))?;
+    let stacks = block_on(arguments.locator.with_job(job, needs_steps(read)))?;
     match arguments.output {
         OutputFormat::Table => {
             for group in &stacks.groups {

@@ -12,12 +12,12 @@ use convoy_cli::inputs::InputUploader;
 use convoy_cli::{spec_file, starting_weights};
 use convoy_client::JobsClient;
 use convoy_common::inputs::InputKind;
-use convoy_common::scheduling::JobRequest;
-use convoy_common::spec::{DataFiles, JobSpec};
+use convoy_common::spec::{DataFiles, JobSpec, PORTING_HINT};
 use convoy_data::{DataSource, Files};
 use convoy_output::eprint_line;
 
 use super::block_on;
+use super::exec::CommandSubmission;
 use super::submission::{Wait, check_range, submit_job};
 use super::track::background::Exporter;
 use crate::arguments::SubmitArguments;
@@ -27,6 +27,11 @@ use crate::shards::{self, ShardContext, TargetWorkers};
 /// Validates the spec as far as is possible locally, uploads the inputs that only this machine has,
 /// submits the job and prints its id. With `--wait`, follows the job.
 pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
+    let locator = JobLocator::cluster(&arguments.coordinators);
+    let spec = arguments.spec.read_any(&locator)?;
+    if spec.command.is_some() {
+        return submit_command(arguments, spec);
+    }
     let exporter = arguments.track.map(Exporter::for_cluster);
     exporter.iter().try_for_each(Exporter::check)?;
     let result = submit_with(arguments, exporter.as_ref());
@@ -34,6 +39,21 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         exporter.finish();
     }
     result
+}
+
+fn submit_command(arguments: &SubmitArguments, spec: JobSpec) -> anyhow::Result<ExitCode> {
+    if arguments.track.is_some() || arguments.resume_or_start {
+        let reason = format!("--track and --resume-or-start need a job with steps; {PORTING_HINT}");
+        return Err(UsageError(reason).into());
+    }
+    let submission = CommandSubmission {
+        spec,
+        folder: &arguments.spec.folder()?,
+        workers: arguments.workers,
+        request: arguments.scheduling.request()?,
+        is_detached: !arguments.wait,
+    };
+    block_on(submission.submit(JobsClient::new(arguments.coordinators.caller()?)))
 }
 
 fn submit_with(
@@ -47,7 +67,7 @@ fn submit_with(
     check_range(&spec, arguments.workers)?;
     let warning = arguments.spec.ranking_warning(&[]);
     warning.iter().for_each(eprint_line);
-    let mut request = job_request(arguments)?;
+    let mut request = arguments.scheduling.request()?;
     starting_weights::check_built_in_metric(&spec, &spec.model)?;
     let folder = arguments.spec.folder()?;
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
@@ -97,22 +117,6 @@ fn submit_with(
         )
         .await
     })
-}
-
-fn job_request(arguments: &SubmitArguments) -> Result<JobRequest, UsageError> {
-    let mut request = JobRequest {
-        priority: arguments.priority,
-        ..JobRequest::default()
-    };
-    for (key, value) in &arguments.require {
-        let other = request.required_labels.insert(key.clone(), value.clone());
-        if let Some(other) = other.filter(|other| other != value) {
-            return Err(UsageError(format!(
-                "a node has one value for the label {key}: require either {other} or {value}"
-            )));
-        }
-    }
-    Ok(request)
 }
 
 /// Whether all of the spec's data are local files. With `accepts_any_folder`, a folder only has to

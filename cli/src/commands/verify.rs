@@ -18,7 +18,7 @@ use super::block_on;
 use crate::arguments::{OutputFormat, VerifyArguments};
 use crate::checkpoints::{Checkpoint, CheckpointChoice, from_job};
 use crate::job_history::JobHistory;
-use crate::job_locator::LocatedJob;
+use crate::job_locator::{LocatedJob, needs_steps};
 use crate::replay_worker::ReplayWorker;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -53,7 +53,11 @@ pub(crate) fn verify(arguments: &VerifyArguments) -> anyhow::Result<ExitCode> {
         Some(folder) => edited_code::verify(job, arguments, folder).await,
         None => verify_job(job, arguments).await,
     };
-    block_on(arguments.locator.with_job(&arguments.job, verify))
+    block_on(
+        arguments
+            .locator
+            .with_job(&arguments.job, needs_steps(verify)),
+    )
 }
 
 async fn verify_job(job: &LocatedJob, arguments: &VerifyArguments) -> anyhow::Result<ExitCode> {

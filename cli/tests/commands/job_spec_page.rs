@@ -64,8 +64,13 @@ fn render_table(section: &Value) -> String {
 }
 
 fn is_required(section: &Value, name: &str) -> bool {
-    // `else` has the tables that are required without `[python]`.
-    let lists = [&section["required"], &section["else"]["required"]];
+    // `else` has the tables that are required without `[command]` and `[python]`.
+    let otherwise = &section["else"];
+    let lists = [
+        &section["required"],
+        &otherwise["required"],
+        &otherwise["else"]["required"],
+    ];
     let mut required = lists.into_iter().filter_map(Value::as_array).flatten();
     required.any(|key| key == name)
 }

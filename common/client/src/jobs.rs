@@ -82,7 +82,9 @@ impl JobsClient {
         request: &JobRequest,
         record: &[u8],
     ) -> Result<JobId, ClientError> {
-        if !request.is_default() {
+        if request.time_limit_s.is_some() {
+            self.limits().await?;
+        } else if !request.is_default() {
             // Fails on older leaders, which would silently ignore the options.
             self.usage().await?;
         }

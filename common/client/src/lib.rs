@@ -52,7 +52,7 @@ pub use caller::{Caller, Origin};
 pub use chaos::ChaosClient;
 pub use connection::Connection;
 pub use convoy_common::address::{CoordinatorAddress, InvalidAddress};
-pub use convoy_wire::scheduling::parse_request;
+pub use convoy_wire::scheduling::{parse_limits, parse_request};
 pub use coordinators::CoordinatorsClient;
 pub use endpoints::{Endpoints, InvalidEndpoints};
 pub use error::{ClientError, UnreachableError, is_connection_loss};

@@ -1,7 +1,8 @@
-//! Scheduler calls of `JobsClient`: job size and priority, quotas and usage.
+//! Scheduler calls of `JobsClient`: job size and priority, quotas, limits and usage.
 
 use convoy_common::ids::{JobId, UserName};
 use convoy_common::scheduling::{Priority, WorkerRange};
+use convoy_common::user_limits::UserLimits;
 use convoy_proto::v1;
 use convoy_proto::v1::queue_client::QueueClient as Stub;
 use tonic::{Code, Status};
@@ -84,13 +85,87 @@ impl JobsClient {
             .query("show the queue", CALL_TIMEOUT, usage)
             .await
     }
+
+    /// Changes the limits of a user, or the defaults. Without `limits`, removes them.
+    ///
+    /// # Errors
+    /// If there is no such user, or the leader is too old or can't be found.
+    pub async fn set_limits(
+        &self,
+        user: Option<&UserName>,
+        limits: Option<UserLimits>,
+    ) -> Result<(), ClientError> {
+        let set = |connection, origin: Origin| {
+            let request = v1::SetLimitsRequest {
+                user: user.map(ToString::to_string),
+                limits: limits.map(convoy_wire::scheduling::limits),
+                client_id: origin.client_id,
+                sequence: origin.sequence,
+            };
+            async move {
+                Stub::new(connection)
+                    .set_limits(request)
+                    .await
+                    .map_err(add_limits_hint)
+            }
+        };
+        self.caller
+            .command("set the limits", CALL_TIMEOUT, set)
+            .await?;
+        Ok(())
+    }
+
+    /// # Errors
+    /// If the leader is too old or can't be found.
+    pub async fn limits(&self) -> Result<v1::LimitsReply, ClientError> {
+        let limits = |connection| async move {
+            Stub::new(connection)
+                .limits(v1::LimitsRequest {})
+                .await
+                .map_err(add_limits_hint)
+        };
+        self.caller
+            .query("read the limits", CALL_TIMEOUT, limits)
+            .await
+    }
+
+    /// Returns the slot time that users and jobs have used.
+    ///
+    /// # Errors
+    /// If the leader is too old or can't be found.
+    pub async fn usage_history(
+        &self,
+        since_unix_ms: u64,
+    ) -> Result<v1::UsageHistoryReply, ClientError> {
+        let request = v1::UsageHistoryRequest { since_unix_ms };
+        let history = |connection| async move {
+            Stub::new(connection)
+                .usage_history(request)
+                .await
+                .map_err(add_limits_hint)
+        };
+        self.caller
+            .query("read the usage", CALL_TIMEOUT, history)
+            .await
+    }
 }
 
 fn add_upgrade_hint(status: Status) -> Status {
-    match status.code() == Code::Unimplemented {
-        true => Status::unimplemented(
-            "its release has no ranges of workers, priorities, required labels or quotas: upgrade the coordinators",
-        ),
-        false => status,
+    explain_unimplemented(
+        status,
+        "ranges of workers, priorities, required labels or quotas",
+    )
+}
+
+fn add_limits_hint(status: Status) -> Status {
+    explain_unimplemented(status, "commands, limits or history of usage")
+}
+
+fn explain_unimplemented(status: Status, features: &str) -> Status {
+    if status.code() != Code::Unimplemented {
+        return status;
     }
+    Status::unimplemented(format!(
+        "its release has no {features}: upgrade the coordinators"
+    ))
 }

@@ -84,29 +84,35 @@ impl CodeFiles {
     }
 
     fn list(spec: &JobSpec, excluded: &[&Path], rule_set: RuleSet) -> Result<Self, InputError> {
-        let no_script = InputError::Malformed("the spec names no script");
-        let python = spec.python.as_ref().ok_or(no_script)?;
-        let script = &python.script;
-        let metadata = regular_file_metadata(script);
-        let metadata = metadata.map_err(|source| FileError::new("read", script, source))?;
-        let folder = real_path(&python.code_folder().join("."))?;
-        let name = script_name(python, &folder)?;
+        let (folder, script) = locate_code(spec)?;
+        let mut entries = BTreeMap::new();
+        let mut name = PathBuf::new();
+        if let Some(script) = script {
+            name = script.name;
+            entries.insert(name.clone(), Some(script.bytes));
+        }
         let mut code = Self {
             folder,
             script: name.clone(),
-            entries: BTreeMap::from([(name.clone(), Some(metadata.len()))]),
+            entries,
             requested: BTreeSet::new(),
             secrets: BTreeSet::new(),
             exposed: BTreeSet::new(),
         };
         let mut others = spec.data_locations();
         others.extend(excluded.iter().map(PathBuf::from));
-        others.push(spec.checkpoints.folder.clone());
+        // A command may well read the user's own folder `checkpoints`.
+        if spec.command.is_none() {
+            others.push(spec.checkpoints.folder.clone());
+        }
         others.extend(spec.logging.tensorboard.clone());
         if let Some(WeightsSource::File(weights)) = &spec.model.init {
             others.push(weights.clone());
         }
-        let outermost = code.folder.join(name.iter().next().unwrap_or_default());
+        // Without a script, any name shows whether an outer repository ignores the whole folder.
+        let outermost = code
+            .folder
+            .join(name.iter().next().unwrap_or("command".as_ref()));
         let rules = IgnoreRules::for_script(&outermost, &others, rule_set);
         code.add_folder(Path::new(""), &rules)?;
         if code.totals().1 > MAX_CODE_BYTES {
@@ -349,4 +355,27 @@ fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(FileError::new("read", path, error)),
     }
+}
+
+struct Script {
+    /// Relative to the code's folder.
+    name: PathBuf,
+    bytes: u64,
+}
+
+/// The folder of a job's code, and its script unless the job is a command.
+fn locate_code(spec: &JobSpec) -> Result<(PathBuf, Option<Script>), InputError> {
+    if let Some(command) = &spec.command {
+        return Ok((real_path(&command.folder.join("."))?, None));
+    }
+    let no_script = InputError::Malformed("the spec names no script");
+    let python = spec.python.as_ref().ok_or(no_script)?;
+    let metadata = regular_file_metadata(&python.script);
+    let metadata = metadata.map_err(|source| FileError::new("read", &python.script, source))?;
+    let folder = real_path(&python.code_folder().join("."))?;
+    let script = Script {
+        name: script_name(python, &folder)?,
+        bytes: metadata.len(),
+    };
+    Ok((folder, Some(script)))
 }

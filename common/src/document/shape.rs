@@ -60,8 +60,8 @@ pub(crate) struct Field {
     pub(crate) shape: Shape,
     /// Whether the key is required wherever `condition` allows it.
     pub(super) required: bool,
-    /// A sibling key whose presence makes this required key optional.
-    pub(super) optional_with: Option<String>,
+    /// The sibling keys of which any one makes this required key optional.
+    pub(super) optional_with: Vec<String>,
     /// `None` if the key is always allowed.
     pub(super) condition: Option<KeyCondition>,
     pub(super) description: String,
@@ -125,8 +125,6 @@ impl Shape {
         match (schema.get("properties"), schema.get("additionalProperties")) {
             (Some(Value::Object(properties)), Some(Value::Bool(false))) => {
                 let required = strings(schema.get("required"));
-                let alternative = strings(schema.pointer("/if/required")).pop();
-                let required_otherwise = strings(schema.pointer("/else/required"));
                 let cases = parse_cases(schema);
                 let fields = properties.iter().map(|(key, field)| {
                     let description = field
@@ -135,13 +133,13 @@ impl Shape {
                         .unwrap_or_default();
                     let name = key.as_str();
                     let required_by_case = cases.iter().any(|case| case.required.contains(&name));
-                    let optional_with = alternative.filter(|_| required_otherwise.contains(&name));
+                    let optional_with = alternatives_to(name, schema);
                     let field = Field {
                         shape: Self::from_schema(field),
                         required: required_by_case
                             || required.contains(&name)
-                            || optional_with.is_some(),
-                        optional_with: optional_with.map(str::to_owned),
+                            || !optional_with.is_empty(),
+                        optional_with,
                         condition: key_condition(name, &cases),
                         description: description.to_owned(),
                     };
@@ -201,6 +199,20 @@ fn parse_cases(schema: &Value) -> Vec<Case<'_>> {
         .flatten()
         .filter_map(parse_case)
         .collect()
+}
+
+/// The keys that nested `if`s ask for, up to the `else` that requires `name`. Empty if none does.
+fn alternatives_to(name: &str, mut schema: &Value) -> Vec<String> {
+    let mut alternatives = Vec::new();
+    while let Some(otherwise) = schema.get("else") {
+        let keys = strings(schema.pointer("/if/required"));
+        alternatives.extend(keys.into_iter().map(str::to_owned));
+        if strings(otherwise.get("required")).contains(&name) {
+            return alternatives;
+        }
+        schema = otherwise;
+    }
+    Vec::new()
 }
 
 fn parse_case(schema: &Value) -> Option<Case<'_>> {

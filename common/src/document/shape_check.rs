@@ -204,8 +204,8 @@ fn applicability<'a>(
 
 /// Whether another key in `table` makes this otherwise required key optional.
 fn is_optional_here(field: &Field, table: &DeTable<'_>) -> bool {
-    let alternative = field.optional_with.as_deref();
-    if alternative.is_some_and(|key| table.contains_key(key)) {
+    let mut alternatives = field.optional_with.iter();
+    if alternatives.any(|key| table.contains_key(key.as_str())) {
         return true;
     }
     field.condition.as_ref().is_some_and(|condition| {

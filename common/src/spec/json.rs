@@ -1,5 +1,6 @@
 //! Converts the job spec to and from JSON, its wire format between processes.
 
+use super::command::TRAINING_KEYS;
 use super::{JobSpec, SpecErrors};
 use crate::document;
 use crate::limits::MAX_MESSAGE_BYTES;
@@ -14,8 +15,25 @@ impl JobSpec {
     /// # Errors
     /// If a path is not UTF-8, which [`JobSpec::resolve_paths`] can cause.
     pub fn to_json(&self) -> Result<String, SpecErrors> {
-        serde_json::to_string(self)
-            .map_err(|error| SpecErrors::whole_file(ORIGIN, error.to_string()))
+        let json = match self.command {
+            Some(_) => self.command_json(),
+            None => serde_json::to_string(self),
+        };
+        json.map_err(|error| SpecErrors::whole_file(ORIGIN, error.to_string()))
+    }
+
+    fn command_json(&self) -> serde_json::Result<String> {
+        let mut json = serde_json::to_value(self)?;
+        for key in TRAINING_KEYS {
+            let (table, key) = match key.split_once('.') {
+                Some((table, key)) => (&mut json[table], key),
+                None => (&mut json, key),
+            };
+            if let Some(table) = table.as_object_mut() {
+                table.remove(key);
+            }
+        }
+        Ok(json.to_string())
     }
 
     /// Parses JSON and validates it like [`JobSpec::parse`], since the sender may run another
@@ -56,6 +74,8 @@ impl JobSpec {
             |error: serde_json::Error| SpecErrors::whole_file(ORIGIN, error.to_string());
         let mut spec: Self = serde_json::from_str(json).map_err(parse_error)?;
         let raw: serde_json::Value = serde_json::from_str(json).map_err(parse_error)?;
+        check_keys(&raw, spec.command.is_some())
+            .map_err(|reason| SpecErrors::whole_file(ORIGIN, reason))?;
         document::Document::derive_defaults(&mut spec, |table, key| !raw[table][key].is_null());
         Ok(spec)
     }
@@ -67,4 +87,26 @@ impl JobSpec {
     pub fn check(&self) -> Result<(), SpecErrors> {
         document::check(self, ORIGIN)
     }
+}
+
+/// Checks which keys are present, as the schema does for TOML.
+fn check_keys(json: &serde_json::Value, is_command: bool) -> Result<(), String> {
+    let has_key = |key: &&str| {
+        json.pointer(&format!("/{}", key.replace('.', "/")))
+            .is_some()
+    };
+    // serde also reads a struct from an array, which would hide its keys.
+    if !json.is_object() {
+        return Err("it must be an object".to_owned());
+    }
+    let problem = if is_command {
+        let conflict = TRAINING_KEYS.into_iter().find(has_key);
+        conflict.map(|key| format!("`{key}` has no effect with `command`; remove it"))
+    } else {
+        let missing = ["training", "checkpoints"]
+            .into_iter()
+            .find(|key| !has_key(key));
+        missing.map(|key| format!("missing field `{key}`"))
+    };
+    problem.map_or(Ok(()), Err)
 }

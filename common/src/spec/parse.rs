@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::rules::{check_rules, python};
+use super::command::TRAINING_KEYS;
+use super::rules::{check_rules, command, python};
 use super::{JobSpec, SpecErrors, WeightsSource};
 use crate::document::{self, Document, Finding};
 
@@ -16,6 +17,7 @@ impl Document for JobSpec {
             paths.push(&mut python.script);
             paths.extend(&mut python.project);
         }
+        paths.extend(self.command.as_mut().map(|command| &mut command.folder));
         paths.extend(self.data.iter_mut().flat_map(|data| data.files.paths_mut()));
         paths.extend(
             self.model
@@ -55,6 +57,9 @@ impl Document for JobSpec {
     }
 
     fn conflicting_keys(has_key: impl Fn(&str) -> bool) -> Vec<Finding> {
+        if has_key("command") {
+            return command::conflicts(has_key);
+        }
         let keys = python::REPLACED_BY_SCRIPT.into_iter();
         keys.filter(|(key, _)| has_key("python") && has_key(key))
             .map(|(key, hint)| python::ignored(key, hint))
@@ -67,10 +72,17 @@ impl Document for JobSpec {
 }
 
 impl JobSpec {
-    /// The dotted keys that a file with `[python]` must omit, although serialization may write
-    /// their defaults.
-    pub fn keys_replaced_by_script() -> impl Iterator<Item = &'static str> {
-        python::REPLACED_BY_SCRIPT.into_iter().map(|(key, _)| key)
+    /// The dotted keys that a file of this spec must omit, although serialization may write their
+    /// defaults.
+    #[must_use]
+    pub fn unused_keys(&self) -> Vec<&'static str> {
+        if self.command.is_some() {
+            return TRAINING_KEYS.to_vec();
+        }
+        if self.python.is_some() {
+            return python::REPLACED_BY_SCRIPT.map(|(key, _)| key).to_vec();
+        }
+        Vec::new()
     }
 
     /// Parses and validates TOML. `file_name` is only for messages.

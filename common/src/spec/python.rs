@@ -11,7 +11,7 @@ use super::is_default;
 use crate::document::file_path;
 
 /// Far more than any command line has.
-const MAX_ARGUMENTS: usize = 1_000;
+pub(super) const MAX_ARGUMENTS: usize = 1_000;
 
 /// Your own PyTorch code.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]

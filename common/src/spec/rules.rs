@@ -1,5 +1,6 @@
 //! Cross-field validation of a job spec: the rules that types and per-field ranges can't express.
 
+pub(super) mod command;
 mod images;
 mod optimizer;
 mod pixels;
@@ -29,6 +30,17 @@ const RESERVED: [(&str, &str); 3] = [
 
 /// Returns all violations. Every check must tolerate out-of-range values.
 pub(super) fn check_rules(spec: &JobSpec) -> Vec<Finding> {
+    let mut findings = match &spec.command {
+        Some(command) => command::check(spec, command),
+        None => check_training_job(spec),
+    };
+    for (name, value) in &spec.env {
+        findings.extend(check_env_variable(name, value));
+    }
+    findings
+}
+
+fn check_training_job(spec: &JobSpec) -> Vec<Finding> {
     let mut findings = match spec.python {
         Some(_) => python::check(spec),
         None => check_without_script(spec),
@@ -45,11 +57,13 @@ pub(super) fn check_rules(spec: &JobSpec) -> Vec<Finding> {
     findings.extend(check_enough_shards(spec));
     findings.extend(check_batch_size(spec));
     findings.extend(check_keep_every(spec));
-    findings.extend(
-        spec.env
-            .iter()
-            .flat_map(|(name, value)| check_env_variable(name, value)),
-    );
+    for (name, hint) in RESERVED {
+        if spec.env.contains_key(name) {
+            findings.push(
+                Finding::key(path("env").key(name), "this variable is set by Convoy").note(hint),
+            );
+        }
+    }
     findings
 }
 
@@ -285,9 +299,6 @@ fn check_env_variable(name: &str, value: &str) -> Option<Finding> {
             key_path,
             "names that start with CONVOY_ are reserved",
         ));
-    }
-    if let Some((_, hint)) = RESERVED.iter().find(|(reserved, _)| *reserved == name) {
-        return Some(Finding::key(key_path, "this variable is set by Convoy").note(*hint));
     }
     if value == MASK {
         let reason = "the value was masked, since only the job's owner and admins may see it";

@@ -1,6 +1,7 @@
 //! Tests of parsing and validating job specs.
 
 mod checkpoints;
+mod command;
 mod files;
 mod logging;
 mod optimizer;

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::JobSpec;
+use crate::limits::MAX_DATA_SHARDS;
 
 /// A spec's limits on the number of workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +84,13 @@ impl JobSpec {
     /// The spec's limits on the number of workers.
     #[must_use]
     pub fn worker_bounds(&self) -> WorkerBounds {
+        if self.command.is_some() {
+            return WorkerBounds {
+                data_shards: MAX_DATA_SHARDS,
+                min_workers: 1,
+                max_workers: MAX_DATA_SHARDS,
+            };
+        }
         WorkerBounds {
             data_shards: self.data_shards(),
             min_workers: self.elastic.min_workers,

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use crate::capacity::Capacity;
 use crate::checkpoint::Checkpoint;
+use crate::command::CommandStatus;
 use crate::copy::{Copy, output_copies};
 use crate::data_wait::DataWait;
 use crate::evaluation::Evaluation;
@@ -44,6 +45,8 @@ pub struct Job {
     /// Scheduling options and queue position; null if the leader runs an older version.
     #[serde(default)]
     pub scheduling: Option<Scheduling>,
+    /// Null unless the job is a command, which has no steps.
+    pub command: Option<CommandStatus>,
     /// Spares, and what a lost worker costs; null unless the job is training.
     pub capacity: Option<Capacity>,
     /// Null until a worker has reported a step or a wait.
@@ -234,6 +237,7 @@ impl From<v1::JobView> for Job {
             generation: view.generation,
             workers_wanted: view.workers_wanted,
             scheduling: view.scheduling.map(Scheduling::from),
+            command: view.command.map(CommandStatus::from),
             capacity: view.capacity.map(Capacity::from),
             data_wait: view.data_wait.map(DataWait::from),
             stall: view.stall.map(Stall::from),

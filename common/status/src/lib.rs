@@ -8,6 +8,7 @@
 
 mod capacity;
 mod checkpoint;
+mod command;
 mod coordinators;
 mod copy;
 mod curve;
@@ -30,10 +31,12 @@ mod skipped;
 mod stall;
 mod state;
 mod unsaved;
+mod usage_history;
 mod worker;
 
 pub use capacity::Capacity;
 pub use checkpoint::Checkpoint;
+pub use command::CommandStatus;
 pub use coordinators::{Cluster, Coordinator, Role, Standing};
 pub use copy::Copy;
 pub use curve::{Curve, CurvePoint, LoggedValue, ValueCurve, ValuePoint};
@@ -56,6 +59,7 @@ pub use skipped::SkippedSamples;
 pub use stall::Stall;
 pub use state::JobState;
 pub use unsaved::UnsavedWork;
+pub use usage_history::{UsageEntry, UsageHistory};
 pub use worker::{StepTimes, Straggler, Worker};
 
 fn us_to_ms(us: u64) -> f64 {

@@ -15,6 +15,8 @@ pub struct Scheduling {
     pub priority: String,
     /// Labels that each of its nodes must have.
     pub required_labels: BTreeMap<String, String>,
+    /// How long the job may hold slots; null without a limit.
+    pub time_limit_seconds: Option<u64>,
     /// The number of workers granted by the scheduler, without spares; 0 while queued.
     pub size: u32,
     /// The position in the queue, from 1; null unless the job is waiting for slots that it can get.
@@ -56,6 +58,7 @@ impl From<v1::Scheduling> for Scheduling {
             min_workers: request.min_workers,
             priority: request.priority,
             required_labels: request.required_labels,
+            time_limit_seconds: request.time_limit_s,
             size: scheduling.size,
             position: scheduling.position,
             expected_start_unix_ms: scheduling.expected_start_unix_ms,

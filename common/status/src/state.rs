@@ -17,6 +17,8 @@ pub enum JobState {
     Forming,
     /// The job is training, or switching to a new set of workers.
     Training,
+    /// All workers of a command have started.
+    Running,
     /// The job completed successfully.
     Finished,
     /// The job could not continue.
@@ -31,7 +33,12 @@ impl JobState {
     #[must_use]
     pub fn has_ended(self) -> bool {
         match self {
-            Self::Unknown | Self::Waiting | Self::Forming | Self::Training | Self::Paused => false,
+            Self::Unknown
+            | Self::Waiting
+            | Self::Forming
+            | Self::Training
+            | Self::Running
+            | Self::Paused => false,
             Self::Finished | Self::Failed | Self::Cancelled => true,
         }
     }
@@ -44,6 +51,7 @@ impl From<v1::JobState> for JobState {
             v1::JobState::Waiting => Self::Waiting,
             v1::JobState::Forming => Self::Forming,
             v1::JobState::Training => Self::Training,
+            v1::JobState::Running => Self::Running,
             v1::JobState::Finished => Self::Finished,
             v1::JobState::Failed => Self::Failed,
             v1::JobState::Cancelled => Self::Cancelled,

@@ -1,6 +1,7 @@
-//! Converts a job's scheduling request to and from protobuf.
+//! Converts a job's scheduling request and a user's limits to and from protobuf.
 
 use convoy_common::scheduling::{InvalidPriority, JobRequest, Priority};
+use convoy_common::user_limits::UserLimits;
 use convoy_proto::v1;
 
 #[must_use]
@@ -9,6 +10,7 @@ pub fn request(request: &JobRequest) -> v1::JobRequest {
         min_workers: request.min_workers,
         priority: request.priority.to_string(),
         required_labels: request.required_labels.clone(),
+        time_limit_s: request.time_limit_s,
     }
 }
 
@@ -25,5 +27,25 @@ pub fn parse_request(request: Option<v1::JobRequest>) -> Result<JobRequest, Inva
             priority => priority.parse()?,
         },
         required_labels: request.required_labels,
+        time_limit_s: request.time_limit_s.filter(|seconds| *seconds > 0),
+    })
+}
+
+#[must_use]
+pub fn limits(limits: UserLimits) -> v1::UserLimits {
+    v1::UserLimits {
+        max_slots: limits.max_slots,
+        max_priority: limits.max_priority.map(|priority| priority.to_string()),
+        command_time_limit_s: limits.command_time_limit_s,
+    }
+}
+
+/// # Errors
+/// If the priority is unknown.
+pub fn parse_limits(limits: v1::UserLimits) -> Result<UserLimits, InvalidPriority> {
+    Ok(UserLimits {
+        max_slots: limits.max_slots,
+        max_priority: limits.max_priority.map(|text| text.parse()).transpose()?,
+        command_time_limit_s: limits.command_time_limit_s,
     })
 }

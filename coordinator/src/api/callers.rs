@@ -76,7 +76,7 @@ pub(super) fn origin(caller: &Principal, client_id: String, sequence: u64) -> Op
 }
 
 /// Rejects an invalid spec. For non-admins, also rejects up front what the agents would reject
-/// later, and makes the `request` of a script require a sandbox.
+/// later, and makes the `request` of a script or command require a sandbox.
 pub(super) fn validate_spec(
     caller: &Principal,
     spec: Result<JobSpec, SpecErrors>,
@@ -86,7 +86,7 @@ pub(super) fn validate_spec(
     let spec = spec.map_err(invalid)?;
     if caller.role() != Some(Role::Admin) {
         check_member_spec(&spec).map_err(|error| Status::permission_denied(error.to_string()))?;
-        if spec.python.is_some() {
+        if spec.has_code() {
             request.require_sandbox();
         }
     }

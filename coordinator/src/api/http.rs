@@ -87,6 +87,7 @@ pub(super) fn routes(api: Api, forwarder: Forwarder) -> Router {
         .routes(routes!(commands::resume))
         .routes(routes!(queue::change))
         .routes(routes!(queue::usage))
+        .routes(routes!(queue::usage_history))
         .routes(routes!(queue::set_quota))
         .split_for_parts();
     let document = Json(document);

@@ -125,10 +125,16 @@ fn nodes_of(job: &Job, cluster: &Cluster) -> v1::OutputNodes {
     let present = job.workers.values().map(|worker| &worker.node);
     let holders = job.file_copies.iter().flat_map(|copy| &copy.holder);
     let mut nodes: BTreeSet<&NodeId> = past.chain(present).chain(holders).collect();
+    nodes.extend(job.runs.nodes.keys());
     nodes.retain(|node| job.may_have_files_on(node));
     let is_alive = |node: &NodeId| cluster.node(node).is_some_and(Node::is_alive);
     let are_all_away = !nodes.iter().any(|node| is_alive(node));
-    if job.has_unrecorded_nodes() || (are_all_away && job.has_shared_folder()) {
+    let names_shared_folder = job
+        .spec
+        .command()
+        .is_some_and(|policy| policy.names_shared_folder);
+    let is_shared = names_shared_folder || job.has_shared_folder();
+    if job.has_unrecorded_nodes() || (are_all_away && is_shared) {
         let alive = cluster.nodes().filter(|(_, node)| node.is_alive());
         nodes.extend(alive.map(|(id, _)| id));
     }

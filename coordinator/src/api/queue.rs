@@ -1,4 +1,6 @@
-//! The `Queue` gRPC service: job sizes and priorities, and user quotas.
+//! The `Queue` gRPC service: job sizes and priorities, and the quotas, limits and usage of users.
+
+use std::time::SystemTime;
 
 use convoy_common::ids::UserName;
 use convoy_proto::v1;
@@ -9,8 +11,22 @@ use tonic::{Request, Response, Status};
 
 use super::events::ReadSource;
 use super::{Api, callers, convert};
+use crate::config::ms;
 
 impl Api {
+    pub(super) async fn read_usage_history(
+        &self,
+        since_unix_ms: u64,
+        source: ReadSource,
+    ) -> Result<v1::UsageHistoryReply, Status> {
+        let cluster = self.state(source).await?;
+        let now = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
+        let report = cluster.usage_history().report(since_unix_ms, ms(now));
+        Ok(convert::usage_history(report))
+    }
+
     /// Zero `slots` removes the quota.
     pub(super) async fn change_quota(
         &self,
@@ -52,6 +68,35 @@ impl Queue for Api {
         self.change_quota(request.user, request.slots, origin)
             .await?;
         Ok(Response::new(v1::SetQuotaReply {}))
+    }
+
+    async fn set_limits(
+        &self,
+        request: Request<v1::SetLimitsRequest>,
+    ) -> Result<Response<v1::SetLimitsReply>, Status> {
+        let (caller, request) = self.split_request(request)?;
+        let origin = callers::origin(&caller, request.client_id, request.sequence);
+        let change = convert::limits_change(request.user, request.limits)?;
+        self.change_state(change, origin).await?;
+        Ok(Response::new(v1::SetLimitsReply {}))
+    }
+
+    async fn limits(
+        &self,
+        _: Request<v1::LimitsRequest>,
+    ) -> Result<Response<v1::LimitsReply>, Status> {
+        let cluster = self.state(ReadSource::Leader).await?;
+        Ok(Response::new(convert::limits(&cluster)))
+    }
+
+    async fn usage_history(
+        &self,
+        request: Request<v1::UsageHistoryRequest>,
+    ) -> Result<Response<v1::UsageHistoryReply>, Status> {
+        let since_unix_ms = request.get_ref().since_unix_ms;
+        self.read_usage_history(since_unix_ms, ReadSource::Leader)
+            .await
+            .map(Response::new)
     }
 
     async fn usage(

@@ -144,6 +144,7 @@ impl<L: Log> Leader<L> {
             slot: assignment.slot,
             owner: assignment.owner,
             is_confined: assignment.is_confined,
+            rendezvous: assignment.rendezvous,
             spec_json: Arc::clone(assignment.spec.json()),
         });
         desired.collect()

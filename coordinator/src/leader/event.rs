@@ -3,14 +3,15 @@
 
 mod clients;
 mod coordinators;
+mod desired_worker;
 mod reply;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use convoy_common::ids::{
-    Attempt, ClusterEpoch, Generation, JobId, NodeId, Position, Rank, ReplicaId, SlotIndex,
-    StepIndex, WorkerId, WorkerRef,
+    Attempt, ClusterEpoch, Generation, JobId, NodeId, Position, Rank, ReplicaId, StepIndex,
+    WorkerId, WorkerRef,
 };
 use convoy_common::inputs::{InputOrders, InputReport};
 use convoy_common::not_finite::NotFiniteStep;
@@ -38,6 +39,7 @@ pub(crate) use clients::{
     ClientRequest, LiveRequest, StateChange, StateRead, Submission, WriteRequest,
 };
 pub(crate) use coordinators::{ClusterInfo, CoordinatorRequest, ReplaceProgress};
+pub(crate) use desired_worker::DesiredWorker;
 pub(crate) use reply::Reply;
 
 /// An input to the leader loop.
@@ -163,6 +165,8 @@ pub(crate) enum AgentReport {
         token: Option<OwnerToken>,
         pid: u32,
         log_path: String,
+        /// Present for worker 0 of a command.
+        master_port: Option<u16>,
     },
     Exited {
         worker: WorkerRef,
@@ -240,15 +244,6 @@ pub(crate) enum AgentDirective {
     Inputs(InputOrders),
     Clean(super::CleanDirective),
     ClearFaults,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DesiredWorker {
-    pub(crate) worker: WorkerRef,
-    pub(crate) slot: SlotIndex,
-    pub(crate) spec_json: Arc<str>,
-    pub(crate) owner: JobOwner,
-    pub(crate) is_confined: bool,
 }
 
 #[derive(Debug)]

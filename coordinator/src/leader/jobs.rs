@@ -27,6 +27,7 @@ mod recovery;
 mod reports;
 mod restores;
 mod results;
+mod runs;
 mod spares;
 mod stacks;
 mod stalls;
@@ -41,6 +42,7 @@ use convoy_state_machine::cause::{Cause, Evidence, GracePeriods};
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::Progress;
 use convoy_state_machine::retention::expired_checkpoints;
+use convoy_state_machine::runs::enforce_time_limit;
 use convoy_state_machine::scheduler::Plan;
 use convoy_state_machine::view::{LiveInputs, LiveState};
 use convoy_state_machine::{Command, Outcome, Rejection};
@@ -108,6 +110,8 @@ pub(super) struct LiveJob {
     /// Evaluations and checkpoints that are not in the state yet.
     results: PendingResults,
     ending: Ending,
+    /// `None` unless the job is a command.
+    run_stage: Option<runs::RunStage>,
     /// The faults that may fail the job.
     evidence: Evidence,
     /// Why the leader's last decision was rejected, if it was.
@@ -117,6 +121,13 @@ pub(super) struct LiveJob {
 impl LiveJob {
     /// Decides what the job needs now.
     pub(super) fn decide(&mut self, cx: &mut JobContext<'_>) {
+        if cx.job.is_command() {
+            return self.decide_run(cx);
+        }
+        if let Some(command) = enforce_time_limit(cx.job, cx.proposals.unix_ms()) {
+            return cx.propose_decision(command);
+        }
+
         cx.copies.back_up(cx.job, cx.cluster, cx.sessions, cx.now);
         self.drop_old_stack_request(cx.now);
         self.report_stall(cx);

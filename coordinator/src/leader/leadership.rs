@@ -9,7 +9,9 @@ use convoy_state_machine::version::ClusterVersion;
 use super::checkpoint_search::CheckpointSearches;
 use super::copies::Copies;
 use super::inputs::Inputs;
+use super::lost_commands::LostCommands;
 use super::proposals::Waiter;
+use super::usage_reports::UsageReports;
 use super::views::Views;
 use super::{Event, Leader, LeaderError};
 use crate::command_log::Log;
@@ -182,6 +184,8 @@ impl<L: Log> Leader<L> {
         self.copies = Copies::default();
         self.searches = CheckpointSearches::default();
         self.inputs = Inputs::default();
+        self.lost_commands = LostCommands::default();
+        self.usage_reports = UsageReports::default();
         self.views = Views::default();
         self.proposals.end_term();
         self.coordinators.end_term();

@@ -95,6 +95,7 @@ impl<L: Log> Leader<L> {
             && let Some(live) = self.jobs.get_mut(&worker.job)
         {
             live.record_gpus(&worker, gpus);
+            self.usage_reports.record(job, gpus.utilization);
             self.views.mark_changed(&worker.job);
         }
         if let Some(reason) = load.restart_reason

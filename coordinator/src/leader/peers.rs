@@ -1,12 +1,11 @@
 //! Admits the sessions of agents and workers, and dispatches their reports to the leader's
 //! components.
 
-use convoy_common::exit::ExitCause;
 use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_common::owner::OwnerToken;
 use convoy_proto::PROTOCOL_VERSION;
 use convoy_state_machine::command::AgentRef;
-use convoy_state_machine::job::{ExitReport, Job};
+use convoy_state_machine::job::Job;
 use convoy_state_machine::node::WithheldSlots;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, CommandResult, Rejection};
@@ -144,17 +143,9 @@ impl<L: Log> Leader<L> {
                 worker,
                 pid,
                 log_path,
+                master_port,
                 ..
-            } => {
-                tracing::info!(%worker, pid, %log_path, "worker started");
-                let command = Command::WorkerStarted {
-                    agent,
-                    worker,
-                    pid,
-                    log_path,
-                };
-                self.proposals.propose(command, Waiter::Nobody);
-            }
+            } => self.on_worker_started(agent, worker, pid, log_path, master_port),
             AgentReport::Exited {
                 worker,
                 exit_report,
@@ -216,32 +207,6 @@ impl<L: Log> Leader<L> {
         for command in inventory.on_verified(node, agent, problems, &self.cluster, now) {
             self.proposals.propose(command, Waiter::Nobody);
         }
-    }
-
-    fn on_worker_exited(
-        &mut self,
-        agent: AgentRef,
-        worker: WorkerRef,
-        mut exit_report: ExitReport,
-    ) {
-        tracing::info!(%worker, how = %exit_report.description, cause = ?exit_report.cause(), "worker ended");
-        let first_version = match exit_report.cause {
-            Some(ExitCause::OverLimit) => ClusterVersion::WORKER_LIMITS,
-            Some(_) | None => ClusterVersion::EXIT_CAUSES,
-        };
-        if self.cluster.version() < first_version {
-            exit_report.cause = None;
-        }
-        self.sessions.stop_monitoring(&Peer::Worker(worker.clone()));
-        if let Some((job, mut cx)) = self.job_context(&worker.job) {
-            job.on_exited(&mut cx, &worker, &mut exit_report);
-        }
-        let command = Command::WorkerEnded {
-            agent,
-            worker,
-            exit_report,
-        };
-        self.proposals.propose(command, Waiter::Nobody);
     }
 
     fn on_agent_heartbeat(

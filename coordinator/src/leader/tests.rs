@@ -150,6 +150,7 @@ fn attach_timeout_error_names_the_worker_and_its_log() {
         worker,
         pid: 77,
         log_path: "/logs/worker-1.log".to_owned(),
+        master_port: None,
     });
     fixture.attach(0);
     fixture.advance_ms(119_000, &[0]);

@@ -18,11 +18,11 @@ use convoy_state_machine::event::EventKind::{
     AttemptFailed, AuthorityRotated, CheckpointLost, CheckpointSaved, ClusterRecovered,
     CoordinatorChanged, CoordinatorRemoved, Evaluated, GenerationFormed, GenerationPlanned,
     GenerationStarted, JobCancelled, JobChanged, JobFailed, JobFinished, JobMoved, JobPaused,
-    JobPlaced, JobRemoved, JobResized, JobRestored, JobResumed, JobStalled, JobSubmitted,
-    JobWaitsLong, JoinTokenCreated, JoinTokensRevoked, LeaderElected, NodeBarred, NodeDrains,
-    NodeFaulty, NodeJoined, NodeLost, NodeRemoved, NodeReturned, NodeRevoked, QuotaSet,
-    StepNotFinite, UserAdded, UserRevoked, VersionChanged, WorkerEnded, WorkerLost, WorkerPlaced,
-    WorkerSlow, WorkerStarted,
+    JobPlaced, JobRemoved, JobResized, JobRestarted, JobRestored, JobResumed, JobStalled,
+    JobSubmitted, JobWaitsLong, JoinTokenCreated, JoinTokensRevoked, LeaderElected, LimitsSet,
+    NodeBarred, NodeDrains, NodeFaulty, NodeJoined, NodeLost, NodeRemoved, NodeReturned,
+    NodeRevoked, QuotaSet, StepNotFinite, UserAdded, UserRevoked, VersionChanged, WorkerEnded,
+    WorkerLost, WorkerPlaced, WorkerSlow, WorkerStarted,
 };
 use opentelemetry::trace::{
     Event as SpanEvent, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
@@ -154,7 +154,8 @@ impl Trace {
             | JobChanged | JobResized | QuotaSet | CheckpointLost | WorkerSlow | JobPaused
             | JobResumed | JobRemoved | JobMoved | ClusterRecovered | UserAdded | UserRevoked
             | JoinTokenCreated | JoinTokensRevoked | NodeRevoked | AuthorityRotated
-            | StepNotFinite | JobWaitsLong | JobStalled | NodeFaulty => {}
+            | StepNotFinite | JobWaitsLong | JobStalled | NodeFaulty | JobRestarted | LimitsSet => {
+            }
         }
         None
     }

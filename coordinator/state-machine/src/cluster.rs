@@ -31,8 +31,11 @@ mod recovery;
 mod released_checkpoints;
 pub(crate) mod removals;
 mod results;
+mod runs;
 mod slow_nodes;
 mod upgrades;
+mod usage;
+mod user_limits;
 mod workers;
 
 pub(crate) use archive::RUN_ENDED;
@@ -49,6 +52,7 @@ use crate::rejection::Rejection;
 use crate::replica::Replica;
 use crate::shared_map::SharedMap;
 use crate::text::TextField;
+use crate::usage_history::UsageHistory;
 use crate::version::ClusterVersion;
 
 use clients::Clients;
@@ -88,6 +92,10 @@ pub struct Cluster {
     /// How many milliseconds each job had waited when that was reported.
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
     long_waits: SharedMap<JobId, u64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    limits: user_limits::Limits,
+    #[serde(default, skip_serializing_if = "is_default")]
+    usage: UsageHistory,
 }
 
 impl Cluster {
@@ -114,7 +122,7 @@ impl Cluster {
         let Envelope {
             origin,
             unix_ms,
-            command,
+            mut command,
         } = envelope.into();
         self.applied += 1;
         let Some(origin) = origin else {
@@ -126,6 +134,8 @@ impl Cluster {
             return result;
         }
         self.check_owner(&command, origin.actor.as_ref())?;
+        self.check_priority(&command, origin.actor.as_ref())?;
+        self.add_default_time_limit(&mut command, origin.actor.as_ref());
         let result = self.dispatch_and_record(unix_ms, command, origin.actor.as_ref());
         self.assign_owner(&result, &origin, unix_ms);
         self.clients.record(origin, result.clone(), self.applied);

@@ -8,6 +8,7 @@ mod found_checkpoint;
 mod impact;
 mod node_faults;
 mod resize;
+mod run_change;
 mod since;
 mod subject;
 
@@ -19,6 +20,7 @@ use convoy_common::ids::{
 use convoy_common::inputs::Pins;
 use convoy_common::not_finite::NotFiniteStep;
 use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
+use convoy_common::user_limits::UserLimits;
 use serde::{Deserialize, Serialize};
 
 use crate::job::{ExitReport, FileCopy};
@@ -27,6 +29,7 @@ use crate::numerics::NumericsClass;
 use crate::records::{CheckpointKey, ClassResults, CopyReport, Evaluation, Progress, SliceReport};
 use crate::replica::Replica;
 use crate::spec::StoredSpec;
+use crate::usage_history::GpuSamples;
 use crate::version::ClusterVersion;
 
 pub use envelope::{CommandResult, Envelope, Origin, Outcome};
@@ -36,6 +39,7 @@ pub use found_checkpoint::FoundCheckpoint;
 pub use impact::CommandImpact;
 pub use node_faults::{CopyLoss, NodeRemoval, Requeue, SlowWorker, Slowness};
 pub use resize::Resize;
+pub use run_change::RunChange;
 
 /// A change that is proposed to the replicated state.
 ///
@@ -321,4 +325,18 @@ pub enum Command {
     },
     /// The worker leaves between two steps, as in a drain, and is replaced.
     RestartWorker { worker: WorkerRef, reason: String },
+    /// Rejected unless `run` is the number of the job's current run.
+    ChangeRun {
+        job: JobId,
+        run: u64,
+        change: RunChange,
+    },
+    /// Changes the limits of a user or, without one, the defaults.
+    SetLimits {
+        user: Option<UserName>,
+        /// Unset fields stay as they are. `None` removes all limits that were set.
+        limits: Option<UserLimits>,
+    },
+    /// Adds the time so far, and what agents have measured, to the history of usage.
+    RecordUsage { gpus: Vec<(JobId, GpuSamples)> },
 }

@@ -14,6 +14,7 @@ use convoy_common::accounts::{HostRole, Role};
 use convoy_common::ids::{ReplicaId, UserName, WorkerId};
 use convoy_common::not_finite::NotFiniteStep;
 use convoy_common::scheduling::{Priority, WorkerRange};
+use convoy_common::user_limits::UserLimits;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::is_default;
@@ -301,6 +302,15 @@ pub enum Fact {
     },
     NodeFaulty {
         reason: String,
+    },
+    /// A command is started again after a failure.
+    JobRestarted {
+        reason: String,
+    },
+    /// `limits` are those that now apply to the user, or by default.
+    LimitsSet {
+        user: Option<UserName>,
+        limits: UserLimits,
     },
 }
 

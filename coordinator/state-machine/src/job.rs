@@ -4,8 +4,10 @@ mod endings;
 mod exit_report;
 mod phase;
 pub(crate) mod record;
+mod runs;
 mod scheduling;
 mod spares;
+mod time_limit;
 mod times;
 mod worker;
 
@@ -40,7 +42,9 @@ pub use endings::EndedJobCounts;
 pub use exit_report::ExitReport;
 pub use phase::{JobPhase, PhaseName};
 pub use record::JobRecord;
+pub use runs::{CommandRuns, PastWorker};
 pub use scheduling::SchedulingState;
+pub use time_limit::RunningTime;
 pub use times::JobTimes;
 pub use worker::{AssignedWorker, DepartingWorker, WorkerProcess};
 
@@ -167,6 +171,12 @@ pub struct Job {
     /// Oldest first; at most [`crate::limits::MAX_FILE_COPIES`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub file_copies: Vec<FileCopy>,
+    /// Empty unless the job is a command.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub runs: CommandRuns,
+    /// Measured only for a job with a time limit.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub running_time: RunningTime,
 }
 
 /// Crashes of members at one step.
@@ -212,6 +222,9 @@ impl Job {
     /// The minimum size of a generation.
     #[must_use]
     pub fn min_members(&self) -> u32 {
+        if self.is_command() {
+            return self.max_workers;
+        }
         let min = self.spec.bounds().min_workers;
         min.clamp(1, self.max_workers.max(1))
             .max(self.min_workers_for_memory())
@@ -276,6 +289,9 @@ impl Job {
     /// are too few workers to train, and `Forming` while too few of them have joined a generation.
     #[must_use]
     pub fn state(&self) -> PhaseName {
+        if self.is_command_running() {
+            return PhaseName::Running;
+        }
         if self.awaits_replacements() {
             return PhaseName::Forming;
         }
@@ -319,6 +335,9 @@ impl Job {
     /// The epochs in the spec or, for a finished job, those it trained, which may be fewer.
     #[must_use]
     pub fn epochs(&self) -> u32 {
+        if self.is_command() {
+            return 0;
+        }
         let lost = self.lost_copies.last().map(|lost| &lost.checkpoint);
         let last = self
             .final_checkpoint()

@@ -23,6 +23,7 @@ pub mod hardware_search;
 mod job_files;
 pub mod membership;
 pub mod poll;
+pub mod runs;
 pub mod scheduler;
 pub mod slices;
 pub mod time;

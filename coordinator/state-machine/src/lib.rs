@@ -43,6 +43,7 @@ pub mod spec;
 pub mod starts;
 pub mod suspicion;
 pub mod text;
+pub mod usage_history;
 pub mod version;
 pub mod worker_set;
 
@@ -53,6 +54,6 @@ pub use cluster::Cluster;
 pub use command::{Command, CommandResult, Envelope, Outcome};
 pub use leader_only::{
     actions, backups, cause, changed_code, copies, digest_mismatch, hardware_search, membership,
-    poll, scheduler, slices, time, view,
+    poll, runs, scheduler, slices, time, view,
 };
 pub use rejection::Rejection;

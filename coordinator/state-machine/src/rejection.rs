@@ -11,8 +11,8 @@ use convoy_common::ids::{
     StepIndex, UserName, WorkerId, WorkerRef,
 };
 use convoy_common::ledger::EpochSums;
-use convoy_common::scheduling::InvalidRange;
-use convoy_common::spec::WorkerCountError;
+use convoy_common::scheduling::{InvalidRange, Priority};
+use convoy_common::spec::{PORTING_HINT, WorkerCountError};
 use serde::{Deserialize, Serialize};
 
 use crate::job::PhaseName;
@@ -70,6 +70,12 @@ pub enum Rejection {
     JobNotOver { job: JobId, phase: PhaseName },
     #[error("job {job} was removed: submit its spec again to train it from the start")]
     JobRemoved { job: JobId },
+    #[error("a command runs with a fixed number of workers, and can't be resized; {PORTING_HINT}")]
+    CommandNotResizable,
+    #[error("job {job} would lose its work: only a command with --resumable can be paused")]
+    CommandNotResumable { job: JobId },
+    #[error("{user} may use priorities up to {max}: ask an admin to run `convoy limit set`")]
+    PriorityNotAllowed { user: UserName, max: Priority },
     #[error("job {job} is {phase}, not {wanted}")]
     WrongPhase {
         job: JobId,

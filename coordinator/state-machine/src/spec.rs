@@ -42,9 +42,21 @@ pub struct StoredSpec {
     spares: u32,
     #[serde(default, skip_serializing_if = "is_default")]
     has_bucket: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    command: Option<RestartPolicy>,
     /// The job to continue. Only a submission has this: the new job takes it over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continues: Option<Box<JobRecord>>,
+}
+
+/// When a command is started again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestartPolicy {
+    pub max_restarts: u32,
+    /// Whether it may be paused and preempted.
+    pub is_resumable: bool,
+    /// Whether its spec names a folder for its files by an absolute path, which nodes should share.
+    pub names_shared_folder: bool,
 }
 
 impl StoredSpec {
@@ -64,9 +76,14 @@ impl StoredSpec {
             same_hardware: spec.elastic.same_hardware,
             uploads: spec.inputs.clone(),
             inherited_epochs: spec.fork.as_ref().map(|fork| fork.proven_epochs),
-            slots_per_worker: spec.training.gpus_per_worker.filter(|gpus| *gpus > 1),
+            slots_per_worker: Some(spec.slots_per_worker()).filter(|slots| *slots > 1),
             spares: spec.elastic.spares,
             has_bucket: spec.checkpoints.bucket.is_some(),
+            command: spec.command.as_ref().map(|command| RestartPolicy {
+                max_restarts: command.max_restarts,
+                is_resumable: command.resumable,
+                names_shared_folder: spec.checkpoints.folder.is_absolute(),
+            }),
             continues: None,
         })
     }
@@ -137,6 +154,12 @@ impl StoredSpec {
     #[must_use]
     pub fn has_bucket(&self) -> bool {
         self.has_bucket
+    }
+
+    /// `None` unless the job is a command.
+    #[must_use]
+    pub fn command(&self) -> Option<RestartPolicy> {
+        self.command
     }
 
     /// Passes over the training split.

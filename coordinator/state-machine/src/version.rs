@@ -170,6 +170,12 @@ impl ClusterVersion {
     pub const LOGGED_VALUES: Self = Self(7);
     /// A job that continues another from a bucket can take over its inputs.
     pub const INHERITED_INPUTS: Self = Self(7);
+    /// A job can be a command, which has no steps.
+    pub const COMMAND_JOBS: Self = Self(7);
+    /// Jobs have time limits, and users have limits on slots and priorities.
+    pub const LIMITS: Self = Self(7);
+    /// The slot time of users and jobs is recorded, and counts in fair shares.
+    pub const USAGE_HISTORY: Self = Self(7);
 }
 
 impl Default for ClusterVersion {

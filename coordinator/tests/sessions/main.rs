@@ -397,6 +397,7 @@ fn exit_report(worker: &v1::WorkerRef) -> FromAgent {
         log_path: "/logs/worker-1.log".to_owned(),
         cause: v1::ExitCause::Killed.into(),
         owner_token: None,
+        rank_failure: None,
     })
 }
 

@@ -5,12 +5,13 @@
 mod directives;
 mod health;
 mod input_reports;
+mod lease;
 mod listeners;
 mod recovery;
 mod reports;
 mod shutdown;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -80,6 +81,8 @@ struct Agent {
     processes: Processes,
     /// Their pids. The process of a sandboxed worker is only its launcher.
     pids: BTreeMap<WorkerRef, u32>,
+    /// The workers of commands, until they have exited.
+    supervisors: BTreeSet<WorkerRef>,
     /// Dropping a worker's sender stops that worker.
     stop_senders: BTreeMap<WorkerRef, oneshot::Sender<()>>,
     reporter: Option<Reporter<AgentSide>>,
@@ -99,6 +102,8 @@ struct Agent {
     /// The command that the admin has configured.
     health_check: Option<String>,
     leader_restarts_workers: bool,
+    /// When the last session ended, until a leader sends the workers of this node again.
+    leader_lost_at: Option<Instant>,
     /// The slots last reported to the coordinator as unusable.
     withheld: Option<WithheldSlots>,
     /// The first message of every session. Kept up to date, so that a reconnect sends the current
@@ -151,6 +156,7 @@ pub(crate) async fn run(
         chaos,
         processes: Processes::new(),
         pids: BTreeMap::new(),
+        supervisors: BTreeSet::new(),
         stop_senders: BTreeMap::new(),
         reporter: None,
         meter: start_meter(events.clone())?,
@@ -158,6 +164,7 @@ pub(crate) async fn run(
         node_health,
         health_check,
         leader_restarts_workers: false,
+        leader_lost_at: None,
         withheld,
         hello: link.hello(),
         events,
@@ -233,6 +240,7 @@ impl Agent {
                 tracing::info!(worker = %exit_report.worker, pid = exit_report.pid, how = exit_report.description, "ended");
                 self.processes.remove(&exit_report.worker);
                 self.pids.remove(&exit_report.worker);
+                self.supervisors.remove(&exit_report.worker);
                 self.shared_status
                     .update(|status| status.record_exit(&exit_report));
                 // Stopping a worker removes its sender. If the sender is still there, the agent did
@@ -257,6 +265,7 @@ impl Agent {
                 self.shared_status.update(|_| ());
                 self.persist_cluster().await;
                 self.start_disk_check();
+                self.stop_commands_without_lease();
                 self.update_withheld_slots().await;
             }
             Event::LoadMeasured(load) => {
@@ -301,6 +310,7 @@ impl Agent {
                 tracing::warn!(reason, "session lost, trying again");
                 self.reporter = None;
                 self.drain.session_lost(Instant::now());
+                self.leader_lost_at.get_or_insert_with(Instant::now);
                 self.shared_status
                     .update(|status| status.record_session_loss(reason));
             }
@@ -347,7 +357,13 @@ impl Agent {
     }
 
     fn spawn_worker(&mut self, assignment: Assignment) {
-        let may_use_whole_node = self.leader_restarts_workers && self.has_whole_node(&assignment);
+        // Giving the node back takes a restart between two steps, which a command doesn't have.
+        let may_use_whole_node = self.leader_restarts_workers
+            && assignment.rendezvous.is_none()
+            && self.has_whole_node(&assignment);
+        if assignment.rendezvous.is_some() {
+            self.supervisors.insert(assignment.worker.clone());
+        }
         let (stop, stopped) = oneshot::channel();
         self.stop_senders.insert(assignment.worker.clone(), stop);
         let context = Arc::clone(&self.context);

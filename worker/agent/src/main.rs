@@ -6,7 +6,8 @@
 //! has staged its files. `node_health` decides which slots to offer, based on `trial`. `load`
 //! measures the node's load, and `status` serves load and health over HTTP. `chaos` injects faults
 //! if allowed. `limits` gives each slot its share of the node. `confinement` restricts what the
-//! specs of members may name, and `sandbox` what their workers may do.
+//! specs of members may name, and `sandbox` what their workers may do. The worker of a command is
+//! this program again, as a `supervisor`; `commands` starts it.
 //!
 //! **Invariant:** no worker outlives the agent, however the agent exits.
 //!
@@ -18,6 +19,7 @@ mod arguments;
 mod chaos;
 mod cleaning;
 mod cluster_file;
+mod commands;
 mod confinement;
 mod copies;
 mod disk;
@@ -47,6 +49,7 @@ mod settings;
 mod slice_part;
 mod spec_file;
 mod status;
+mod supervisor;
 mod sync;
 mod trial;
 mod wire;
@@ -69,7 +72,7 @@ use limits::Cgroups;
 use settings::Settings;
 
 fn main() -> ExitCode {
-    if let Some(code) = convoy_sandbox::run_if_requested() {
+    if let Some(code) = convoy_sandbox::run_if_requested().or_else(supervisor::run_if_requested) {
         return code;
     }
     match run(Arguments::parse()) {

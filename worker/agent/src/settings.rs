@@ -19,6 +19,7 @@ use convoy_proto::{PROTOCOL_VERSION, v1};
 
 use crate::agent::Listeners;
 use crate::arguments::RunAccess;
+use crate::commands::RendezvousTable;
 use crate::confinement::{Confinement, CredentialFiles};
 use crate::folders::Folders;
 use crate::gpus::{Gpus, PeerAccess};
@@ -232,6 +233,7 @@ fn worker_context(
         },
         worker_binary: config.worker_binary.as_deref().map(absolute).transpose()?,
         python: config.python.clone(),
+        rendezvous: RendezvousTable::default(),
         limits: NodeLimits::new(config, slots),
         memory_share_bytes: crate::memory::share_bytes(config.worker_memory_limit_mib, slots),
         cpus_per_slot: convoy_process::cpus_per_slot(slots),

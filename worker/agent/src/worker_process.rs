@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use convoy_client::Endpoints;
+use convoy_client::inputs::run_on_thread;
 use convoy_common::spec::{JobSpec, SpecErrors};
 use convoy_inputs::Store;
 use convoy_process::python::find_python;
@@ -17,6 +18,7 @@ use convoy_process::{Child, SiblingError, Signal, Spawner, sibling_binary};
 use convoy_session::agent::{Assignment, ExitReport, StartedWorker};
 use tokio::sync::oneshot;
 
+use crate::commands::{RendezvousTable, SUPERVISOR_GRACE, SupervisedCommand};
 use crate::confinement::{Confinement, CredentialFiles};
 use crate::exit_cause::ExitEvidence;
 use crate::folders::Folders;
@@ -64,6 +66,7 @@ pub(crate) struct WorkerContext {
     pub(crate) gpus: Gpus,
     pub(crate) peer_access: PeerAccess,
     pub(crate) preflight: Preflight,
+    pub(crate) rendezvous: RendezvousTable,
 }
 
 impl WorkerContext {
@@ -150,6 +153,10 @@ pub(crate) async fn run_worker(
         worker: worker.clone(),
         pid,
         log_path: running.log.path.clone(),
+        master_port: running
+            .supervised
+            .as_ref()
+            .and_then(SupervisedCommand::master_port),
     };
     on_started(start_report.clone(), running.child.clone());
     let stop = async {
@@ -181,6 +188,10 @@ async fn report_exit(
     if let Some(sandbox) = running.sandbox {
         sandbox.finish(context.store.clone()).await;
     }
+    let failure = match running.supervised {
+        Some(supervised) => run_on_thread(|| supervised.finish()).await,
+        None => None,
+    };
     match running.gpu {
         // Releases the GPUs and schedules them for a test, since they may have caused the failure.
         Some(lease) if !exit.success => lease.mark_suspect(),
@@ -194,14 +205,19 @@ async fn report_exit(
         last_lines: &last_lines,
     };
     let (cause, description) = evidence.explain();
-    ExitReport {
+    let mut report = ExitReport {
         worker: started.worker,
         pid: Some(started.pid),
         description,
         cause,
         last_lines,
         log_path: Some(started.log_path),
+        rank_failure: None,
+    };
+    if let Some(failure) = failure {
+        failure.add_to(&mut report);
     }
+    report
 }
 
 /// Waits for the process to exit, and ends it at `stop`, when it exceeds a limit, or when its GPU
@@ -237,6 +253,8 @@ async fn supervise(
                 tracing::error!(%error, "cannot kill a worker that is over a limit");
             }
         }
+        None if running.supervised.is_some() => child.begin_relayed_stop(SUPERVISOR_GRACE),
+        None if running.sandbox.is_some() => child.begin_relayed_stop(context.stop_grace),
         None => child.begin_stop(context.stop_grace),
     }
     let _ = (&mut running.exited).await;

@@ -26,7 +26,7 @@ use convoy_common::owner::OwnerToken;
 
 pub use cleaner::clean;
 pub use open_folder::OpenFolder;
-pub use outputs::OutputFolder;
+pub use outputs::{OutputFolder, is_unchanged_code};
 pub use work_folder::WorkFolder;
 
 /// Where a job's files may be, and which to delete. Each path is a root with one folder per job.

@@ -14,6 +14,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use convoy_checkpoint::{FolderClaim, configured_root};
+use convoy_common::command::{WORKING_FOLDER, unchanged_code_unix_s};
 use convoy_common::ids::JobId;
 use convoy_common::output_files::{
     DRAINED_NODES_FOLDER, IMAGES_FOLDER, ImageId, MAX_OUTPUT_PART_BYTES, is_plain_path,
@@ -93,7 +94,10 @@ impl OutputFolder {
                 return Ok(page);
             };
             let is_selected = part.images.is_none() || ImageId::from_path(&entry.path).is_some();
-            if !entry.metadata.is_file() || !is_selected {
+            if !entry.metadata.is_file()
+                || !is_selected
+                || is_unchanged_code(&entry.path, &entry.metadata)
+            {
                 continue;
             }
             page_bytes += entry.path.as_os_str().len() + FILE_OVERHEAD_BYTES;
@@ -130,6 +134,13 @@ impl OutputFolder {
         let (_, original) = split_drained(path);
         is_output(path, self.is_work_folder) && !is_temporary(&name) && !may_have_secrets(original)
     }
+}
+
+/// Whether the file is part of a command's code, and the command has not written to it.
+#[must_use]
+pub fn is_unchanged_code(path: &Path, metadata: &Metadata) -> bool {
+    let name = path.strip_prefix(WORKING_FOLDER);
+    name.is_ok_and(|name| u64::try_from(metadata.mtime()) == Ok(unchanged_code_unix_s(name)))
 }
 
 /// Whether `path` is an image of these steps, or a folder that may hold one.

@@ -21,7 +21,7 @@ impl ModelCluster {
     pub fn advance(&mut self, elapsed_ms: u64) -> anyhow::Result<Vec<(JobId, u64)>> {
         let (mut ended, mut commands) = (Vec::new(), Vec::new());
         let (from_ms, now_ms) = (self.now_ms, self.now_ms + elapsed_ms);
-        for job in self.state.started_jobs() {
+        for job in self.state.started_jobs().filter(|job| !job.is_command()) {
             let run = self.runs.get_mut(&job.id).context("a job has no run")?;
             // A job trains only while it has a generation whose members are all alive.
             if job.members().next().is_none()
@@ -75,6 +75,7 @@ impl ModelCluster {
         let exiting = self
             .state
             .slot_holders()
+            .filter(|(_, _, worker)| !self.state.job(&worker.job).is_some_and(Job::is_command))
             .filter(|(node, _, worker)| self.must_exit(worker) && is_alive(node));
         let exiting = Vec::from_iter(exiting.map(|(_, _, worker)| worker.clone()));
         exiting
@@ -83,6 +84,7 @@ impl ModelCluster {
         let formations = self
             .state
             .started_jobs()
+            .filter(|job| !job.is_command())
             .filter_map(|job| self.next_formation(job));
         for formation in Vec::from_iter(formations) {
             if let Some(run) = self.runs.get_mut(&formation.job) {
@@ -120,6 +122,7 @@ impl ModelCluster {
             last_lines: Vec::new(),
             log_path: String::new(),
             cause: None,
+            rank_failure: None,
         };
         self.apply(Command::WorkerEnded {
             agent: Self::agent(node.clone()),

@@ -73,6 +73,7 @@ pub(super) fn outcome(view: &v1::JobView) -> Option<Outcome> {
         | v1::JobState::Waiting
         | v1::JobState::Forming
         | v1::JobState::Training
-        | v1::JobState::Paused => None,
+        | v1::JobState::Paused
+        | v1::JobState::Running => None,
     }
 }

@@ -109,7 +109,7 @@ pub fn job_state(state: JobState) -> Cell {
     match state {
         JobState::Unknown | JobState::Cancelled => cell,
         JobState::Waiting | JobState::Forming | JobState::Paused => cell.fg(Color::Yellow),
-        JobState::Training | JobState::Finished => cell.fg(Color::Green),
+        JobState::Training | JobState::Running | JobState::Finished => cell.fg(Color::Green),
         JobState::Failed => cell.fg(Color::Red),
     }
 }

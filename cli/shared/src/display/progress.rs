@@ -58,7 +58,9 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
         // While inputs are being staged, the reason is a complete sentence.
         v1::JobState::Waiting | v1::JobState::Forming if view.staging.is_some() => Some(reason()),
         // The reason starts with a verb: "waits for ...", "forms generation ...".
-        v1::JobState::Waiting | v1::JobState::Forming => Some(format!("the job {}", reason())),
+        v1::JobState::Running | v1::JobState::Waiting | v1::JobState::Forming => {
+            Some(format!("the job {}", reason()))
+        }
         // The reason reads like "paused after step 600: ...".
         v1::JobState::Paused => Some(format!("the job is {}", reason())),
         v1::JobState::Training => Some(match (&view.progress, view.capacity) {

@@ -7,15 +7,21 @@ use std::process::Command;
 
 use anyhow::Context;
 use convoy_common::spec::JobSpec;
-use convoy_inputs::{CodeFiles, PinnedFiles, Progress, Store};
+use convoy_common::units::short_list;
+use convoy_inputs::{CodeFiles, FileList, PinnedFiles, Progress, Store};
 use tempfile::TempDir;
 
-/// Lists the code of a spec with `[python]`, whose paths must be absolute.
+/// Lists the code of a spec with `[python]` or `[command]`, whose paths must be absolute.
 ///
 /// # Errors
 /// If the script is missing, or its folder is too large.
 pub fn code_files(spec: &JobSpec) -> anyhow::Result<CodeFiles> {
-    CodeFiles::find(spec, &[Store::for_user().folder()]).context("python.script can't be used")
+    let subject = match spec.command {
+        Some(_) => "the command's folder",
+        None => "python.script",
+    };
+    CodeFiles::find(spec, &[Store::for_user().folder()])
+        .with_context(|| format!("{subject} can't be used"))
 }
 
 /// Copies the code into a temporary store, so that files may change during the upload.
@@ -33,7 +39,30 @@ pub(super) fn copy_code(
     let temporary = tempfile::tempdir().context("cannot make a temporary folder")?;
     let store = Store::new(temporary.path().into(), None);
     let (list, _) = code.import(&store, &Progress::default())?;
+    if spec.command.is_some()
+        && let Some(note) = omission_note(&list)
+    {
+        print_line(&note);
+    }
     Ok((PinnedFiles::new(list, store, folder.into()), temporary))
+}
+
+/// Names the top-level entries that a command will not find in its copy of the folder.
+fn omission_note(list: &FileList) -> Option<String> {
+    let copied = BTreeSet::from_iter(
+        list.entries()
+            .filter_map(|(_, entry)| entry.name.iter().next()),
+    );
+    let entries = fs::read_dir(&list.origin().base).ok()?.flatten();
+    let mut omitted = BTreeSet::from_iter(entries.map(|entry| entry.file_name()));
+    omitted.retain(|name| {
+        let is_hidden = name.as_encoded_bytes().starts_with(b".") || name == "__pycache__";
+        !is_hidden && !copied.contains(name.as_os_str())
+    });
+    let names = short_list(omitted.iter().map(|name| format!("{name:?}")));
+    let cure = "to include an ignored name, add a line !NAME to .convoyignore";
+    (!omitted.is_empty())
+        .then(|| format!("note: not in the job's copy of this folder: {names}; {cure}"))
 }
 
 /// A copy of a job's code in which its script is checked. It lasts until this is dropped.

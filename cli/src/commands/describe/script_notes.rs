@@ -1,8 +1,10 @@
 //! What `convoy describe` adds for a script: which code trained which steps, and how to continue
-//! after a failure.
+//! after a failure. For a command, it adds the command line.
 
+use convoy_cli::formatting::printable;
 use convoy_cli::script_failure;
 use convoy_common::spec::JobSpec;
+use convoy_setup::commands::shell_quote;
 
 use crate::job_code;
 use crate::job_locator::LocatedJob;
@@ -14,6 +16,10 @@ pub(super) async fn read(job: &LocatedJob) -> Vec<String> {
     let Some(spec) = spec else {
         return Vec::new();
     };
+    if let Some(command) = &spec.command {
+        let words = Vec::from_iter(command.arguments.iter().map(|word| shell_quote(word)));
+        return vec![format!("command: {}", printable(&words.join(" ")))];
+    }
     let history = job_code::history_lines(&job.view, spec.fork.as_ref());
     let hint = script_failure::hint(&job.view, &spec, job.work_dir.is_some());
     let history = history.into_iter().map(|line| format!("code {line}"));

@@ -11,6 +11,7 @@ use anyhow::{Context, bail, ensure};
 use convoy_cleanup::OpenFolder;
 use convoy_cli::display::TransferBar;
 use convoy_cli::formatting::{count, one_line, size};
+use convoy_common::command::WORKING_FOLDER;
 use convoy_files::{CreateOutcome, FileError};
 use convoy_inputs::Progress;
 use convoy_output::{eprint_line, print_line};
@@ -31,7 +32,10 @@ const MAX_MESSAGES: u64 = 10;
 pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyhow::Result<()> {
     let default_folder = || PathBuf::from(format!("{}-files", job.id));
     let out = arguments.out.clone().unwrap_or_else(default_folder);
-    let listing = Listing::read(job, None).await?;
+    let mut listing = Listing::read(job, None).await?;
+    if job.view.command.is_some() {
+        enter_working_folder(&mut listing);
+    }
     let is_chosen = arguments.choice.step.is_some() || arguments.choice.best;
     let has_checkpoint = !job.view.checkpoints.is_empty() || !job.view.lost_checkpoints.is_empty();
     let model = (is_chosen || has_checkpoint).then_some(Path::new(MODEL_FILE));
@@ -54,6 +58,7 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
             print_line(export_summary(&report));
         }
         Err(error) if has_checkpoint => folder.fail(&format!("{MODEL_FILE} is missing: {error:#}")),
+        Err(_) if job.view.command.is_some() => {}
         Err(_) => eprint_line(format_args!(
             "note: job {} has no checkpoint, so only its script's files are fetched",
             job.id
@@ -64,6 +69,20 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
     }
     folder.save_all(job, &planned).await?;
     folder.finish(&listing)
+}
+
+/// Gives a command's files the paths that it used for them, unless it also wrote above its folder.
+fn enter_working_folder(listing: &mut Listing) {
+    let is_inside = |path: &PathBuf| {
+        path.parent()
+            .is_some_and(|parent| parent.starts_with(WORKING_FOLDER))
+    };
+    if listing.files.keys().all(is_inside) {
+        let files = std::mem::take(&mut listing.files).into_iter();
+        listing.files = files
+            .map(|(path, versions)| (path.iter().skip(1).collect(), versions))
+            .collect();
+    }
 }
 
 fn check_nothing_is_replaced<'a>(

@@ -31,6 +31,11 @@ impl WorkerSelector {
         let workers = view.workers.iter();
         let (selected, name): (Vec<_>, String) = match self {
             Self::All => (workers.collect(), "worker".to_owned()),
+            Self::Rank(_) if view.command.is_some() => {
+                return Err(format!(
+                    "the ranks of job {job} write to the log of their worker: name one with --worker"
+                ));
+            }
             Self::Rank(_) if view.generation == 0 => {
                 return Err(format!(
                     "the workers of job {job} have no ranks before its first generation: name one with --worker"

@@ -1,4 +1,4 @@
-//! CSV output of `convoy predict` and `convoy evaluate`, safe to open in a spreadsheet.
+//! CSV output that is safe to open in a spreadsheet.
 
 use convoy_output::print_line;
 

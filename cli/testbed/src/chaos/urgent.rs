@@ -47,6 +47,7 @@ impl UrgentJobs {
             priority: Priority::High,
             required_labels: spec.request.unwrap_or_default().required_labels,
             min_workers: None,
+            time_limit_s: None,
         };
         let submitted_at = Instant::now();
         let job = jobs.submit_with(spec.spec_json, workers, &request).await?;

@@ -56,14 +56,14 @@ pub fn method_policy(path: &str) -> Option<MethodPolicy> {
         | ("Jobs", "ReadSlice" | "ReadLosses" | "Ledger" | "Events" | "Curve" | "Stacks")
         | ("Nodes", "DescribeNode")
         | ("Outputs", "FindOutputs" | "ReadOutputs")
-        | ("Queue", "Usage")
+        | ("Queue", "Usage" | "Limits" | "UsageHistory")
         | ("Coordinators", "Status") => (VIEWER, Route::Leader),
         ("Jobs", "Submit" | "Cancel" | "Pause" | "Resume" | "Annotate")
         | ("Queue", "ChangeJob")
         | ("Removals", "RemoveJob" | "CleanNode") => (MEMBER, Route::Leader),
         ("Jobs", "DrainNode")
         | ("Nodes", "RemoveNode")
-        | ("Queue", "SetQuota")
+        | ("Queue", "SetQuota" | "SetLimits")
         | ("Coordinators", "Add" | "Remove" | "Replace" | "TransferLeader")
         | ("Coordinators", "TestWebhooks")
         | ("Accounts", "ListUsers" | "Change" | "ReserveCoordinator" | "RotateAuthority")

@@ -89,6 +89,8 @@ impl Claim {
         let script_in_subfolder = script_in_subfolder(files.list(), &names)?;
         let subfolders =
             BTreeSet::from_iter(names.iter().flat_map(|name| name.ancestors().skip(1)));
+        // A command's folder may be empty.
+        ensure_folder(&folder)?;
         for subfolder in &subfolders {
             ensure_folder(&folder.join(subfolder))?;
         }

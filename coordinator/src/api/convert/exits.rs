@@ -1,13 +1,24 @@
-//! Parses an agent's report that a worker process has exited.
+//! Parses an agent's report that a worker process has started or exited.
 
 use convoy_common::owner::OwnerToken;
 use convoy_proto::v1;
 use convoy_state_machine::job::ExitReport;
+use convoy_wire::command::{parse_port, parse_rank_failure};
 use convoy_wire::exit::parse_exit_cause;
 use convoy_wire::parse_worker_ref;
 use tonic::Status;
 
 use crate::leader::AgentReport;
+
+pub(super) fn parse_started(wire: v1::WorkerStarted) -> Result<AgentReport, Status> {
+    Ok(AgentReport::Started {
+        worker: parse_worker_ref(wire.worker.as_ref())?,
+        token: wire.owner_token.map(OwnerToken),
+        pid: wire.pid,
+        log_path: wire.log_path,
+        master_port: parse_port(wire.master_port),
+    })
+}
 
 pub(super) fn parse_exited(wire: v1::WorkerExited) -> Result<AgentReport, Status> {
     Ok(AgentReport::Exited {
@@ -20,6 +31,7 @@ pub(super) fn parse_exited(wire: v1::WorkerExited) -> Result<AgentReport, Status
             last_lines: wire.last_lines,
             log_path: wire.log_path,
             cause: parse_exit_cause(wire.cause),
+            rank_failure: wire.rank_failure.map(parse_rank_failure),
         },
     })
 }

@@ -5,7 +5,6 @@
 
 use convoy_access::gate::Principal;
 use convoy_common::ids::{ClusterEpoch, EpochIndex, Generation, JobId, NodeId, Rank, StepIndex};
-use convoy_common::owner::OwnerToken;
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report as FromAgent;
@@ -117,17 +116,7 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
             load: heartbeat.load.map(load::parse),
             withheld: heartbeat.withheld.map(withheld),
         },
-        FromAgent::WorkerStarted(v1::WorkerStarted {
-            worker,
-            pid,
-            log_path,
-            owner_token,
-        }) => AgentReport::Started {
-            token: owner_token.map(OwnerToken),
-            worker: common_wire::parse_worker_ref(worker.as_ref())?,
-            pid,
-            log_path,
-        },
+        FromAgent::WorkerStarted(started) => super::exits::parse_started(started)?,
         FromAgent::WorkerExited(exited) => super::exits::parse_exited(exited)?,
         FromAgent::Leaving(v1::AgentLeaving { reason }) => AgentReport::Leaving { reason },
         FromAgent::Disturbed(v1::Disturbed { request, outcome }) => AgentReport::FaultInjected {

@@ -37,7 +37,9 @@ pub(in crate::api) fn status(error: &LeaderError) -> Status {
         | LeaderError::State(Rejection::UnknownJob { .. } | Rejection::UnknownNode { .. }) => {
             Status::not_found(text)
         }
-        LeaderError::State(Rejection::NotOwner { .. }) => Status::permission_denied(text),
+        LeaderError::State(Rejection::NotOwner { .. } | Rejection::PriorityNotAllowed { .. }) => {
+            Status::permission_denied(text)
+        }
         LeaderError::Invalid(_) | LeaderError::SequenceReused { .. } => {
             Status::invalid_argument(text)
         }
@@ -138,6 +140,7 @@ fn assignment(desired: DesiredWorker) -> v1::Assignment {
         owner: Some(common_wire::owner::job_owner(desired.owner)),
         is_confined: desired.is_confined,
         token: String::new(),
+        rendezvous: desired.rendezvous.map(common_wire::command::rendezvous),
     }
 }
 
@@ -243,6 +246,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         times: Some(times(view.times)),
         workers_wanted: view.max_workers,
         scheduling: Some(super::scheduling::scheduling(&view.scheduling)),
+        command: view.command.map(super::scheduling::command),
         capacity: view.capacity.map(super::scheduling::capacity),
         ring: view.ring.as_ref().map(ring),
         data_wait: view.data_wait.as_ref().map(data_wait),
@@ -326,6 +330,7 @@ pub(in crate::api) fn job_state(phase: PhaseName) -> v1::JobState {
     match phase {
         PhaseName::Waiting => v1::JobState::Waiting,
         PhaseName::Forming => v1::JobState::Forming,
+        PhaseName::Running => v1::JobState::Running,
         PhaseName::Training => v1::JobState::Training,
         PhaseName::Finished => v1::JobState::Finished,
         PhaseName::Failed => v1::JobState::Failed,

@@ -1,8 +1,10 @@
 //! Protobuf conversions for queue positions, job size and priority changes, and per-user usage.
 
+use convoy_common::ids::UserName;
 use convoy_common::scheduling::WorkerRange;
 use convoy_proto::v1;
-use convoy_state_machine::view::{Capacity, SchedulingView};
+use convoy_state_machine::usage_history::{UsageEntry, UsageReport};
+use convoy_state_machine::view::{Capacity, CommandView, SchedulingView};
 use convoy_state_machine::{Cluster, Command};
 use tonic::Status;
 
@@ -56,5 +58,54 @@ pub(in crate::api) fn usage(cluster: &Cluster) -> v1::UsageReply {
     });
     v1::UsageReply {
         users: users.collect(),
+    }
+}
+
+pub(super) fn command(view: CommandView) -> v1::CommandView {
+    v1::CommandView {
+        restarts: view.restarts,
+        max_restarts: view.policy.max_restarts,
+        is_resumable: view.policy.is_resumable,
+        slots_per_worker: view.slots_per_worker,
+        exit_code: view.exit_code.map(u32::from),
+    }
+}
+
+pub(in crate::api) fn limits(cluster: &Cluster) -> v1::LimitsReply {
+    let limits_of = |user| convoy_wire::scheduling::limits(cluster.limits(user));
+    let users = cluster.users_with_limits();
+    v1::LimitsReply {
+        defaults: Some(limits_of(None)),
+        users: users
+            .map(|user| (user.to_string(), limits_of(Some(user))))
+            .collect(),
+    }
+}
+
+pub(in crate::api) fn limits_change(
+    user: Option<String>,
+    limits: Option<v1::UserLimits>,
+) -> Result<Command, Status> {
+    let user = user.map(UserName::try_from).transpose();
+    let limits = limits
+        .map(convoy_wire::scheduling::parse_limits)
+        .transpose();
+    Ok(Command::SetLimits {
+        user: user.map_err(super::incoming::malformed)?,
+        limits: limits.map_err(super::incoming::malformed)?,
+    })
+}
+
+pub(in crate::api) fn usage_history(report: UsageReport) -> v1::UsageHistoryReply {
+    let entry = |entry: UsageEntry| v1::UsageEntry {
+        user: super::accounts::user(entry.user.as_ref()),
+        job_id: entry.job.map(|job| job.to_string()).unwrap_or_default(),
+        slot_ms: entry.slot_ms,
+        gpu_utilization: entry.gpus.mean(),
+    };
+    v1::UsageHistoryReply {
+        since_unix_ms: report.since_unix_ms,
+        users: report.users.into_iter().map(entry).collect(),
+        jobs: report.jobs.into_iter().map(entry).collect(),
     }
 }

@@ -2,6 +2,7 @@
 //! remove nodes.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, Query, State};
@@ -43,6 +44,10 @@ pub(super) struct NewJob {
     /// Labels that each of the job's nodes must have.
     #[serde(default)]
     required_labels: BTreeMap<String, String>,
+    /// How long the job may hold slots. Then a training job is saved and paused, and a command
+    /// fails.
+    #[schema(value_type = Option<u64>, minimum = 1)]
+    time_limit_seconds: Option<NonZeroU64>,
 }
 
 /// Query parameters that accompany a TOML spec.
@@ -112,6 +117,7 @@ pub(super) async fn submit(
                 min_workers,
                 priority,
                 required_labels,
+                time_limit_seconds,
             } = body.json()?;
             (
                 JobSpec::from_json(spec.get()),
@@ -120,6 +126,7 @@ pub(super) async fn submit(
                     min_workers,
                     priority,
                     required_labels,
+                    time_limit_s: time_limit_seconds.map(NonZeroU64::get),
                 },
             )
         }

@@ -165,14 +165,17 @@ async fn register_jobs(registry: &mut Registry, api: &Api) -> Result<(), ApiErro
             // A job that waits after it has trained keeps its training metrics.
             let has_trained = summary.generation.0 > 0;
             let waits = matches!(state, JobState::Waiting | JobState::Forming);
-            if state == JobState::Training || (waits && has_trained) {
+            let trains = state == JobState::Training || (waits && has_trained);
+            if trains || state == JobState::Running {
                 let job = summary.id;
                 let view = api
                     .call_leader(|reply| Event::StaleRead(StateRead::Describe { job, reply }))
                     .await?;
                 let job = Job::from(convert::job_view(&view));
-                training.add(&job);
-                data_waits.add(&job);
+                if trains {
+                    training.add(&job);
+                    data_waits.add(&job);
+                }
                 gpus.add(&job);
             }
         }

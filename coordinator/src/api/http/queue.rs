@@ -3,13 +3,13 @@
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
-use convoy_status::Usage;
+use convoy_status::{Usage, UsageHistory};
 use serde::Deserialize;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::super::{Api, convert};
 use super::commands::Requester;
-use super::extract::{Checked, Freshness, RawBody, read_source};
+use super::extract::{Checked, Freshness, RawBody, Stale, read_source};
 use super::problem::{ApiError, ErrorResponses};
 
 /// Omitted fields are left unchanged.
@@ -75,4 +75,25 @@ pub(super) async fn set_quota(
     api.change_quota(user, slots, Some(requester.origin))
         .await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct UsagePeriod {
+    /// Rounded down to midnight UTC. Default: all that is kept.
+    #[serde(default)]
+    since_unix_ms: u64,
+    /// `ok` lets any coordinator respond from its local state.
+    stale: Option<Stale>,
+}
+
+/// Get the slot-hours and GPU utilization of users and jobs
+#[utoipa::path(get, path = "/v1/usage/history", tag = "cluster", params(UsagePeriod), responses((status = 200, body = UsageHistory), ErrorResponses))]
+pub(super) async fn usage_history(
+    State(api): State<Api>,
+    Checked(Query(period)): Checked<Query<UsagePeriod>>,
+) -> Result<Json<UsageHistory>, ApiError> {
+    let history = api.read_usage_history(period.since_unix_ms, read_source(period.stale));
+    Ok(Json(history.await?.into()))
 }

@@ -96,6 +96,7 @@ impl JobFilter {
                 PhaseName::Waiting
                 | PhaseName::Forming
                 | PhaseName::Training
+                | PhaseName::Running
                 | PhaseName::Paused => true,
                 PhaseName::Finished | PhaseName::Failed | PhaseName::Cancelled => false,
             },

@@ -7,8 +7,9 @@
 use convoy_common::ids::{JobId, NodeId, StepIndex, WorkerRef};
 use convoy_common::limits::MAX_LOG_READS;
 use convoy_state_machine::Cluster;
-use convoy_state_machine::job::WorkerProcess;
+use convoy_state_machine::job::Job;
 use convoy_state_machine::node::Node;
+use convoy_state_machine::rejection::Rejection;
 use convoy_state_machine::time::MonotonicTime;
 
 use super::agent_calls::{AgentCall, AgentCalls, CallSendError, unreachable_reason};
@@ -160,22 +161,11 @@ impl FileReads {
         now: MonotonicTime,
     ) {
         let worker = query.worker.clone();
-        let (node, has_ended, owner) = match cluster.current_worker(&worker) {
+        let (job, node, has_ended) = match locate_log(cluster, &worker) {
+            Ok(found) => found,
             Err(rejection) => return reply.send(Err(LeaderError::State(rejection))),
-            Ok((job, assigned)) => {
-                let has_ended = match assigned.process {
-                    WorkerProcess::Ended(_) => true,
-                    WorkerProcess::Assigned
-                    | WorkerProcess::Started { .. }
-                    | WorkerProcess::Evicted { .. } => false,
-                };
-                (
-                    assigned.node.clone(),
-                    has_ended,
-                    job.owner_on(&assigned.node),
-                )
-            }
         };
+        let owner = job.owner_on(&node);
         let call = AgentCall {
             subject: ReadTarget::Log { worker, has_ended },
             node,
@@ -239,4 +229,20 @@ impl FileReads {
             call.reply.send(Err(error));
         }
     }
+}
+
+/// The worker's job and node, and whether it has ended. A client that follows a command may still
+/// be reading the log of its previous run.
+fn locate_log<'a>(
+    cluster: &'a Cluster,
+    worker: &WorkerRef,
+) -> Result<(&'a Job, NodeId, bool), Rejection> {
+    if let Some(job) = cluster.job(&worker.job)
+        && let Some(past) = job.runs.past_workers.get(&worker.worker)
+        && past.incarnation == worker.incarnation
+    {
+        return Ok((job, past.node.clone(), true));
+    }
+    let (job, assigned) = cluster.current_worker(worker)?;
+    Ok((job, assigned.node.clone(), !assigned.holds_slot()))
 }

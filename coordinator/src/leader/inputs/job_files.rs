@@ -95,7 +95,7 @@ impl Inputs {
         };
         let copy = FileCopy {
             source: node.clone(),
-            generation: cluster.job(job)?.current_generation(),
+            generation: cluster.job(job)?.file_generation(),
             holder: copied.has_files.then(|| receiver.clone()),
             output_folder: copied.output_folder.clone(),
         };

@@ -46,6 +46,7 @@ pub(super) fn continue_from(job: &mut Job, record: JobRecord) {
             last_lines: Vec::new(),
             log_path: String::new(),
             cause: None,
+            rank_failure: None,
         }),
         failed_starts: 0,
         is_evicted: true,

@@ -20,6 +20,9 @@ impl Cluster {
             } => self.change_job(&job, workers, priority),
             Command::ResizeJob { job, resize } => self.resize_job(&job, resize),
             Command::SetQuota { user, slots } => self.set_quota(user, slots),
+            Command::SetLimits { user, limits } => self.set_limits(user, limits),
+            Command::RecordUsage { gpus } => Ok(self.record_usage(gpus)),
+            Command::ChangeRun { job, run, change } => self.change_run(&job, run, change),
             Command::CancelJob { job, reason } => self.cancel_job(&job, reason),
             Command::PauseJob { job, reason } => self.pause_job(&job, reason),
             Command::ResumeJob {

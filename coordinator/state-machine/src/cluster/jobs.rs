@@ -11,7 +11,7 @@ use super::queue::check_request;
 use crate::command::{CommandResult, Outcome};
 use crate::curve::{Curve, ValueCurves};
 use crate::hardware::HardwareHistory;
-use crate::job::{Job, JobPhase, JobTimes, SchedulingState};
+use crate::job::{CommandRuns, Job, JobPhase, JobTimes, RunningTime, SchedulingState};
 use crate::limits::{
     MAX_ANNOTATIONS, MAX_ENDED_JOBS, MAX_OPEN_JOBS, MAX_OPEN_JOBS_BEFORE_LONG_QUEUE,
 };
@@ -207,5 +207,7 @@ pub(super) fn new_job(
         curve: Curve::default(),
         value_curves: ValueCurves::default(),
         file_copies: Vec::new(),
+        runs: CommandRuns::default(),
+        running_time: RunningTime::default(),
     }
 }

@@ -55,12 +55,13 @@ impl Cluster {
         }
     }
 
-    /// The live workers of open jobs on this node.
+    /// The live workers of open jobs on this node. A command's count until they have ended, since
+    /// its next run must wait for that.
     fn live_workers_on<'a>(&'a self, id: &'a NodeId) -> impl Iterator<Item = &'a WorkerRef> {
         let holders = self.holders_on(id).map(|(_, worker)| worker);
         holders.filter(|worker| {
             let job = self.jobs.get(&worker.job);
-            job.is_some_and(|job| !job.phase.is_over() && job.is_live(worker))
+            job.is_some_and(|job| job.is_command() || (!job.phase.is_over() && job.is_live(worker)))
         })
     }
 
@@ -173,6 +174,7 @@ impl Cluster {
             log_path: existing
                 .map_or_else(String::new, |(_, existing)| existing.log_path().to_owned()),
             cause: (self.version >= ClusterVersion::EXIT_CAUSES).then_some(ExitCause::Killed),
+            rank_failure: None,
         };
         if existing.is_some_and(|(_, assigned)| assigned.is_live()) {
             self.count_member_loss(worker, ExitCause::Killed, &exit_report.description);

@@ -36,6 +36,7 @@ impl Cluster {
         let before = JobStage::from_job(existing);
         let idle_since = existing.and_then(|job| job.times.paused.or(job.times.ended));
         let size_before = job.as_ref().and_then(|job| self.scheduled_size(job));
+        let metered_jobs = self.jobs_to_meter(&command);
         let result = self.dispatch(command);
         let Ok(outcome) = &result else {
             return result;
@@ -43,6 +44,7 @@ impl Cluster {
         if *outcome == Outcome::Unchanged {
             return result;
         }
+        self.meter_jobs(&metered_jobs, unix_ms);
         let job = if let Outcome::Submitted(id) = outcome {
             Some(id.clone())
         } else {
@@ -77,7 +79,7 @@ impl Cluster {
         if before < JobStage::Submitted {
             job.times.submitted = Some(unix_ms);
         }
-        if before < JobStage::Started && !job.generations.is_empty() {
+        if before < JobStage::Started && has_started(job) {
             job.times.started = Some(unix_ms);
         }
         if before < JobStage::Over && after == JobStage::Over {
@@ -134,7 +136,7 @@ impl Cluster {
 enum JobStage {
     Unknown,
     Submitted,
-    /// The job has had a generation.
+    /// The job has had a generation or a run.
     Started,
     Over,
 }
@@ -144,8 +146,12 @@ impl JobStage {
         match job {
             None => Self::Unknown,
             Some(job) if job.phase.is_over() => Self::Over,
-            Some(job) if !job.generations.is_empty() => Self::Started,
+            Some(job) if has_started(job) => Self::Started,
             Some(_) => Self::Submitted,
         }
     }
+}
+
+fn has_started(job: &Job) -> bool {
+    !job.generations.is_empty() || job.runs.number > 0
 }

@@ -24,14 +24,23 @@ impl Cluster {
     /// has not trained has nothing to save, so its workers are evicted at once and placed again
     /// later.
     pub(super) fn pause_job(&mut self, id: &JobId, reason: String) -> CommandResult {
-        if self.open_job(id)?.paused.is_some() {
+        let job = self.open_job(id)?;
+        if job.paused.is_some() {
             return Ok(Outcome::Unchanged);
+        }
+        if job.has_current_run() && !job.is_preemptible() {
+            return Err(Rejection::CommandNotResumable { job: id.clone() });
         }
         let evicts_untrained_job = self.version >= ClusterVersion::QUEUE_AFTER_PAUSE;
         let job = self.job_mut(id)?;
         job.paused = Some(truncate_reason(reason));
         if evicts_untrained_job && job.phase == JobPhase::Forming {
-            job.evict_all("the job was paused before it began to train");
+            let reason = if job.is_command() {
+                "the job was paused"
+            } else {
+                "the job was paused before it began to train"
+            };
+            job.evict_all(reason);
             self.jobs.set_phase(id, JobPhase::Waiting);
         }
         Ok(Outcome::Done)
@@ -109,6 +118,9 @@ impl Cluster {
             }
         }
         job.evict_all(REOPENED_REASON);
+        job.runs.restarts = 0;
+        job.runs.restart_reason = None;
+        job.runs.exit_code = None;
         if job.generations.is_empty() || job.has_only_inherited_generations() {
             // The job never trained, and its input files may have been fixed since.
             job.inputs.clear();

@@ -24,6 +24,7 @@ use crate::version::ClusterVersion;
 pub(super) struct UserShare {
     quota: u32,
     /// When one of the user's jobs last started for the first time, or ended while it had slots.
+    /// From [`ClusterVersion::USAGE_HISTORY`] on, a delay for their recent use is added.
     served_unix_ms: u64,
 }
 
@@ -79,6 +80,9 @@ impl Cluster {
         priority: Option<Priority>,
     ) -> CommandResult {
         let job = self.open_job(id)?;
+        if job.is_command() && workers.is_some() {
+            return Err(Rejection::CommandNotResizable);
+        }
         let (old_workers, old_priority) = (job.requested_range(), job.request.priority);
         let workers = workers.unwrap_or(old_workers);
         let priority = priority.unwrap_or(old_priority);
@@ -117,7 +121,10 @@ impl Cluster {
         };
         ensure_resize_is_current(
             job,
-            job.size() > 0 && !workers.is_empty() && workers.iter().all(is_current),
+            job.is_preemptible()
+                && job.size() > 0
+                && !workers.is_empty()
+                && workers.iter().all(is_current),
         )?;
         let job = self.job_mut(id)?;
         if job.phase == JobPhase::Forming {
@@ -254,12 +261,13 @@ impl Cluster {
         if let Some(user) = job.owner_name().filter(|_| is_served).cloned() {
             let share = UserShare {
                 quota: self.quota(&user),
-                served_unix_ms: unix_ms,
+                served_unix_ms: unix_ms.saturating_add(self.turn_delay_ms(&user, unix_ms)),
             };
             self.shares.insert(user, share);
         }
         if let Some(job) = self.jobs.get_mut(id) {
             job.scheduling = scheduling;
+            job.measure_running_time(size, unix_ms);
         }
     }
 }
@@ -304,6 +312,9 @@ pub(super) fn check_request(
 
 fn check_range(spec: &StoredSpec, workers: WorkerRange) -> Result<(), Rejection> {
     workers.validated().map_err(Rejection::Range)?;
+    if spec.command().is_some() && workers.min.is_some() {
+        return Err(Rejection::CommandNotResizable);
+    }
     let check = |count| spec.bounds().check(count);
     check(workers.max)
         .and(check(workers.min_workers()))

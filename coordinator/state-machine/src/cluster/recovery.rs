@@ -74,6 +74,7 @@ impl Cluster {
         self.newest_job = self.newest_job.saturating_add(SKIPPED_NUMBERS);
         self.mark_nodes_lost();
         self.end_workers();
+        self.usage.stop_all(self.events.latest_unix_ms());
         let jobs: Vec<JobId> = self.jobs().map(|job| job.id.clone()).collect();
         for job in jobs {
             self.recover_job(&job, recovery.epoch);
@@ -117,6 +118,9 @@ impl Cluster {
         let Some(job) = job.filter(|job| !matches!(job.phase, JobPhase::Finished { .. })) else {
             return;
         };
+        if job.is_command() {
+            return self.fail_recovered_command(id);
+        }
         if !job.generations.is_empty() {
             job.skip_generations_after(job.next_generation());
             job.drop_checkpoints_without_manifest();

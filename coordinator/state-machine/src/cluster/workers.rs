@@ -31,6 +31,10 @@ impl Cluster {
         slots: &[(NodeId, SlotIndex)],
     ) -> CommandResult {
         self.check_placement(id, slots)?;
+        let job = self.job_mut(id)?;
+        if job.is_command() {
+            job.begin_run(slots.iter().map(|(node, _)| node));
+        }
         // The job may have had more workers before it was paused.
         let is_surplus = |worker: WorkerId| worker.0 as usize >= slots.len();
         self.job_mut(id)?
@@ -139,6 +143,9 @@ impl Cluster {
                 },
                 wanted: PhaseName::Waiting,
             });
+        }
+        if job.awaits_end_of_run() {
+            return Err(job.stale_resize());
         }
         if !(job.worker_range().min_workers() as usize..=job.max_workers as usize)
             .contains(&slots.len())
@@ -267,7 +274,9 @@ impl Cluster {
         }
         let mut exit_report = exit_report;
         let is_live = assigned.is_live();
-        if let WorkerProcess::Evicted { reason, .. } = &assigned.process {
+        if let WorkerProcess::Evicted { reason, .. } = &assigned.process
+            && exit_report.rank_failure.is_none()
+        {
             // The exit status only shows that the agent stopped it; the eviction reason explains
             // why.
             exit_report.description = format!("{reason} ({})", exit_report.description);

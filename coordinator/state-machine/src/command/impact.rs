@@ -28,6 +28,7 @@ impl Command {
             | Self::RecordLongWait { .. }
             | Self::EndLongWait { .. }
             | Self::RecordStall { .. }
+            | Self::RecordUsage { .. }
             | Self::RecordNodeFault { .. }
             | Self::RecordNotFinite { .. }
             | Self::ChangeAccounts(_)
@@ -59,6 +60,8 @@ impl Command {
             | Self::ChangeJob { .. }
             | Self::ResizeJob { .. }
             | Self::SetQuota { .. }
+            | Self::SetLimits { .. }
+            | Self::ChangeRun { .. }
             | Self::PauseJob { .. }
             | Self::ResumeJob { .. }
             | Self::MoveJob { .. }

@@ -18,6 +18,18 @@ impl Command {
             Self::SetClusterVersion { .. } => ClusterVersion(0),
 
             // Version 7.
+            Self::ChangeRun { .. } => ClusterVersion::COMMAND_JOBS,
+            Self::SubmitJob { spec, .. } if spec.command().is_some() => {
+                ClusterVersion::COMMAND_JOBS
+            }
+            Self::WorkerEnded { exit_report, .. } if exit_report.rank_failure.is_some() => {
+                ClusterVersion::COMMAND_JOBS
+            }
+            Self::SetLimits { .. } => ClusterVersion::LIMITS,
+            Self::SubmitJob { request, .. } if request.time_limit_s.is_some() => {
+                ClusterVersion::LIMITS
+            }
+            Self::RecordUsage { .. } => ClusterVersion::USAGE_HISTORY,
             Self::FilesCopied { .. } => ClusterVersion::FILE_COPIES,
             Self::RecordStall { .. } => ClusterVersion::STALL_EVENTS,
             Self::RecordNodeFault { .. } => ClusterVersion::NODE_FAULTS,

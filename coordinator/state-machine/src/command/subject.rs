@@ -45,6 +45,8 @@ impl Command {
             | Self::ForgetNode(_)
             | Self::ChangeAccounts(_)
             | Self::SetQuota { .. }
+            | Self::SetLimits { .. }
+            | Self::RecordUsage { .. }
             | Self::SetClusterVersion { .. }
             | Self::SetCoordinator { .. }
             | Self::RemoveCoordinator { .. }
@@ -54,6 +56,7 @@ impl Command {
             Self::CancelJob { job, .. }
             | Self::ChangeJob { job, .. }
             | Self::ResizeJob { job, .. }
+            | Self::ChangeRun { job, .. }
             | Self::PauseJob { job, .. }
             | Self::ResumeJob { job, .. }
             | Self::RemoveJob { job, .. }

@@ -24,6 +24,7 @@ macro_rules! no_event {
         Command::AnnotateJob { .. }
             | Command::AdvanceWebhook { .. }
             | Command::EndLongWait { .. }
+            | Command::RecordUsage { .. }
             | Command::PinInputs { .. }
             | Command::AcceptCode { .. }
             | Command::RestartWorker { .. }
@@ -104,6 +105,12 @@ pub(crate) fn from_command(
             let (waited_ms, reason) = (*waited_ms, summary(reason));
             let fact = Fact::JobWaitsLong { waited_ms, reason };
             (fact, EventSubject::job(job))
+        }
+        Command::ChangeRun { job, change, .. } => jobs::run_changed(cluster, job, change)?,
+        Command::SetLimits { user, .. } => {
+            let limits = cluster.limits(user.as_ref());
+            let user = user.clone();
+            (Fact::LimitsSet { user, limits }, EventSubject::default())
         }
         Command::RecordStall { job, reason } => {
             let reason = summary(reason);

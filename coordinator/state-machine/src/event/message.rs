@@ -35,6 +35,12 @@ pub(super) fn describe(
         Fact::JobRestored { reason } => {
             format!("job {job} goes back to the checkpoint of step {step}: {reason}")
         }
+        Fact::JobRestarted { reason } => format!("job {job} restarts: {reason}"),
+        Fact::LimitsSet { user, limits } => match user {
+            Some(user) => format!("the limits of user {user} are now: {limits}"),
+            None => format!("the default limits are now: {limits}"),
+        },
+        Fact::JobFinished { epochs: 0, .. } => format!("job {job} finished"),
         Fact::JobFinished {
             epochs,
             tested: counts,

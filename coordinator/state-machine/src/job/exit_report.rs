@@ -1,5 +1,6 @@
 //! An agent's exit report about a worker's process.
 
+use convoy_common::command::RankFailure;
 use convoy_common::exit::{ExitCause, MemoryLimit};
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,9 @@ pub struct ExitReport {
     /// `None` in Raft logs and from agents older than cluster version 5; use [`Self::cause`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<ExitCause>,
+    /// Present if a rank of a command failed by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rank_failure: Option<RankFailure>,
 }
 
 impl ExitReport {

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 pub enum JobPhase {
     /// The job has no slots yet; see [`crate::scheduler`].
     Waiting,
-    /// The workers have slots, but have not formed a generation yet.
+    /// The workers have slots, but have not formed a generation yet. A command never forms one, so
+    /// it stays in this phase while it runs.
     Forming,
     /// A generation is committed.
     Training,
@@ -67,6 +68,8 @@ pub enum PhaseName {
     Failed,
     Cancelled,
     Paused,
+    /// All workers of a command have started.
+    Running,
 }
 
 impl PhaseName {
@@ -74,7 +77,7 @@ impl PhaseName {
     #[must_use]
     pub fn is_over(self) -> bool {
         match self {
-            Self::Waiting | Self::Forming | Self::Training | Self::Paused => false,
+            Self::Waiting | Self::Forming | Self::Training | Self::Paused | Self::Running => false,
             Self::Finished | Self::Failed | Self::Cancelled => true,
         }
     }

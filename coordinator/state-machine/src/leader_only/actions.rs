@@ -2,6 +2,7 @@
 //! the current leader computes and sends them, and resends them when in doubt. Every action carries
 //! the generation that justifies it.
 
+use convoy_common::command::Rendezvous;
 use convoy_common::ids::{Attempt, Generation, NodeId, SlotIndex, WorkerRef};
 use convoy_common::ledger::comparability_note;
 use convoy_common::metrics;
@@ -23,6 +24,8 @@ pub struct Assignment<'a> {
     pub owner: JobOwner,
     /// See [`Job::is_confined`].
     pub is_confined: bool,
+    /// Present for the worker of a command.
+    pub rendezvous: Option<Rendezvous>,
 }
 
 /// An instruction that the leader must send to a worker.
@@ -64,6 +67,7 @@ pub fn desired_workers<'a>(
                 spec: &job.spec,
                 owner: job.owner_on(node),
                 is_confined: job.is_confined(),
+                rendezvous: crate::runs::rendezvous(cluster, job),
             });
         }
     }
@@ -111,6 +115,7 @@ pub fn describe_outcome(job: &Job) -> String {
         JobPhase::Waiting | JobPhase::Forming | JobPhase::Training => String::new(),
         JobPhase::Failed { reason } => reason.clone(),
         JobPhase::Cancelled { reason } => format!("cancelled: {reason}"),
+        JobPhase::Finished { .. } if job.is_command() => "the command succeeded".to_owned(),
         JobPhase::Finished { checkpoint, .. } => {
             let (trained, planned) = (job.epochs(), job.spec.epochs());
             let epochs = match trained < planned {

@@ -331,6 +331,7 @@ fn describe_exit(job: &Job, worker: WorkerId, exit_report: &ExitReport) -> Strin
         last_lines,
         log_path,
         cause: _,
+        rank_failure: _,
     } = exit_report;
     let label = worker_label(job, worker);
     // No verb for a process that never started (pid 0), or if the description has its own.

@@ -82,7 +82,16 @@ impl Job {
         copied.cloned().collect()
     }
 
+    /// The newest generation that may have written files. For a command, its runs count as such.
+    #[must_use]
+    pub fn file_generation(&self) -> Generation {
+        self.current_generation().max(Generation(self.runs.number))
+    }
+
     fn last_generation_on(&self, node: &NodeId) -> Option<Generation> {
+        if self.is_command() {
+            return self.runs.nodes.get(node).copied().map(Generation);
+        }
         let ran_there = |record: &&GenerationRecord| record.nodes.binary_search(node).is_ok();
         let last = self.generations.iter().rfind(ran_there)?;
         Some(last.number)

@@ -7,6 +7,7 @@
 //! **Invariant:** `apply` checks slots and sizes, never the order, so the policy may change without
 //! a cluster version.
 
+mod backfill;
 mod changes;
 mod claims;
 mod fit;
@@ -74,8 +75,10 @@ pub struct JobPlan {
     pub position: Option<u32>,
     /// Set for a queued job if the jobs ahead of it have measured rates.
     pub expected_start_unix_ms: Option<u64>,
-    /// Whether the job needs more slots than its eligible nodes have in total.
+    /// Whether the job needs more slots than its eligible nodes have, or its owner's cap allows.
     pub never_fits: bool,
+    /// The cap on its owner's slots, if that has denied it any.
+    reached_cap: Option<u32>,
 }
 
 /// Allocates the cluster's slots to its jobs.
@@ -94,7 +97,10 @@ pub fn schedule(cluster: &Cluster, context: SchedulerContext<'_>) -> Plan {
         target: claim.target(),
         position: None,
         expected_start_unix_ms: None,
-        never_fits: claim.is_queued && claim.needed == 0 && !claim.job.has_leaving_workers(),
+        reached_cap: claim.slot_cap.filter(|_| claim.is_capped),
+        never_fits: claim.is_queued
+            && (claim.needed == 0 || claim.exceeds_cap())
+            && !claim.job.has_leaving_workers(),
     }));
     let mut queue_heads = vec![None; pools.constraint_count()];
     let unused = shares.ungranted.unused();

@@ -1,6 +1,7 @@
 //! Builds the views of jobs that users see, from the replicated state and the leader's soft state.
 
 mod capacity;
+mod command;
 mod inputs;
 mod lists;
 mod reason;
@@ -32,6 +33,7 @@ use reason::reason;
 use workers::worker_view;
 
 pub use capacity::Capacity;
+pub use command::CommandView;
 pub use inputs::{InputView, LiveInputs};
 pub use lists::{JobSummary, NodeView, SlotUse, job_summary, node_view};
 pub use recovery_point::RecoveryPoint;
@@ -55,6 +57,8 @@ pub struct JobView {
     pub max_workers: u32,
     /// Priority and queue position.
     pub scheduling: SchedulingView,
+    /// Present for a job without steps.
+    pub command: Option<CommandView>,
     pub capacity: Option<Capacity>,
     pub data_wait: Option<DataWait>,
     pub gpus: Option<GpuView>,
@@ -195,7 +199,12 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
         gpus: live.gpus.cloned(),
         stall: stall::current(job, live).cloned(),
         ring: live.ring.cloned(),
-        data_shards: job.spec.bounds().data_shards,
+        command: CommandView::new(job),
+        data_shards: if job.is_command() {
+            0
+        } else {
+            job.spec.bounds().data_shards
+        },
         times: job.times,
         workers: job
             .workers
@@ -239,6 +248,7 @@ fn warnings(job: &Job, live: LiveState<'_>) -> Vec<String> {
     });
     let all = newest_lost.into_iter().chain(write_warnings(job, live));
     let all = all.chain(crate::changed_code::warnings(job));
+    let all = all.chain(command::warnings(job));
     all.chain(live.warnings.iter().cloned()).collect()
 }
 

@@ -264,6 +264,7 @@ pub(super) fn sigkill_report() -> ExitReport {
         last_lines: vec!["last words".to_owned()],
         log_path: "/logs/worker-0.log".to_owned(),
         cause: None,
+        rank_failure: None,
     }
 }
 

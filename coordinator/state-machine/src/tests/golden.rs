@@ -6,6 +6,7 @@ mod portable;
 mod queue;
 mod rejections;
 mod released;
+mod runs;
 mod samples;
 mod stored_names;
 
@@ -215,6 +216,7 @@ fn command_samples() -> Vec<Command> {
         super::notifications::commands(),
         vec![portable::accepted_code()],
         vec![super::file_copies::copied("a", Some("b"))],
+        runs::commands(),
     ]
     .concat()
 }
@@ -246,6 +248,7 @@ fn golden_results() {
         [
             rejections::all(),
             queue::rejections(),
+            runs::rejections(),
             vec![super::lost_copies::rejection()],
         ]
         .concat(),

@@ -32,6 +32,7 @@ pub(crate) fn report_seeds() -> Vec<Vec<u8>> {
         log_path: "/logs/1".to_owned(),
         cause: v1::ExitCause::Killed.into(),
         owner_token: None,
+        rank_failure: None,
     }));
     crash_run.reply_to_directives();
     complete_run.finish_job();
@@ -101,6 +102,7 @@ impl Recorder {
                 pid: 10 + worker as u32,
                 log_path: format!("/logs/{worker}"),
                 owner_token: None,
+                master_port: None,
             }));
             self.send_as_worker(worker, hello(worker, self.workers[worker].clone()));
             self.send_as_worker(worker, loaded());

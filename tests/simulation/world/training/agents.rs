@@ -345,6 +345,7 @@ impl World {
             worker: worker.clone(),
             pid: pid(worker_process),
             log_path: LOG_PATH.into(),
+            master_port: None,
         });
         self.perform_agent_actions(process, actions);
     }
@@ -392,6 +393,7 @@ fn exit_report(
         cause,
         last_lines: Vec::new(),
         log_path: pid.map(|_| LOG_PATH.into()),
+        rank_failure: None,
     }
 }
 

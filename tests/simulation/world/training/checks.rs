@@ -330,6 +330,9 @@ fn reporting_worker(command: &Command) -> Option<&WorkerRef> {
         | Command::RecordLongWait { .. }
         | Command::EndLongWait { .. }
         | Command::RecordStall { .. }
+        | Command::ChangeRun { .. }
+        | Command::SetLimits { .. }
+        | Command::RecordUsage { .. }
         | Command::RecordNodeFault { .. }
         | Command::RestartWorker { .. }
         | Command::ChangeJob { .. }

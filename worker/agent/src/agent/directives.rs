@@ -53,6 +53,8 @@ impl Agent {
         match parse_desired(desired) {
             Ok((desired, departing, may_exit)) => {
                 self.drain.on_release(may_exit);
+                self.leader_lost_at = None;
+                self.context.rendezvous.update(&desired);
                 let mut actions = self.roster.set_departing(departing);
                 actions.extend(self.roster.set_desired(desired));
                 self.perform(actions).await;

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Agent, Event};
+use crate::commands::SUPERVISOR_GRACE;
 
 /// How long shutdown may take beyond the workers' grace period, mainly for the last reports.
 const SHUTDOWN_SLACK: Duration = Duration::from_secs(5);
@@ -114,7 +115,11 @@ impl Agent {
         tracing::info!(reason = shutdown.reason, "leaving");
         self.shared_status
             .update(|status| status.shutdown_reason = Some(shutdown.reason.clone()));
-        if let Err(error) = force_exit_after(self.context.stop_grace + SHUTDOWN_SLACK) {
+        let mut grace = self.context.stop_grace;
+        if !self.supervisors.is_empty() {
+            grace = grace.max(SUPERVISOR_GRACE);
+        }
+        if let Err(error) = force_exit_after(grace + SHUTDOWN_SLACK) {
             tracing::warn!(%error, "cannot set the shutdown timeout");
         }
         if let Some(chaos) = &self.chaos {

@@ -7,9 +7,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use convoy_cleanup::OutputFolder;
 use convoy_cleanup::names::is_copied_by_drains;
 use convoy_cleanup::open_folder::{MAX_ENTRIES, too_many_entries};
+use convoy_cleanup::{OutputFolder, is_unchanged_code};
 use convoy_common::owner::OwnerToken;
 use convoy_proto::v1;
 use convoy_wire::parse_job_id;
@@ -37,7 +37,10 @@ pub(super) fn list(source: &OutputFolder) -> io::Result<Vec<v1::JobFile>> {
         let Some(entry) = walk.next_entry()? else {
             return Ok(files);
         };
-        if entry.metadata.is_file() && is_copied_by_drains(&entry.path, source.is_work_folder) {
+        if entry.metadata.is_file()
+            && is_copied_by_drains(&entry.path, source.is_work_folder)
+            && !is_unchanged_code(&entry.path, &entry.metadata)
+        {
             files.push(describe(&entry.path, &entry.metadata));
         }
     }

@@ -58,6 +58,9 @@ impl Inputs {
         let (inputs, spec, progress) = (Arc::clone(self), spec.clone(), Arc::clone(progress));
         let network = network.map(Path::to_path_buf);
         let pin = move || match kind {
+            InputKind::Network if spec.command.is_some() => Err(anyhow::anyhow!(
+                "a command's folder must be uploaded: use `convoy submit`"
+            )),
             InputKind::Network if spec.python.is_some() => inputs
                 .pin_code(&spec, trust, &progress)
                 .context("python.script can't be used"),

@@ -32,7 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct StagedInputs {
     network: Option<PathBuf>,
-    code: Option<StagedCode>,
+    pub(crate) code: Option<StagedCode>,
     /// The working directory of a script: its original folder if this node has it, else the copy.
     pub(crate) working_dir: Option<PathBuf>,
     weights: Option<PathBuf>,
@@ -94,7 +94,9 @@ impl Inputs {
     ) -> anyhow::Result<Arc<StagedInputs>> {
         let (job, token) = (&assignment.worker.job, assignment.owner.token);
         if assignment.is_confined {
-            if let (Some(_), Err(reason)) = (&spec.python, &self.context.sandboxes) {
+            if spec.has_code()
+                && let Err(reason) = &self.context.sandboxes
+            {
                 bail!("a member's script needs a sandbox, and this node has none: {reason}");
             }
             let (context, job) = (Arc::clone(&self.context), job.clone());
@@ -133,6 +135,9 @@ impl Stager<'_> {
                 }
             }
             match kind {
+                InputKind::Network if self.spec.command.is_some() => {
+                    self.stage_command(&fetched).await?
+                }
                 InputKind::Network => match self.inputs.resolved_spec(self.spec).python {
                     Some(python) => self.stage_code(&python, &fetched).await?,
                     None => self.staged.network = Some(single_file(&fetched).await?),
@@ -157,6 +162,16 @@ impl Stager<'_> {
             let socket = cache.socket.clone().into();
             self.staged.environment.push((SOCKET_VARIABLE, socket));
         }
+        Ok(())
+    }
+
+    /// A command gets no links to its original folder, through which it would write there.
+    async fn stage_command(&mut self, code: &FetchedInput) -> anyhow::Result<()> {
+        let claim = Arc::clone(&code.claim);
+        let files = Arc::clone(&code.files);
+        let progress = Arc::clone(&self.task.progress);
+        let stage = move || claim.stage_code(&files, None, &progress);
+        self.staged.code = Some(run_on_thread(stage).await?);
         Ok(())
     }
 
@@ -287,7 +302,7 @@ impl Stager<'_> {
                 continue;
             }
             // Uploaded data and code have no origin that this node could read again.
-            let is_code = kind == InputKind::Network && self.spec.python.is_some();
+            let is_code = kind == InputKind::Network && self.spec.has_code();
             let is_one_file = kind != InputKind::Data && !is_code;
             let has_origin = is_one_file || !self.spec.inputs.contains_key(&kind);
             if has_origin && !missing.is_in_place && !has_tried_origin {
@@ -333,7 +348,7 @@ impl Stager<'_> {
     fn is_on_disk(&self, kind: InputKind) -> bool {
         match kind {
             InputKind::Network => {
-                self.spec.python.is_none() && self.spec.model.network_sha256().is_none()
+                !self.spec.has_code() && self.spec.model.network_sha256().is_none()
             }
             InputKind::Weights => matches!(self.spec.model.init, Some(WeightsSource::File(_))),
             InputKind::Data => !self

@@ -1,35 +1,30 @@
 //! Starts a worker's process: stages its inputs, claims its folders and GPUs, and puts it into its
 //! cgroup and sandbox.
 
-use std::ffi::OsString;
+mod program;
+
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 
-use convoy_access::TOKEN_VARIABLE;
 use convoy_client::inputs::run_on_thread;
-use convoy_common::ids::{ClusterEpoch, WorkerRef};
-use convoy_common::spec::{JobSpec, SpecErrors};
-use convoy_data::MEMORY_VARIABLE;
-use convoy_process::python::python_worker_command;
-use convoy_process::{
-    Child, Environment, PROCESS_LIMIT_VARIABLE, SLOT_CPUS_VARIABLE, SiblingError, SpawnError,
-    job_environment,
-};
-use convoy_session::OUTPUT_VARIABLE;
+use convoy_common::ids::WorkerRef;
+use convoy_common::spec::SpecErrors;
+use convoy_process::{Child, PROCESS_LIMIT_VARIABLE, SiblingError, SpawnError};
 use convoy_session::agent::{Assignment, ExitReport};
 use tokio::sync::oneshot;
 
-use super::{DataPlane, WorkerContext};
-use crate::environment::network_environment;
+use super::WorkerContext;
+use crate::commands::SupervisedCommand;
 use crate::folders::JobFolders;
 use crate::gpus::{Admission, GpuLease, GpuLeaseError};
 use crate::inputs::{Inputs, StagedInputs, error_chain};
 use crate::limits::{DiskMonitor, WorkerCgroup, WorkerLimits};
 use crate::log_file::LogFile;
-use crate::preflight::{Check, CheckFailure, GPU_FLAG};
-use crate::sandbox::{PythonInstallation, SandboxProcess, WorkerNeeds};
+use crate::preflight::CheckFailure;
+use crate::sandbox::{SandboxProcess, WorkerNeeds};
+use program::Program;
 
 /// Why a worker process could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -52,6 +47,8 @@ pub(super) enum LaunchError {
     NoGpu(#[from] GpuLeaseError),
     #[error("cannot prepare its sandbox: {0:#}")]
     Sandbox(anyhow::Error),
+    #[error("{0:#}")]
+    Supervisor(anyhow::Error),
     #[error("it was stopped before it ran")]
     Stopped,
 }
@@ -66,6 +63,8 @@ pub(super) struct RunningWorker {
     pub(super) sandbox: Option<SandboxProcess>,
     pub(super) cgroup: Option<WorkerCgroup>,
     pub(super) disks: DiskMonitor,
+    /// Present for the worker of a command.
+    pub(super) supervised: Option<SupervisedCommand>,
     /// Keeps the job's inputs from being evicted while the process runs.
     _inputs: Arc<StagedInputs>,
     _admission: Admission,
@@ -108,12 +107,12 @@ pub(super) async fn launch(
     let sandboxes = context.sandboxes_for(assignment);
     let resources = acquire(context, inputs, assignment, may_use_whole_node).await?;
     let (worker, folders) = (&assignment.worker, &resources.folders);
-    let python = match sandboxes.and(folders.spec.python.as_ref()) {
-        Some(_) => Some(query_python(context).await?),
-        None => None,
-    };
-    let mut command = worker_command(context, assignment, &resources, python.as_ref()).await?;
-    let limits = (context.limits).for_worker(folders.spec.training.gpus_per_worker());
+    let Program {
+        mut command,
+        python,
+        supervised,
+    } = Program::new(context, assignment, &resources).await?;
+    let limits = (context.limits).for_worker(folders.spec.slots_per_worker());
     if sandboxes.is_some() || context.limits.cgroups.is_some() {
         command.env(PROCESS_LIMIT_VARIABLE, limits.processes.to_string());
     }
@@ -127,7 +126,9 @@ pub(super) async fn launch(
             outputs: &outputs,
             data: folders.spec.data_locations(),
             gpus: &device_files(context, &resources),
-            has_all_gpus: resources.admission.has_all_gpus,
+            // The ranks of a command share one sandbox.
+            has_all_gpus: resources.admission.has_all_gpus
+                || (supervised.is_some() && limits.slots > 1),
             limits,
         };
         let prepared = sandboxes.prepare(context, &needs);
@@ -161,6 +162,7 @@ pub(super) async fn launch(
         sandbox,
         cgroup,
         disks,
+        supervised,
         _inputs: resources.staged,
         _admission: resources.admission,
     })
@@ -182,12 +184,6 @@ fn device_files(context: &WorkerContext, resources: &Resources) -> Vec<PathBuf> 
         Some(lease) => lease.device_files.clone(),
         None => Vec::new(),
     }
-}
-
-async fn query_python(context: &WorkerContext) -> Result<PythonInstallation, LaunchError> {
-    let program = context.python()?;
-    let python = run_on_thread(move || PythonInstallation::query(&program)).await;
-    python.map_err(LaunchError::Sandbox)
 }
 
 /// An admin's job without neighbours may use the whole disk, and waits if that is full.
@@ -227,7 +223,7 @@ async fn acquire(
         .peer_access
         .admit(worker, owner.token, wants_all)
         .await;
-    let gpu_count = folders.spec.training.gpus_per_worker();
+    let gpu_count = folders.spec.slots_per_worker();
     let gpu = context.gpus.lease(assignment.slot, gpu_count)?;
     if let Some(lease) = &gpu {
         lease.set_holder(worker, is_sandboxed && !admission.has_all_gpus);
@@ -240,54 +236,6 @@ async fn acquire(
         gpu,
         admission,
     })
-}
-
-/// Checks the worker's program, writes its spec file, and returns its command.
-async fn worker_command(
-    context: &WorkerContext,
-    assignment: &Assignment,
-    Resources {
-        staged,
-        folders,
-        gpu,
-        ..
-    }: &Resources,
-    python: Option<&PythonInstallation>,
-) -> Result<Command, LaunchError> {
-    let (spec, on_gpu) = (&folders.spec, gpu.is_some());
-    let environment = environment(spec, gpu.as_ref(), &context.data_plane);
-    let mut command = if let Some(folder) = &staged.working_dir {
-        // A script has no preflight check, since importing torch takes seconds.
-        let mut command = match python {
-            Some(python) => python_worker_command(&python.executable)?,
-            None => python_worker_command(&context.python()?)?,
-        };
-        let output = spec.checkpoints.folder.join(assignment.worker.job.as_str());
-        command.current_dir(folder).env(OUTPUT_VARIABLE, output);
-        command
-    } else {
-        let program = context.worker_program()?;
-        let check = Check {
-            program: &program,
-            job_env: &spec.env,
-            environment: &environment,
-            on_gpu,
-            folder: &folders.logs,
-        };
-        context.preflight.ensure(&context.spawner, check).await?;
-        crate::preflight::worker_command(&program)?
-    };
-    crate::spec_file::write(&folders.spec_file(), &spec.to_json()?)?;
-    command
-        .stdin(Stdio::null())
-        .args(arguments(context, assignment, &folders.spec_file()))
-        .args(on_gpu.then_some(GPU_FLAG))
-        .envs(environment)
-        .envs(staged.environment.iter().cloned())
-        .env(TOKEN_VARIABLE, &assignment.token)
-        .env(MEMORY_VARIABLE, context.memory_share_bytes.to_string())
-        .env(SLOT_CPUS_VARIABLE, context.cpus_per_slot.to_string());
-    Ok(command)
 }
 
 fn redirect_output(
@@ -304,66 +252,4 @@ fn redirect_output(
         folder: logs.to_owned(),
         source,
     })
-}
-
-fn arguments(context: &WorkerContext, assignment: &Assignment, spec_file: &Path) -> Vec<OsString> {
-    let worker = &assignment.worker;
-    let mut arguments: Vec<OsString> = vec![
-        "--coordinator".into(),
-        context.endpoints.current_list().into(),
-        "--job".into(),
-        worker.job.as_str().into(),
-        "--worker-id".into(),
-        worker.worker.to_string().into(),
-        "--incarnation".into(),
-        worker.incarnation.to_string().into(),
-        "--spec-file".into(),
-        spec_file.into(),
-    ];
-    let epoch = context.endpoints.epoch();
-    if epoch > ClusterEpoch::default() {
-        arguments.extend(["--cluster-epoch".into(), epoch.to_string().into()]);
-    }
-    arguments.extend(context.data_plane.arguments());
-    // The cluster key would give a non-admin's job admin rights.
-    if !assignment.is_confined
-        && let Some(key) = &context.data_plane.cluster_key
-    {
-        arguments.extend(["--cluster-key".into(), key.into()]);
-    }
-    arguments
-}
-
-impl DataPlane {
-    fn arguments(&self) -> Vec<OsString> {
-        let (listen, advertised) = (self.listen, self.advertised);
-        let mut arguments: Vec<OsString> =
-            vec!["--advertised-host".into(), advertised.to_string().into()];
-        if let Some(relay) = self.relay {
-            // The relay listens on the worker's behalf.
-            arguments.extend(["--relay".into(), relay.to_string().into()]);
-        } else {
-            if listen != advertised {
-                arguments.extend(["--listen-host".into(), listen.to_string().into()]);
-            }
-            if let Some(ports) = &self.ports {
-                let ports = format!("{}-{}", ports.start(), ports.end());
-                arguments.extend(["--data-ports".into(), ports.into()]);
-            }
-        }
-        if self.insecure {
-            arguments.push("--insecure".into());
-        }
-        arguments
-    }
-}
-
-/// The variables that the worker gets in addition to the agent's environment.
-fn environment(spec: &JobSpec, gpu: Option<&GpuLease>, plane: &DataPlane) -> Environment {
-    let on_gpu = gpu.is_some();
-    let threads = spec.training.threads_per_worker;
-    let mut environment = network_environment(plane, on_gpu);
-    environment.extend(job_environment(&spec.env, threads, on_gpu));
-    environment.extend(gpu.into_iter().flat_map(GpuLease::environment));
-    environment
 }

@@ -269,6 +269,7 @@ pub(crate) fn assignment_with(
             "env": environment,
         })
         .to_string(),
+        rendezvous: None,
     }
 }
 

@@ -11,6 +11,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use convoy_common::command::{RankFailure, Rendezvous};
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{Incarnation, JobId, SlotIndex, WorkerId, WorkerRef};
 use convoy_common::owner::{JobOwner, OwnerToken};
@@ -28,6 +29,8 @@ pub struct Assignment {
     pub is_confined: bool,
     /// Authenticates the worker's sessions. Empty if it uses the cluster key instead.
     pub token: String,
+    /// Present for the worker of a command. Its port may come with a later list of assignments.
+    pub rendezvous: Option<Rendezvous>,
 }
 
 /// A worker whose process runs.
@@ -36,6 +39,8 @@ pub struct StartedWorker {
     pub worker: WorkerRef,
     pub pid: u32,
     pub log_path: PathBuf,
+    /// Present for worker 0 of a command.
+    pub master_port: Option<u16>,
 }
 
 /// Describes a worker process that exited or failed to start.
@@ -51,6 +56,8 @@ pub struct ExitReport {
     pub last_lines: Vec<String>,
     /// `None` if no log was created.
     pub log_path: Option<PathBuf>,
+    /// Present if a rank of a command failed by itself.
+    pub rank_failure: Option<RankFailure>,
 }
 
 impl ExitReport {
@@ -64,14 +71,16 @@ impl ExitReport {
             cause: ExitCause::NotStarted,
             last_lines: Vec::new(),
             log_path: None,
+            rank_failure: None,
         }
     }
 
     /// Whether the worker failed to start or exited with an error, which may happen to its
-    /// replacement too.
+    /// replacement too. The failure of a command's rank says nothing about its node.
     #[must_use]
     pub fn has_failed(&self) -> bool {
-        matches!(self.cause, ExitCause::NotStarted | ExitCause::Failed)
+        self.rank_failure.is_none()
+            && matches!(self.cause, ExitCause::NotStarted | ExitCause::Failed)
     }
 }
 

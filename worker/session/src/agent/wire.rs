@@ -4,6 +4,7 @@ use convoy_common::exit::ExitCause;
 use convoy_common::ids::{SlotIndex, WorkerRef};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
+use convoy_wire::command::{parse_rendezvous, rank_failure};
 use convoy_wire::exit::exit_cause;
 use convoy_wire::owner::parse_owner_or_derive;
 use convoy_wire::{MalformedMessage, parse_worker_ref, worker_ref};
@@ -26,6 +27,7 @@ pub fn parse_desired(
             spec_json: assignment.spec_json,
             token: assignment.token,
             is_confined: assignment.is_confined,
+            rendezvous: assignment.rendezvous.map(parse_rendezvous),
         })
     });
     let departing = desired.departing.iter();
@@ -44,6 +46,7 @@ impl Roster {
         Report::WorkerStarted(v1::WorkerStarted {
             worker: Some(worker_ref(&started.worker)),
             pid: started.pid,
+            master_port: started.master_port.map(u32::from),
             log_path: started.log_path.to_string_lossy().into_owned(),
             owner_token: self.token(&started.worker.job).map(|token| token.0),
         })
@@ -60,6 +63,7 @@ impl Roster {
             clean: exit_report.cause == ExitCause::Completed,
             cause: exit_cause(exit_report.cause).into(),
             last_lines: exit_report.last_lines,
+            rank_failure: exit_report.rank_failure.map(rank_failure),
             log_path: log_path.to_string_lossy().into_owned(),
             owner_token: self.token(&exit_report.worker.job).map(|token| token.0),
         })

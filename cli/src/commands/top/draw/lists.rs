@@ -78,7 +78,7 @@ pub(super) fn jobs(top: &mut TopState, theme: Theme, frame: &mut Frame<'_>, area
         ];
         Row::new(cells).style(match job.state {
             JobState::Waiting | JobState::Forming | JobState::Paused => theme.warning(),
-            JobState::Training | JobState::Finished => theme.success(),
+            JobState::Training | JobState::Running | JobState::Finished => theme.success(),
             JobState::Failed => theme.error(),
             JobState::Unknown | JobState::Cancelled => Style::new(),
         })

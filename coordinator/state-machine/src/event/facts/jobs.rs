@@ -7,7 +7,7 @@ use convoy_common::metrics::Metrics;
 
 use super::{EventContent, summary};
 use crate::Cluster;
-use crate::command::{Fence, Outcome};
+use crate::command::{Fence, Outcome, RunChange};
 use crate::event::{EventSubject, Fact};
 use crate::job::{ExitReport, Job, JobPhase};
 use crate::limits::MAX_EVENT_METRICS;
@@ -55,7 +55,26 @@ pub(super) fn job_ended(cluster: &Cluster, id: &JobId) -> Option<EventContent> {
             reason: summary(reason),
         },
     };
-    Some((fact, EventSubject::job(id).at_step(job.reached())))
+    let subject = EventSubject {
+        step: (!job.is_command()).then(|| job.reached()),
+        ..EventSubject::job(id)
+    };
+    Some((fact, subject))
+}
+
+pub(super) fn run_changed(
+    cluster: &Cluster,
+    id: &JobId,
+    change: &RunChange,
+) -> Option<EventContent> {
+    match change {
+        RunChange::SetMasterPort(_) | RunChange::Stop => None,
+        RunChange::Restart { reason } => {
+            let reason = summary(reason);
+            Some((Fact::JobRestarted { reason }, EventSubject::job(id)))
+        }
+        RunChange::Fail { .. } | RunChange::Finish => job_ended(cluster, id),
+    }
 }
 
 pub(super) fn worker_ended(

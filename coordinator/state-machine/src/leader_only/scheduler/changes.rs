@@ -2,18 +2,22 @@
 //! it was granted into commands that start, grow or shrink it. A [`Claim`] is one job's demand and
 //! grant, counted per *pool* of interchangeable nodes.
 
-use std::cmp::Reverse;
-use std::collections::BTreeSet;
+mod caps;
+mod placement;
 
-use convoy_common::ids::{NodeId, SlotIndex, WorkerId};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use convoy_common::ids::{UserName, WorkerId};
 
 use super::SchedulerContext;
 use super::claims::{Claim, ends_soon, excess, workers_by_need};
-use super::pools::{PoolCounts, Pools, Preference};
+use super::pools::{PoolCounts, Pools};
 use super::shares::Level;
 use crate::cluster::Cluster;
 use crate::command::{Command, Resize};
 use crate::job::{Job, JobPhase};
+use crate::text::pluralize;
 use crate::version::ClusterVersion;
 
 /// Limits a plan so that computing and committing it does not stall Raft. The next plan does the
@@ -27,6 +31,8 @@ struct CommandBuilder<'c, 'a> {
     pools: Pools<'a>,
     /// Free slots of each pool that no earlier claim waits for.
     free: Vec<u32>,
+    /// The slots that each user with a cap holds now, or gets by this plan.
+    held_by_user: BTreeMap<Option<UserName>, u32>,
     context: SchedulerContext<'c>,
 }
 
@@ -44,6 +50,7 @@ pub(super) fn commands<'a>(
         cluster,
         pools,
         free,
+        held_by_user: caps::held_by_capped_users(cluster),
         context,
     };
     let in_order = order.iter().map(|index| &claims[*index]);
@@ -116,23 +123,27 @@ impl CommandBuilder<'_, '_> {
     /// once. Others wait for the cooldown, and leave alone a job that is about to end. Spares
     /// beyond the grant always leave at once.
     fn shrink(&self, claim: &Claim<'_>, gaining: &[&Claim<'_>]) -> Option<Command> {
+        if !claim.is_preemptible {
+            return None;
+        }
         let job = claim.job;
         let is_training = job.phase == JobPhase::Training;
         if is_training && job.size() > job.max_size() {
-            // Otherwise the surplus is the successor of a worker that is no longer slow.
-            let was_scaled = self.cluster.version() < ClusterVersion::STRAGGLERS
-                || job.scheduling.resized_unix_ms.is_none()
-                || job.active_members().count() > job.max_workers as usize;
-            let reason = match was_scaled {
-                true => format!("it was scaled to {}", job.worker_range()),
-                false => NO_GAIN.to_owned(),
-            };
+            let reason = self.oversize_reason(job);
             return self.release(claim, reason);
         }
         let surplus =
             BTreeSet::from_iter(excess(&claim.held, &claim.granted).map(|(pool, _)| pool));
         if surplus.is_empty() {
             return None;
+        }
+        if let Some(cap) = claim.slot_cap
+            && self.must_yield_to_cap(claim, cap, gaining)
+        {
+            return self.release(
+                claim,
+                format!("its owner may hold at most {}", pluralize(cap, "slot")),
+            );
         }
         // The job keeps surplus slots that no other job was granted.
         let mut recipients = gaining.iter().filter(|other| {
@@ -152,17 +163,9 @@ impl CommandBuilder<'_, '_> {
         let urgent = recipients.rfind(|other| {
             needs_slots(other) && (other.is_guaranteed || other.priority > claim.priority)
         });
-        let last_change = job
-            .scheduling
-            .since_unix_ms
-            .max(job.scheduling.resized_unix_ms);
-        let is_ending = ends_soon(job, self.context);
-        let may_change = self.cooldown_elapsed(last_change)
-            && !is_ending
-            && (is_training || claim.target() == 0);
         let recipient = match urgent {
             Some(urgent) => urgent,
-            None if may_change => first_recipient,
+            None if self.may_shrink(claim) => first_recipient,
             None => return None,
         };
         let quota_note = match recipient.is_guaranteed {
@@ -173,6 +176,30 @@ impl CommandBuilder<'_, '_> {
             claim,
             format!("job {} needs its slots{quota_note}", recipient.job.id),
         )
+    }
+
+    /// Whether the job may shrink for one that is not urgent.
+    fn may_shrink(&self, claim: &Claim<'_>) -> bool {
+        let job = claim.job;
+        let last_change = job
+            .scheduling
+            .since_unix_ms
+            .max(job.scheduling.resized_unix_ms);
+        let is_ending = ends_soon(job, self.context);
+        self.cooldown_elapsed(last_change)
+            && !is_ending
+            && (job.phase == JobPhase::Training || claim.target() == 0)
+    }
+
+    fn oversize_reason(&self, job: &Job) -> String {
+        // Otherwise the surplus is the successor of a worker that is no longer slow.
+        let was_scaled = self.cluster.version() < ClusterVersion::STRAGGLERS
+            || job.scheduling.resized_unix_ms.is_none()
+            || job.active_members().count() > job.max_workers as usize;
+        if was_scaled {
+            return format!("it was scaled to {}", job.worker_range());
+        }
+        NO_GAIN.to_owned()
     }
 
     /// Releases the workers beyond the grant, those that the job needs least.
@@ -220,8 +247,11 @@ impl CommandBuilder<'_, '_> {
         if count == 0 || (claim.is_queued && count < claim.needed) {
             return None;
         }
+        if job.awaits_end_of_run() || !self.count_against_cap(claim, count) {
+            return None;
+        }
         if job.phase == JobPhase::Waiting {
-            let slots = self.take_slots(job, count, available);
+            let slots = self.take_first_slots(job, count, available);
             return Some(Command::PlaceWorkers {
                 job: job.id.clone(),
                 slots,
@@ -234,6 +264,11 @@ impl CommandBuilder<'_, '_> {
             }
             return Some(command);
         }
+        self.grow(claim, count, available)
+    }
+
+    fn grow(&mut self, claim: &Claim<'_>, count: u32, available: PoolCounts) -> Option<Command> {
+        let job = claim.job;
         let all_live = job.current_workers().all(|(_, worker)| worker.is_live());
         let is_settled = job.phase == JobPhase::Training && all_live && !job.has_leaving_workers();
         let is_shrinking = excess(&claim.held, &claim.granted).next().is_some();
@@ -279,33 +314,5 @@ impl CommandBuilder<'_, '_> {
                 .map_or(0, |own| own * claim.slots_per_worker);
             self.free[*pool] + own < free[*pool].min(count * claim.slots_per_worker)
         })
-    }
-
-    /// Picks free slots for `count` workers, preferring nodes with the job's workers or inputs.
-    fn take_slots(
-        &mut self,
-        job: &Job,
-        count: u32,
-        limits: PoolCounts,
-    ) -> Vec<(NodeId, SlotIndex)> {
-        let holders = self.context.holders;
-        let is_slow = |node: &&NodeId| self.cluster.is_slow_for(node, job);
-        let preference = Preference {
-            slow: self
-                .pools
-                .with_slow_jobs
-                .iter()
-                .copied()
-                .filter(is_slow)
-                .collect(),
-            with_workers: job.live_entries().map(|worker| &worker.node).collect(),
-            with_inputs: job
-                .pins()
-                .values()
-                .filter_map(|id| holders.get(id))
-                .collect(),
-        };
-        self.pools
-            .take(count, job.spec.slots_per_worker(), limits, &preference)
     }
 }

@@ -46,6 +46,11 @@ pub(super) struct Claim<'a> {
     /// The job was never placed, so it has neither a checkpoint nor a rate.
     pub(super) is_new: bool,
     pub(super) is_queued: bool,
+    pub(super) is_preemptible: bool,
+    /// The most slots that all jobs of its user may hold.
+    pub(super) slot_cap: Option<u32>,
+    /// Whether that cap has denied it slots.
+    pub(super) is_capped: bool,
     /// The slots of the job's workers, and those reserved for its lost workers.
     pub(super) held: PoolCounts,
     /// The part of `held` that does not shorten the job's step.
@@ -79,6 +84,12 @@ impl Claim<'_> {
     /// The job's size once its grant takes effect.
     pub(super) fn target(&self) -> u32 {
         self.outside_pools + self.granted_total()
+    }
+
+    /// Whether the job alone needs more slots than its user may hold.
+    pub(super) fn exceeds_cap(&self) -> bool {
+        self.slot_cap
+            .is_some_and(|cap| self.needed * self.slots_per_worker > cap)
     }
 
     /// Whether the job was granted slots that it does not hold yet.
@@ -119,6 +130,7 @@ pub(super) fn excess<'a>(
 struct Owner {
     index: usize,
     served_unix_ms: u64,
+    slot_cap: Option<u32>,
 }
 
 /// Returns a claim for each open job that no user has paused, in submission order, and the node
@@ -138,6 +150,7 @@ pub(super) fn collect<'a>(
         let owner = *owners.entry(job.owner_name()).or_insert_with(|| Owner {
             index,
             served_unix_ms: cluster.served_unix_ms(job.owner_name()),
+            slot_cap: cluster.limits(job.owner_name()).slot_cap(),
         });
         let constraint = constraints.intern(cluster, job);
         claims.push(new_claim(job, owner, constraint, context.now_unix_ms));
@@ -202,6 +215,9 @@ fn new_claim(job: &Job, owner: Owner, constraint: usize, now_unix_ms: u64) -> Cl
         is_fixed_size: job.request.min_workers.is_none(),
         is_new: job.workers.is_empty() && job.generations.is_empty(),
         is_queued,
+        is_preemptible: job.is_preemptible(),
+        slot_cap: owner.slot_cap,
+        is_capped: false,
         held: PoolCounts::new(),
         spares: PoolCounts::new(),
         outside_pools: 0,
@@ -317,7 +333,8 @@ fn set_running_demand(claim: &mut Claim<'_>, capacity: u32, context: SchedulerCo
     }
     let wanted = reachable.saturating_sub(outside_pools);
     claim.needed = wanted.min(held - claim.spares.values().sum::<u32>());
-    let can_train = wanted + outside_pools >= job.min_members();
+    // The workers of a command are never replaced one by one.
+    let can_train = !job.is_command() && wanted + outside_pools >= job.min_members();
     if can_train && (size < min_workers || held + outside_pools < job.min_members()) {
         claim.shortfall = wanted - claim.needed;
     }

@@ -32,6 +32,8 @@ pub(crate) struct NodeFilter<'a> {
     /// The kind that the job's workers run on. `None` (any kind) before it has workers, or if too
     /// few slots of that kind remain to train; see [`crate::hardware`].
     pub(super) kind: Option<HardwareKind<'a>>,
+    /// The job is a queued command that has files on its nodes, so it waits for those.
+    pub(super) keeps_nodes: bool,
 }
 
 impl<'a> NodeFilter<'a> {
@@ -40,9 +42,10 @@ impl<'a> NodeFilter<'a> {
             cluster,
             job,
             kind: None,
+            keeps_nodes: false,
         };
         if job.phase == JobPhase::Waiting {
-            return any_kind;
+            return any_kind.on_previous_nodes().unwrap_or(any_kind);
         }
         let usable = job
             .workers
@@ -65,12 +68,35 @@ impl<'a> NodeFilter<'a> {
         }
     }
 
+    /// `None` unless the job is a command that has run, and must wait for its nodes.
+    fn on_previous_nodes(self) -> Option<Self> {
+        let job = self.job;
+        let has_run = || {
+            !job.runs.past_workers.is_empty()
+                || job.workers.values().any(|worker| worker.pid() != 0)
+        };
+        if !job.is_command() || !has_run() {
+            return None;
+        }
+        let filter = Self {
+            keeps_nodes: true,
+            ..self
+        };
+        let mut nodes = job
+            .workers
+            .values()
+            .map(|worker| self.cluster.node(&worker.node));
+        let will_all_return = nodes.all(|node| node.is_some_and(|node| !node.needs_evacuation()));
+        (will_all_return && !job.may_change_nodes()).then_some(filter)
+    }
+
     /// Whether the node meets the job's constraints, whether or not it accepts workers now.
     pub(crate) fn allows(&self, id: &NodeId, node: &Node) -> bool {
         let job = self.job;
         job.exclusion(id).is_none()
             && node.offer.slots >= job.spec.slots_per_worker()
             && job.may_run_on(node)
+            && (!self.keeps_nodes || job.workers.values().any(|worker| worker.node == *id))
             && job.request.matches(&node.offer.labels)
             && self.kind.is_none_or(|own_kind| own_kind == kind(node))
     }

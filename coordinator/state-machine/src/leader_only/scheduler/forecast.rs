@@ -1,5 +1,5 @@
 //! Estimates when queued jobs will start, assuming that each takes the slots that become free
-//! first. A job without a measured rate is assumed never to free its slots.
+//! first. A job without a measured rate or a time limit is assumed never to free its slots.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -50,6 +50,28 @@ impl Forecast {
         start.checked_next_multiple_of(PRECISION_MS)
     }
 
+    /// When the job could start if it came first. Each worker needs all its slots in one pool.
+    pub(super) fn earliest_start(&self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
+        let start_in = |group: &Vec<usize>| {
+            let mut worker_starts = Vec::new();
+            for pool in group {
+                let mut times = Vec::from_iter(self.free_unix_ms[*pool].iter().map(|time| time.0));
+                times.sort_unstable();
+                let workers = times.chunks_exact(claim.slots_per_worker as usize);
+                worker_starts.extend(workers.filter_map(|slots| slots.last().copied()));
+            }
+            worker_starts.sort_unstable();
+            worker_starts
+                .get(claim.needed.checked_sub(1)? as usize)
+                .copied()
+        };
+        pools
+            .allowed(claim.constraint)
+            .iter()
+            .filter_map(start_in)
+            .min()
+    }
+
     /// Gives the job the slots that become free first, and returns when the last of them does. A
     /// job uses one group of pools (one hardware kind): the one with the most slots.
     fn take_earliest_slots(&mut self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
@@ -87,11 +109,16 @@ impl Forecast {
         size: u32,
         start: u64,
     ) {
-        if !claim.is_new
-            && let Some(left_ms) = claim.job.remaining_ms(size)
-        {
+        if size == 0 {
+            return;
+        }
+        let to_end_ms = claim.job.remaining_ms(size);
+        let to_limit_ms = claim.job.time_to_limit_ms(self.now_unix_ms);
+        if let Some(left_ms) = to_end_ms.into_iter().chain(to_limit_ms).min() {
+            // The slots of a job that is due to end are not free yet.
+            let end = start.saturating_add(left_ms.max(1));
             for pool in pools {
-                self.free_unix_ms[pool].push(Reverse(start.saturating_add(left_ms)));
+                self.free_unix_ms[pool].push(Reverse(end));
             }
         }
     }

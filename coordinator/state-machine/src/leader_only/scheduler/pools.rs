@@ -43,6 +43,17 @@ struct PoolNode<'a> {
     free: Vec<SlotIndex>,
 }
 
+impl PoolNode<'_> {
+    /// Returns the slot that names the worker. Its other slots only reduce the count.
+    fn take_worker_slots(&mut self, slots_per_worker: u32) -> Option<(NodeId, SlotIndex)> {
+        if self.free.len() < slots_per_worker as usize {
+            return None;
+        }
+        self.free.drain(..slots_per_worker as usize - 1);
+        Some((self.id.clone(), self.free.pop()?))
+    }
+}
+
 /// The nodes that a job prefers.
 pub(super) struct Preference<'a> {
     pub(super) slow: BTreeSet<&'a NodeId>,
@@ -151,6 +162,21 @@ impl<'a> Pools<'a> {
         free
     }
 
+    /// Takes free slots for one worker on this node, and lowers the limit of its pool.
+    pub(super) fn take_on(
+        &mut self,
+        node: &NodeId,
+        slots_per_worker: u32,
+        limits: &mut PoolCounts,
+    ) -> Option<(NodeId, SlotIndex)> {
+        let index = self.nodes.binary_search_by(|entry| entry.id.cmp(node));
+        let node = &mut self.nodes[index.ok()?];
+        let limit = limits.get_mut(&node.pool).filter(|limit| **limit > 0)?;
+        let slot = node.take_worker_slots(slots_per_worker)?;
+        *limit -= 1;
+        Some(slot)
+    }
+
     /// Takes free slots for up to `wanted` workers, within the per-pool `limits`. Returns one slot
     /// per worker. Nodes are preferred in this order:
     ///
@@ -200,9 +226,7 @@ impl<'a> Pools<'a> {
             missing -= count;
             limits.entry(node.pool).and_modify(|limit| *limit -= count);
             for _ in 0..count {
-                taken.extend(node.free.pop().map(|slot| (node.id.clone(), slot)));
-                // A multi-slot worker's other slots are not named; they only reduce the count.
-                node.free.drain(..slots_per_worker as usize - 1);
+                taken.extend(node.take_worker_slots(slots_per_worker));
             }
         }
         taken
@@ -235,26 +259,29 @@ pub(super) struct Constraints<'a> {
     last: Option<(ConstraintKey<'a>, usize)>,
 }
 
-/// (hardware kind, is confined, excluded nodes, required labels, slots per worker)
-type ConstraintKey<'a> = (
-    Option<HardwareKind<'a>>,
-    bool,
-    Vec<&'a NodeId>,
-    &'a BTreeMap<String, String>,
-    u32,
-);
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ConstraintKey<'a> {
+    kind: Option<HardwareKind<'a>>,
+    is_confined: bool,
+    excluded: Vec<&'a NodeId>,
+    labels: &'a BTreeMap<String, String>,
+    slots_per_worker: u32,
+    /// See [`NodeFilter::keeps_nodes`].
+    nodes_of: Option<&'a JobId>,
+}
 
 impl<'a> Constraints<'a> {
     pub(super) fn intern(&mut self, cluster: &'a Cluster, job: &'a Job) -> usize {
         let filter = NodeFilter::new(cluster, job);
         let excluded = Vec::from_iter(job.excluded_nodes.iter().map(|excluded| &excluded.node));
-        let key = (
-            filter.kind,
-            job.is_confined(),
+        let key = ConstraintKey {
+            kind: filter.kind,
+            is_confined: job.is_confined(),
             excluded,
-            &job.request.required_labels,
-            job.spec.slots_per_worker(),
-        );
+            labels: &job.request.required_labels,
+            slots_per_worker: job.spec.slots_per_worker(),
+            nodes_of: filter.keeps_nodes.then_some(&job.id),
+        };
         // Fast path: consecutive jobs usually have no constraints, or the same ones as in a sweep.
         if let Some((_, index)) = self.last.as_ref().filter(|(last, _)| *last == key) {
             return *index;

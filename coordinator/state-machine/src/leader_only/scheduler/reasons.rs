@@ -1,8 +1,10 @@
 //! Explains to users why a job is waiting for slots.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use convoy_common::ids::{JobId, NodeId};
+use convoy_common::units::short_list;
 
 use super::Plan;
 use super::fit::NodeFilter;
@@ -64,6 +66,10 @@ pub enum WaitReason {
     },
     /// Enough slots are free, but other jobs get them.
     GrantedToOthers,
+    /// A command waits for the nodes that have its files.
+    PreviousNodes { nodes: String },
+    /// The job's `slots` and those of its owner's other jobs would exceed the owner's `cap`.
+    SlotCap { slots: u32, cap: u32 },
     /// A job with the same placement constraint is ahead in the queue.
     Behind {
         /// The first such job.
@@ -145,8 +151,17 @@ impl fmt::Display for WaitReason {
                 largest,
             } => write!(
                 f,
-                "waits for slots for {}: each takes {slots_per_worker} free slots of one node (training.gpus_per_worker), and the largest node has {largest} in all",
+                "waits for slots for {}: each takes {slots_per_worker} free slots of one node, and the largest node has {largest} in all",
                 pluralize(*workers, "worker")
+            ),
+            Self::SlotCap { slots, cap } => write!(
+                f,
+                "waits for {}: its owner's jobs may hold at most {cap} in all (see `convoy limit ls`)",
+                pluralize(*slots, "slot")
+            ),
+            Self::PreviousNodes { nodes } => write!(
+                f,
+                "waits for slots on {nodes}, where its files are; after `convoy drain` or `convoy forget` it starts elsewhere without them"
             ),
             Self::GrantedToOthers => {
                 f.write_str("waits for slots: the free ones go to jobs that come before it")
@@ -171,6 +186,10 @@ impl Plan {
             return None;
         }
         let plan = self.job(job);
+        if let Some(cap) = plan.and_then(|plan| plan.reached_cap) {
+            let slots = job.worker_range().min_workers() * job.spec.slots_per_worker();
+            return Some(WaitReason::SlotCap { slots, cap });
+        }
         let head = plan
             .filter(|plan| plan.position.is_some())
             .and_then(|plan| self.queue_heads[plan.constraint].as_ref());
@@ -188,6 +207,12 @@ impl Plan {
         );
         let available = filter.available_slots(|node_slot| !self.reserved.is_firm(node_slot));
         let free = saturating_u32(available.len());
+        if free < wanted && filter.keeps_nodes {
+            let nodes = short_list(BTreeSet::from_iter(
+                job.workers.values().map(|worker| &worker.node),
+            ));
+            return Some(WaitReason::PreviousNodes { nodes });
+        }
         if free < wanted {
             return Some(self.shortage_reason(cluster, job, wanted, free));
         }

@@ -202,7 +202,8 @@ struct RecoveringJob<'a> {
 impl<'a> RecoveringJob<'a> {
     /// `None` if the job needs no new slot, or its lost workers are not replaced.
     fn new(cluster: &'a Cluster, job: &'a Job, draining: &BTreeSet<&NodeId>) -> Option<Self> {
-        if !cluster.survives_worker_loss(job) || job.paused.is_some() {
+        let restarts = job.has_restarts_left() && job.has_failed_run();
+        if !(restarts || cluster.survives_worker_loss(job)) || job.paused.is_some() {
             return None;
         }
         let is_draining = |id| draining.contains(id);

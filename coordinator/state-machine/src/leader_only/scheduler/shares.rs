@@ -8,11 +8,13 @@ use std::collections::{BinaryHeap, VecDeque};
 use convoy_common::scheduling::Priority;
 
 use super::SchedulerContext;
+use super::backfill::Backfill;
 use super::claims::{Claim, cannot_save, is_stuck_leaving};
 use super::pools::Pools;
 use super::ungranted::{Entitlement, UngrantedSlots};
 use crate::cluster::Cluster;
 use crate::job::Job;
+use crate::text::saturating_u32;
 use crate::version::ClusterVersion;
 
 /// The result of an allocation, besides the grants stored in the claims.
@@ -34,6 +36,9 @@ pub(super) enum Level {
 #[derive(Debug, Default)]
 struct User {
     quota: u32,
+    cap: Option<u32>,
+    /// A job waits for the user's other jobs to free slots, so later ones must not keep them.
+    awaits_cap: bool,
     /// The slots granted so far, plus those of workers outside all pools.
     used: u32,
     /// Claim indexes, ordered by priority and then by due time.
@@ -41,6 +46,13 @@ struct User {
     /// The claims still to serve at the current level.
     to_admit: VecDeque<usize>,
     to_grow: VecDeque<usize>,
+}
+
+impl User {
+    /// How many more workers of this claim the cap allows.
+    fn allowed_workers(&self, claim: &Claim<'_>) -> u32 {
+        self.cap.unwrap_or(u32::MAX).saturating_sub(self.used) / claim.slots_per_worker
+    }
 }
 
 /// Orders grants, lowest first. The fields are compared from top to bottom.
@@ -60,6 +72,7 @@ struct Allocator<'s, 'a> {
     pools: &'s Pools<'a>,
     ungranted: UngrantedSlots,
     order: Vec<usize>,
+    backfill: Backfill,
 }
 
 /// Sets what each claim is granted.
@@ -86,12 +99,15 @@ pub(super) fn allocate<'a>(
     let mut users = users(cluster, claims);
     let ungranted = UngrantedSlots::new(claims, &slots);
     let mut allocator = Allocator {
+        backfill: Backfill::new(claims, context.now_unix_ms),
         claims,
         pools,
         ungranted,
         order: Vec::new(),
     };
-    allocator.protect(|job| lacks_preemption || cannot_save(job));
+    allocator.protect(&mut users, |job| {
+        lacks_preemption || !job.is_preemptible() || cannot_save(job)
+    });
     allocator.serve(&mut users, Level::Quota);
     for priority in Priority::ALL {
         allocator.serve(&mut users, Level::Priority(priority));
@@ -112,6 +128,7 @@ fn users(cluster: &Cluster, claims: &[Claim<'_>]) -> Vec<User> {
             let quota = claim.job.owner_name().map_or(0, |name| cluster.quota(name));
             users.push(User {
                 quota,
+                cap: claim.slot_cap,
                 ..User::default()
             });
         }
@@ -136,7 +153,7 @@ fn users(cluster: &Cluster, claims: &[Claim<'_>]) -> Vec<User> {
 
 impl Allocator<'_, '_> {
     /// Exempts the selected running jobs from preemption.
-    fn protect(&mut self, is_target: impl Fn(&Job) -> bool) {
+    fn protect(&mut self, users: &mut [User], is_target: impl Fn(&Job) -> bool) {
         let entitlement = Entitlement {
             overrides_priority: true,
             is_growth: false,
@@ -149,6 +166,16 @@ impl Allocator<'_, '_> {
             self.ungranted
                 .grant_held(claim, claim.held_total(), entitlement);
             claim.needed = 0;
+            // This includes the workers on draining nodes, and those that a restart brings back.
+            let live = if claim.job.has_restarts_left() {
+                claim.job.size()
+            } else {
+                saturating_u32(claim.job.live_entries().count())
+            };
+            let workers = live
+                .saturating_sub(claim.outside_pools)
+                .max(claim.granted_total());
+            users[claim.owner].used += workers * claim.slots_per_worker;
         }
     }
 
@@ -161,6 +188,8 @@ impl Allocator<'_, '_> {
                 Level::Priority(priority) => self.claims[*index].priority == priority,
             });
             user.to_grow = at_level.collect();
+            // The priorities go through all claims again, in the same order as the quota.
+            user.awaits_cap &= level != Level::Priority(Priority::High);
             user.to_admit.clone_from(&user.to_grow);
             user.to_admit
                 .retain(|index| !self.claims[*index].is_guaranteed);
@@ -173,8 +202,8 @@ impl Allocator<'_, '_> {
                 Level::Priority(_) => None,
             };
             user.used += match user.to_admit.pop_front() {
-                Some(index) => self.admit(index, limit),
-                None => self.grow(&mut user.to_grow, limit),
+                Some(index) => self.admit(index, user, limit),
+                None => self.grow(user, limit),
             };
             turns.extend(self.next_rank(user).map(|rank| Reverse((rank, number))));
         }
@@ -208,19 +237,32 @@ impl Allocator<'_, '_> {
 
     /// Grants a claim its minimum or nothing, and returns the slots granted. `quota` is the user's
     /// remaining quota.
-    fn admit(&mut self, index: usize, quota: Option<u32>) -> u32 {
+    fn admit(&mut self, index: usize, user: &mut User, quota: Option<u32>) -> u32 {
         let claim = &mut self.claims[index];
-        let (needed, shortfall) = (claim.needed, claim.shortfall);
+        let allowed = user.allowed_workers(claim);
+        let needed = claim.needed;
+        let would_block = user.awaits_cap && claim.is_queued && !claim.is_preemptible;
+        claim.is_capped = needed > allowed || would_block;
+        if claim.is_capped {
+            user.awaits_cap |= !claim.exceeds_cap();
+            return 0;
+        }
+        let shortfall = claim.shortfall.min(allowed - needed);
         if quota.is_some_and(|left| (needed + shortfall) * claim.slots_per_worker > left) {
             return 0;
         }
+        let granted_before = claim.granted_total();
         let entitlement = Entitlement {
             overrides_priority: quota.is_some(),
             is_growth: false,
         };
-        let is_admitted = match claim.is_queued {
-            true => self.ungranted.grant(claim, needed, entitlement, self.pools),
-            false => self.ungranted.grant_held(claim, needed, entitlement),
+        let is_admitted = if claim.is_queued {
+            let closed = self.backfill.closed_pools(claim);
+            self.ungranted.without_pools(&closed, |ungranted| {
+                ungranted.grant(claim, needed, entitlement, self.pools)
+            })
+        } else {
+            self.ungranted.grant_held(claim, needed, entitlement)
         };
         if is_admitted
             && shortfall > 0
@@ -230,34 +272,48 @@ impl Allocator<'_, '_> {
         {
             // The whole shortfall doesn't fit, so try for just enough workers to train.
             let missing_to_train = claim.job.min_members().saturating_sub(claim.target());
-            self.ungranted
-                .grant(claim, missing_to_train, entitlement, self.pools);
+            self.ungranted.grant(
+                claim,
+                missing_to_train.min(allowed - needed),
+                entitlement,
+                self.pools,
+            );
         }
         claim.is_guaranteed = entitlement.overrides_priority && claim.target() > 0;
         // A claim that got nothing within the quota is served again at its priority.
         if claim.is_guaranteed || !entitlement.overrides_priority {
             self.order.push(index);
         }
-        claim.granted_total() * claim.slots_per_worker
+        let claim = &self.claims[index];
+        if claim.is_queued && !is_admitted {
+            self.backfill
+                .add_waiting(claim, self.claims, &self.ungranted, self.pools);
+        }
+        (claim.granted_total() - granted_before) * claim.slots_per_worker
     }
 
-    /// Grows the first claim to its next size, or else removes it from the list. Returns the slots
-    /// granted.
-    fn grow(&mut self, claims: &mut VecDeque<usize>, quota: Option<u32>) -> u32 {
+    /// Grows the user's first claim to its next size, or else removes it from the list. Returns the
+    /// slots granted.
+    fn grow(&mut self, user: &mut User, quota: Option<u32>) -> u32 {
         let entitlement = Entitlement {
             overrides_priority: quota.is_some(),
             is_growth: true,
         };
-        if let Some(claim) = claims.front().map(|index| &mut self.claims[*index])
+        if let Some(claim) = user.to_grow.front().map(|index| &mut self.claims[*index])
             && let Some(count) = claim
                 .growth()
                 .filter(|count| quota.is_none_or(|left| *count * claim.slots_per_worker <= left))
-            && self.ungranted.grant(claim, count, entitlement, self.pools)
         {
-            claim.grows_within_quota |= entitlement.overrides_priority && claim.gains();
-            return count * claim.slots_per_worker;
+            let slots = count * claim.slots_per_worker;
+            if count > user.allowed_workers(claim) {
+                claim.is_capped = true;
+            } else if self.ungranted.grant(claim, count, entitlement, self.pools) {
+                claim.grows_within_quota |= entitlement.overrides_priority && claim.gains();
+
+                return slots;
+            }
         }
-        claims.pop_front();
+        user.to_grow.pop_front();
         0
     }
 }

@@ -24,7 +24,9 @@ pub(super) fn allocate(
     let trains = |claim: &Claim<'_>| {
         !claim.is_queued && claim.target() > 0 && claim.job.phase == JobPhase::Training
     };
-    let training = Vec::from_iter(order.iter().filter(|index| trains(&claims[**index])));
+    // The leftovers would exceed the cap of a user who has one.
+    let is_eligible = |claim: &Claim<'_>| trains(claim) && claim.slot_cap.is_none();
+    let training = Vec::from_iter(order.iter().filter(|index| is_eligible(&claims[**index])));
     for index in &training {
         grant_to_lost_workers(&mut claims[**index], ungranted, pools);
     }
@@ -49,6 +51,9 @@ pub(super) fn allocate(
 /// How many successors of slow workers could get a slot: a free one, or another job's spare's.
 #[must_use]
 pub fn successor_slot_count(cluster: &Cluster, job: &Job) -> usize {
+    if cluster.limits(job.owner_name()).slot_cap().is_some() {
+        return 0;
+    }
     let filter = NodeFilter::new(cluster, job);
     let mut slots_by_node = BTreeMap::<_, u32>::new();
     for other in cluster.started_jobs() {

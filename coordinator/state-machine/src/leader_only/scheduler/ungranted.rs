@@ -111,6 +111,20 @@ impl UngrantedSlots {
         self.0.iter().map(|costs| costs.iter().sum()).collect()
     }
 
+    /// Runs `grant` as if these pools had no slots.
+    pub(super) fn without_pools(
+        &mut self,
+        pools: &[usize],
+        grant: impl FnOnce(&mut Self) -> bool,
+    ) -> bool {
+        let hidden = Vec::from_iter(pools.iter().map(|pool| std::mem::take(&mut self.0[*pool])));
+        let is_granted = grant(self);
+        for (pool, slots) in pools.iter().zip(hidden) {
+            self.0[*pool] = slots;
+        }
+        is_granted
+    }
+
     /// Grants `count` workers from the slots that the claim already holds, or nothing.
     pub(super) fn grant_held(
         &mut self,

@@ -10,7 +10,7 @@ use crate::hardware_search::HardwareSearch;
 use crate::job::{AssignedWorker, Job, JobPhase, PhaseName};
 use crate::membership::describe_members;
 use crate::records::Progress;
-use crate::scheduler::{Plan, blocked_restore_nodes};
+use crate::scheduler::{Plan, WaitReason, blocked_restore_nodes};
 use crate::text::{first_line, pluralize, saturating_u32};
 use crate::worker_set::{WorkerSet, format_workers};
 
@@ -30,6 +30,9 @@ pub(super) fn reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Strin
 }
 
 fn phase_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
+    if let Some(reason) = super::command::reason(cluster, job) {
+        return reason;
+    }
     if let Some(stall) = stall::current(job, live) {
         return match live
             .broken
@@ -80,6 +83,12 @@ fn queue_reason(cluster: &Cluster, job: &Job, plan: &Plan) -> String {
     let Some(reason) = plan.wait_reason(cluster, job) else {
         return "is being given slots".to_owned();
     };
+    if matches!(
+        reason,
+        WaitReason::SlotCap { .. } | WaitReason::PreviousNodes { .. }
+    ) {
+        return reason.to_string();
+    }
     match plan.job(job) {
         Some(planned) if planned.target > 0 => {
             format!("{reason}; other workers are making room for it")
@@ -129,6 +138,9 @@ fn paused_reason(job: &Job, cause: &str) -> String {
         ),
         _ => format!("`convoy resume {}`", job.id),
     };
+    if job.is_command() {
+        return format!("paused: {cause}; {resume_command} starts it again");
+    }
     format!(
         "paused {}: {cause}; {resume_command} continues it",
         saved_step(job)

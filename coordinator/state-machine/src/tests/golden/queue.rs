@@ -39,6 +39,7 @@ pub(super) fn commands() -> Vec<Command> {
                 min_workers: Some(1),
                 priority: Priority::Low,
                 required_labels: BTreeMap::from([("gpu".to_owned(), "h100".to_owned())]),
+                time_limit_s: None,
             },
         },
     ]

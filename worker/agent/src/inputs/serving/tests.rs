@@ -96,6 +96,7 @@ impl Node {
             slot: SlotIndex(0),
             spec_json,
             is_confined,
+            rendezvous: None,
         };
         let staged = self.service.inputs.stage(&assignment, &spec).await;
         staged.map_err(|error| error_chain(&error))

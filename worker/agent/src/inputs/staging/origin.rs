@@ -145,7 +145,7 @@ impl Stager<'_> {
         kind: InputKind,
         id: Digest,
     ) -> anyhow::Result<()> {
-        let is_code = kind == InputKind::Network && self.spec.python.is_some();
+        let is_code = kind == InputKind::Network && self.spec.has_code();
         if self.pin_again(kind).await? == id || !is_code {
             return Ok(());
         }

@@ -16,6 +16,7 @@ fn assigned(id: u32, incarnation: u64, slot: u32) -> Assignment {
         spec_json: "{}".to_owned(),
         owner: JobOwner::from_spec(&worker(id, incarnation).job, "{}"),
         is_confined: false,
+        rendezvous: None,
     }
 }
 
@@ -24,6 +25,7 @@ fn started(id: u32, incarnation: u64) -> StartedWorker {
         worker: worker(id, incarnation),
         pid: 100 + id,
         log_path: "log".into(),
+        master_port: None,
     }
 }
 
@@ -35,6 +37,7 @@ fn exited(id: u32, incarnation: u64) -> ExitReport {
         cause: ExitCause::Failed,
         last_lines: Vec::new(),
         log_path: Some("log".into()),
+        rank_failure: None,
     }
 }
 

@@ -1,0 +1,63 @@
+//! Arguments of `convoy exec`, and the flags that it shares with `convoy torchrun`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use convoy_cli::arguments::ClusterFlags;
+use convoy_common::limits::{MAX_DATA_SHARDS, MAX_SLOTS};
+
+use super::SchedulingFlags;
+
+#[derive(Debug, Args)]
+pub(crate) struct ExecArguments {
+    /// The slots (GPUs) that the command gets, on one node.
+    #[arg(long, visible_alias = "gpus", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
+    pub(crate) slots: u32,
+    /// Run this many copies together, each with its own slots.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_DATA_SHARDS)))]
+    pub(crate) workers: u32,
+    #[command(flatten)]
+    pub(crate) flags: CommandFlags,
+    /// The program and its arguments. No shell reads them.
+    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
+    pub(crate) command: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CommandFlags {
+    /// The job's name. Default: that of the script or program.
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// Print the job's id and return, instead of following its output.
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Set a variable for the command. A name alone passes your own value. May be repeated.
+    #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable)]
+    pub(crate) env: Vec<(String, String)>,
+    /// How often all processes are started again after one has failed.
+    #[arg(long, alias = "max_restarts", value_name = "N", default_value_t = 0)]
+    pub(crate) max_restarts: u32,
+    /// The command continues from its own checkpoint, so it may be paused and preempted.
+    #[arg(long)]
+    pub(crate) resumable: bool,
+    /// An argument to add at every start but the first. May be repeated.
+    #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
+    pub(crate) restart_arg: Vec<String>,
+    /// Where nodes keep the job's copy of this folder. Name a shared folder if all nodes must see
+    /// the files that it writes. Default: in each node's work folder.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) files_in: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) scheduling: SchedulingFlags,
+    #[command(flatten)]
+    pub(crate) coordinators: ClusterFlags,
+}
+
+fn variable(text: &str) -> Result<(String, String), &'static str> {
+    if let Some((name, value)) = text.split_once('=') {
+        return Ok((name.to_owned(), value.to_owned()));
+    }
+    let value =
+        std::env::var(text).map_err(|_| "it is not set here: export it, or write NAME=VALUE")?;
+    Ok((text.to_owned(), value))
+}

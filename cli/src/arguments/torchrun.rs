@@ -1,0 +1,148 @@
+//! Arguments of `convoy torchrun`: those of `torch/distributed/run.py`, and those of any command.
+
+use std::str::FromStr;
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use convoy_common::limits::MAX_SLOTS;
+use convoy_common::scheduling::WorkerRange;
+
+use super::CommandFlags;
+
+/// torchrun's options whose work Convoy does in its own way, in both spellings.
+const REPLACED_OPTIONS: [(&str, &str); 18] = [
+    ("duplicate-stderr-filters", "duplicate_stderr_filters"),
+    ("duplicate-stdout-filters", "duplicate_stdout_filters"),
+    ("event-log-handler", "event_log_handler"),
+    ("local-addr", "local_addr"),
+    ("local-ranks-filter", "local_ranks_filter"),
+    ("log-dir", "log_dir"),
+    ("logs-specs", "logs_specs"),
+    ("master-addr", "master_addr"),
+    ("master-port", "master_port"),
+    ("monitor-interval", "monitor_interval"),
+    ("node-rank", "node_rank"),
+    ("numa-binding", "numa_binding"),
+    ("rdzv-backend", "rdzv_backend"),
+    ("rdzv-conf", "rdzv_conf"),
+    ("rdzv-endpoint", "rdzv_endpoint"),
+    ("rdzv-id", "rdzv_id"),
+    ("signals-to-handle", "signals_to_handle"),
+    ("start-method", "start_method"),
+];
+
+// Like argparse, this accepts abbreviated and repeated flags.
+#[derive(Debug, Args)]
+#[command(infer_long_args = true, args_override_self = true)]
+pub(crate) struct TorchrunArguments {
+    /// Groups of processes, each on one node. Of a range, the minimum is used.
+    #[arg(
+        long,
+        value_name = "N|MIN:MAX",
+        default_value = "1",
+        env = "PET_NNODES"
+    )]
+    pub(crate) nnodes: WorkerRange,
+    /// Processes in each group, each with one slot. `gpu`, `cpu` and `auto` take whole nodes.
+    #[arg(
+        long,
+        alias = "nproc_per_node",
+        value_name = "N",
+        default_value = "1",
+        env = "PET_NPROC_PER_NODE"
+    )]
+    pub(crate) nproc_per_node: ProcessCount,
+    /// The value of ROLE_NAME.
+    #[arg(long)]
+    pub(crate) role: Option<String>,
+    /// Run SCRIPT as a module, like `python -m`.
+    #[arg(short, long, conflicts_with = "no_python")]
+    pub(crate) module: bool,
+    /// Run SCRIPT as a program of its own.
+    #[arg(long, alias = "no_python")]
+    pub(crate) no_python: bool,
+    #[arg(long, alias = "virtual_local_rank", hide = true)]
+    pub(crate) virtual_local_rank: bool,
+    #[command(flatten)]
+    pub(crate) replaced: ReplacedFlags,
+    #[command(flatten)]
+    pub(crate) flags: CommandFlags,
+    /// The script and its arguments.
+    #[arg(value_name = "SCRIPT", required = true, trailing_var_arg = true)]
+    pub(crate) script: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ProcessCount {
+    Exactly(u32),
+    WholeNode,
+}
+
+impl FromStr for ProcessCount {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if ["auto", "cpu", "gpu"].contains(&text) {
+            return Ok(Self::WholeNode);
+        }
+        let count = text
+            .parse()
+            .ok()
+            .filter(|count| (1..=MAX_SLOTS).contains(count));
+        count
+            .map(Self::Exactly)
+            .ok_or_else(|| format!("give a number from 1 to {MAX_SLOTS}, or gpu"))
+    }
+}
+
+/// The flags on the command line that are accepted and ignored.
+#[derive(Debug)]
+pub(crate) struct ReplacedFlags {
+    pub(crate) names: Vec<String>,
+    pub(crate) node_rank: Option<String>,
+}
+
+fn replaced_flags() -> Vec<Arg> {
+    let flag = |name: &'static str| Arg::new(name).long(name).hide(true);
+    let mut flags = vec![
+        flag("standalone").action(ArgAction::SetTrue),
+        flag("run-path")
+            .alias("run_path")
+            .action(ArgAction::SetTrue),
+        flag("redirects").short('r'),
+        flag("tee").short('t'),
+    ];
+    flags.extend(REPLACED_OPTIONS.map(|(name, alias)| flag(name).alias(alias)));
+    flags
+}
+
+impl Args for ReplacedFlags {
+    fn augment_args(command: Command) -> Command {
+        command.args(replaced_flags())
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for ReplacedFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut flags = replaced_flags();
+        flags.retain(|flag| {
+            matches.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine)
+        });
+        Ok(Self {
+            names: flags
+                .iter()
+                .map(|flag| format!("--{}", flag.get_id()))
+                .collect(),
+            node_rank: matches.get_one("node-rank").cloned(),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,199 @@
+//! `convoy exec`: submits a command as a job, follows its output and returns its exit code.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use convoy_cli::arguments::job_id;
+use convoy_cli::failure::{EXIT_FAILURE, UsageError};
+use convoy_cli::formatting::printable;
+use convoy_cli::inputs::InputUploader;
+use convoy_cli::{Interrupt, Interrupts};
+use convoy_client::JobsClient;
+use convoy_common::scheduling::{JobRequest, WorkerRange};
+use convoy_common::spec::{CommandSpec, JobSpec};
+use convoy_output::{eprint_line, print_line};
+use convoy_proto::v1;
+
+use super::submission::{check_size, warn_if_too_large};
+use super::{block_on, logs};
+use crate::arguments::{CommandFlags, ExecArguments};
+use crate::job_locator::LocatedJob;
+
+/// Keeps a derived name readable in lists.
+const MAX_NAME_BYTES: usize = 40;
+
+pub(super) struct CommandSubmission<'a> {
+    pub(super) spec: JobSpec,
+    /// Where the spec's relative paths start.
+    pub(super) folder: &'a Path,
+    pub(super) workers: WorkerRange,
+    pub(super) request: JobRequest,
+    pub(super) is_detached: bool,
+}
+
+pub(crate) fn exec(arguments: &ExecArguments) -> anyhow::Result<ExitCode> {
+    let command = CommandSpec {
+        slots: arguments.slots,
+        ..CommandSpec::new(arguments.command.clone())
+    };
+    let jobs = JobsClient::new(arguments.flags.coordinators.caller()?);
+    block_on(run_command(
+        jobs,
+        command,
+        arguments.workers,
+        &arguments.flags,
+    ))
+}
+
+/// Submits `command` from the current folder.
+pub(super) async fn run_command(
+    jobs: JobsClient,
+    mut command: CommandSpec,
+    workers: u32,
+    flags: &CommandFlags,
+) -> anyhow::Result<ExitCode> {
+    command.max_restarts = flags.max_restarts;
+    command.resumable = flags.resumable;
+    command.restart_arguments.clone_from(&flags.restart_arg);
+    let name = flags
+        .name
+        .as_deref()
+        .unwrap_or_else(|| default_name(&command.arguments));
+    let json = serde_json::json!({"name": name, "command": command});
+    let mut spec: JobSpec = serde_json::from_value(json)?;
+    spec.env.extend(flags.env.iter().cloned());
+    if let Some(folder) = &flags.files_in {
+        let hint = "--files-in needs an absolute path, as the nodes see it";
+        ensure!(folder.is_absolute(), UsageError(hint.to_owned()));
+        spec.checkpoints.folder.clone_from(folder);
+    }
+    spec.check()?;
+    let submission = CommandSubmission {
+        spec,
+        folder: &std::env::current_dir().context("cannot find the current folder")?,
+        workers: WorkerRange::exactly(workers),
+        request: flags.scheduling.request()?,
+        is_detached: flags.detach,
+    };
+    submission.submit(jobs).await
+}
+
+/// The name of the script or module if an interpreter runs one, or else that of the program.
+fn default_name(words: &[String]) -> &str {
+    let is_interpreter = |name: &str| name.starts_with("python") || ["sh", "bash"].contains(&name);
+    let operands = words
+        .iter()
+        .take_while(|word| *word != "-c")
+        .filter(|word| !word.starts_with('-'));
+    let mut names = operands.filter_map(|word| Path::new(word).file_stem()?.to_str());
+    let name = names.find(|name| !is_interpreter(name));
+    name.filter(|name| job_id(name).is_ok() && name.len() <= MAX_NAME_BYTES)
+        .unwrap_or("command")
+}
+
+impl CommandSubmission<'_> {
+    pub(super) async fn submit(mut self, jobs: JobsClient) -> anyhow::Result<ExitCode> {
+        // An older cluster says here what it lacks, before anything is uploaded.
+        jobs.limits().await?;
+        let uploader = InputUploader {
+            caller: jobs.caller(),
+            folder: self.folder,
+            always_uploads: false,
+            plain: false,
+            print_line: &|line| eprint_line(line),
+        };
+        uploader.prepare_inputs(&mut self.spec).await?;
+        let json = self.spec.to_json()?;
+        check_size(&json, self.workers)?;
+        self.request.min_workers = self.workers.min;
+        // Handle signals before submitting, so that Ctrl-C can cancel the job.
+        let interrupts = (!self.is_detached).then(Interrupts::listen).transpose()?;
+        let id = jobs
+            .submit_with(json, self.workers.max, &self.request)
+            .await?;
+        let Some(interrupts) = interrupts else {
+            print_line(&id);
+            warn_if_too_large(&jobs, &id).await;
+            return Ok(ExitCode::SUCCESS);
+        };
+        eprint_line(format_args!("submitted job {id}; Ctrl-C cancels it"));
+        let hint = format!(
+            "stopped following job {id}, which may still run: `convoy logs -f {id}` follows it, and `convoy cancel {id}` ends it"
+        );
+        let attach = async {
+            let view = jobs.describe(&id).await?;
+            follow(
+                &LocatedJob {
+                    id,
+                    jobs,
+                    view,
+                    work_dir: None,
+                },
+                interrupts,
+            )
+            .await
+        };
+        attach.await.context(hint)
+    }
+}
+
+async fn follow(job: &LocatedJob, mut interrupts: Interrupts) -> anyhow::Result<ExitCode> {
+    let mut output = std::pin::pin!(logs::follow_command(job));
+    let interrupt = tokio::select! {
+        result = &mut output => {
+            result?;
+            return Ok(report_end(&job.jobs.describe(&job.id).await?));
+        }
+        interrupt = interrupts.next() => interrupt,
+    };
+    // A lost terminal must not cost the job's work.
+    if interrupt == Interrupt::HangUp {
+        return Ok(interrupt.exit_code().into());
+    }
+    let cancel = async {
+        job.jobs.cancel(&job.id, interrupt.reason()).await?;
+        eprint_line(format_args!("cancelled job {}", job.id));
+        output.await
+    };
+    tokio::select! {
+        result = cancel => result?,
+        _ = interrupts.next() => {}
+    }
+    Ok(interrupt.exit_code().into())
+}
+
+fn report_end(view: &v1::JobView) -> ExitCode {
+    let id = &view.job_id;
+    if view.state() == v1::JobState::Finished {
+        eprint_line(format_args!(
+            "job {id} finished; `convoy fetch {id}` gets the files that it wrote"
+        ));
+        return ExitCode::SUCCESS;
+    }
+    // The further lines are output that was just shown.
+    let cause = printable(view.reason.lines().next().unwrap_or_default());
+    eprint_line(format_args!("error: job {id}: {cause}"));
+    let code = view.command.and_then(|command| command.exit_code);
+    code.and_then(|code| u8::try_from(code).ok())
+        .unwrap_or(EXIT_FAILURE)
+        .into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn job_is_named_after_its_script_or_program() {
+        for (line, name) in [
+            ("python -u tools/train.py --lr 1", "train"),
+            ("/usr/bin/nvidia-smi -L", "nvidia-smi"),
+            ("sh -c ls", "command"),
+            ("python übung.py", "command"),
+        ] {
+            let words = Vec::from_iter(line.split(' ').map(str::to_owned));
+            assert_eq!(default_name(&words), name);
+        }
+    }
+}

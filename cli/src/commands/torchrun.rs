@@ -1,0 +1,114 @@
+//! `convoy torchrun`: turns a command line of torchrun into a command.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use convoy_cli::failure::UsageError;
+use convoy_cli::formatting::count;
+use convoy_client::JobsClient;
+use convoy_common::scheduling::JobRequest;
+use convoy_common::spec::CommandSpec;
+use convoy_output::eprint_line;
+
+use super::block_on;
+use super::exec::run_command;
+use crate::arguments::{ProcessCount, TorchrunArguments};
+
+pub(crate) fn torchrun(arguments: &TorchrunArguments) -> anyhow::Result<ExitCode> {
+    check(arguments).map_err(UsageError)?;
+    print_notes(arguments);
+    let mut command = CommandSpec::new(command_line(arguments));
+    command.torchrun = true;
+    if let Some(role) = &arguments.role {
+        command.role.clone_from(role);
+    }
+    let workers = arguments.nnodes.min_workers();
+    let flags = &arguments.flags;
+    let jobs = JobsClient::new(flags.coordinators.caller()?);
+    block_on(async {
+        command.slots = match arguments.nproc_per_node {
+            ProcessCount::Exactly(processes) => processes,
+            ProcessCount::WholeNode => {
+                node_size(&jobs, workers, &flags.scheduling.request()?).await?
+            }
+        };
+        run_command(jobs, command, workers, flags).await
+    })
+}
+
+fn check(arguments: &TorchrunArguments) -> Result<(), String> {
+    if let Some(rank) = arguments
+        .replaced
+        .node_rank
+        .as_ref()
+        .filter(|rank| *rank != "0")
+    {
+        return Err(format!(
+            "--node-rank {rank} would submit the job a second time: run this line once, and Convoy starts all nodes"
+        ));
+    }
+    if arguments.virtual_local_rank {
+        let hint = "--virtual-local-rank is not supported: to show each rank only its own GPU, use --nproc-per-node 1 and raise --nnodes";
+        return Err(hint.to_owned());
+    }
+    let is_file = !arguments.module && !arguments.no_python;
+    let script = Path::new(&arguments.script[0]);
+    if is_file && script.is_relative() && (!script.exists() || script.starts_with("..")) {
+        return Err(format!(
+            "{script:?} is not in the current folder, of which the job gets a copy: run this in the project's folder"
+        ));
+    }
+    Ok(())
+}
+
+fn print_notes(arguments: &TorchrunArguments) {
+    let replaced = &arguments.replaced.names;
+    if !replaced.is_empty() {
+        eprint_line(format_args!(
+            "note: ignoring {}: Convoy places and starts the ranks, and keeps their logs",
+            replaced.join(", ")
+        ));
+    }
+    let min = arguments.nnodes.min_workers();
+    if min < arguments.nnodes.max {
+        eprint_line(format_args!(
+            "note: a command is never resized, so it runs with --nnodes {min}"
+        ));
+    }
+    let flags = &arguments.flags;
+    if min > 1 && (flags.max_restarts > 0 || flags.resumable) && flags.files_in.is_none() {
+        eprint_line(
+            "note: each node has its own copy of this folder; if all ranks read a checkpoint that one writes there, add --files-in SHARED_FOLDER",
+        );
+    }
+}
+
+fn command_line(arguments: &TorchrunArguments) -> Vec<String> {
+    let interpreter: &[&str] = if arguments.no_python {
+        &[]
+    } else if arguments.module {
+        &["python", "-u", "-m"]
+    } else {
+        &["python", "-u"]
+    };
+    let words = interpreter.iter().map(ToString::to_string);
+    words.chain(arguments.script.iter().cloned()).collect()
+}
+
+/// The most slots that each of `wanted` eligible nodes has.
+async fn node_size(jobs: &JobsClient, wanted: u32, request: &JobRequest) -> anyhow::Result<u32> {
+    let mut nodes = jobs.list_nodes().await?;
+    nodes.retain(|node| node.lost.is_none() && request.matches(&node.labels));
+    nodes.sort_by_key(|node| std::cmp::Reverse(node.slots));
+    let smallest = nodes.get(wanted as usize - 1).with_context(|| {
+        let present = count(nodes.len() as u64, "node");
+        let cure = "give --nproc-per-node a number";
+        format!("the job needs {wanted} whole nodes, and can use {present}: {cure}")
+    })?;
+    eprint_line(format_args!(
+        "note: using --nproc-per-node {}",
+        smallest.slots
+    ));
+    Ok(smallest.slots)
+}

@@ -1,0 +1,62 @@
+//! What the leader, agents and supervisors agree on about *commands*: jobs without steps.
+//!
+//! A *run* is one start of all of a command's workers. Each worker is a supervisor, whose child
+//! processes are the *ranks*.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The time between SIGTERM and SIGKILL for ranks, as in torchrun.
+pub const STOP_GRACE: Duration = Duration::from_secs(30);
+
+/// An agent that has had no leader for this long stops the commands that may be restarted.
+pub const LEASE: Duration = Duration::from_secs(60);
+
+/// The workers on a lost node count as ended after this long. It exceeds [`LEASE`] plus
+/// [`STOP_GRACE`], so that the ranks of two runs never overlap.
+pub const LOST_NODE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A command's exit code at its time limit, as in `timeout`.
+pub const TIME_LIMIT_EXIT_CODE: u8 = 124;
+
+/// In the job's checkpoint folder: the copy of its code, in which the ranks run.
+pub const WORKING_FOLDER: &str = "working-folder";
+
+/// What each worker of a run must know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rendezvous {
+    pub workers: u32,
+    /// Whether an earlier run has started.
+    pub is_continued: bool,
+    /// The restarts after failures so far.
+    pub restarts: u32,
+    /// The address of worker 0's node.
+    pub master_host: String,
+    /// `None` until the agent of worker 0 has reserved a port.
+    pub master_port: Option<u16>,
+}
+
+/// The first failure among the ranks of one worker.
+///
+/// **Boundary:** stored in the Raft log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RankFailure {
+    /// By the clock of the rank's node.
+    pub unix_ms: u64,
+    /// 128 plus the signal's number for a rank that was killed.
+    pub exit_code: u8,
+}
+
+/// The modification time that marks the file `name` of [`WORKING_FOLDER`] as unchanged code. It
+/// depends on the name, since `mv` and `cp -p` keep the time of a file.
+#[must_use]
+pub fn unchanged_code_unix_s(name: &Path) -> u64 {
+    /// The year 1990. Zip archives can't store times before 1980.
+    const FIRST_UNIX_S: u64 = 631_152_000;
+    /// A prime number of seconds, about three years.
+    const SPAN_S: u64 = 100_000_007;
+    let bytes = name.as_os_str().as_encoded_bytes().iter();
+    FIRST_UNIX_S + bytes.fold(0, |hash, byte| (hash * 257 + u64::from(*byte)) % SPAN_S)
+}

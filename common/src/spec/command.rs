@@ -1,0 +1,149 @@
+//! The job spec's `[command]` table: any program, which Convoy supervises without knowing its
+//! steps.
+
+use std::path::PathBuf;
+
+use garde::Validate;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::python::MAX_ARGUMENTS;
+use super::training::one;
+use super::{CheckpointSpec, JobSpec, TrainingSpec};
+use crate::document::file_path;
+use crate::limits::MAX_SLOTS;
+
+/// Ends the message of everything that a command can't do.
+pub const PORTING_HINT: &str = "to get that, port its script: see docs/how-to/port-a-ddp-script.md";
+
+/// Both are far above what real command lines have.
+const MAX_ROLE_BYTES: usize = 200;
+const MAX_RESTARTS: u32 = 1_000_000;
+
+/// The keys that apply only to jobs with steps. A command's spec never has them, in TOML or JSON.
+pub(super) const TRAINING_KEYS: [&str; 19] = [
+    "benchmark",
+    "checkpoints.bucket",
+    "checkpoints.every_epochs",
+    "checkpoints.every_minutes",
+    "checkpoints.every_steps",
+    "checkpoints.keep_best",
+    "checkpoints.keep_every",
+    "checkpoints.keep_last",
+    "checks",
+    "data",
+    "elastic",
+    "fork",
+    "logging",
+    "model",
+    "optimizer",
+    "python",
+    "ring",
+    "schedule",
+    "training",
+];
+
+/// A program and its arguments.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
+#[serde(deny_unknown_fields)]
+pub struct CommandSpec {
+    /// The program and its arguments, as in `["python", "evaluate.py"]`. No shell reads them.
+    #[garde(length(min = 1, max = MAX_ARGUMENTS))]
+    pub arguments: Vec<String>,
+    /// The command runs in a copy of this folder, without what `.gitignore` names.
+    #[serde(default = "current_folder")]
+    #[garde(custom(file_path))]
+    pub folder: PathBuf,
+    /// The slots that each worker takes on its node.
+    #[serde(default = "one")]
+    #[garde(range(min = 1, max = MAX_SLOTS))]
+    pub slots: u32,
+    /// Start one process for each slot, with torchrun's variables. Otherwise each worker starts
+    /// one process.
+    #[serde(default)]
+    #[garde(skip)]
+    pub torchrun: bool,
+    /// With `torchrun`, the value of `ROLE_NAME`.
+    #[serde(default = "default_role")]
+    #[garde(length(min = 1, max = MAX_ROLE_BYTES))]
+    pub role: String,
+    /// How often all processes are started again after one has failed.
+    #[serde(default)]
+    #[garde(range(min = 0, max = MAX_RESTARTS))]
+    pub max_restarts: u32,
+    /// The command continues from its own checkpoint, so it may be paused and preempted.
+    #[serde(default)]
+    #[garde(skip)]
+    pub resumable: bool,
+    /// Added to `arguments` at every start but the first, as in `["--resume", "last.pt"]`.
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[garde(length(max = MAX_ARGUMENTS))]
+    pub restart_arguments: Vec<String>,
+}
+
+impl CommandSpec {
+    /// A command with the defaults of all other keys.
+    #[must_use]
+    pub fn new(arguments: Vec<String>) -> Self {
+        Self {
+            arguments,
+            folder: current_folder(),
+            slots: one(),
+            torchrun: false,
+            role: default_role(),
+            max_restarts: 0,
+            resumable: false,
+            restart_arguments: Vec::new(),
+        }
+    }
+
+    /// The processes that each worker starts.
+    #[must_use]
+    pub fn processes(&self) -> u32 {
+        if self.torchrun { self.slots } else { 1 }
+    }
+
+    /// Whether the leader may start the command again without a user's request.
+    #[must_use]
+    pub fn may_restart(&self) -> bool {
+        self.resumable || self.max_restarts > 0
+    }
+}
+
+impl JobSpec {
+    /// The slots that each worker takes on its node.
+    #[must_use]
+    pub fn slots_per_worker(&self) -> u32 {
+        match &self.command {
+            Some(command) => command.slots,
+            None => self.training.gpus_per_worker(),
+        }
+    }
+
+    /// Whether the job runs a user's own code, which is one of its inputs.
+    #[must_use]
+    pub fn has_code(&self) -> bool {
+        self.python.is_some() || self.command.is_some()
+    }
+}
+
+fn current_folder() -> PathBuf {
+    ".".into()
+}
+
+fn default_role() -> String {
+    "default".to_owned()
+}
+
+/// Fills the field in a command's spec. Every other spec must have the table.
+pub(super) fn unused_training() -> TrainingSpec {
+    let table = serde_json::json!({"epochs": 1, "global_batch": 2});
+    serde_json::from_value(table).expect("the table has all required keys")
+}
+
+/// Where a command's files go, unless its spec names a folder.
+pub(super) fn default_checkpoints() -> CheckpointSpec {
+    let table = serde_json::json!({"folder": "checkpoints"});
+    serde_json::from_value(table).expect("the table has all required keys")
+}

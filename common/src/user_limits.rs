@@ -1,0 +1,67 @@
+//! The limits that an admin sets for one user, or as the default for all.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::scheduling::Priority;
+use crate::units;
+
+/// `None` leaves a limit to the default. A number of 0 means no limit.
+///
+/// **Boundary:** stored in the Raft log and snapshots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserLimits {
+    /// The slots that all of a user's jobs may hold together.
+    pub max_slots: Option<u32>,
+    /// The highest priority that a member may ask for.
+    pub max_priority: Option<Priority>,
+    /// The time limit of a command that is submitted without one.
+    pub command_time_limit_s: Option<u64>,
+}
+
+impl UserLimits {
+    /// These limits, with those of `fallback` where they are unset.
+    #[must_use]
+    pub fn or(self, fallback: Self) -> Self {
+        Self {
+            max_slots: self.max_slots.or(fallback.max_slots),
+            max_priority: self.max_priority.or(fallback.max_priority),
+            command_time_limit_s: self.command_time_limit_s.or(fallback.command_time_limit_s),
+        }
+    }
+
+    /// `None` without a limit.
+    #[must_use]
+    pub fn slot_cap(self) -> Option<u32> {
+        self.max_slots.filter(|slots| *slots > 0)
+    }
+
+    #[must_use]
+    pub fn highest_priority(self) -> Priority {
+        self.max_priority.unwrap_or(Priority::High)
+    }
+
+    /// `None` without a limit.
+    #[must_use]
+    pub fn command_time_limit(self) -> Option<Duration> {
+        let seconds = self.command_time_limit_s.filter(|seconds| *seconds > 0);
+        seconds.map(Duration::from_secs)
+    }
+}
+
+impl fmt::Display for UserLimits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.slot_cap() {
+            Some(1) => f.write_str("at most 1 slot")?,
+            Some(slots) => write!(f, "at most {slots} slots")?,
+            None => f.write_str("any number of slots")?,
+        }
+        write!(f, ", priority up to {}, ", self.highest_priority())?;
+        match self.command_time_limit() {
+            Some(limit) => write!(f, "commands run for {} by default", units::duration(limit)),
+            None => f.write_str("no default time limit"),
+        }
+    }
+}

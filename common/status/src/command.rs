@@ -1,0 +1,32 @@
+//! Status API type for commands: jobs without steps.
+
+use convoy_proto::v1;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The restarts and the result of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CommandStatus {
+    /// How often it was started again after a failure.
+    pub restarts: u32,
+    /// A failure after this many restarts fails the job.
+    pub max_restarts: u32,
+    /// Whether it may be paused and preempted.
+    pub resumable: bool,
+    /// The slots that each worker takes on its node.
+    pub slots_per_worker: u32,
+    /// That of the first rank that failed, 0 on success, or 124 at the time limit; otherwise null.
+    pub exit_code: Option<u32>,
+}
+
+impl From<v1::CommandView> for CommandStatus {
+    fn from(view: v1::CommandView) -> Self {
+        Self {
+            restarts: view.restarts,
+            max_restarts: view.max_restarts,
+            resumable: view.is_resumable,
+            slots_per_worker: view.slots_per_worker,
+            exit_code: view.exit_code,
+        }
+    }
+}

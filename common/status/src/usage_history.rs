@@ -1,0 +1,52 @@
+//! Status API types for the slot time that users and jobs have used.
+
+use convoy_proto::v1;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+const MS_PER_HOUR: f64 = 3_600_000.0;
+
+/// What users and jobs have used. Both lists begin with the largest use, and have the same sum.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct UsageHistory {
+    /// The start of the period, which is midnight UTC.
+    pub since_unix_ms: u64,
+    /// One entry for each user.
+    pub users: Vec<UsageEntry>,
+    /// One entry for each job. On a busy cluster, each user's smallest jobs share one.
+    pub jobs: Vec<UsageEntry>,
+}
+
+/// What one user or job has used.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct UsageEntry {
+    /// Null for the jobs that no user submitted.
+    pub user: Option<String>,
+    /// Null for a sum of several jobs.
+    pub job: Option<String>,
+    /// The slots of its workers, times the hours for which they held them.
+    pub slot_hours: f64,
+    /// The mean, from 0 to 1; null if no GPU was measured.
+    pub gpu_utilization: Option<f64>,
+}
+
+impl From<v1::UsageHistoryReply> for UsageHistory {
+    fn from(reply: v1::UsageHistoryReply) -> Self {
+        Self {
+            since_unix_ms: reply.since_unix_ms,
+            users: reply.users.into_iter().map(UsageEntry::from).collect(),
+            jobs: reply.jobs.into_iter().map(UsageEntry::from).collect(),
+        }
+    }
+}
+
+impl From<v1::UsageEntry> for UsageEntry {
+    fn from(entry: v1::UsageEntry) -> Self {
+        Self {
+            user: crate::non_default(entry.user),
+            job: crate::non_default(entry.job_id),
+            slot_hours: entry.slot_ms as f64 / MS_PER_HOUR,
+            gpu_utilization: entry.gpu_utilization,
+        }
+    }
+}

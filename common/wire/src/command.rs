@@ -1,0 +1,49 @@
+//! Converts what agents and the leader exchange about commands to and from protobuf.
+
+use convoy_common::command::{RankFailure, Rendezvous};
+use convoy_proto::v1;
+
+#[must_use]
+pub fn rendezvous(rendezvous: Rendezvous) -> v1::Rendezvous {
+    v1::Rendezvous {
+        workers: rendezvous.workers,
+        is_continued: rendezvous.is_continued,
+        restarts: rendezvous.restarts,
+        master_host: rendezvous.master_host,
+        master_port: rendezvous.master_port.map(u32::from),
+    }
+}
+
+#[must_use]
+pub fn parse_rendezvous(wire: v1::Rendezvous) -> Rendezvous {
+    Rendezvous {
+        workers: wire.workers,
+        is_continued: wire.is_continued,
+        restarts: wire.restarts,
+        master_host: wire.master_host,
+        master_port: parse_port(wire.master_port),
+    }
+}
+
+/// A number that is no port counts as absent.
+#[must_use]
+pub fn parse_port(port: Option<u32>) -> Option<u16> {
+    u16::try_from(port?).ok()
+}
+
+#[must_use]
+pub fn rank_failure(failure: RankFailure) -> v1::RankFailure {
+    v1::RankFailure {
+        unix_ms: failure.unix_ms,
+        exit_code: failure.exit_code.into(),
+    }
+}
+
+/// The exit code of a failure is never 0.
+#[must_use]
+pub fn parse_rank_failure(wire: v1::RankFailure) -> RankFailure {
+    RankFailure {
+        unix_ms: wire.unix_ms,
+        exit_code: u8::try_from(wire.exit_code).unwrap_or(1).max(1),
+    }
+}

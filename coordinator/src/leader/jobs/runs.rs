@@ -1,0 +1,83 @@
+//! Supervises the current run of a command. Its workers have no sessions, so the leader knows them
+//! only from their agents' reports.
+
+use convoy_common::ids::WorkerId;
+use convoy_state_machine::command::{Command, RunChange};
+use convoy_state_machine::job::{Job, WorkerProcess};
+use convoy_state_machine::runs;
+use convoy_state_machine::time::{MonotonicTime, Seconds};
+
+use super::{JobContext, LiveJob};
+use crate::config::ms;
+
+/// Paces the restarts of a command that fails at once, and lets clients see the logs of each run.
+const MIN_RUN_MS: u64 = 2_000;
+
+/// A period in which no further worker has started.
+#[derive(Debug)]
+pub(super) struct RunStage {
+    run: u64,
+    unstarted_workers: usize,
+    since: MonotonicTime,
+}
+
+impl LiveJob {
+    pub(super) fn decide_run(&mut self, cx: &mut JobContext<'_>) {
+        let run = cx.job.runs.number;
+        let unstarted_workers = unstarted(cx.job).count();
+        let stage = &mut self.run_stage;
+        stage.take_if(|stage| stage.run != run || stage.unstarted_workers != unstarted_workers);
+        let since = stage
+            .get_or_insert(RunStage {
+                run,
+                unstarted_workers,
+                since: cx.now,
+            })
+            .since;
+        // After an election, agents must first resend the exits that came in time.
+        let knows_all_exits = cx.now.ms_since(since) >= ms(cx.timings.failover_grace);
+        let at_limit = runs::enforce_time_limit(cx.job, cx.proposals.unix_ms());
+        let decision = runs::decide(cx.cluster, cx.job)
+            .or(at_limit.filter(|_| knows_all_exits))
+            .or_else(|| evict_late_worker(cx, since));
+        let Some(command) = decision else {
+            return;
+        };
+        let is_restart = matches!(
+            command,
+            Command::ChangeRun {
+                change: RunChange::Restart { .. },
+                ..
+            }
+        );
+        if !is_restart || cx.now.ms_since(since) >= MIN_RUN_MS {
+            cx.propose_decision(command);
+        }
+    }
+}
+
+fn unstarted(job: &Job) -> impl Iterator<Item = WorkerId> {
+    let workers = job.workers.iter();
+    workers.filter_map(|(id, worker)| (worker.process == WorkerProcess::Assigned).then_some(*id))
+}
+
+/// Blames only the first worker that has not started, since the others may be waiting for it.
+fn evict_late_worker(cx: &JobContext<'_>, since: MonotonicTime) -> Option<Command> {
+    let id = unstarted(cx.job).next()?;
+    let node = &cx.job.workers[&id].node;
+    let stalled_ms = cx.stalled_ms(node, since);
+    if stalled_ms < ms(cx.timings.attach_timeout) {
+        return None;
+    }
+    let mut reason = format!(
+        "it did not start within {} (attach_ms)",
+        Seconds { ms: stalled_ms }
+    );
+    if let Some(status) = cx.inputs.status_on(&cx.job.id, node) {
+        reason = format!("{reason}; its agent is {status}");
+    }
+    Some(Command::EvictWorker {
+        worker: cx.job.worker_ref(id)?,
+        reason,
+    })
+}

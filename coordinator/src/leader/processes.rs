@@ -1,0 +1,64 @@
+//! Handles the reports of agents that a worker's process has started or ended.
+
+use convoy_common::exit::ExitCause;
+use convoy_common::ids::WorkerRef;
+use convoy_state_machine::command::{AgentRef, Command};
+use convoy_state_machine::job::ExitReport;
+use convoy_state_machine::runs::record_master_port;
+use convoy_state_machine::version::ClusterVersion;
+
+use super::Leader;
+use super::proposals::Waiter;
+use super::sessions::Peer;
+use crate::command_log::Log;
+
+impl<L: Log> Leader<L> {
+    pub(super) fn on_worker_started(
+        &mut self,
+        agent: AgentRef,
+        worker: WorkerRef,
+        pid: u32,
+        log_path: String,
+        master_port: Option<u16>,
+    ) {
+        tracing::info!(%worker, pid, %log_path, "worker started");
+        if let Some(port) = master_port
+            && let Some(command) = record_master_port(&self.cluster, &worker, port)
+        {
+            self.proposals.propose(command, Waiter::Nobody);
+        }
+        let command = Command::WorkerStarted {
+            agent,
+            worker,
+            pid,
+            log_path,
+        };
+        self.proposals.propose(command, Waiter::Nobody);
+    }
+
+    pub(super) fn on_worker_exited(
+        &mut self,
+        agent: AgentRef,
+        worker: WorkerRef,
+        mut exit_report: ExitReport,
+    ) {
+        tracing::info!(%worker, how = %exit_report.description, cause = ?exit_report.cause(), "worker ended");
+        let first_version = match exit_report.cause {
+            Some(ExitCause::OverLimit) => ClusterVersion::WORKER_LIMITS,
+            Some(_) | None => ClusterVersion::EXIT_CAUSES,
+        };
+        if self.cluster.version() < first_version {
+            exit_report.cause = None;
+        }
+        self.sessions.stop_monitoring(&Peer::Worker(worker.clone()));
+        if let Some((job, mut cx)) = self.job_context(&worker.job) {
+            job.on_exited(&mut cx, &worker, &mut exit_report);
+        }
+        let command = Command::WorkerEnded {
+            agent,
+            worker,
+            exit_report,
+        };
+        self.proposals.propose(command, Waiter::Nobody);
+    }
+}

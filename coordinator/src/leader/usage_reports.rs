@@ -1,0 +1,72 @@
+//! Collects the utilization of each job's GPUs, and adds it to the history of usage in batches.
+
+use std::collections::BTreeMap;
+
+use convoy_common::ids::JobId;
+use convoy_state_machine::cluster::Cluster;
+use convoy_state_machine::command::Command;
+use convoy_state_machine::job::Job;
+use convoy_state_machine::time::MonotonicTime;
+use convoy_state_machine::usage_history::GpuSamples;
+use convoy_state_machine::version::ClusterVersion;
+
+use super::proposals::{Proposals, Waiter};
+
+/// A change of leader loses the GPU samples of at most this period. It loses no slot time.
+const GPU_PERIOD_MS: u64 = 60_000;
+/// Without GPUs, a batch only brings the recent use of running jobs up to date.
+const IDLE_PERIOD_MS: u64 = 3_600_000;
+/// Keeps one command well below the size of a log entry.
+const MAX_JOBS_PER_BATCH: usize = 2_000;
+
+#[derive(Debug, Default)]
+pub(super) struct UsageReports {
+    gpus: BTreeMap<JobId, GpuSamples>,
+    period_start: Option<MonotonicTime>,
+}
+
+impl UsageReports {
+    /// `utilization` is the mean of one worker's GPUs, from 0 to 1.
+    pub(super) fn record(&mut self, job: &Job, utilization: f64) {
+        let count = u64::from(job.spec.slots_per_worker());
+        let percent = (utilization.clamp(0.0, 1.0) * 100.0).round() as u64;
+        let samples = GpuSamples {
+            count,
+            percent_sum: count * percent,
+        };
+        self.gpus.entry(job.id.clone()).or_default().merge(samples);
+    }
+
+    pub(super) fn tick(
+        &mut self,
+        cluster: &Cluster,
+        proposals: &mut Proposals,
+        now: MonotonicTime,
+    ) {
+        let period_ms = if self.gpus.is_empty() {
+            IDLE_PERIOD_MS
+        } else {
+            GPU_PERIOD_MS
+        };
+        let is_due = now.ms_since(*self.period_start.get_or_insert(now)) >= period_ms;
+        if !is_due {
+            return;
+        }
+        self.period_start = Some(now);
+        let gpus = Vec::from_iter(std::mem::take(&mut self.gpus));
+        if cluster.version() < ClusterVersion::USAGE_HISTORY {
+            return;
+        }
+        if gpus.is_empty() && cluster.usage_history().has_running_jobs() {
+            proposals.propose(Command::RecordUsage { gpus: Vec::new() }, Waiter::Nobody);
+        }
+        for batch in gpus.chunks(MAX_JOBS_PER_BATCH) {
+            proposals.propose(
+                Command::RecordUsage {
+                    gpus: batch.to_vec(),
+                },
+                Waiter::Nobody,
+            );
+        }
+    }
+}

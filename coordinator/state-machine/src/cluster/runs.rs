@@ -1,0 +1,82 @@
+//! Stops, restarts and ends the runs of jobs without steps.
+//!
+//! **Invariant:** a run begins only when every process of the previous one has ended.
+
+use convoy_common::ids::{JobId, StepIndex};
+
+use super::Cluster;
+use crate::command::{CommandResult, Outcome, RunChange};
+use crate::job::JobPhase;
+use crate::limits::MAX_SUMMARY_REASON_BYTES;
+use crate::text::{first_line, truncate_text};
+
+impl Cluster {
+    pub(super) fn change_run(&mut self, id: &JobId, run: u64, change: RunChange) -> CommandResult {
+        let job = self.open_job(id)?;
+        let is_possible = match change {
+            RunChange::Stop => job.has_failed_run(),
+            RunChange::Restart { .. } => !job.has_processes() && job.has_restarts_left(),
+            RunChange::SetMasterPort(_) | RunChange::Fail { .. } => true,
+            RunChange::Finish => !job.has_processes() && !job.has_failed_run(),
+        };
+        if !job.has_current_run() || job.runs.number != run || !is_possible {
+            return Err(job.stale_resize());
+        }
+        let job = self.job_mut(id)?;
+        match change {
+            RunChange::SetMasterPort(port) => {
+                job.runs.master_port = Some(port);
+                Ok(Outcome::Done)
+            }
+            RunChange::Stop => {
+                job.evict_all(RunChange::STOP_REASON);
+                Ok(Outcome::Done)
+            }
+            RunChange::Restart { reason } => self.restart_command(id, &reason),
+            RunChange::Fail { reason, exit_code } => {
+                job.runs.exit_code = exit_code;
+                self.fail_job(id, reason)
+            }
+            RunChange::Finish => {
+                job.runs.exit_code = Some(0);
+                let phase = JobPhase::Finished {
+                    evaluation: None,
+                    checkpoint: StepIndex(0),
+                };
+                self.jobs.set_phase(id, phase);
+                Ok(Outcome::Done)
+            }
+        }
+    }
+
+    fn restart_command(&mut self, id: &JobId, reason: &str) -> CommandResult {
+        let job = self.job_mut(id)?;
+        job.runs.restarts += 1;
+        let reason = first_line(reason).to_owned();
+        job.runs.restart_reason = Some(truncate_text(reason, MAX_SUMMARY_REASON_BYTES));
+        let workers = job.workers.values();
+        let slots = Vec::from_iter(workers.map(|worker| (worker.node.clone(), worker.slot)));
+        self.jobs.set_phase(id, JobPhase::Waiting);
+        // A node that withholds slots may have lost the GPU that caused the failure.
+        let mut nodes = slots.iter().filter_map(|(node, _)| self.nodes.get(node));
+        if nodes.any(|node| node.offer.withheld.is_some()) {
+            return Ok(Outcome::Done);
+        }
+        // If a slot is gone, the job stays in the queue.
+        self.place_workers(id, &slots).or(Ok(Outcome::Done))
+    }
+
+    /// After a recovery from a backup. The command may have run since, and must not run twice.
+    pub(super) fn fail_recovered_command(&mut self, id: &JobId) {
+        let reason = format!(
+            "the cluster was recovered from a backup, so the command's result is unknown; `convoy resume {id}` runs it again"
+        );
+        if self.fail_job(id, reason).is_ok()
+            && let Some(job) = self.jobs.get_mut(id)
+        {
+            let unix_ms = self.events.latest_unix_ms();
+            job.times.ended = Some(unix_ms);
+            job.measure_running_time(None, unix_ms);
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! The replicated state of a *command*: a job without steps. See [`convoy_common::command`].
+
+use std::collections::BTreeMap;
+
+use convoy_common::ids::{Incarnation, NodeId, WorkerId};
+use serde::{Deserialize, Serialize};
+
+use super::{Job, JobPhase, WorkerProcess};
+use crate::limits::MAX_NODES;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommandRuns {
+    /// The number of the newest run, from 1.
+    pub number: u64,
+    /// The port that worker 0 of that run has reserved.
+    pub master_port: Option<u16>,
+    /// The restarts after failures since the submission or the last `convoy resume`.
+    pub restarts: u32,
+    /// One line on the failure that caused the last restart.
+    pub restart_reason: Option<String>,
+    /// Set when the job ends, unless no process was the cause.
+    pub exit_code: Option<u8>,
+    /// The newest process of each worker in an earlier run.
+    pub past_workers: BTreeMap<WorkerId, PastWorker>,
+    /// The newest run on each node that may have files of the job.
+    pub nodes: BTreeMap<NodeId, u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PastWorker {
+    pub incarnation: Incarnation,
+    pub node: NodeId,
+}
+
+impl Job {
+    #[must_use]
+    pub fn is_command(&self) -> bool {
+        self.spec.command().is_some()
+    }
+
+    /// Whether the job can give up its slots without losing its work.
+    #[must_use]
+    pub fn is_preemptible(&self) -> bool {
+        self.spec.command().is_none_or(|policy| policy.is_resumable)
+    }
+
+    pub(crate) fn is_command_running(&self) -> bool {
+        let mut workers = self.workers.values();
+        self.has_current_run() && workers.all(|worker| worker.process != WorkerProcess::Assigned)
+    }
+
+    /// Whether the job is a command that has its slots.
+    #[must_use]
+    pub fn has_current_run(&self) -> bool {
+        self.is_command() && self.phase == JobPhase::Forming
+    }
+
+    /// Whether a worker of the current run has ended without success, or is being stopped.
+    pub(crate) fn has_failed_run(&self) -> bool {
+        let mut workers = self.workers.values();
+        self.has_current_run()
+            && workers.any(|worker| match &worker.process {
+                WorkerProcess::Assigned | WorkerProcess::Started { .. } => false,
+                WorkerProcess::Evicted { .. } => true,
+                WorkerProcess::Ended(exit_report) => !exit_report.clean,
+            })
+    }
+
+    /// Whether the job is a command that can continue on other nodes: they have its files, and its
+    /// old nodes stop it when their lease ends.
+    pub(crate) fn may_change_nodes(&self) -> bool {
+        self.spec.command().is_some_and(|policy| {
+            policy.names_shared_folder && (policy.is_resumable || policy.max_restarts > 0)
+        })
+    }
+
+    pub(crate) fn has_restarts_left(&self) -> bool {
+        self.spec
+            .command()
+            .is_some_and(|policy| self.runs.restarts < policy.max_restarts)
+    }
+
+    /// Whether the job is a command that can't start yet, because old ranks may still be running.
+    pub(crate) fn awaits_end_of_run(&self) -> bool {
+        self.is_command() && self.has_processes()
+    }
+
+    /// Call before the workers of a new run are assigned to `nodes`.
+    pub(crate) fn begin_run<'a>(&mut self, nodes: impl Iterator<Item = &'a NodeId>) {
+        let runs = &mut self.runs;
+        runs.number += 1;
+        runs.master_port = None;
+        for (id, worker) in self.workers.iter().filter(|(_, worker)| worker.pid() != 0) {
+            let past = PastWorker {
+                incarnation: worker.incarnation,
+                node: worker.node.clone(),
+            };
+            runs.past_workers.insert(*id, past);
+        }
+        runs.nodes
+            .extend(nodes.map(|node| (node.clone(), runs.number)));
+        if runs.nodes.len() > MAX_NODES {
+            let oldest = runs.nodes.values().min().copied();
+            runs.nodes.retain(|_, number| Some(*number) != oldest);
+        }
+    }
+}

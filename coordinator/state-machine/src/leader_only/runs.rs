@@ -1,0 +1,186 @@
+//! Decides what follows from the exits of a command's workers, and from any job's time limit.
+
+use std::time::Duration;
+
+use convoy_common::command::{Rendezvous, TIME_LIMIT_EXIT_CODE};
+use convoy_common::exit::ExitCause;
+use convoy_common::ids::{WorkerId, WorkerRef};
+use convoy_common::units;
+
+use crate::cluster::Cluster;
+use crate::command::{Command, Resize, RunChange};
+use crate::job::{AssignedWorker, ExitReport, Job, WorkerProcess};
+use crate::node::Node;
+use crate::text::first_line;
+
+/// From this run on an interruption counts as a failure, since the command may be its cause.
+const MAX_FREE_RUNS: u64 = 100;
+
+/// The next step for a command that has its slots; `None` while it runs or its workers exit.
+#[must_use]
+pub fn decide(cluster: &Cluster, job: &Job) -> Option<Command> {
+    if !job.has_failed_run() {
+        if !job.has_processes() {
+            return Some(change_run(job, RunChange::Finish));
+        }
+        return leave_draining_node(cluster, job);
+    }
+    if job.live_entries().next().is_some() {
+        return Some(change_run(job, RunChange::Stop));
+    }
+    if job.has_processes() {
+        return None;
+    }
+    let failure = first_failure(job)?;
+    let reason = failure.describe();
+    if job.is_preemptible() && failure.is_interruption() && job.runs.number < MAX_FREE_RUNS {
+        return Some(requeue(job, first_line(&reason).to_owned()));
+    }
+    if job.has_restarts_left() {
+        return Some(change_run(job, RunChange::Restart { reason }));
+    }
+    let exit_code = failure.report.rank_failure.map(|rank| rank.exit_code);
+    Some(change_run(job, RunChange::Fail { reason, exit_code }))
+}
+
+/// Ends a command at its time limit. A training job is paused instead, which saves it first.
+#[must_use]
+pub fn enforce_time_limit(job: &Job, now_unix_ms: u64) -> Option<Command> {
+    if job.time_to_limit_ms(now_unix_ms)? > 0 || job.paused.is_some() {
+        return None;
+    }
+    let limit = units::duration(Duration::from_secs(job.request.time_limit_s?));
+    let reason = format!("it reached its time limit of {limit}");
+    if job.is_command() {
+        // Without a live worker, the run has its own result.
+        job.live_entries().next()?;
+        let exit_code = Some(TIME_LIMIT_EXIT_CODE);
+        return Some(change_run(job, RunChange::Fail { reason, exit_code }));
+    }
+    let job = job.id.clone();
+    Some(Command::PauseJob { job, reason })
+}
+
+/// `None` unless the job is a command with slots.
+#[must_use]
+pub fn rendezvous(cluster: &Cluster, job: &Job) -> Option<Rendezvous> {
+    if !job.has_current_run() {
+        return None;
+    }
+    let first = job.workers.get(&WorkerId(0))?;
+    let master = cluster.node(&first.node)?;
+    // If worker 0 ended during a change of leader, its port is unknown, and no longer of use.
+    let unused_port = (!first.holds_slot() && !job.has_failed_run()).then_some(0);
+    Some(Rendezvous {
+        workers: job.max_workers,
+        is_continued: !job.runs.past_workers.is_empty(),
+        restarts: job.runs.restarts,
+        master_host: master.offer.advertised_host.clone(),
+        master_port: job.runs.master_port.or(unused_port),
+    })
+}
+
+/// Records the port that an agent has reported, unless it is known or the report is stale.
+#[must_use]
+pub fn record_master_port(cluster: &Cluster, worker: &WorkerRef, port: u16) -> Option<Command> {
+    let (job, _) = cluster.current_worker(worker).ok()?;
+    let is_new = job.has_current_run() && job.runs.master_port.is_none();
+    (is_new && worker.worker == WorkerId(0))
+        .then(|| change_run(job, RunChange::SetMasterPort(port)))
+}
+
+fn change_run(job: &Job, change: RunChange) -> Command {
+    Command::ChangeRun {
+        job: job.id.clone(),
+        run: job.runs.number,
+        change,
+    }
+}
+
+/// Stops a resumable command if its agent is about to, or if it can continue on another node.
+fn leave_draining_node(cluster: &Cluster, job: &Job) -> Option<Command> {
+    if !job.is_preemptible() {
+        return None;
+    }
+    let must_leave =
+        |node: &Node| node.leaving.is_some() || (node.drained.is_some() && job.may_change_nodes());
+    let mut nodes = job.live_entries().map(|worker| &worker.node);
+    let node = nodes.find(|node| cluster.node(node).is_some_and(must_leave))?;
+    Some(requeue(job, format!("node {node} is draining")))
+}
+
+/// This counts as no restart.
+fn requeue(job: &Job, reason: String) -> Command {
+    let workers = job.workers.keys().copied().collect();
+    Command::ResizeJob {
+        job: job.id.clone(),
+        resize: Resize::Shrink { workers, reason },
+    }
+}
+
+struct Failure<'a> {
+    id: WorkerId,
+    worker: &'a AssignedWorker,
+    report: &'a ExitReport,
+}
+
+/// Why a worker ended without success. A lower value is more likely the cause of the others.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum FailureKind {
+    /// It could not start, or was killed as a whole.
+    Worker,
+    Rank {
+        unix_ms: u64,
+    },
+    StoppedByLeader,
+}
+
+fn first_failure(job: &Job) -> Option<Failure<'_>> {
+    let failures = job.workers.iter().filter_map(|(id, worker)| {
+        let WorkerProcess::Ended(report) = &worker.process else {
+            return None;
+        };
+        (!report.clean).then_some(Failure {
+            id: *id,
+            worker,
+            report,
+        })
+    });
+    failures.min_by_key(Failure::kind)
+}
+
+impl Failure<'_> {
+    fn kind(&self) -> FailureKind {
+        match self.report.rank_failure {
+            Some(rank) => FailureKind::Rank {
+                unix_ms: rank.unix_ms,
+            },
+            None if self.report.description.starts_with(RunChange::STOP_REASON)
+                && !self.worker.has_lost_node =>
+            {
+                FailureKind::StoppedByLeader
+            }
+            None => FailureKind::Worker,
+        }
+    }
+
+    /// Whether the worker was ended by its agent, or with its node.
+    fn is_interruption(&self) -> bool {
+        self.report.cause() == ExitCause::Killed
+    }
+
+    /// One sentence, followed by the last lines of output.
+    fn describe(&self) -> String {
+        let node = &self.worker.node;
+        let description = &self.report.description;
+        let mut text = match self.report.rank_failure {
+            Some(_) => format!("on node {node}, {description}"),
+            None => format!("worker {} on node {node} failed: {description}", self.id),
+        };
+        for line in &self.report.last_lines {
+            text.push_str("\n  ");
+            text.push_str(line);
+        }
+        text
+    }
+}

@@ -1,0 +1,69 @@
+//! Keeps commands that can't be preempted from delaying the jobs ahead of them.
+//!
+//! Any other job may use the slots that a larger one waits for, since it gives them back. Such a
+//! command may use them only if its time limit ends before the larger job could start.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::claims::Claim;
+use super::forecast::Forecast;
+use super::pools::Pools;
+use super::ungranted::UngrantedSlots;
+
+pub(super) struct Backfill {
+    /// Whether any queued job is subject to this rule.
+    is_needed: bool,
+    /// The placement constraints whose first waiting job is known.
+    constraints: BTreeSet<usize>,
+    /// For each pool that a job waits for, when it could start; `u64::MAX` if that is unknown.
+    deadlines_unix_ms: BTreeMap<usize, u64>,
+    now_unix_ms: u64,
+}
+
+impl Backfill {
+    pub(super) fn new(claims: &[Claim<'_>], now_unix_ms: u64) -> Self {
+        Self {
+            is_needed: claims
+                .iter()
+                .any(|claim| claim.is_queued && !claim.is_preemptible),
+            constraints: BTreeSet::new(),
+            deadlines_unix_ms: BTreeMap::new(),
+            now_unix_ms,
+        }
+    }
+
+    /// Call when the queued claim `waiting` has found too few slots.
+    pub(super) fn add_waiting(
+        &mut self,
+        waiting: &Claim<'_>,
+        claims: &[Claim<'_>],
+        ungranted: &UngrantedSlots,
+        pools: &Pools<'_>,
+    ) {
+        if !self.is_needed || !self.constraints.insert(waiting.constraint) {
+            return;
+        }
+        let forecast = Forecast::new(claims, &ungranted.unused(), self.now_unix_ms);
+        let start = forecast.earliest_start(waiting, pools).unwrap_or(u64::MAX);
+        if start <= self.now_unix_ms {
+            // It has enough slots, and only waits for an earlier claim.
+            return;
+        }
+        for pool in pools.allowed(waiting.constraint).iter().flatten() {
+            let deadline = self.deadlines_unix_ms.entry(*pool).or_insert(start);
+            *deadline = start.min(*deadline);
+        }
+    }
+
+    /// The pools in which a queued claim would delay an earlier one.
+    pub(super) fn closed_pools(&self, claim: &Claim<'_>) -> Vec<usize> {
+        if claim.is_preemptible {
+            return Vec::new();
+        }
+        let time_ms = claim.job.time_to_limit_ms(self.now_unix_ms);
+        let end = time_ms.map(|time_ms| self.now_unix_ms.saturating_add(time_ms));
+        let deadlines = self.deadlines_unix_ms.iter();
+        let missed = deadlines.filter(|(_, deadline)| end.is_none_or(|end| end > **deadline));
+        missed.map(|(pool, _)| *pool).collect()
+    }
+}

@@ -1,0 +1,67 @@
+//! Chooses the nodes for a job's new workers, among the pools that it was granted.
+
+use convoy_common::ids::{NodeId, SlotIndex};
+
+use super::super::pools::{PoolCounts, Preference};
+use super::CommandBuilder;
+use crate::job::Job;
+use crate::text::saturating_u32;
+
+impl CommandBuilder<'_, '_> {
+    /// Picks the slots of a job without workers. Each worker of a command returns to the node that
+    /// has its files, if that has room.
+    pub(super) fn take_first_slots(
+        &mut self,
+        job: &Job,
+        count: u32,
+        mut limits: PoolCounts,
+    ) -> Vec<(NodeId, SlotIndex)> {
+        if !job.is_command() || job.workers.is_empty() {
+            return self.take_slots(job, count, limits);
+        }
+        let mut previous_slots = Vec::new();
+        for worker in job.workers.values() {
+            previous_slots.push(self.pools.take_on(
+                &worker.node,
+                job.spec.slots_per_worker(),
+                &mut limits,
+            ));
+        }
+        let missing = previous_slots.iter().filter(|slot| slot.is_none()).count();
+        let mut others = self
+            .take_slots(job, saturating_u32(missing), limits)
+            .into_iter();
+        previous_slots
+            .into_iter()
+            .filter_map(|slot| slot.or_else(|| others.next()))
+            .collect()
+    }
+
+    /// Picks free slots for `count` workers, preferring nodes with the job's workers or inputs.
+    pub(super) fn take_slots(
+        &mut self,
+        job: &Job,
+        count: u32,
+        limits: PoolCounts,
+    ) -> Vec<(NodeId, SlotIndex)> {
+        let holders = self.context.holders;
+        let is_slow = |node: &&NodeId| self.cluster.is_slow_for(node, job);
+        let preference = Preference {
+            slow: self
+                .pools
+                .with_slow_jobs
+                .iter()
+                .copied()
+                .filter(is_slow)
+                .collect(),
+            with_workers: job.live_entries().map(|worker| &worker.node).collect(),
+            with_inputs: job
+                .pins()
+                .values()
+                .filter_map(|id| holders.get(id))
+                .collect(),
+        };
+        self.pools
+            .take(count, job.spec.slots_per_worker(), limits, &preference)
+    }
+}

@@ -1,0 +1,93 @@
+//! What users see of a job without steps.
+
+use convoy_common::command::LOST_NODE_TIMEOUT;
+use convoy_common::units::{duration, short_list};
+
+use crate::cluster::Cluster;
+use crate::job::Job;
+use crate::node::Node;
+use crate::spec::RestartPolicy;
+use crate::text::pluralize;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommandView {
+    pub policy: RestartPolicy,
+    pub restarts: u32,
+    pub slots_per_worker: u32,
+    pub exit_code: Option<u8>,
+}
+
+impl CommandView {
+    pub(super) fn new(job: &Job) -> Option<Self> {
+        Some(Self {
+            policy: job.spec.command()?,
+            restarts: job.runs.restarts,
+            slots_per_worker: job.spec.slots_per_worker(),
+            exit_code: job.runs.exit_code,
+        })
+    }
+}
+
+/// The status of an open command; `None` for other jobs, and while it only waits for slots.
+pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<String> {
+    if job.phase.is_over() || !(job.has_current_run() || job.awaits_end_of_run()) {
+        return None;
+    }
+    let holders = job.workers.values().filter(|worker| worker.holds_slot());
+    let mut nodes = Vec::from_iter(holders.map(|worker| &worker.node));
+    nodes.sort();
+    nodes.dedup();
+    if let Some(lost) = nodes
+        .iter()
+        .find(|node| !cluster.node(node).is_some_and(Node::is_alive))
+    {
+        let timeout = duration(LOST_NODE_TIMEOUT);
+        return Some(format!(
+            "waits up to {timeout} for node {lost}, which is unreachable"
+        ));
+    }
+    if job.has_failed_run() {
+        return Some("is stopping, as a worker has failed".to_owned());
+    }
+    if !job.has_current_run() {
+        let cause = job
+            .workers
+            .values()
+            .find_map(|worker| worker.released.as_deref());
+        return Some(format!(
+            "is stopping: {}",
+            cause.unwrap_or("its last run has ended")
+        ));
+    }
+    if nodes.is_empty() {
+        return Some("is finishing".to_owned());
+    }
+    let verb = if job.is_command_running() {
+        "running"
+    } else {
+        "starting"
+    };
+    let slots = pluralize(job.size() * job.spec.slots_per_worker(), "slot");
+    Some(format!("is {verb} with {slots} on {}", short_list(nodes)))
+}
+
+pub(super) fn warnings(job: &Job) -> impl Iterator<Item = String> {
+    let runs = &job.runs;
+    let restart = runs
+        .restart_reason
+        .as_ref()
+        .zip(job.spec.command())
+        .map(|(reason, policy)| {
+            format!(
+                "restart {} of {}: {reason}",
+                runs.restarts, policy.max_restarts
+            )
+        });
+    let moved = runs.past_workers.iter().find_map(|(id, past)| {
+        let old = &past.node;
+        let new = &job.workers.get(id)?.node;
+        let consequence = "where it lacks its earlier files unless the nodes share the folder";
+        (old != new).then(|| format!("worker {id} moved from node {old} to {new}, {consequence}"))
+    });
+    restart.into_iter().chain(moved)
+}

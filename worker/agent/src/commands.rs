@@ -1,0 +1,180 @@
+//! The agent's side of a command's worker: its rendezvous, the command line of its supervisor, and
+//! the report of its end.
+
+mod master_port;
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{env, fs, thread};
+
+use anyhow::Context;
+use convoy_cleanup::OpenFolder;
+use convoy_common::command::{Rendezvous, STOP_GRACE};
+use convoy_common::exit::ExitCause;
+use convoy_common::ids::{WorkerId, WorkerRef};
+use convoy_inputs::StagedCode;
+use convoy_process::{Signal, sibling_binary, signal_process};
+use convoy_session::agent::{Assignment, ExitReport};
+use tokio::sync::watch;
+
+use crate::environment::network_environment;
+use crate::folders::JobFolders;
+use crate::gpus::GpuLease;
+use crate::interface::interface_name;
+use crate::supervisor::{FailureReport, Plan, SUPERVISOR_ARGUMENT};
+use crate::worker_process::{DataPlane, WorkerContext};
+use master_port::MasterPort;
+
+/// The supervisor needs a moment beyond the grace period of its ranks.
+pub(crate) const SUPERVISOR_GRACE: Duration = STOP_GRACE.saturating_add(Duration::from_secs(5));
+
+/// All processes of one worker inherit this, so that they can be found without their supervisor.
+const MARKER_VARIABLE: &str = "CONVOY_PROCESS_MARKER";
+const GLOO_INTERFACE_VARIABLE: &str = "GLOO_SOCKET_IFNAME";
+/// Far above any real report. The job can write that file too.
+const MAX_REPORT_BYTES: u64 = 64 << 10;
+const KILL_PERIOD: Duration = Duration::from_millis(100);
+
+/// The newest rendezvous that the leader has sent for each worker of this node.
+#[derive(Debug, Default)]
+pub(crate) struct RendezvousTable(watch::Sender<BTreeMap<WorkerRef, Rendezvous>>);
+
+impl RendezvousTable {
+    pub(crate) fn update(&self, assignments: &[Assignment]) {
+        let entry = |assignment: &Assignment| {
+            Some((assignment.worker.clone(), assignment.rendezvous.clone()?))
+        };
+        self.0
+            .send_replace(assignments.iter().filter_map(entry).collect());
+    }
+
+    /// Waits until worker 0 has started. The leader stops the worker if that fails.
+    async fn wait_for_port(&self, worker: &WorkerRef) -> Option<u16> {
+        let port = |table: &BTreeMap<WorkerRef, Rendezvous>| table.get(worker)?.master_port;
+        let mut receiver = self.0.subscribe();
+        let table = receiver
+            .wait_for(|table| port(table).is_some())
+            .await
+            .ok()?;
+        port(&table)
+    }
+}
+
+/// What the agent holds while a supervisor runs.
+pub(crate) struct SupervisedCommand {
+    plan: Plan,
+    master_port: Option<MasterPort>,
+}
+
+impl SupervisedCommand {
+    pub(crate) async fn prepare(
+        context: &WorkerContext,
+        assignment: &Assignment,
+        folders: &JobFolders,
+        code: &StagedCode,
+        python: Option<PathBuf>,
+    ) -> anyhow::Result<Self> {
+        let worker = &assignment.worker;
+        let rendezvous = assignment.rendezvous.clone();
+        let mut rendezvous = rendezvous.context("the leader sent no rendezvous")?;
+        let mut master_port = None;
+        if worker.worker == WorkerId(0) {
+            let reserved = MasterPort::reserve(context.data_plane.ports.clone())?;
+            rendezvous.master_port = Some(reserved.number);
+            master_port = Some(reserved);
+        } else {
+            rendezvous.master_port = context.rendezvous.wait_for_port(worker).await;
+        }
+        let plan = Plan {
+            worker: worker.clone(),
+            rendezvous,
+            spec_file: folders.spec_file(),
+            job_folder: folders.spec.checkpoints.folder.join(worker.job.as_str()),
+            code_folder: code.folder.clone(),
+            code_list: code.list_file(),
+            python,
+        };
+        Ok(Self { plan, master_port })
+    }
+
+    /// The supervisor gets neither the worker's token nor the job's variables.
+    pub(crate) fn command(
+        &self,
+        plane: &DataPlane,
+        gpu: Option<&GpuLease>,
+    ) -> anyhow::Result<Command> {
+        let mut command = Command::new(sibling_binary(env!("CARGO_BIN_NAME"))?);
+        command
+            .args([SUPERVISOR_ARGUMENT, &serde_json::to_string(&self.plan)?])
+            .stdin(Stdio::null())
+            .env(MARKER_VARIABLE, self.marker())
+            .envs(network_environment(plane, gpu.is_some()))
+            .envs(gpu.into_iter().flat_map(GpuLease::environment));
+        // By default Gloo uses the address of the host's name, which is often loopback.
+        let interface = env::var(GLOO_INTERFACE_VARIABLE)
+            .ok()
+            .or_else(|| interface_name(plane.listen))
+            .or_else(|| interface_name(plane.advertised));
+        command.envs(interface.map(|name| (GLOO_INTERFACE_VARIABLE, name)));
+        Ok(command)
+    }
+
+    pub(crate) fn master_port(&self) -> Option<u16> {
+        self.master_port.as_ref().map(|port| port.number)
+    }
+
+    /// Call when the supervisor has ended. If that was killed, its ranks died with it, but their
+    /// children may not have. Blocks until they are gone.
+    pub(crate) fn finish(self) -> Option<FailureReport> {
+        let entry = format!("{MARKER_VARIABLE}={}", self.marker());
+        while kill_marked_processes(entry.as_bytes()) > 0 {
+            thread::sleep(KILL_PERIOD);
+        }
+        take_report(&self.plan.job_folder, &self.plan.report_name())
+    }
+
+    fn marker(&self) -> String {
+        format!("{}-{}", std::process::id(), self.plan.worker.incarnation)
+    }
+}
+
+impl FailureReport {
+    /// Explains the exit of the supervisor, unless a limit of the node already does.
+    pub(crate) fn add_to(self, exit_report: &mut ExitReport) {
+        if exit_report.cause == ExitCause::Failed {
+            exit_report.description = self.description;
+            exit_report.last_lines = self.last_lines;
+            exit_report.rank_failure = self.rank_failure;
+            if self.rank_failure.is_none() {
+                exit_report.cause = ExitCause::Killed;
+            }
+        }
+    }
+}
+
+/// Returns how many processes had `entry` in their environment.
+fn kill_marked_processes(entry: &[u8]) -> usize {
+    let folders = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = folders.filter_map(|folder| folder.file_name().to_str()?.parse().ok());
+    let is_marked = |pid: &u32| {
+        let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        variables
+            .split(|byte| *byte == 0)
+            .any(|variable| variable == entry)
+    };
+    pids.filter(is_marked)
+        .filter(|pid| signal_process(*pid, Signal::KILL).is_ok())
+        .count()
+}
+
+fn take_report(job_folder: &Path, name: &Path) -> Option<FailureReport> {
+    let folder = OpenFolder::open(job_folder).ok()?;
+    let mut json = Vec::new();
+    let file = folder.open_file(name).ok()?;
+    file.take(MAX_REPORT_BYTES).read_to_end(&mut json).ok()?;
+    let _ = folder.with_entry(name, false, |path| fs::remove_file(path));
+    serde_json::from_slice(&json).ok()
+}

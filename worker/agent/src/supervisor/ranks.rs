@@ -1,0 +1,209 @@
+//! Watches the ranks of one worker, ends them together, and finds the one that failed first.
+
+use std::os::unix::process::{CommandExt, ExitStatusExt, parent_id};
+use std::process::{Command, ExitStatus};
+use std::sync::mpsc::{self, Receiver};
+use std::time::{Duration, Instant, SystemTime};
+use std::{io, thread};
+
+use convoy_common::command::{RankFailure, STOP_GRACE};
+use convoy_process::{ExitDescription, Signal, signal_process};
+use rustix::io::Errno;
+use rustix::process::{Pid, WaitOptions, getpid, set_child_subreaper, wait};
+
+use super::FailureReport;
+use super::output::{self, Tail};
+use crate::memory::children_of;
+
+/// As torchrun's `--monitor-interval`.
+const POLL_PERIOD: Duration = Duration::from_millis(100);
+/// A rank that has raised an exception may exit after the peers that it broke. So the others get
+/// this long to end by themselves.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// A rank that ran this long after a traceback had handled that exception.
+const MAX_TRACEBACK_AGE: Duration = Duration::from_secs(15);
+/// A process outside the job may have been passed a rank's pipe, and keep it open.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) enum Outcome {
+    Succeeded,
+    Failed(FailureReport),
+    /// The agent asked for the end before any rank had failed.
+    Stopped,
+}
+
+/// Dropping this kills every descendant of the supervisor.
+pub(super) struct Ranks {
+    ranks: Vec<Rank>,
+    /// The supervisor's parent.
+    parent: u32,
+}
+
+struct Rank {
+    name: String,
+    pid: Pid,
+    output: Receiver<Tail>,
+    exit: Option<Exit>,
+}
+
+#[derive(Clone, Copy)]
+struct Exit {
+    status: ExitStatus,
+    at: SystemTime,
+}
+
+impl Ranks {
+    pub(super) fn new(parent: u32) -> io::Result<Self> {
+        // Orphans then become children of this process, so that it can end them too.
+        set_child_subreaper(Some(getpid()))?;
+        Ok(Self {
+            ranks: Vec::new(),
+            parent,
+        })
+    }
+
+    pub(super) fn start(&mut self, name: String, mut command: Command) -> io::Result<()> {
+        let (reader, writer) = io::pipe()?;
+        command
+            .stdout(writer.try_clone()?)
+            .stderr(writer)
+            .process_group(0);
+        let pid = Pid::from_child(&command.spawn()?);
+        let (sender, output) = mpsc::channel();
+        thread::Builder::new().spawn(move || sender.send(output::forward(reader)))?;
+        self.ranks.push(Rank {
+            name,
+            pid,
+            output,
+            exit: None,
+        });
+        Ok(())
+    }
+
+    /// Returns when no process is left.
+    pub(super) fn supervise(mut self, stop_requests: &Receiver<()>) -> Outcome {
+        let mut is_stopped = false;
+        while !is_stopped && !self.have_all_ended() && !self.has_any_failed() {
+            is_stopped = stop_requests.recv_timeout(POLL_PERIOD).is_ok() || self.is_orphaned();
+            self.reap();
+        }
+        let has_succeeded = self.have_all_ended() && !self.has_any_failed();
+        if !has_succeeded {
+            self.wait_for_children(SETTLE_TIME);
+        }
+        let signalled_at = SystemTime::now();
+        signal_descendants(Signal::TERM);
+        self.wait_for_children(STOP_GRACE);
+        self.kill_all();
+        let failures = self
+            .ranks
+            .iter()
+            .filter_map(|rank| rank.failure(signalled_at));
+        match failures.min_by_key(|report| report.rank_failure.map(|failure| failure.unix_ms)) {
+            Some(report) => Outcome::Failed(report),
+            None if has_succeeded => Outcome::Succeeded,
+            None => Outcome::Stopped,
+        }
+    }
+
+    fn have_all_ended(&self) -> bool {
+        self.ranks.iter().all(|rank| rank.exit.is_some())
+    }
+
+    fn has_any_failed(&self) -> bool {
+        let mut exits = self.ranks.iter().filter_map(|rank| rank.exit);
+        exits.any(|exit| !exit.status.success())
+    }
+
+    /// The agent has died. Its successor takes all its workers for ended, so nothing may linger.
+    fn is_orphaned(&self) -> bool {
+        parent_id() != self.parent
+    }
+
+    fn wait_for_children(&mut self, timeout: Duration) {
+        let start = Instant::now();
+        while self.reap() && start.elapsed() < timeout && !self.is_orphaned() {
+            thread::sleep(POLL_PERIOD);
+        }
+    }
+
+    fn kill_all(&mut self) {
+        while self.reap() {
+            signal_descendants(Signal::KILL);
+            thread::sleep(POLL_PERIOD);
+        }
+    }
+
+    /// Collects the children that have ended. Returns whether any is left.
+    fn reap(&mut self) -> bool {
+        loop {
+            let (pid, status) = match wait(WaitOptions::NOHANG) {
+                Ok(Some(ended)) => ended,
+                Ok(None) | Err(Errno::INTR) => return true,
+                Err(_) => return false,
+            };
+            if let Some(rank) = self.ranks.iter_mut().find(|rank| rank.pid == pid) {
+                rank.exit.get_or_insert(Exit {
+                    status: ExitStatus::from_raw(status.as_raw()),
+                    at: SystemTime::now(),
+                });
+            }
+        }
+    }
+}
+
+impl Drop for Ranks {
+    fn drop(&mut self) {
+        self.kill_all();
+    }
+}
+
+impl Rank {
+    /// Waits for the rest of its output. `None` if the rank succeeded, or failed only after the
+    /// supervisor's signal.
+    fn failure(&self, signalled_at: SystemTime) -> Option<FailureReport> {
+        let tail = self.output.recv_timeout(OUTPUT_TIMEOUT).unwrap_or_default();
+        let exit = self.exit.filter(|exit| !exit.status.success())?;
+        let raised_at = tail
+            .traceback_at
+            .filter(|at| *at + MAX_TRACEBACK_AGE > exit.at);
+        let has_failed_by_itself =
+            exit.at < signalled_at || raised_at.is_some_and(|at| at < signalled_at);
+        if !has_failed_by_itself {
+            return None;
+        }
+        // Peers notice an exit at once, and this process only at its next poll.
+        let failed_at = raised_at.unwrap_or(exit.at - POLL_PERIOD);
+        let mut description = format!(
+            "{} failed ({})",
+            self.name,
+            ExitDescription::from(exit.status)
+        );
+        if let Some(exception) = raised_at.and_then(|_| tail.exception()) {
+            description = format!("{description}: {exception}");
+        }
+        let since_epoch = failed_at
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
+        let code = exit
+            .status
+            .code()
+            .or(exit.status.signal().map(|signal| 128 + signal));
+        let failure = RankFailure {
+            unix_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
+            exit_code: code.and_then(|code| code.try_into().ok()).unwrap_or(1),
+        };
+        Some(FailureReport {
+            description,
+            rank_failure: Some(failure),
+            last_lines: tail.last_lines(),
+        })
+    }
+}
+
+fn signal_descendants(signal: Signal) {
+    for pid in children_of(std::process::id()) {
+        // It may have ended meanwhile.
+        let _ = signal_process(pid, signal);
+    }
+}

@@ -1,0 +1,150 @@
+//! The command line and the environment of a rank.
+//!
+//! Those of torchrun are defined by `torch/distributed/run.py` and `local_elastic_agent.py`.
+
+use std::env;
+use std::process::Command;
+
+use convoy_common::spec::CommandSpec;
+use convoy_process::Environment;
+
+use super::Plan;
+
+/// The agent sets this to the GPUs of the worker's slots, and a spec can't override that.
+const GPU_VARIABLE: &str = "CUDA_VISIBLE_DEVICES";
+
+pub(super) struct Rank<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) command: &'a CommandSpec,
+    pub(super) local_rank: u32,
+}
+
+impl Rank<'_> {
+    /// What messages call the process.
+    pub(super) fn name(&self) -> String {
+        if self.command.torchrun {
+            return format!("rank {}", self.global_rank());
+        }
+        "the command".to_owned()
+    }
+
+    /// The program and its arguments.
+    pub(super) fn arguments(&self) -> Vec<String> {
+        let mut words = self.command.arguments.clone();
+        if self.plan.rendezvous.is_continued {
+            words.extend_from_slice(&self.command.restart_arguments);
+        }
+        if let Some(python) = &self.plan.python
+            && let Some(program) = words.first_mut()
+            && matches!(program.as_str(), "python" | "python3")
+        {
+            *program = python.to_string_lossy().into_owned();
+        }
+        if self.command.torchrun {
+            for word in &mut words {
+                *word = word.replace("${local_rank}", &self.local_rank.to_string());
+            }
+        }
+        words
+    }
+
+    pub(super) fn set_variables(&self, process: &mut Command, job_variables: &Environment) {
+        // Many scripts would take their rank from the allocation in which the agent runs.
+        for (name, _) in env::vars_os() {
+            if name.as_encoded_bytes().starts_with(b"SLURM_") {
+                process.env_remove(name);
+            }
+        }
+        if let Some(folder) = self.plan.python.as_ref().and_then(|python| python.parent()) {
+            let mut path = folder.as_os_str().to_owned();
+            path.push(":");
+            path.push(env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into()));
+            process.env("PATH", path);
+        }
+        let defaults = self.defaults().into_iter();
+        process.envs(defaults.filter(|(name, _)| env::var_os(name).is_none()));
+        process.envs(job_variables);
+        process.envs(env::var_os(GPU_VARIABLE).map(|gpus| (GPU_VARIABLE, gpus)));
+        process.env("PWD", self.plan.working_folder());
+        process.envs(self.convoy_variables());
+        if self.command.torchrun {
+            process.envs(self.torchrun_variables());
+        }
+    }
+
+    fn global_rank(&self) -> u32 {
+        self.plan.worker.worker.0 * self.command.processes() + self.local_rank
+    }
+
+    /// The variables that the node or the job may override.
+    fn defaults(&self) -> Vec<(&'static str, &'static str)> {
+        if !self.command.torchrun {
+            // The output is a pipe, for which Python would hold lines back.
+            return vec![("PYTHONUNBUFFERED", "1")];
+        }
+        let mut defaults = vec![("TORCH_NCCL_ASYNC_ERROR_HANDLING", "1")];
+        if self.command.processes() > 1 {
+            defaults.push(("OMP_NUM_THREADS", "1"));
+        }
+        defaults
+    }
+
+    fn convoy_variables(&self) -> [(&'static str, String); 6] {
+        let Plan {
+            worker, rendezvous, ..
+        } = self.plan;
+        [
+            ("CONVOY_JOB", worker.job.to_string()),
+            ("CONVOY_WORKER", worker.worker.to_string()),
+            ("CONVOY_WORKERS", rendezvous.workers.to_string()),
+            ("CONVOY_RESTART_COUNT", rendezvous.restarts.to_string()),
+            ("CONVOY_MASTER_ADDR", rendezvous.master_host.clone()),
+            ("CONVOY_MASTER_PORT", self.master_port()),
+        ]
+    }
+
+    fn torchrun_variables(&self) -> [(&'static str, String); 17] {
+        let Plan {
+            worker,
+            rendezvous,
+            job_folder,
+            ..
+        } = self.plan;
+        let rank = self.global_rank();
+        let world_size = rendezvous.workers * self.command.processes();
+        let error_file = job_folder.join(self.plan.temporary_name(&format!("error-{rank}")));
+        [
+            ("RANK", rank.to_string()),
+            ("LOCAL_RANK", self.local_rank.to_string()),
+            ("GROUP_RANK", worker.worker.to_string()),
+            ("ROLE_RANK", rank.to_string()),
+            ("ROLE_NAME", self.command.role.clone()),
+            ("WORLD_SIZE", world_size.to_string()),
+            ("LOCAL_WORLD_SIZE", self.command.processes().to_string()),
+            ("GROUP_WORLD_SIZE", rendezvous.workers.to_string()),
+            ("ROLE_WORLD_SIZE", world_size.to_string()),
+            ("MASTER_ADDR", rendezvous.master_host.clone()),
+            ("MASTER_PORT", self.master_port()),
+            (
+                "TORCHELASTIC_RESTART_COUNT",
+                rendezvous.restarts.to_string(),
+            ),
+            (
+                "TORCHELASTIC_MAX_RESTARTS",
+                self.command.max_restarts.to_string(),
+            ),
+            ("TORCHELASTIC_RUN_ID", worker.job.to_string()),
+            ("TORCHELASTIC_ERROR_FILE", error_file.display().to_string()),
+            (
+                "TORCHELASTIC_SIGNALS_TO_HANDLE",
+                "SIGTERM,SIGINT,SIGHUP,SIGQUIT".to_owned(),
+            ),
+            // So rank 0 hosts the store.
+            ("TORCHELASTIC_USE_AGENT_STORE", "False".to_owned()),
+        ]
+    }
+
+    fn master_port(&self) -> String {
+        self.plan.rendezvous.master_port.unwrap_or(0).to_string()
+    }
+}

@@ -1,0 +1,202 @@
+//! Builds the command line and the environment of a worker: a graph's, a script's, or the
+//! supervisor of a command.
+
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::Context;
+use convoy_access::TOKEN_VARIABLE;
+use convoy_client::inputs::run_on_thread;
+use convoy_common::ids::ClusterEpoch;
+use convoy_common::spec::JobSpec;
+use convoy_data::MEMORY_VARIABLE;
+use convoy_process::python::python_worker_command;
+use convoy_process::{Environment, SLOT_CPUS_VARIABLE, job_environment};
+use convoy_session::OUTPUT_VARIABLE;
+use convoy_session::agent::Assignment;
+
+use super::{LaunchError, Resources};
+use crate::commands::SupervisedCommand;
+use crate::environment::network_environment;
+use crate::gpus::GpuLease;
+use crate::preflight::{Check, GPU_FLAG};
+use crate::sandbox::PythonInstallation;
+use crate::worker_process::{DataPlane, WorkerContext};
+
+/// What would start the worker without a sandbox.
+pub(super) struct Program {
+    pub(super) command: Command,
+    /// What a sandbox must contain of the node's Python.
+    pub(super) python: Option<PythonInstallation>,
+    pub(super) supervised: Option<SupervisedCommand>,
+}
+
+impl Program {
+    pub(super) async fn new(
+        context: &WorkerContext,
+        assignment: &Assignment,
+        resources: &Resources,
+    ) -> Result<Self, LaunchError> {
+        let spec = &resources.folders.spec;
+        // A command may need no Python, and the node may have none.
+        let uses_python =
+            spec.python.is_some() || (spec.command.is_some() && context.python().is_ok());
+        let mut python = None;
+        if uses_python && context.sandboxes_for(assignment).is_some() {
+            python = Some(query_python(context).await?);
+        }
+        if spec.command.is_some() {
+            let program = Self::for_command(context, assignment, resources, python);
+            return program.await.map_err(LaunchError::Supervisor);
+        }
+        let command = worker_command(context, assignment, resources, python.as_ref()).await?;
+        Ok(Self {
+            command,
+            python,
+            supervised: None,
+        })
+    }
+
+    async fn for_command(
+        context: &WorkerContext,
+        assignment: &Assignment,
+        Resources {
+            staged,
+            folders,
+            gpu,
+            ..
+        }: &Resources,
+        python: Option<PythonInstallation>,
+    ) -> anyhow::Result<Self> {
+        crate::spec_file::write(&folders.spec_file(), &folders.spec.to_json()?)?;
+        let code = staged.code.as_ref().context("its code is not staged")?;
+        let executable = match &python {
+            Some(python) => Some(python.executable.clone()),
+            None => context.python().ok(),
+        };
+        let supervised =
+            SupervisedCommand::prepare(context, assignment, folders, code, executable).await?;
+        Ok(Self {
+            command: supervised.command(&context.data_plane, gpu.as_ref())?,
+            python,
+            supervised: Some(supervised),
+        })
+    }
+}
+
+async fn query_python(context: &WorkerContext) -> Result<PythonInstallation, LaunchError> {
+    let program = context.python()?;
+    let python = run_on_thread(move || PythonInstallation::query(&program)).await;
+    python.map_err(LaunchError::Sandbox)
+}
+
+/// Checks the worker's program, writes its spec file, and returns its command.
+async fn worker_command(
+    context: &WorkerContext,
+    assignment: &Assignment,
+    Resources {
+        staged,
+        folders,
+        gpu,
+        ..
+    }: &Resources,
+    python: Option<&PythonInstallation>,
+) -> Result<Command, LaunchError> {
+    let (spec, on_gpu) = (&folders.spec, gpu.is_some());
+    let environment = environment(spec, gpu.as_ref(), &context.data_plane);
+    let mut command = if let Some(folder) = &staged.working_dir {
+        // A script has no preflight check, since importing torch takes seconds.
+        let mut command = match python {
+            Some(python) => python_worker_command(&python.executable)?,
+            None => python_worker_command(&context.python()?)?,
+        };
+        let output = spec.checkpoints.folder.join(assignment.worker.job.as_str());
+        command.current_dir(folder).env(OUTPUT_VARIABLE, output);
+        command
+    } else {
+        let program = context.worker_program()?;
+        let check = Check {
+            program: &program,
+            job_env: &spec.env,
+            environment: &environment,
+            on_gpu,
+            folder: &folders.logs,
+        };
+        context.preflight.ensure(&context.spawner, check).await?;
+        crate::preflight::worker_command(&program)?
+    };
+    crate::spec_file::write(&folders.spec_file(), &spec.to_json()?)?;
+    command
+        .stdin(Stdio::null())
+        .args(arguments(context, assignment, &folders.spec_file()))
+        .args(on_gpu.then_some(GPU_FLAG))
+        .envs(environment)
+        .envs(staged.environment.iter().cloned())
+        .env(TOKEN_VARIABLE, &assignment.token)
+        .env(MEMORY_VARIABLE, context.memory_share_bytes.to_string())
+        .env(SLOT_CPUS_VARIABLE, context.cpus_per_slot.to_string());
+    Ok(command)
+}
+
+fn arguments(context: &WorkerContext, assignment: &Assignment, spec_file: &Path) -> Vec<OsString> {
+    let worker = &assignment.worker;
+    let mut arguments: Vec<OsString> = vec![
+        "--coordinator".into(),
+        context.endpoints.current_list().into(),
+        "--job".into(),
+        worker.job.as_str().into(),
+        "--worker-id".into(),
+        worker.worker.to_string().into(),
+        "--incarnation".into(),
+        worker.incarnation.to_string().into(),
+        "--spec-file".into(),
+        spec_file.into(),
+    ];
+    let epoch = context.endpoints.epoch();
+    if epoch > ClusterEpoch::default() {
+        arguments.extend(["--cluster-epoch".into(), epoch.to_string().into()]);
+    }
+    arguments.extend(context.data_plane.arguments());
+    // The cluster key would give a non-admin's job admin rights.
+    if !assignment.is_confined
+        && let Some(key) = &context.data_plane.cluster_key
+    {
+        arguments.extend(["--cluster-key".into(), key.into()]);
+    }
+    arguments
+}
+
+impl DataPlane {
+    fn arguments(&self) -> Vec<OsString> {
+        let (listen, advertised) = (self.listen, self.advertised);
+        let mut arguments: Vec<OsString> =
+            vec!["--advertised-host".into(), advertised.to_string().into()];
+        if let Some(relay) = self.relay {
+            // The relay listens on the worker's behalf.
+            arguments.extend(["--relay".into(), relay.to_string().into()]);
+        } else {
+            if listen != advertised {
+                arguments.extend(["--listen-host".into(), listen.to_string().into()]);
+            }
+            if let Some(ports) = &self.ports {
+                let ports = format!("{}-{}", ports.start(), ports.end());
+                arguments.extend(["--data-ports".into(), ports.into()]);
+            }
+        }
+        if self.insecure {
+            arguments.push("--insecure".into());
+        }
+        arguments
+    }
+}
+
+/// The variables that the worker gets in addition to the agent's environment.
+fn environment(spec: &JobSpec, gpu: Option<&GpuLease>, plane: &DataPlane) -> Environment {
+    let on_gpu = gpu.is_some();
+    let threads = spec.training.threads_per_worker;
+    let mut environment = network_environment(plane, on_gpu);
+    environment.extend(job_environment(&spec.env, threads, on_gpu));
+    environment.extend(gpu.into_iter().flat_map(GpuLease::environment));
+    environment
+}
