@@ -9,6 +9,7 @@ mod built_in_tasks;
 mod chaos;
 mod client;
 mod cluster;
+mod commands;
 mod copies;
 mod disks;
 mod downloads;

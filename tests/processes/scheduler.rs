@@ -63,3 +63,28 @@ fn job_that_is_shrunk_paused_and_grown_for_others_ends_with_the_same_weights() {
     wait_for_size(&training, 2);
     assert_eq!(training.finish(&[]).rework_seconds, 0.0);
 }
+
+#[test]
+#[ignore = "trains beside a command, and again for the reference"]
+fn long_job_that_is_shrunk_for_a_command_ends_with_the_same_weights() {
+    let training = TrainingJob::start_on_separate_nodes(JobShape {
+        epochs: 16,
+        ..JobShape::new(2, 2)
+    });
+    let folder = tempfile::tempdir().unwrap();
+    let spec = folder.path().join("urgent.toml");
+    fs::write(
+        &spec,
+        "name = 'urgent'\ncommand.arguments = ['sleep', '1000']",
+    )
+    .unwrap();
+    training.run_cli(&["scale", &training.view().job_id, "1:2"]);
+    training.run_cli(&[
+        "submit",
+        spec.to_str().unwrap(),
+        "--workers=1",
+        "--priority=high",
+    ]);
+    wait_for_size(&training, 1);
+    assert_eq!(training.finish(&[]).rework_seconds, 0.0);
+}
