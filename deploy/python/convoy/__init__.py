@@ -18,7 +18,9 @@ from ._process import RunProcess
 from ._settings import set_flags
 from ._types import Event, JobSummary, Node, Prediction, Status
 
-__all__ = ["ConvoyError", "Event", "Job", "JobFailed", "JobSummary", "Node", "Prediction", "Status", "job", "jobs", "nodes", "run", "submit"]
+__all__ = ["ConvoyError", "Event", "Job", "JobFailed", "JobSummary", "Node", "Prediction", "Status", "execute", "job", "jobs", "nodes", "run", "submit"]
+
+_CLUSTER_FLAGS = ("--cluster", "--cluster-key", "--coordinator", "--coordinators", "--credentials")
 
 
 def submit(
@@ -36,8 +38,28 @@ def submit(
     `set` overrides keys of the spec, and None removes one. `options` are more flags of `convoy submit`.
     """
     named = flags(workers=worker_range(workers), priority=priority, track=track)
-    options = checked(options, "--cluster", "--cluster-key", "--coordinator", "--coordinators", "--credentials")
+    options = checked(options, *_CLUSTER_FLAGS)
     printed = output(["submit", *cluster_flags(cluster), *named, *set_flags(set), *options, "--", os.path.expanduser(spec)])
+    return Job(printed.partition("\n")[0], cluster)
+
+
+def execute(
+    command: Sequence[str],
+    *,
+    slots: int = 1,
+    time_limit: str | None = None,
+    cluster: str | None = None,
+    options: Sequence[str] = (),
+) -> Job:
+    """Submits any command, which runs in a copy of the current folder.
+
+    `time_limit` is a text such as "2h". `options` are more flags of `convoy exec`.
+    """
+    if isinstance(command, str):
+        raise TypeError('give the command as a list, such as ["python", "evaluate.py"]')
+    named = flags(slots=slots, time_limit=time_limit, detach=True)
+    options = checked(options, *_CLUSTER_FLAGS)
+    printed = output(["exec", *cluster_flags(cluster), *named, *options, "--", *command])
     return Job(printed.partition("\n")[0], cluster)
 
 

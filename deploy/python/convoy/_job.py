@@ -109,10 +109,18 @@ class Job:
 
     def download(self, path: StrPath, *, best: bool = False, step: int | None = None, force: bool = False) -> Path:
         """Saves the model of the newest checkpoint, or another, as safetensors. `force` overwrites the file."""
+        if self.status.get("command"):
+            raise ConvoyError(f"job {self.id} is a command and has no model: use download_files()")
         path = Path(path).expanduser()
         file = path / f"{self.id}.safetensors" if path.is_dir() else path
         output(self._arguments("fetch", out=file, best=best, step=step, force=force))
         return file
+
+    def download_files(self, folder: StrPath, *, force: bool = False) -> Path:
+        """Saves the files that the job's command or script wrote. `force` overwrites files."""
+        folder = Path(folder).expanduser()
+        output(self._arguments("fetch", files=True, out=folder, force=force))
+        return folder
 
     def predict(self, *images: StrPath, best: bool = False, step: int | None = None, trust: bool = False) -> list[Prediction]:
         """Runs the model here on image files or folders. An image that can't be read gets an `error`.

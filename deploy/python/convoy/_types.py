@@ -2,7 +2,7 @@
 
 from typing import Any, Literal, TypedDict
 
-State = Literal["unknown", "waiting", "forming", "training", "paused", "finished", "failed", "cancelled"]
+State = Literal["unknown", "waiting", "forming", "training", "running", "paused", "finished", "failed", "cancelled"]
 
 
 class Event(TypedDict):
@@ -62,7 +62,13 @@ class NotFiniteStep(TypedDict):
     text: str
 
 
+class CommandStatus(TypedDict):
+    restarts: int
+    exit_code: int | None
+
+
 class Status(JobSummary):
+    command: CommandStatus | None
     workers_training: int
     progress: Progress | None
     evaluations: list[Evaluation]
