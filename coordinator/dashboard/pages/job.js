@@ -91,7 +91,7 @@ export function jobPage({ id, section, signal, refresh }) {
       if (!job) return [title(id), loading()];
       // Once, after this view is drawn.
       if (pendingSection) queueMicrotask(scrollToSection);
-      const hasTrained = !isOver(job) || job.generation > 0;
+      const hasTrained = !job.command && (!isOver(job) || job.generation > 0);
       return [
         heading(job, { cancel: ask(cancelDialog), pause: ask(pauseDialog), resume }),
         h('p', { class: job.state === 'failed' ? 'problem reason' : 'lead reason' }, job.reason),
@@ -128,7 +128,7 @@ function heading(job, { cancel, pause, resume }) {
   return title(job.job, state(shownState(job)), owner, h('div', { class: 'actions' },
     h('a', { class: 'button', href: `/compare?${new URLSearchParams({ a: job.job })}` }, 'Compare'),
     (isResting || (job.state === 'waiting' && job.generation > 0)) && button(resume, 'Resume job'),
-    !isOver(job) && !isResting && button(pause, 'Pause job'),
+    !isOver(job) && !isResting && job.command?.resumable !== false && button(pause, 'Pause job'),
     !isOver(job) && button(cancel, 'Cancel job')));
 }
 

@@ -19,6 +19,7 @@ const TYPING_MS = 200;
 
 const STATES = [
   ['', 'All states'], ['open', 'Active'], ['over', 'Ended'], ['waiting', 'Waiting'], ['forming', 'Forming'], ['training', 'Training'],
+  ['running', 'Running'],
   ['finished', 'Finished'], ['failed', 'Failed'], ['cancelled', 'Cancelled'], ['paused', 'Paused'],
 ];
 

@@ -52,7 +52,7 @@ export function overviewPage({ signal, refresh }) {
 /** What goes on, in one sentence. */
 function sentence({ jobs, next }, { nodes }) {
   const of = (word) => jobs.filter((job) => shownState(job) === word).length;
-  const parts = ['training', 'recovering', 'forming', 'waiting'].map((word) => [of(word), word]).filter(([amount]) => amount > 0);
+  const parts = ['training', 'running', 'recovering', 'forming', 'waiting'].map((word) => [of(word), word]).filter(([amount]) => amount > 0);
   const words = parts.map(([amount, word], index) => `${index === 0 ? count(amount, 'job') : number(amount)} ${word}`);
   const lost = nodes.filter((node) => node.state === 'lost').length;
   const newest = next === null ? '' : `, of the newest ${jobs.length}`;

@@ -1,4 +1,4 @@
-// Who waits for slots and why, and what each user holds.
+// Who waits for slots and why, what each user holds, and what users and jobs have used.
 
 import { now } from '../api/clock.js';
 import { watch } from '../api/live.js';
@@ -7,6 +7,7 @@ import { empty, loading, panel, problem, title } from '../parts/panel.js';
 import { table } from '../parts/table.js';
 import { h } from '../view/draw.js';
 import { UNKNOWN, age, exactly, number } from '../view/words.js';
+import { watchUsage } from './queue/usage.js';
 
 /**
  * @typedef {{min_workers: ?number, priority: string, position: ?number, expected_start_unix_ms: ?number}} Scheduling
@@ -52,6 +53,7 @@ export function queuePage({ signal, refresh }) {
   watch(`/v1/jobs?state=waiting&limit=${PAGE}`, { signal, everyMs: EVERY_MS, take: keep('waiting'), refused: keep('refused') });
   // A leader of an older release has no such route; the page then shows the jobs alone.
   watch('/v1/usage', { signal, everyMs: EVERY_MS, take: keep('usage') });
+  const usagePanels = watchUsage(signal, refresh);
 
   return {
     title: () => 'Queue',
@@ -59,7 +61,7 @@ export function queuePage({ signal, refresh }) {
       const { waiting, usage, refused } = known;
       if (refused) return [title('Queue'), problem(refused)];
       if (!waiting) return [title('Queue'), loading()];
-      return [title('Queue'), usage && usage.users.length > 0 && users(usage.users), jobs(waiting)];
+      return [title('Queue'), usage && usage.users.length > 0 && users(usage.users), jobs(waiting), usagePanels()];
     },
   };
 }

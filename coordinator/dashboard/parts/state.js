@@ -8,6 +8,7 @@ const SIGNS = {
   waiting: ['wait', 'warn'],
   forming: ['form', 'info'],
   training: ['run', 'good'],
+  running: ['run', 'good'],
   recovering: ['wait', 'warn'],
   finished: ['done', 'calm'],
   failed: ['wrong', 'bad'],

@@ -1,0 +1,73 @@
+// The slot-hours and GPU utilization of users and jobs.
+
+import { now } from '../../api/clock.js';
+import { watch } from '../../api/live.js';
+import { panel } from '../../parts/panel.js';
+import { table } from '../../parts/table.js';
+import { h } from '../../view/draw.js';
+import { UNKNOWN, number, percent } from '../../view/words.js';
+
+/**
+ * @typedef {{user: ?string, job: ?string, slot_hours: number, gpu_utilization: ?number}} Entry
+ * @typedef {{users: Entry[], jobs: Entry[]}} History
+ * @typedef {{name: string, class: string, cell: (entry: Entry) => unknown}} Column
+ */
+
+const DAYS = 30;
+const DAY_MS = 86_400_000;
+const EVERY_MS = 60_000;
+const LISTED_JOBS = 10;
+
+/** @type {Column} */
+const JOB = { name: 'Job', class: 'cell-main', cell: ({ job }) => name(job ?? 'Smaller jobs') };
+
+/** @type {Column[]} */
+const COLUMNS = [
+  { name: 'User', class: 'cell-main', cell: ({ user }) => name(user ?? UNKNOWN) },
+  { name: 'Slot-hours', class: 'cell-number', cell: (entry) => number(entry.slot_hours, 1) },
+  { name: 'GPU utilization', class: 'cell-number', cell: (entry) => percent(entry.gpu_utilization, 0) },
+];
+
+/**
+ * @param {AbortSignal} signal
+ * @param {() => void} refresh
+ * @returns {() => unknown[]} draws the panels; none without any use, or on an older cluster
+ */
+export function watchUsage(signal, refresh) {
+  /** @type {History} */
+  let history = { users: [], jobs: [] };
+  const take = (/** @type {History} */ answer) => {
+    history = answer;
+    refresh();
+  };
+  const since = Math.round(now()) - DAYS * DAY_MS;
+  watch(`/v1/usage/history?since_unix_ms=${since}`, { signal, everyMs: EVERY_MS, take });
+  return () => {
+    if (history.users.length === 0) return [];
+    const jobs = history.jobs.slice(0, LISTED_JOBS);
+    return [
+      usagePanel('user-history', `Use in the last ${DAYS} days`, history.users, COLUMNS),
+      usagePanel('job-history', `Largest jobs of the last ${DAYS} days`, jobs, [JOB, ...COLUMNS]),
+    ];
+  };
+}
+
+/**
+ * @param {string} id
+ * @param {string} caption
+ * @param {Entry[]} rows
+ * @param {Column[]} columns
+ * @returns {unknown}
+ */
+function usagePanel(id, caption, rows, columns) {
+  const identity = (/** @type {Entry} */ { user, job }) => JSON.stringify([user, job]);
+  return panel({ name: caption, id, beside: null }, table({ caption, rows, identity, columns }));
+}
+
+/**
+ * @param {string} text
+ * @returns {unknown}
+ */
+function name(text) {
+  return h('span', { class: 'id', title: text }, text);
+}
