@@ -84,6 +84,23 @@ fn restart_comes_after_the_end_of_all_old_processes_and_finds_their_files() {
 }
 
 #[test]
+fn command_that_exits_with_0_after_a_sigterm_to_all_its_processes_has_not_finished() {
+    let Some(lab) = Lab::start() else { return };
+    // Slurm and systemd signal the supervisor and its ranks alike.
+    lab.write(
+        "run.sh",
+        "trap 'exit 0' TERM; kill $PPID; kill $$; sleep 1000 & wait",
+    );
+    let ended = lab.convoy(User::Admin, "exec sh run.sh");
+    assert_eq!(ended.code, Some(1), "{}", ended.stderr);
+    assert!(
+        ended.stderr.contains("stopped by a signal"),
+        "{}",
+        ended.stderr
+    );
+}
+
+#[test]
 #[ignore = "stops many commands, since a lost signal is a race"]
 fn long_every_sandboxed_command_gets_sigterm_and_can_open_a_terminal() {
     let Some(lab) = Lab::start() else { return };

@@ -99,7 +99,7 @@ fn supervise(plan: &str, parent: u32) -> anyhow::Result<ExitCode> {
         Outcome::Succeeded => return Ok(ExitCode::SUCCESS),
         Outcome::Failed(report) => report,
         Outcome::Stopped => FailureReport {
-            description: "its agent ended it".to_owned(),
+            description: "it was stopped by a signal".to_owned(),
             rank_failure: None,
             last_lines: Vec::new(),
         },
@@ -117,11 +117,9 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
     working_folder::fill(plan)?;
 
     let (sender, stop_requests) = mpsc::channel();
-    listen_for_shutdown(move |request| {
-        // systemd signals all processes of the agent, which then drains its node first.
-        if request.applies_to_child_of(Some(parent)) {
-            let _ = sender.send(());
-        }
+    // Whoever sent the signal may have signalled the ranks too, as Slurm and systemd do.
+    listen_for_shutdown(move |_| {
+        let _ = sender.send(());
     })?;
     let mut ranks = Ranks::new(parent)?;
     for local_rank in 0..command.processes() {

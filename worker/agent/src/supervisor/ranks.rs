@@ -24,11 +24,13 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 const MAX_TRACEBACK_AGE: Duration = Duration::from_secs(15);
 /// A process outside the job may have been passed a rank's pipe, and keep it open.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shells add this to the number of the signal that killed a process.
+const SIGNAL_EXIT_BASE: i32 = 128;
 
 pub(super) enum Outcome {
     Succeeded,
     Failed(FailureReport),
-    /// The agent asked for the end before any rank had failed.
+    /// A shutdown signal came before any rank had failed.
     Stopped,
 }
 
@@ -87,7 +89,9 @@ impl Ranks {
             is_stopped = stop_requests.recv_timeout(POLL_PERIOD).is_ok() || self.is_orphaned();
             self.reap();
         }
-        let has_succeeded = self.have_all_ended() && !self.has_any_failed();
+        // A signal to all processes may end the ranks before it has arrived here.
+        is_stopped = is_stopped || stop_requests.recv_timeout(POLL_PERIOD).is_ok();
+        let has_succeeded = !is_stopped && !self.has_any_failed();
         if !has_succeeded {
             self.wait_for_children(SETTLE_TIME);
         }
@@ -98,7 +102,8 @@ impl Ranks {
         let failures = self
             .ranks
             .iter()
-            .filter_map(|rank| rank.failure(signalled_at));
+            .filter_map(|rank| rank.failure(signalled_at))
+            .filter(|report| !(is_stopped && is_termination(report)));
         match failures.min_by_key(|report| report.rank_failure.map(|failure| failure.unix_ms)) {
             Some(report) => Outcome::Failed(report),
             None if has_succeeded => Outcome::Succeeded,
@@ -188,7 +193,7 @@ impl Rank {
         let code = exit
             .status
             .code()
-            .or(exit.status.signal().map(|signal| 128 + signal));
+            .or(exit.status.signal().map(|signal| SIGNAL_EXIT_BASE + signal));
         let failure = RankFailure {
             unix_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
             exit_code: code.and_then(|code| code.try_into().ok()).unwrap_or(1),
@@ -199,6 +204,12 @@ impl Rank {
             last_lines: tail.last_lines(),
         })
     }
+}
+
+fn is_termination(report: &FailureReport) -> bool {
+    report.rank_failure.is_some_and(|failure| {
+        i32::from(failure.exit_code) == SIGNAL_EXIT_BASE + Signal::TERM.as_raw()
+    })
 }
 
 fn signal_descendants(signal: Signal) {
