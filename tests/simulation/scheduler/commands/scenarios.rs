@@ -1,5 +1,7 @@
 //! Scenario tests of the documented behaviour of commands, limits and accounts.
 
+use std::collections::BTreeMap;
+
 use convoy_bench::ModelCluster;
 use convoy_common::ids::{JobId, NodeId, WorkerRef};
 use convoy_common::scheduling::{JobRequest, Priority};
@@ -330,4 +332,36 @@ fn command_waits_for_a_lost_node_which_cannot_be_forgotten_while_it_may_run_ther
     lab.apply(forget);
     lab.settle();
     assert_eq!(lab.states([&job]), [Running]);
+}
+
+#[test]
+fn expected_start_waits_for_all_slots_of_a_worker_on_one_node() {
+    let mut lab = Lab::new(&[3, 3, 3]);
+    let limit_unix_ms = lab.cluster.unix_ms() + 3_600_000;
+    lab.exec("a", 3, json!({"slots": 2}), limited(3_600));
+    let wide = lab.exec("a", 1, json!({"slots": 3}), plain());
+    let plan = lab.cluster.plan(0);
+    let start = plan
+        .job(lab.job(&wide))
+        .unwrap()
+        .expected_start_unix_ms
+        .unwrap();
+    assert!(start >= limit_unix_ms, "{start}");
+}
+
+#[test]
+fn large_job_is_not_overtaken_behind_a_command_that_is_held_back() {
+    let mut lab = Lab::new(&[1]);
+    let labels = BTreeMap::from([("rack".to_owned(), "r1".to_owned())]);
+    lab.cluster.add_node(node(1), 4, labels.clone()).unwrap();
+    let in_rack = JobRequest {
+        required_labels: labels,
+        ..limited(3_600)
+    };
+    lab.exec("a", 1, json!({}), in_rack.clone());
+    lab.exec("a", 4, json!({}), in_rack);
+    let held_back = lab.exec("a", 2, json!({}), plain());
+    let large = lab.exec("a", 5, json!({}), plain());
+    let endless = lab.exec("a", 1, json!({}), plain());
+    assert_eq!(lab.states([&held_back, &large, &endless]), [Waiting; 3]);
 }

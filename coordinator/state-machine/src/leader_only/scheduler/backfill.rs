@@ -15,6 +15,8 @@ pub(super) struct Backfill {
     is_needed: bool,
     /// The placement constraints whose first waiting job is known.
     constraints: BTreeSet<usize>,
+    /// The constraints, worker counts and slots per worker that were checked. A long queue has few.
+    checked_shapes: BTreeSet<(usize, u32, u32)>,
     /// For each pool that a job waits for, when it could start; `u64::MAX` if that is unknown.
     deadlines_unix_ms: BTreeMap<usize, u64>,
     now_unix_ms: u64,
@@ -27,6 +29,7 @@ impl Backfill {
                 .iter()
                 .any(|claim| claim.is_queued && !claim.is_preemptible),
             constraints: BTreeSet::new(),
+            checked_shapes: BTreeSet::new(),
             deadlines_unix_ms: BTreeMap::new(),
             now_unix_ms,
         }
@@ -40,7 +43,11 @@ impl Backfill {
         ungranted: &UngrantedSlots,
         pools: &Pools<'_>,
     ) {
-        if !self.is_needed || !self.constraints.insert(waiting.constraint) {
+        if !self.is_needed || self.constraints.contains(&waiting.constraint) {
+            return;
+        }
+        let shape = (waiting.constraint, waiting.needed, waiting.slots_per_worker);
+        if !self.checked_shapes.insert(shape) {
             return;
         }
         let forecast = Forecast::new(claims, &ungranted.unused(), self.now_unix_ms);
@@ -49,6 +56,7 @@ impl Backfill {
             // It has enough slots, and only waits for an earlier claim.
             return;
         }
+        self.constraints.insert(waiting.constraint);
         for pool in pools.allowed(waiting.constraint).iter().flatten() {
             let deadline = self.deadlines_unix_ms.entry(*pool).or_insert(start);
             *deadline = start.min(*deadline);

@@ -75,26 +75,33 @@ impl Forecast {
     /// Gives the job the slots that become free first, and returns when the last of them does. A
     /// job uses one group of pools (one hardware kind): the one with the most slots.
     fn take_earliest_slots(&mut self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
-        let (heaps, slots) = (
-            &mut self.free_unix_ms,
-            claim.needed * claim.slots_per_worker,
-        );
-        let slot_count =
-            |group: &&Vec<usize>| group.iter().map(|pool| heaps[*pool].len()).sum::<usize>();
+        let heaps = &mut self.free_unix_ms;
+        let width = claim.slots_per_worker as usize;
+        let capacity = |group: &&Vec<usize>| {
+            group
+                .iter()
+                .map(|pool| heaps[*pool].len() / width)
+                .sum::<usize>()
+        };
         let groups = pools.allowed(claim.constraint).iter();
         let group = groups
-            .filter(|group| slot_count(group) >= slots as usize)
-            .max_by_key(slot_count)?;
-        let (mut start, mut taken) = (self.now_unix_ms, Vec::new());
+            .filter(|group| capacity(group) >= claim.needed as usize)
+            .max_by_key(capacity)?;
+        let mut start = self.now_unix_ms;
+        let mut taken = Vec::new();
         // The heaps hold `Reverse` times, so the maximum is the earliest. The last pool wins a tie.
-        let heads = group.iter().map(|pool| heaps[*pool].peek().copied());
+        let heads = group
+            .iter()
+            .map(|pool| peek_worker(&mut heaps[*pool], width));
         let mut heads = BinaryHeap::from_iter(heads.zip(0..group.len()));
-        for _ in 0..slots {
+        for _ in 0..claim.needed {
             let (_, index) = heads.pop()?;
             let pool = group[index];
-            start = start.max(heaps[pool].pop()?.0);
-            heads.push((heaps[pool].peek().copied(), index));
-            taken.push(pool);
+            for _ in 0..width {
+                start = start.max(heaps[pool].pop()?.0);
+                taken.push(pool);
+            }
+            heads.push((peek_worker(&mut heaps[pool], width), index));
         }
         self.occupy(claim, taken.into_iter(), claim.needed, start);
         Some(start)
@@ -122,4 +129,12 @@ impl Forecast {
             }
         }
     }
+}
+
+/// When a pool has `width` free slots. Leaves its times as they are.
+fn peek_worker(times: &mut BinaryHeap<Reverse<u64>>, width: usize) -> Option<Reverse<u64>> {
+    let earlier = Vec::from_iter((1..width).map_while(|_| times.pop()));
+    let last = times.peek().copied();
+    times.extend(earlier);
+    last
 }
