@@ -41,7 +41,13 @@ impl<W: Write> Printer<W> {
             self.out.write_all(bytes)?;
             return self.out.flush();
         }
-        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
+        for piece in bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')) {
+            // A progress bar returns to the start of its line, and ends it only when it is full.
+            if line.0.ends_with(b"\r") && piece != b"\n" {
+                write!(self.out, "worker {worker}: ")?;
+                self.out.write_all(&line.0)?;
+                line.0.clear();
+            }
             line.0.extend_from_slice(piece);
             if piece.ends_with(b"\n") || line.0.len() >= MAX_LINE_BYTES {
                 self.end_line(worker, line)?;
@@ -73,6 +79,16 @@ impl<W: Write> Printer<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn progress_bar_is_shown_before_its_line_ends() {
+        let mut printer = Printer::new(Vec::new(), true);
+        let mut line = LineBuffer::default();
+        for chunk in ["start\r", "\n10%", "\r20%"] {
+            printer.print(1, &mut line, chunk.as_bytes()).unwrap();
+        }
+        assert_eq!(printer.out, b"worker 1: start\r\nworker 1: 10%\r");
+    }
 
     #[test]
     fn lines_of_several_logs_are_prefixed_and_not_mixed() {
