@@ -194,3 +194,23 @@ fn long_sandboxed_script_computes_the_same_bits_on_gpus() {
     node.write("code/train.toml", SPEC);
     assert_same_weights_for_both_users(&node, "code/train.toml");
 }
+
+#[test]
+#[ignore = "GPU utilization is recorded once a minute"]
+fn long_command_gets_only_its_gpus_and_their_utilization_is_accounted() {
+    let Some((node, _stand_in)) = node_with_variables("", &[]) else {
+        return;
+    };
+    node.write(
+        "project/job.toml",
+        "name = 'idle'\n[command]\narguments = ['sleep', '1000']\nslots = 2",
+    );
+    let job = node.run(User::Member, "convoy submit project/job.toml --workers 1");
+    harness::eventually_within(
+        std::time::Duration::from_secs(300),
+        "the stand-in's utilization",
+        || node.json("convoy usage")["users"][0]["gpu_utilization"] == 0.75,
+    );
+    let pid = node.json(&format!("convoy describe {job}"))["workers"][0]["pid"].as_u64();
+    assert_eq!(Sandboxed(pid.unwrap()).gpus().len(), 2);
+}

@@ -115,3 +115,11 @@ fn long_example_study_finds_a_learning_rate() {
     python.arg(source("tests/processes/client/execute_study.py"));
     assert_succeeds(python, folder.path());
 }
+
+#[test]
+fn client_executes_a_command_and_downloads_its_files() {
+    let (bench, mut python) = scenario("command");
+    let node_folder = tempfile::tempdir().unwrap();
+    let _cluster = start_cluster(&mut python, node_folder.path());
+    assert_succeeds(python, bench.folder.path());
+}

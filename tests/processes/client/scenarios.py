@@ -161,5 +161,11 @@ def stopped():
         job.wait()
 
 
+def command():
+    job = convoy.execute(["sh", "-c", "echo saved > result.txt; echo printed"]).wait()
+    assert job.logs().strip() == "printed"
+    assert (job.download_files("files") / "result.txt").read_text() == "saved\n"
+
+
 globals()[sys.argv[1]]()
 assert "torch" not in sys.modules
