@@ -14,7 +14,7 @@ use crate::node::Node;
 use crate::text::first_line;
 
 /// From this run on an interruption counts as a failure, since the command may be its cause.
-const MAX_FREE_RUNS: u64 = 100;
+const MAX_REQUEUED_RUNS: u64 = 100;
 
 /// The next step for a command that has its slots; `None` while it runs or its workers exit.
 #[must_use]
@@ -33,7 +33,7 @@ pub fn decide(cluster: &Cluster, job: &Job) -> Option<Command> {
     }
     let failure = first_failure(job)?;
     let reason = failure.describe();
-    if job.is_preemptible() && failure.is_interruption() && job.runs.number < MAX_FREE_RUNS {
+    if job.is_preemptible() && failure.is_interruption() && job.runs.number < MAX_REQUEUED_RUNS {
         return Some(requeue(job, first_line(&reason).to_owned()));
     }
     if job.has_restarts_left() {

@@ -15,11 +15,18 @@ pub(super) struct Backfill {
     is_needed: bool,
     /// The placement constraints whose first waiting job is known.
     constraints: BTreeSet<usize>,
-    /// The constraints, worker counts and slots per worker that were checked. A long queue has few.
-    checked_shapes: BTreeSet<(usize, u32, u32)>,
+    /// Each shape needs one forecast, however long the queue is.
+    checked_shapes: BTreeSet<Shape>,
     /// For each pool that a job waits for, when it could start; `u64::MAX` if that is unknown.
     deadlines_unix_ms: BTreeMap<usize, u64>,
     now_unix_ms: u64,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Shape {
+    constraint: usize,
+    workers: u32,
+    slots_per_worker: u32,
 }
 
 impl Backfill {
@@ -46,7 +53,11 @@ impl Backfill {
         if !self.is_needed || self.constraints.contains(&waiting.constraint) {
             return;
         }
-        let shape = (waiting.constraint, waiting.needed, waiting.slots_per_worker);
+        let shape = Shape {
+            constraint: waiting.constraint,
+            workers: waiting.needed,
+            slots_per_worker: waiting.slots_per_worker,
+        };
         if !self.checked_shapes.insert(shape) {
             return;
         }

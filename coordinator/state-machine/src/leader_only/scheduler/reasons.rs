@@ -151,7 +151,7 @@ impl fmt::Display for WaitReason {
                 largest,
             } => write!(
                 f,
-                "waits for slots for {}: each takes {slots_per_worker} free slots of one node, and the largest node has {largest} in all",
+                "waits for slots for {}: each takes {slots_per_worker} free slots of one node (training.gpus_per_worker or command.slots), and the largest node has {largest} in all",
                 pluralize(*workers, "worker")
             ),
             Self::SlotCap { slots, cap } => write!(
