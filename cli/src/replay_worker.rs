@@ -17,7 +17,6 @@ use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability_note;
 use convoy_common::spec::{JobSpec, Reproducibility};
-use convoy_process::python::{find_python, python_worker_command};
 use convoy_process::{PARENT_PID_FLAG, job_environment};
 use convoy_proto::v1;
 use convoy_replay::inspection::SampleDescription;
@@ -110,7 +109,7 @@ impl ReplayWorker {
         let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
         let was_on_gpu = ledger.numerics.as_ref().is_some_and(|class| class.on_gpu());
         let on_gpu = was_on_gpu && !flags.cpu && has_gpu();
-        let mut command = worker_command(&spec, flags, &inputs, folder.path(), on_gpu)?;
+        let mut command = worker_command(&spec, &inputs, folder.path(), on_gpu)?;
         command.args(["--job", job.id.as_str()]);
         let mut process = WorkerProcess::spawn(command)?;
         let Reply::Loaded(loaded) = process.receive()? else {
@@ -131,7 +130,7 @@ impl ReplayWorker {
 
     /// Otherwise a script is taken from its folder as it is now.
     pub(crate) fn has_pinned_code(&self) -> bool {
-        self.inputs.has_pinned_code
+        self.inputs.pinned_code.is_some()
     }
 
     /// Describes these samples of the training split.
@@ -279,7 +278,6 @@ fn write_state(checkpoint: &Checkpoint, file: &Path) -> anyhow::Result<()> {
 /// Writes the spec into `folder`. The worker gets the environment that an agent would give it.
 fn worker_command(
     spec: &JobSpec,
-    flags: &ReplayFlags,
     inputs: &LocalInputs,
     folder: &Path,
     on_gpu: bool,
@@ -287,10 +285,18 @@ fn worker_command(
     let (spec_file, json) = (folder.join("spec.json"), spec.to_json()?);
     // The spec may have secrets in `[env]`.
     convoy_files::replace_private(&spec_file, |file| file.write_all(json.as_bytes()))?;
-    let mut command = match &inputs.script_folder {
-        None => WorkerProgram::find_with_libtorch()?.command(),
-        Some(script_folder) => {
-            let mut command = python_worker_command(&find_python(flags.python.as_deref())?)?;
+    let mut command = match inputs.script_folder.as_ref().zip(inputs.python.as_ref()) {
+        None => {
+            let mut command = WorkerProgram::find_with_libtorch()?.command();
+            command.envs(job_environment(
+                &spec.env,
+                spec.training.threads_per_worker,
+                on_gpu,
+            ));
+            command
+        }
+        Some((script_folder, python)) => {
+            let mut command = python.worker_command(spec, on_gpu)?;
             // What the script writes must not replace the job's own results.
             let output = folder.join("output");
             convoy_files::ensure_folder(&output)?;
@@ -301,8 +307,6 @@ fn worker_command(
             command
         }
     };
-    let threads = spec.training.threads_per_worker;
-    command.envs(job_environment(&spec.env, threads, on_gpu));
     command.envs(inputs.environment.iter().cloned());
     command.args(["replay", "--spec-file"]).arg(spec_file);
     command.args(on_gpu.then_some("--gpu"));

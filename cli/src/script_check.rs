@@ -6,11 +6,10 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, ensure};
 use convoy_cli::formatting::{count, grouped, printable, printable_lines, size};
 use convoy_cli::inputs::{TemporaryCode, code_files};
+use convoy_cli::packages::LocalPython;
 use convoy_common::script::ScriptReport;
 use convoy_common::spec::JobSpec;
 use convoy_output::{eprint_line, print_line};
-use convoy_process::job_environment;
-use convoy_process::python::{find_python, python_worker_command};
 use convoy_session::OUTPUT_VARIABLE;
 
 /// Checks the size of the code and then the script, and prints its notes and warnings. The paths of
@@ -39,19 +38,17 @@ pub(crate) fn check_or_choose(
     let code = code_files(spec)?;
     code.notes().iter().for_each(eprint_line);
     let (files, bytes) = code.totals();
-    let python = find_python(python)?;
+    let python = LocalPython::prepare(spec, python, None)?;
     eprint_line(format_args!(
         "checking {name} ({} of code, {}) with {}: a data shard is computed twice, and again in a fresh process",
         count(files, "file"),
         size(bytes),
-        python.display()
+        python.name()
     ));
-    let mut command = python_worker_command(&python)?;
     let uses_gpu = on_gpus && has_gpu();
-    let threads = spec.training.threads_per_worker;
+    let mut command = python.worker_command(spec, uses_gpu)?;
     command.arg("check");
     command.args(keys.iter().map(|key| format!("--choose={key}")));
-    command.envs(job_environment(&spec.env, threads, uses_gpu));
     let mut staged_spec = spec.clone();
     let copy = TemporaryCode::stage(&code, &mut staged_spec, &mut command)?;
     let spec = &staged_spec;

@@ -56,8 +56,16 @@ pub const MEMBER_VARIABLES: [&str; 28] = [
 
 /// The beginnings of further variables for a script, which always runs in a sandbox. The agent
 /// reads none of them.
-pub const SCRIPT_PREFIXES: [&str; 6] =
-    ["JOB_", "COMET_", "MLFLOW_", "PYTORCH_", "TORCH_", "WANDB_"];
+pub const SCRIPT_PREFIXES: [&str; 8] = [
+    "JOB_",
+    "COMET_",
+    "MLFLOW_",
+    "PYTORCH_",
+    "SETUPTOOLS_SCM_",
+    "TORCH_",
+    "UV_",
+    "WANDB_",
+];
 
 /// Further variables for a script, which tell Hugging Face's libraries where their cache is. The
 /// agent reads them too if it downloads an input, so a spec with such an input may not have them.

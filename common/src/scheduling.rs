@@ -17,6 +17,18 @@ pub const SANDBOX_LABEL: (&str, &str) = ("convoy/sandbox", "yes");
 /// The label of a node whose machine may vanish with its disk at any time, and its value.
 pub const EPHEMERAL_LABEL: (&str, &str) = ("convoy/ephemeral", "yes");
 
+/// Begins the label that a node has for each of its named Python environments.
+pub const ENVIRONMENT_LABEL_PREFIX: &str = "convoy/environment/";
+
+/// The label of the nodes that have the Python environment `name`, and its value.
+#[must_use]
+pub fn environment_label(name: &str) -> (String, String) {
+    (
+        format!("{ENVIRONMENT_LABEL_PREFIX}{name}"),
+        "yes".to_owned(),
+    )
+}
+
 /// A job can preempt (shrink or pause) jobs of lower priority.
 #[derive(
     Clone,

@@ -5,6 +5,7 @@
 
 mod augment;
 mod benchmark;
+mod checkpoints;
 mod checks;
 mod command;
 mod data;
@@ -16,6 +17,7 @@ mod logging;
 mod message;
 mod model;
 mod optimizer;
+mod packages;
 mod parse;
 mod pixels;
 mod python;
@@ -35,15 +37,16 @@ use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::document::{self, file_path};
+use crate::document;
 use crate::inputs::{InputKind, Pins};
-use crate::limits::{MAX_DATA_SHARDS, MAX_KEPT_CHECKPOINTS, MAX_SPARES};
+use crate::limits::{MAX_DATA_SHARDS, MAX_SPARES};
 use crate::partition::MIN_SHARD_SAMPLES;
 use crate::sample_plan::Batching;
 
 pub use crate::document::{DocumentErrors as SpecErrors, Problem, SourceLocation};
 pub use augment::{AugmentPreset, AugmentSpec};
 pub use benchmark::{AllreduceBenchmark, AllreduceReport, MAX_ALLREDUCE_BYTES};
+pub use checkpoints::CheckpointSpec;
 pub use checks::ChecksSpec;
 pub use command::{CommandSpec, PORTING_HINT};
 pub use data::{DataFiles, DataFormat, DataSpec, IdxPaths};
@@ -60,6 +63,7 @@ pub use model::{
     Stem, TaskName, is_sha256,
 };
 pub use optimizer::{OptimizerName, OptimizerSpec};
+pub use packages::{PackagesSpec, is_python_version};
 pub use pixels::{Colour, MAX_CHANNELS, MasksSpec, PixelsSpec};
 pub use python::{PythonSpec, ScriptForm};
 pub use ring::RingSpec;
@@ -95,10 +99,14 @@ pub struct JobSpec {
     #[garde(dive)]
     pub python: Option<PythonSpec>,
     /// [Any program](../how-to/run-any-command.md). Its spec has only `name`, this table, and
-    /// optionally `[env]` and `checkpoints.folder`.
+    /// optionally `[packages]`, `[env]` and `checkpoints.folder`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(dive)]
     pub command: Option<CommandSpec>,
+    /// [The Python packages](../how-to/bring-your-packages.md) of a script or command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(dive)]
+    pub packages: Option<PackagesSpec>,
     /// The network to train.
     #[serde(default, skip_serializing_if = "is_default")]
     #[garde(dive)]
@@ -217,54 +225,6 @@ impl Default for ElasticSpec {
             same_hardware: false,
         }
     }
-}
-
-/// Where and when checkpoints are written, and which are kept. A final checkpoint is always written
-/// and kept.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
-#[serde(deny_unknown_fields)]
-pub struct CheckpointSpec {
-    /// Folder for checkpoints. Each job creates its own subfolder. An `s3://` or `gs://` address
-    /// here sets `bucket`, with the folder `checkpoints`.
-    #[schemars(length(min = 1))]
-    #[garde(custom(file_path))]
-    pub folder: PathBuf,
-    /// `s3://` or `gs://` address to which checkpoints are uploaded from `folder`. Default: none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[garde(inner(custom(crate::bucket::bucket_address)))]
-    pub bucket: Option<String>,
-    /// Epochs between two checkpoints.
-    #[serde(default = "training::one")]
-    #[garde(range(min = 1, max = 1_000_000))]
-    pub every_epochs: u32,
-    /// Steps between additional mid-epoch checkpoints, counted from the start of the job. Default:
-    /// none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[garde(range(min = 1, max = 1_000_000_000))]
-    pub every_steps: Option<u32>,
-    /// The most minutes between two checkpoints, such as 10 or 0.5. It changes no result. Default:
-    /// none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[garde(range(min = 0.001, max = 100_000.0))]
-    pub every_minutes: Option<f64>,
-    /// Number of latest checkpoints to keep. If one is corrupt, the job falls back to the previous
-    /// one.
-    #[serde(default = "keep_last")]
-    #[garde(range(min = 1, max = MAX_KEPT_CHECKPOINTS))]
-    pub keep_last: u32,
-    /// Also keep a checkpoint every this many epochs; a multiple of `every_epochs`. Default: none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[garde(range(min = 1, max = 1_000_000))]
-    pub keep_every: Option<u32>,
-    /// Also keep this many best checkpoints, ranked by `training.best_by`. Default: none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[garde(range(min = 1, max = MAX_KEPT_CHECKPOINTS))]
-    pub keep_best: Option<u32>,
-}
-
-/// By default, keep the latest checkpoint and two fallbacks.
-fn keep_last() -> u32 {
-    3
 }
 
 /// The JSON schema (draft 2020-12) of a job spec.

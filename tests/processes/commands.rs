@@ -1,6 +1,7 @@
 //! Tests of jobs without steps, on a cluster whose hosts have their own networks and folders.
 
 mod lab;
+mod packages;
 mod torchrun;
 
 use convoy_common::command::LOST_NODE_TIMEOUT;

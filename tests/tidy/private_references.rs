@@ -6,10 +6,11 @@ use crate::tree::{File, Finding};
 const LOCAL_FOLDERS: [&str; 5] = ["Users", "builds", "home", "root", "work"];
 
 /// The public hosts that files may mention.
-const PUBLIC_HOSTS: [&str; 22] = [
+const PUBLIC_HOSTS: [&str; 24] = [
     "arxiv.org",
     "crates.io",
     "docs.nvidia.com",
+    "docs.astral.sh",
     "docs.rs",
     "doc.rust-lang.org",
     "download.pytorch.org",
@@ -21,6 +22,7 @@ const PUBLIC_HOSTS: [&str; 22] = [
     "json-schema.org",
     "localhost",
     "opencollective.com",
+    "peps.python.org",
     "pytorch.org",
     "raw.githubusercontent.com",
     "rustup.rs",

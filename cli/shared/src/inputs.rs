@@ -3,6 +3,7 @@
 
 mod code;
 mod comparison;
+mod environments;
 mod hub;
 mod nodes;
 mod operators;
@@ -26,9 +27,9 @@ use convoy_proto::v1;
 use crate::display::TransferBar;
 use crate::formatting::{count, printable, size};
 use crate::spec_file::{declared_task, pin_network, uses_batch_statistics};
-use code::copy_code;
 use nodes::UploadNodes;
 
+pub(crate) use code::copy_code;
 pub use code::{TemporaryCode, code_files};
 
 /// How long a node may take to search its disks.
@@ -88,6 +89,9 @@ impl InputUploader<'_> {
         let uses_batch_statistics = uses_batch_statistics(&spec.model, opened.as_ref());
         let needs_sandbox = operators::need_sandbox(self.caller, opened.as_ref()).await?;
         let task = declared_task(&spec.model, opened.as_ref());
+        if let Some(name) = spec.environment_name() {
+            self.warn_if_unknown(name).await?;
+        }
         // A fork already has its parent's code.
         let has_new_code = spec.has_code() && !spec.inputs.contains_key(&InputKind::Network);
         let code = has_new_code

@@ -18,6 +18,7 @@ pub mod host;
 pub mod inputs;
 mod interrupt;
 pub mod not_finite;
+pub mod packages;
 pub mod profile;
 pub mod queue;
 pub mod result_file;

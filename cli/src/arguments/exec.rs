@@ -34,6 +34,19 @@ pub(crate) struct CommandFlags {
     /// Set a variable for the command. A name alone passes your own value. May be repeated.
     #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable)]
     pub(crate) env: Vec<(String, String)>,
+    /// Run it with the packages in this file: a uv.lock, requirements.txt, pyproject.toml or
+    /// pylock.toml, or a script with inline metadata. Default: those of the node's Python.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) packages: Option<PathBuf>,
+    /// The Python for --packages, such as 3.12. Default: that of .python-version, or else yours.
+    #[arg(long, value_name = "VERSION", requires = "packages")]
+    pub(crate) python_version: Option<String>,
+    /// Optional dependencies of the project in --packages. May be repeated.
+    #[arg(long, value_name = "NAME", requires = "packages")]
+    pub(crate) extra: Vec<String>,
+    /// Run it in this Python environment, which an admin has installed on the nodes.
+    #[arg(long, value_name = "NAME", conflicts_with = "packages")]
+    pub(crate) environment: Option<String>,
     /// How often all processes are started again after one has failed.
     #[arg(long, alias = "max_restarts", value_name = "N", default_value_t = 0)]
     pub(crate) max_restarts: u32,

@@ -74,6 +74,7 @@ async fn run_in_allocation(
         specs_from: specs_from.as_deref().unwrap_or(folder.path()),
         input_dir: None,
         python: None,
+        environment: None,
         logs: folder.path().to_owned(),
         replicas: ReplicaFolders::new(folder.path().join("coordinator")),
     };

@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use convoy_cli::arguments::job_id;
 use convoy_cli::failure::{EXIT_FAILURE, UsageError};
-use convoy_cli::formatting::printable;
+use convoy_cli::formatting::{printable, printable_lines};
 use convoy_cli::inputs::InputUploader;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_client::JobsClient;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
-use convoy_common::spec::{CommandSpec, JobSpec};
+use convoy_common::spec::{CommandSpec, JobSpec, PackagesSpec};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
@@ -63,12 +63,19 @@ pub(super) async fn run_command(
     let json = serde_json::json!({"name": name, "command": command});
     let mut spec: JobSpec = serde_json::from_value(json)?;
     spec.env.extend(flags.env.iter().cloned());
+    let packages = PackagesSpec {
+        file: flags.packages.clone(),
+        python_version: flags.python_version.clone(),
+        extras: flags.extra.clone(),
+        environment: flags.environment.clone(),
+    };
+    spec.packages = (packages != PackagesSpec::default()).then_some(packages);
     if let Some(folder) = &flags.files_in {
         let hint = "--files-in needs an absolute path, as the nodes see it";
         ensure!(folder.is_absolute(), UsageError(hint.to_owned()));
         spec.checkpoints.folder.clone_from(folder);
     }
-    spec.check()?;
+    spec.check_from("the command line")?;
     let submission = CommandSubmission {
         spec,
         folder: &std::env::current_dir().context("cannot find the current folder")?,
@@ -171,8 +178,12 @@ fn report_end(view: &v1::JobView) -> ExitCode {
         ));
         return ExitCode::SUCCESS;
     }
-    // The further lines are output that was just shown.
-    let cause = printable(view.reason.lines().next().unwrap_or_default());
+    let cause = if view.workers.iter().all(|worker| worker.pid != 0) {
+        // The further lines are output that was just shown.
+        printable(view.reason.lines().next().unwrap_or_default())
+    } else {
+        printable_lines(&view.reason)
+    };
     eprint_line(format_args!("error: job {id}: {cause}"));
     let code = view.command.and_then(|command| command.exit_code);
     code.and_then(|code| u8::try_from(code).ok())

@@ -4,6 +4,8 @@
 mod chosen_keys;
 mod data_keys;
 mod network;
+mod packages;
+mod parameters;
 mod recipe;
 mod script;
 mod streaming;

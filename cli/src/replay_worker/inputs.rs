@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use convoy_cleanup::names::INPUTS_FOLDER;
 use convoy_cli::display::TransferBar;
 use convoy_cli::formatting::one_line;
+use convoy_cli::packages::LocalPython;
 use convoy_client::AccountsClient;
 use convoy_client::inputs::RemoteStore;
 use convoy_common::inputs::{Digest, InputKind, InputSource};
@@ -33,7 +34,9 @@ pub(super) struct LocalInputs {
     pub(super) script_folder: Option<PathBuf>,
     /// A phrase for each input that is not known to be what the job pinned.
     pub(super) unpinned: Vec<String>,
-    pub(super) has_pinned_code: bool,
+    pub(super) pinned_code: Option<Arc<PinnedFiles>>,
+    /// Present if the job has a script.
+    pub(super) python: Option<LocalPython>,
     cache: Option<BlockServer>,
     claims: Vec<Arc<Claim>>,
     parent_state: Option<TempDir>,
@@ -93,7 +96,21 @@ impl LocalInputs {
             let staged = stager.stage(kind, spec).await;
             staged.with_context(|| format!("the {noun} of job {id} can't be used"))?;
         }
-        Ok(stager.staged)
+        let mut staged = stager.staged;
+        drop(bar);
+        if spec.packages_file().is_some() && staged.pinned_code.is_none() {
+            staged
+                .unpinned
+                .push("the packages may have other versions than the job pinned".to_owned());
+        }
+        if spec.python.is_some() {
+            staged.python = Some(LocalPython::prepare(
+                spec,
+                flags.python.as_deref(),
+                staged.pinned_code.as_ref(),
+            )?);
+        }
+        Ok(staged)
     }
 }
 
@@ -239,7 +256,7 @@ impl Stager<'_> {
                 let present = Some(original.clone()).filter(|folder| folder.is_dir());
                 let copy = claim.stage_code(&files, present.as_deref(), self.progress)?;
                 copy.apply(python);
-                self.staged.has_pinned_code = true;
+                self.staged.pinned_code = Some(Arc::clone(&files));
                 self.staged.environment.extend(copy.environment(&original));
                 self.staged.script_folder = present.or(Some(copy.folder));
             }

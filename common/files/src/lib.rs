@@ -10,6 +10,7 @@
 
 mod error;
 mod folder;
+pub mod folder_tree;
 mod hashed;
 mod lru;
 mod pending;

@@ -4,6 +4,8 @@
 //! In its [`FileList`], names are relative to that folder, and the base is the folder itself. A
 //! script in a subfolder is the only root, since nodes may resolve the spec's paths differently.
 
+mod digest;
+mod location;
 mod rules;
 mod secrets;
 mod staging;
@@ -16,21 +18,20 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::{JobSpec, PythonSpec, WeightsSource};
+use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_common::units::{short_list, size};
 use convoy_files::FileError;
 
-use crate::stamps::regular_file_metadata;
 use crate::{
     Claim, ContentId, Digest, EntryKind, FileList, InputError, ListOrigin, ObjectWriter, Progress,
     Root, Store, digest_of, entry_name,
 };
 use rules::{IgnoreRules, RuleSet, Verdict};
 use secrets::SecretSearch;
-pub use staging::StagedCode;
+pub use staging::{StagedCode, write_code_file};
 
 /// The code is held in memory while it is pinned, and each node makes a copy of each version.
-const MAX_CODE_BYTES: u64 = 200_000_000;
+pub const MAX_CODE_BYTES: u64 = 200_000_000;
 /// Files and folders: more than large repositories have, and few enough to refuse a data set at
 /// once.
 const MAX_CODE_ENTRIES: usize = 10_000;
@@ -51,6 +52,10 @@ pub struct CodeFiles {
     secrets: BTreeSet<PathBuf>,
     /// Python files with a secret of the job. They stay, as the job can't run without them.
     exposed: BTreeSet<PathBuf>,
+    /// Files that are pinned with the code, and do not come from its folder.
+    generated: BTreeMap<PathBuf, Vec<u8>>,
+    /// The spec's `packages.file`.
+    packages_file: Option<PathBuf>,
 }
 
 impl CodeFiles {
@@ -84,7 +89,7 @@ impl CodeFiles {
     }
 
     fn list(spec: &JobSpec, excluded: &[&Path], rule_set: RuleSet) -> Result<Self, InputError> {
-        let (folder, script) = locate_code(spec)?;
+        let (folder, script) = location::locate_code(spec)?;
         let mut entries = BTreeMap::new();
         let mut name = PathBuf::new();
         if let Some(script) = script {
@@ -98,6 +103,8 @@ impl CodeFiles {
             requested: BTreeSet::new(),
             secrets: BTreeSet::new(),
             exposed: BTreeSet::new(),
+            generated: BTreeMap::new(),
+            packages_file: spec.packages_file().cloned(),
         };
         let mut others = spec.data_locations();
         others.extend(excluded.iter().map(PathBuf::from));
@@ -122,6 +129,24 @@ impl CodeFiles {
             code.leave_out_secrets(&SecretSearch::new(spec), &name);
         }
         Ok(code)
+    }
+
+    /// Has no links in its path.
+    #[must_use]
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// Whether the code has this file or folder. An empty name stands for its own folder.
+    #[must_use]
+    pub fn contains(&self, name: &Path) -> bool {
+        name.as_os_str().is_empty() || self.entries.contains_key(name)
+    }
+
+    /// Replaces any file of that name.
+    pub fn add_generated(&mut self, name: &str, content: Vec<u8>) {
+        self.entries.insert(name.into(), Some(content.len() as u64));
+        self.generated.insert(name.into(), content);
     }
 
     /// Lines for the user about the files with secrets.
@@ -154,26 +179,6 @@ impl CodeFiles {
         (count, lengths.fold(0, u64::saturating_add))
     }
 
-    /// A hash of the names and contents of the Python and YAML files, wherever the folder lies.
-    ///
-    /// # Errors
-    /// If one can't be read.
-    pub fn modules_digest(&self) -> Result<Digest, InputError> {
-        let mut digests = Vec::new();
-        let is_yaml = |name: &Path| {
-            name.extension()
-                .is_some_and(|ending| ending == "yaml" || ending == "yml")
-        };
-        for name in self
-            .file_names()
-            .filter(|name| is_module(name) || is_yaml(name))
-        {
-            let bytes = read_if_present(&self.folder.join(name))?.unwrap_or_default();
-            digests.extend([digest_of(&entry_name(name)).0, digest_of(&bytes).0]);
-        }
-        Ok(digest_of(digests.as_flattened()))
-    }
-
     /// Copies the files into `store`. Each is read only once, so that one that is being written,
     /// such as a log, does no harm.
     ///
@@ -192,7 +197,11 @@ impl CodeFiles {
         let mut entries = BTreeMap::new();
         let mut objects = BTreeMap::new();
         for name in self.file_names() {
-            let Some(bytes) = read_if_present(&self.folder.join(name))? else {
+            let bytes = match self.generated.get(name) {
+                Some(bytes) => Some(bytes.clone()),
+                None => read_if_present(&self.folder.join(name))?,
+            };
+            let Some(bytes) = bytes else {
                 continue;
             };
             let content = ContentId {
@@ -327,24 +336,8 @@ impl LoadedCode {
     }
 }
 
-/// The path of the script below `folder`, which has no links.
-fn script_name(python: &PythonSpec, folder: &Path) -> Result<PathBuf, InputError> {
-    let own_folder = real_path(&python.script.with_file_name("."))?;
-    let Ok(subfolder) = own_folder.strip_prefix(folder) else {
-        return Err(InputError::ScriptOutsideProject {
-            script_folder: own_folder,
-            project: folder.to_owned(),
-        });
-    };
-    Ok(subfolder.join(python.script.file_name().unwrap_or_default()))
-}
-
 fn is_module(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "py")
-}
-
-fn real_path(folder: &Path) -> Result<PathBuf, FileError> {
-    fs::canonicalize(folder).map_err(|source| FileError::new("find folder", folder, source))
 }
 
 /// `None` for a file that was deleted since it was listed, as an editor's temporary file may be.
@@ -355,27 +348,4 @@ fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(FileError::new("read", path, error)),
     }
-}
-
-struct Script {
-    /// Relative to the code's folder.
-    name: PathBuf,
-    bytes: u64,
-}
-
-/// The folder of a job's code, and its script unless the job is a command.
-fn locate_code(spec: &JobSpec) -> Result<(PathBuf, Option<Script>), InputError> {
-    if let Some(command) = &spec.command {
-        return Ok((real_path(&command.folder.join("."))?, None));
-    }
-    let no_script = InputError::Malformed("the spec names no script");
-    let python = spec.python.as_ref().ok_or(no_script)?;
-    let metadata = regular_file_metadata(&python.script);
-    let metadata = metadata.map_err(|source| FileError::new("read", &python.script, source))?;
-    let folder = real_path(&python.code_folder().join("."))?;
-    let script = Script {
-        name: script_name(python, &folder)?,
-        bytes: metadata.len(),
-    };
-    Ok((folder, Some(script)))
 }

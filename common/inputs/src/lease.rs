@@ -81,11 +81,16 @@ impl Lease {
             _renewal: sender,
         })
     }
+
+    /// False once another process has taken it over.
+    pub(crate) fn is_held(&self) -> bool {
+        fs::read_to_string(&self.path).is_ok_and(|text| text.is_empty() || text == self.holder)
+    }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        if fs::read_to_string(&self.path).is_ok_and(|text| text.is_empty() || text == self.holder) {
+        if self.is_held() {
             let _ = fs::remove_file(&self.path);
         }
     }

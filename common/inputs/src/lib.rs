@@ -25,7 +25,7 @@ mod writer;
 
 pub use batches::{BATCH_BYTES, Batch, MissingFiles, Span};
 pub use bundle::BundleReader;
-pub use code::{CodeFiles, StagedCode};
+pub use code::{CodeFiles, MAX_CODE_BYTES, StagedCode, write_code_file};
 pub use convoy_common::inputs::Digest;
 pub use error::InputError;
 pub use lease::Lease;
@@ -35,7 +35,7 @@ pub use list::{
 pub use pinned::{FileMismatches, PinnedFiles, STORE_VARIABLE};
 pub use progress::{Progress, StagingStatus};
 pub use stamps::{Stamp, Stamps, parallel_map};
-pub use store::{Claim, Store};
+pub use store::{Claim, FolderBuild, Store};
 pub use writer::{ObjectWriter, PartialObject};
 
 /// The digest of `bytes`.

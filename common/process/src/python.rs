@@ -56,6 +56,17 @@ pub fn find_python(explicit: Option<&Path>) -> Result<PathBuf, PythonNotFound> {
     found.ok_or_else(|| PythonNotFound { name: name.into() })
 }
 
+/// The absolute path of the program `name`, which is looked up in `first_folders` and then on
+/// `PATH` unless it is a path itself.
+#[must_use]
+pub fn find_tool(name: &Path, first_folders: &[PathBuf]) -> Option<PathBuf> {
+    let first = env::join_paths(first_folders)
+        .ok()
+        .filter(|path| !path.is_empty());
+    let mut search_paths = first.into_iter().chain(env::var_os("PATH"));
+    search_paths.find_map(|search_path| locate(name, &search_path))
+}
+
 fn locate(name: &Path, search_path: &OsStr) -> Option<PathBuf> {
     let mut candidates = match name.components().count() {
         1 => Vec::from_iter(env::split_paths(search_path).map(|folder| folder.join(name))),

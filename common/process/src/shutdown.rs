@@ -2,7 +2,7 @@
 //!
 //! Slurm at a time limit, and systemd by default, send SIGTERM to a parent and its children at
 //! once. The parent should stop its children gracefully, after they have saved their state. So
-//! while its parent is alive, a child ignores signals from other senders.
+//! while its parent is alive, a worker ignores signals from other senders.
 
 use std::fmt;
 use std::io;

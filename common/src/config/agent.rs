@@ -15,7 +15,7 @@ use crate::document::{self, Document, Finding, file_path};
 use crate::ids::NodeId;
 use crate::limits::{MAX_COORDINATORS, MAX_SLOTS};
 use crate::listen::ListenPolicy;
-use crate::scheduling::EPHEMERAL_LABEL;
+use crate::scheduling::{EPHEMERAL_LABEL, environment_label};
 
 /// Upper bound for timeouts; a longer one is probably a mistake.
 const HOUR_MS: u64 = 3_600_000;
@@ -140,6 +140,11 @@ pub struct AgentConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     pub python: Option<PathBuf>,
+    /// Further Pythons or virtual environments, by the names with which jobs choose them. Default:
+    /// none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[garde(custom(rules::environments))]
+    pub environments: BTreeMap<String, PathBuf>,
     /// Memory limit per worker in MiB, excluding mapped files. A worker that exceeds it is
     /// terminated. Default: its slots' share with `--delegated-cgroup`, otherwise none.
     #[serde(default)]
@@ -276,6 +281,7 @@ impl AgentConfig {
     #[must_use]
     pub fn all_labels(&self) -> BTreeMap<String, String> {
         let mut labels = self.labels.clone();
+        labels.extend(self.environments.keys().map(|name| environment_label(name)));
         if self.ephemeral || self.spot.is_some() {
             let (name, value) = EPHEMERAL_LABEL;
             labels.insert(name.to_owned(), value.to_owned());

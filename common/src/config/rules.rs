@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::{ClientConfig, CoordinatorConfig, TimingsConfig};
 use crate::address::CoordinatorAddress;
@@ -194,6 +194,19 @@ pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// garde validator for the named Python environments of a node.
+pub(super) fn environments(pythons: &BTreeMap<String, PathBuf>, (): &()) -> garde::Result {
+    for (name, python) in pythons {
+        cluster_name(name, &())?;
+        if !python.is_absolute() {
+            return Err(garde::Error::new(format!(
+                "the path of {name} must be absolute"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// garde validator for the name of a cluster or a webhook.

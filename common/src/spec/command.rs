@@ -14,7 +14,7 @@ use crate::document::file_path;
 use crate::limits::MAX_SLOTS;
 
 /// Ends the message of everything that a command can't do.
-pub const PORTING_HINT: &str = "to get that, port its script: see docs/how-to/port-a-ddp-script.md";
+pub const PORTING_HINT: &str = "to port its script to Convoy, see docs/how-to/port-a-ddp-script.md";
 
 /// Both are far above what real command lines have.
 const MAX_ROLE_BYTES: usize = 200;

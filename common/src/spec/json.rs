@@ -85,7 +85,15 @@ impl JobSpec {
     /// # Errors
     /// All problems, without source locations.
     pub fn check(&self) -> Result<(), SpecErrors> {
-        document::check(self, ORIGIN)
+        self.check_from(ORIGIN)
+    }
+
+    /// Like [`Self::check`]. Messages name `origin` as the source of the spec.
+    ///
+    /// # Errors
+    /// All problems, without source locations.
+    pub fn check_from(&self, origin: &str) -> Result<(), SpecErrors> {
+        document::check(self, origin)
     }
 }
 

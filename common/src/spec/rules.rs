@@ -3,6 +3,7 @@
 pub(super) mod command;
 mod images;
 mod optimizer;
+mod packages;
 mod pixels;
 pub(super) mod python;
 mod schedule;
@@ -34,6 +35,7 @@ pub(super) fn check_rules(spec: &JobSpec) -> Vec<Finding> {
         Some(command) => command::check(spec, command),
         None => check_training_job(spec),
     };
+    findings.extend(packages::check(spec));
     for (name, value) in &spec.env {
         findings.extend(check_env_variable(name, value));
     }

@@ -6,7 +6,7 @@ use convoy_common::accounts::Role;
 use convoy_common::confinement::check_member_spec;
 use convoy_common::ids::{JobId, UserName};
 use convoy_common::redaction::masked_spec;
-use convoy_common::scheduling::JobRequest;
+use convoy_common::scheduling::{ENVIRONMENT_LABEL_PREFIX, JobRequest, environment_label};
 use convoy_common::spec::{JobSpec, SpecErrors};
 use convoy_state_machine::command::Origin;
 use convoy_state_machine::spec::StoredSpec;
@@ -76,7 +76,7 @@ pub(super) fn origin(caller: &Principal, client_id: String, sequence: u64) -> Op
 }
 
 /// Rejects an invalid spec. For non-admins, also rejects up front what the agents would reject
-/// later, and makes the `request` of a script or command require a sandbox.
+/// later. Adds the labels that a script or command needs to its `request`.
 pub(super) fn validate_spec(
     caller: &Principal,
     spec: Result<JobSpec, SpecErrors>,
@@ -89,6 +89,12 @@ pub(super) fn validate_spec(
         if spec.has_code() {
             request.require_sandbox();
         }
+    }
+    if let Some(name) = spec.environment_name() {
+        // A fork's request still has the label of its parent's environment.
+        let labels = &mut request.required_labels;
+        labels.retain(|label, _| !label.starts_with(ENVIRONMENT_LABEL_PREFIX));
+        labels.extend([environment_label(name)]);
     }
     StoredSpec::new(&spec).map_err(invalid)
 }

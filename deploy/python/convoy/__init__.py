@@ -47,17 +47,19 @@ def execute(
     command: Sequence[str],
     *,
     slots: int = 1,
+    packages: str | None = None,
     time_limit: str | None = None,
     cluster: str | None = None,
     options: Sequence[str] = (),
 ) -> Job:
     """Submits any command, which runs in a copy of the current folder.
 
-    `time_limit` is a text such as "2h". `options` are more flags of `convoy exec`.
+    `packages` is a file such as "uv.lock", and `time_limit` a text such as "2h". `options` are more
+    flags of `convoy exec`.
     """
     if isinstance(command, str):
         raise TypeError('give the command as a list, such as ["python", "evaluate.py"]')
-    named = flags(slots=slots, time_limit=time_limit, detach=True)
+    named = flags(slots=slots, packages=packages, time_limit=time_limit, detach=True)
     options = checked(options, *_CLUSTER_FLAGS)
     printed = output(["exec", *cluster_flags(cluster), *named, *options, "--", *command])
     return Job(printed.partition("\n")[0], cluster)

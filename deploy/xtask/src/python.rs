@@ -159,6 +159,14 @@ pub(crate) const SCHEMATHESIS: Packages = Packages {
     check_script: "import schemathesis.cli",
 };
 
+/// Installs the packages of jobs, in tests and in the images.
+pub(crate) const UV: Packages = Packages {
+    name: "uv",
+    description: "uv, which installs the packages of jobs, into .tools; 40 MB",
+    requirements: &["uv==0.14.0"],
+    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/uv-0.14.0.dist-info')",
+};
+
 /// Writes wheels, with the hashes of their files.
 pub(crate) const WHEEL: Packages = Packages {
     name: "wheel",
@@ -244,4 +252,9 @@ pub(crate) fn enable_torchvision(workspace: &Workspace, command: &mut Command) {
     command
         .env("CONVOY_PYTHON", "python3")
         .env("PYTHONPATH", TORCHVISION.folder(workspace));
+}
+
+/// The program of [`UV`].
+pub(crate) fn uv_program(workspace: &Workspace) -> PathBuf {
+    UV.folder(workspace).join("bin/uv")
 }

@@ -23,6 +23,7 @@ mod loss_files;
 pub mod mutation;
 mod networks;
 mod output_files;
+mod packages;
 #[expect(dead_code, reason = "the seeds name their codecs")]
 #[path = "../../../cli/datasets/src/tests/layouts/parquet_writer.rs"]
 mod parquet_writer;
@@ -105,7 +106,7 @@ const fn new_target(
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 49] = [
+pub const TARGETS: [Target; 50] = [
     new_target(
         "backup",
         "an operator's file; a state that is read can be recovered, and then has one form",
@@ -399,5 +400,11 @@ pub const TARGETS: [Target; 49] = [
         "the path or content of a script's file; the name of an image is short and printable",
         output_files::fuzz_output_file,
         output_files::output_file_seeds,
+    ),
+    new_target(
+        "package-lock",
+        "the lock file among a job's code; what is accepted can be written for uv",
+        packages::fuzz_lock,
+        packages::lock_seeds,
     ),
 ];

@@ -9,7 +9,7 @@ pub(super) use harness::User;
 use harness::{Team, binary, eventually, files_below, report_unsupported};
 use serde_json::Value;
 
-const LOGIN_HOST: u8 = 1;
+pub(super) const LOGIN_HOST: u8 = 1;
 pub(super) const NODE_HOSTS: [u8; 2] = [2, 3];
 
 pub(super) struct Lab {

@@ -62,6 +62,9 @@ pub(crate) struct Arguments {
     /// CONVOY_PYTHON, or python3.
     #[arg(long)]
     python: Option<PathBuf>,
+    /// Offer --python as the environment of this name.
+    #[arg(long, hide = true, requires = "python")]
+    environment: Option<String>,
     /// Milliseconds between SIGTERM and SIGKILL when stopping a worker: long enough to finish a
     /// step and leave, short enough to wait for at a terminal.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(..=HOUR_MS))]
@@ -188,6 +191,11 @@ impl Arguments {
             member_nvlink: false,
             sandbox: true,
             worker_binary: self.worker_binary,
+            environments: self
+                .environment
+                .into_iter()
+                .zip(self.python.clone())
+                .collect(),
             python: self.python,
             worker_memory_limit_mib: None,
             worker_process_limit: None,

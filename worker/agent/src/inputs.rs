@@ -82,8 +82,8 @@ enum Orders {
 
 /// The staging of one job's inputs. It is cancelled when the last waiter drops it.
 #[derive(Debug, Default)]
-struct StagingTask {
-    progress: Arc<Progress>,
+pub(crate) struct StagingTask {
+    pub(crate) progress: Arc<Progress>,
     /// The inputs that this node has listed, for the leader to pin.
     proposed: Mutex<convoy_common::inputs::Pins>,
     /// Workers that start together share one result.
@@ -219,7 +219,7 @@ impl Inputs {
 
     /// Gets or creates the staging task of `job`. Its progress is reported until all callers drop
     /// it.
-    fn staging_task(&self, job: &JobId) -> Arc<StagingTask> {
+    pub(crate) fn staging_task(&self, job: &JobId) -> Arc<StagingTask> {
         let mut jobs = locked(&self.jobs);
         let task = jobs.get(job).and_then(Weak::upgrade).unwrap_or_default();
         jobs.insert(job.clone(), Arc::downgrade(&task));

@@ -19,7 +19,7 @@ use convoy_files::FileError;
 use crate::gpus::Gpus;
 use crate::sync::locked;
 
-pub(crate) use policy::WorkerNeeds;
+pub(crate) use policy::{BuildNeeds, WorkerNeeds};
 pub(crate) use process::SandboxProcess;
 pub(crate) use python::PythonInstallation;
 use scratch::{Scratch, ScratchRoots};

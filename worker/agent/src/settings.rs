@@ -233,6 +233,7 @@ fn worker_context(
         },
         worker_binary: config.worker_binary.as_deref().map(absolute).transpose()?,
         python: config.python.clone(),
+        environments: config.environments.clone(),
         rendezvous: RendezvousTable::default(),
         limits: NodeLimits::new(config, slots),
         memory_share_bytes: crate::memory::share_bytes(config.worker_memory_limit_mib, slots),

@@ -9,30 +9,25 @@ mod ranks;
 mod variables;
 mod working_folder;
 
-use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::sync::mpsc;
-use std::{env, fs, io};
+use std::{env, fs};
 
 use anyhow::Context;
 use convoy_common::command::{RankFailure, Rendezvous, WORKING_FOLDER};
 use convoy_common::ids::WorkerRef;
 use convoy_common::spec::JobSpec;
 use convoy_output::eprint_line;
-use convoy_process::{Signal, die_with_parent, listen_for_shutdown};
+use convoy_process::{PARENT_PID_FLAG, Signal, die_with_parent, listen_for_shutdown};
 use serde::{Deserialize, Serialize};
 
 use ranks::{Outcome, Ranks};
 
+use crate::tied_process;
+
 /// The first argument of a supervisor. The second is its [`Plan`] as JSON.
 pub(crate) const SUPERVISOR_ARGUMENT: &str = "supervise";
-/// The first argument of a rank, before it becomes the user's program.
-const RANK_ARGUMENT: &str = "rank";
-
-/// The exit codes of shells for a program that is missing, and one that can't be run.
-const EXIT_NOT_FOUND: u8 = 127;
-const EXIT_NOT_EXECUTABLE: u8 = 126;
 
 /// What a supervisor gets from its agent. It has no secret, since any user can read it with `ps`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -73,7 +68,7 @@ impl Plan {
     }
 }
 
-/// Runs a supervisor or a rank if this process was started as one, and returns its exit code.
+/// Runs a supervisor or a tied process if this process was started as one.
 pub(crate) fn run_if_requested() -> Option<ExitCode> {
     let words = env::args_os().skip(1);
     let words = Vec::from_iter(words.map(|word| word.to_string_lossy().into_owned()));
@@ -81,8 +76,8 @@ pub(crate) fn run_if_requested() -> Option<ExitCode> {
         [role, plan, _, parent] if role == SUPERVISOR_ARGUMENT => {
             supervise(plan, parent.parse().ok()?)
         }
-        [role, parent, program, arguments @ ..] if role == RANK_ARGUMENT => {
-            become_rank(parent.parse().ok()?, program, arguments)
+        [role, program, arguments @ .., _, parent] if role == tied_process::ARGUMENT => {
+            tied_process::exec(parent.parse().ok()?, program, arguments)
         }
         _ => return None,
     };
@@ -130,8 +125,9 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
         };
         let mut process = Command::new("/proc/self/exe");
         process
-            .args([RANK_ARGUMENT, &std::process::id().to_string()])
+            .arg(tied_process::ARGUMENT)
             .args(rank.arguments())
+            .args([PARENT_PID_FLAG, &std::process::id().to_string()])
             .current_dir(plan.working_folder());
         rank.set_variables(&mut process, &spec.env);
         ranks
@@ -139,17 +135,4 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
             .context("cannot start a process")?;
     }
     Ok(ranks.supervise(&stop_requests))
-}
-
-/// Ties this process to its supervisor, which only the process itself can do, and runs `program`.
-fn become_rank(parent: u32, program: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
-    die_with_parent(parent, Signal::KILL)?;
-    let error = Command::new(program).args(arguments).exec();
-    eprint_line(format_args!("cannot run {program:?} on this node: {error}"));
-    let is_missing = error.kind() == io::ErrorKind::NotFound;
-    Ok(ExitCode::from(if is_missing {
-        EXIT_NOT_FOUND
-    } else {
-        EXIT_NOT_EXECUTABLE
-    }))
 }

@@ -3,6 +3,7 @@
 
 mod launch;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -53,6 +54,8 @@ pub(crate) struct WorkerContext {
     pub(crate) worker_binary: Option<PathBuf>,
     /// As configured. It is looked up for each worker, so installing it needs no restart.
     pub(crate) python: Option<PathBuf>,
+    /// The Pythons that jobs choose by name.
+    pub(crate) environments: BTreeMap<String, PathBuf>,
     pub(crate) sandboxes: Result<Sandboxes, NoSandbox>,
     /// See [`convoy_session::SANDBOX_ALL_VARIABLE`].
     pub(crate) sandboxes_all: bool,
@@ -78,7 +81,7 @@ impl WorkerContext {
     }
 
     /// `None` if this worker runs without a sandbox.
-    fn sandboxes_for(&self, assignment: &Assignment) -> Option<&Sandboxes> {
+    pub(crate) fn sandboxes_for(&self, assignment: &Assignment) -> Option<&Sandboxes> {
         let needs_sandbox = assignment.is_confined || self.sandboxes_all;
         self.sandboxes.as_ref().ok().filter(|_| needs_sandbox)
     }

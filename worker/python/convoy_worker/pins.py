@@ -32,6 +32,8 @@ WRITTEN = 2
 REPLACED = 4
 EXPOSED = 8
 
+# Convoy generates this file, so it has no original.
+LOCK_FILE = "pylock.convoy.toml"
 # A folder of images may be changed as a whole.
 MAX_NAMED_FILES = 10
 # How far above the job's folder a missing module is looked for.
@@ -133,7 +135,7 @@ class Pins:
         # The dynamic linker does not open libraries through the C library.
         libraries = {line.partition(" /")[2] for line in os.fsdecode(Path("/proc/self/maps").read_bytes()).splitlines()}
         for file, state in self.states():
-            if state & REPLACED or file.name in self.named:
+            if state & REPLACED or file.name in self.named or file.name == LOCK_FILE:
                 continue
             if state & EXPOSED and state & WRITTEN:
                 reason = "the script opens it for writing, and so reads it as it is now: open it read-only, or name it in .convoyignore if it is an output"

@@ -39,6 +39,8 @@ pub struct NodePaths<'a> {
     pub input_dir: Option<PathBuf>,
     /// The Python for a job with a script.
     pub python: Option<&'a Path>,
+    /// The environment that the spec names. A run has no admin, so `python` stands for it.
+    pub environment: Option<&'a str>,
     pub logs: PathBuf,
     pub replicas: ReplicaFolders,
 }

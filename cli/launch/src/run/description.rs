@@ -64,7 +64,11 @@ pub(super) fn job(
 
 /// Says which code a job with a script runs, and in which Python.
 fn code(prepared: &PreparedRun<'_>) -> Option<String> {
-    let (job, python) = (prepared.job(), prepared.setup.python.as_ref()?.display());
+    let job = prepared.job();
+    let python = match prepared.setup.spec.packages_file() {
+        Some(file) => format!("a Python with the packages in {file:?}"),
+        None => prepared.setup.python.as_ref()?.display().to_string(),
+    };
     if prepared.is_resume {
         return Some(format!(
             "code: as it was when the job began, run by {python}; to continue with later edits, use `convoy fork {job}`"

@@ -132,6 +132,7 @@ async fn start(
         specs_from: &setup.spec_dir,
         input_dir: spec_file::download_store(&setup.spec),
         python: setup.python.as_deref(),
+        environment: setup.spec.environment_name(),
         logs: setup.work_dir.join(job.as_str()).join(LOGS_FOLDER),
         replicas: replica_folders(&setup.work_dir, job),
     };

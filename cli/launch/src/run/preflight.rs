@@ -43,7 +43,7 @@ pub(super) struct RunSetup {
     pub(super) spec_dir: PathBuf,
     /// `None` if a script loads its own data, only nodes check them, or the spec is from a bucket.
     pub(super) workload: Option<Workload>,
-    /// The Python that runs the job's script, if it has one.
+    /// The Python that runs the job's script, unless the job brings its packages.
     pub(super) python: Option<PathBuf>,
     /// The script's folder as it is now. May be missing in a resumed run, which has a pinned copy.
     pub(super) code: Option<CodeFiles>,
@@ -139,7 +139,7 @@ pub(super) fn inspect(
     let (mut python, mut code) = (None, None);
     if spec.python.is_some() {
         convoy_process::sibling_binary(EXTENSION_FILE)?;
-        python = Some(find_python(options.python.as_deref())?);
+        python = choose_python(options, &spec)?;
         if spec_file.stored.is_none() {
             code = find_code(options, &spec, &work_dir)?;
         }
@@ -174,6 +174,15 @@ fn nodes_check_data(options: &RunOptions, spec: &JobSpec, newest_in_bucket: u64)
 
 pub(super) fn has_only_remote_data(spec: &JobSpec) -> bool {
     spec.data.is_some() && spec.data_locations().iter().all(|path| is_remote(path))
+}
+
+fn choose_python(options: &RunOptions, spec: &JobSpec) -> anyhow::Result<Option<PathBuf>> {
+    if spec.packages_file().is_none() {
+        return Ok(Some(find_python(options.python.as_deref())?));
+    }
+    let conflict = "--python conflicts with packages.file in the spec: remove one of them";
+    anyhow::ensure!(options.python.is_none(), UsageError(conflict.to_owned()));
+    Ok(None)
 }
 
 fn find_code(

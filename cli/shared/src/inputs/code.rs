@@ -25,16 +25,22 @@ pub fn code_files(spec: &JobSpec) -> anyhow::Result<CodeFiles> {
 }
 
 /// Copies the code into a temporary store, so that files may change during the upload.
-pub(super) fn copy_code(
+pub(crate) fn copy_code(
     spec: &JobSpec,
     folder: &Path,
     print_line: &dyn Fn(&str),
 ) -> anyhow::Result<(PinnedFiles, TempDir)> {
     let mut spec = spec.clone();
     spec.resolve_paths(folder);
-    let code = code_files(&spec)?;
+    let mut code = code_files(&spec)?;
     for note in code.notes() {
         print_line(&note);
+    }
+    if let Some(file) = spec.packages_file() {
+        print_line(&format!("packages: resolving {file:?}"));
+        if let Some(warning) = convoy_packages::pin(&mut code, &spec, &Progress::default())? {
+            print_line(&warning);
+        }
     }
     let temporary = tempfile::tempdir().context("cannot make a temporary folder")?;
     let store = Store::new(temporary.path().into(), None);

@@ -22,9 +22,11 @@ impl CommandStatus {
         }
         self.warnings.clone_from(&view.warnings);
         let is_idle = matches!(view.state(), v1::JobState::Waiting | v1::JobState::Paused);
-        if is_idle && view.reason != self.reason {
+        if (is_idle || view.staging.is_some()) && view.reason != self.reason {
+            // While it is staged, the reason begins with a node.
+            let separator = if is_idle { " " } else { ": " };
             eprint_line(format_args!(
-                "job {} {}",
+                "job {}{separator}{}",
                 view.job_id,
                 one_line(&view.reason)
             ));

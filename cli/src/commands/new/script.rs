@@ -1,6 +1,5 @@
 //! `convoy new train.py`: checks a Python script and generates a job spec for it.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -18,6 +17,7 @@ use serde_json::Value;
 
 use super::chosen_keys::{self, ChosenKeys, DATA_SHARDS, MAIN};
 use super::data_keys::{DataKeys, to_toml};
+use super::parameters::commented_parameters;
 use super::recipe::EPOCHS;
 use super::{
     CHECKPOINT_INTERVAL, DEFAULT_WORKERS, NetworkTemplate, detect_layout, exists_error,
@@ -41,6 +41,8 @@ struct Template {
     arguments: Vec<String>,
     /// `[model]` and `[data]`; empty if the script loads its own data.
     data_tables: String,
+    /// A proposed `[packages]`, as comments; may be empty.
+    packages_table: String,
     data_shards: u32,
     min_workers: Option<u32>,
     /// The memory of each worker's GPU, with `--gpus`.
@@ -96,6 +98,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         script: quote_path(&path_in_spec(script, &out)?)?,
         arguments: arguments.script_arguments.clone(),
         data_tables: String::new(),
+        packages_table: String::new(),
         data_shards,
         min_workers: arguments.workers.and_then(|range| range.min),
         gpu_bytes: arguments
@@ -109,9 +112,9 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         let workload = template.add_data(&path_in_spec(data, &out)?, arguments, &out)?;
         estimate = workload.is_sampled.then_some(workload);
     }
-    template
-        .draft(arguments, &out)?
-        .check_workers(workers.count)?;
+    let draft = template.draft(arguments, &out)?;
+    draft.check_workers(workers.count)?;
+    template.packages_table = super::packages::propose(&draft)?;
     let (draft, mut report) = template.check(arguments, &out)?;
     script_check::print_report(&report);
     // The batches of a Trainer may be too small for more data shards.
@@ -275,6 +278,7 @@ impl Template {
             name,
             script,
             data_tables,
+            packages_table,
             data_shards,
             ranking,
             ..
@@ -315,7 +319,7 @@ data_shards = {data_shards}   # the most workers that the job can have; each cal
 [checkpoints]
 folder = "checkpoints"
 {CHECKPOINT_INTERVAL}
-{keep_best}"#
+{keep_best}{packages_table}"#
         )
     }
 
@@ -381,17 +385,4 @@ fn ranking_lines(draft: &JobSpec, metrics: &[String], is_best_is_given: bool) ->
         });
     }
     lines.iter().map(|line| printable(line) + "\n").collect()
-}
-
-/// As keys, the defaults would silently override later edits of the script.
-fn commented_parameters(defaults: &BTreeMap<String, Value>) -> String {
-    let line = |(name, default): (&String, &Value)| {
-        let value = if default.is_null() {
-            "...   # its default is None, or has no one value in TOML".to_owned()
-        } else {
-            to_toml(default)
-        };
-        printable(&format!("# {name} = {value}")) + "\n"
-    };
-    defaults.iter().map(line).collect()
 }

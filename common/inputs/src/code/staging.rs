@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use convoy_common::spec::PythonSpec;
@@ -17,6 +17,8 @@ use crate::{Claim, FileList, InputError, PinnedFiles, Progress, parallel_map};
 
 /// Files written at once, since each waits for the disk.
 const THREADS: usize = 16;
+/// Lists of pinned files have no permissions, so programs are recognised by their first bytes.
+const PROGRAM_SIGNATURES: [&[u8]; 2] = [b"#!", b"\x7fELF"];
 
 /// The copy of a job's code on this machine.
 #[derive(Debug)]
@@ -118,6 +120,22 @@ impl Claim {
         staged.write_list(files.list())?;
         Ok(staged)
     }
+}
+
+/// Writes one file of a writable copy of the code, with its folders, and does not sync it.
+///
+/// # Errors
+/// If it can't be written.
+pub fn write_code_file(path: &Path, bytes: &[u8]) -> std::io::Result<fs::File> {
+    fs::create_dir_all(path.with_file_name(""))?;
+    fs::write(path, bytes)?;
+    if PROGRAM_SIGNATURES
+        .iter()
+        .any(|start| bytes.starts_with(start))
+    {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;
+    }
+    fs::File::open(path)
 }
 
 fn script_in_subfolder(list: &FileList, names: &[&Path]) -> Result<Option<PathBuf>, InputError> {

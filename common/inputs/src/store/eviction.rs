@@ -5,7 +5,7 @@ use std::fs::{self, File, TryLockError};
 use std::sync::PoisonError;
 use std::time::{Duration, SystemTime};
 
-use convoy_files::free_bytes;
+use convoy_files::{folder_tree, free_bytes};
 
 use super::{CLAIMS, COMPLETE, INCOMING, Store, UNPACKED, VIEWS};
 use crate::{ContentId, Digest, InputError, Progress};
@@ -54,9 +54,11 @@ impl Store {
             let victim = usage.remove(self, id);
             bytes += self.written_bytes(&victim);
             if !dry_run {
+                self.set_built_folder_aside(&id);
                 self.delete(&victim, &Progress::default());
             }
         }
+        self.delete_in_background();
         Ok(bytes)
     }
 
@@ -100,7 +102,8 @@ impl Store {
             .flat_map(|digest| [self.object_path(digest), self.path(UNPACKED, digest)]);
         let paths = complete.chain(partial.flatten().map(|entry| entry.path()));
         let files = paths.filter_map(|path| path.metadata().ok());
-        files.map(|file| size_on_disk(file.len())).sum()
+        let built_bytes = folder_tree::used_bytes(&self.built_folder(id)).unwrap_or(0);
+        built_bytes + files.map(|file| size_on_disk(file.len())).sum::<u64>()
     }
 
     /// Evicts other inputs until the objects `added` to `claim_id` fit in the store and
@@ -154,10 +157,19 @@ impl Store {
                 spare_bytes,
             });
         }
-        victims
-            .iter()
-            .for_each(|victim| self.delete(victim, progress));
+        self.evict(&victims, shortfall > 0, progress);
         Ok(())
+    }
+
+    fn evict(&self, victims: &[Victim], is_disk_full: bool, progress: &Progress) {
+        for victim in victims {
+            // A full disk needs the space at once.
+            if !is_disk_full {
+                self.set_built_folder_aside(&victim.id);
+            }
+            self.delete(victim, progress);
+        }
+        self.delete_in_background();
     }
 
     /// A cheap estimate that counts shared objects once per claim.
@@ -214,7 +226,12 @@ impl Store {
         };
         let is_unused = |id: &Digest| {
             let claim = File::options().append(true).open(self.path(CLAIMS, id));
-            claim.is_ok_and(|claim| !matches!(claim.try_lock(), Err(TryLockError::WouldBlock)))
+            claim.is_ok_and(|claim| match claim.try_lock() {
+                Ok(()) => true,
+                Err(TryLockError::WouldBlock) => false,
+                // The file system has no locks, and nothing else protects a built folder.
+                Err(TryLockError::Error(_)) => !self.built_folder(id).exists(),
+            })
         };
         let claimed = self.claimed_inputs().into_iter();
         claimed
@@ -227,7 +244,7 @@ impl Store {
         tracing::info!(input = id.short(), files = objects.len(), "input deleted");
         let _ = fs::remove_file(self.path(COMPLETE, id));
         for folder in [INCOMING, VIEWS] {
-            let _ = fs::remove_dir_all(self.path(folder, id));
+            let _ = folder_tree::remove(&self.path(folder, id));
         }
         let unpacked = self.unpacked_files().into_iter().map(|file| file.digest);
         let unpacked: BTreeSet<Digest> = unpacked.collect();

@@ -83,6 +83,9 @@ impl Need {
         if matches!(self, Self::Browser | Self::Linters) {
             command.env("CONVOY_NODE", node::path(workspace));
         }
+        if self == Self::Python(&python::UV) {
+            command.env("CONVOY_UV", python::uv_program(workspace));
+        }
         if self == Self::Python(&python::TORCHVISION) {
             python::enable_torchvision(workspace, command);
         }

@@ -65,7 +65,8 @@ pub(super) const EXAMPLE_NEEDS: [Need; 2] = [
     Need::Python(&python::LIGHTNING),
 ];
 
-const PROCESS_NEEDS: [Need; 2] = [
+const PROCESS_NEEDS: [Need; 3] = [
+    Need::Python(&python::UV),
     Need::Python(&python::TENSORBOARD),
     Need::Python(&python::SCHEMATHESIS),
 ];

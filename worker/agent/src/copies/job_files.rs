@@ -24,6 +24,7 @@ use convoy_common::inputs::{CopiedJobFiles, InputSource, JobFilesOrder};
 use convoy_common::output_files::MAX_PATH_BYTES;
 use convoy_common::units::size;
 use convoy_files::CreateOutcome;
+use convoy_files::folder_tree::INODE_BYTES;
 use convoy_proto::v1;
 use convoy_proto::v1::copies_client::CopiesClient;
 use tonic::Streaming;
@@ -31,7 +32,6 @@ use tonic::transport::Channel;
 
 use super::download::{check_space_for_copy, receive, within_timeout};
 use super::job_folder::describe;
-use crate::folder_tree::INODE_BYTES;
 use crate::folders::checkpoints_claim;
 use crate::worker_process::WorkerContext;
 

@@ -179,7 +179,13 @@ impl Inputs {
     }
 
     fn pin_code(&self, spec: &JobSpec, trust: Trust, progress: &Progress) -> anyhow::Result<Claim> {
-        let code = CodeFiles::find(&self.resolved_spec(spec), &self.non_code_folders(trust)?)?;
+        let mut code = CodeFiles::find(&self.resolved_spec(spec), &self.non_code_folders(trust)?)?;
+        if let Some(file) = spec.packages_file() {
+            progress.start_stage(format!("resolving {}", file.display()), 0);
+            if let Some(warning) = convoy_packages::pin(&mut code, spec, progress)? {
+                tracing::warn!("{warning}");
+            }
+        }
         let (_, claim) = code.import(self.store(), progress)?;
         Ok(claim)
     }

@@ -33,6 +33,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct StagedInputs {
     network: Option<PathBuf>,
     pub(crate) code: Option<StagedCode>,
+    /// The code as it was pinned. Scripts may have written to its copy.
+    pub(crate) code_files: Option<Arc<PinnedFiles>>,
     /// The working directory of a script: its original folder if this node has it, else the copy.
     pub(crate) working_dir: Option<PathBuf>,
     weights: Option<PathBuf>,
@@ -171,6 +173,7 @@ impl Stager<'_> {
         let files = Arc::clone(&code.files);
         let progress = Arc::clone(&self.task.progress);
         let stage = move || claim.stage_code(&files, None, &progress);
+        self.staged.code_files = Some(Arc::clone(&code.files));
         self.staged.code = Some(run_on_thread(stage).await?);
         Ok(())
     }
@@ -200,6 +203,7 @@ impl Stager<'_> {
         self.staged.environment.extend(copy.environment(&original));
         let working_dir = if is_readable { &original } else { &copy.folder };
         self.staged.working_dir = Some(working_dir.clone());
+        self.staged.code_files = Some(Arc::clone(&code.files));
         self.staged.code = Some(copy);
         Ok(())
     }

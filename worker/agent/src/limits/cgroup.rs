@@ -6,6 +6,7 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use convoy_client::random_u64;
 use convoy_common::ids::WorkerRef;
 use convoy_files::FileError;
 use convoy_process::{Signal, cgroup_files, signal_process};
@@ -81,7 +82,16 @@ impl Cgroups {
         limits: WorkerLimits,
     ) -> Result<WorkerCgroup, FileError> {
         let name = format!("{WORKER_PREFIX}{}-{}", worker.job, worker.incarnation);
-        let cgroups = self.create_child(&name)?;
+        self.create_limited(&name, limits)
+    }
+
+    /// Each gets a new name, since the last one is removed in the background.
+    pub(crate) fn create_for_build(&self, limits: WorkerLimits) -> Result<WorkerCgroup, FileError> {
+        self.create_limited(&format!("{WORKER_PREFIX}build-{:x}", random_u64()), limits)
+    }
+
+    fn create_limited(&self, name: &str, limits: WorkerLimits) -> Result<WorkerCgroup, FileError> {
+        let cgroups = self.create_child(name)?;
         let cgroup = WorkerCgroup { cgroups, limits };
         let Self { memory, pids, cpu } = &cgroup.cgroups;
         write(pids, "pids.max", limits.processes)?;

@@ -8,10 +8,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use convoy_files::folder_tree::{INODE_BYTES, allocated_bytes, used_bytes};
 use tokio::task::spawn_blocking;
 
 use super::{POLL_PERIOD, Violation};
-use crate::folder_tree::{INODE_BYTES, allocated_bytes, used_bytes};
 use crate::memory::children_of;
 
 /// A disk is nearly full below this, or below a tenth of what was free when the worker started.

@@ -5,6 +5,7 @@ use std::env;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use convoy_checkpoint::OWNER_FILE;
 use convoy_inputs::{STORE_VARIABLE, Store};
@@ -101,6 +102,8 @@ pub(crate) struct WorkerNeeds<'a> {
     /// The command that would start it without a sandbox.
     pub(crate) command: &'a Command,
     pub(crate) python: Option<&'a PythonInstallation>,
+    /// The folders of the job's own packages.
+    pub(crate) packages: Vec<PathBuf>,
     /// Its spec file and staged inputs.
     pub(crate) inputs: Vec<PathBuf>,
     /// The paths of `[data]`, which may lead into an opened folder through a link.
@@ -111,6 +114,15 @@ pub(crate) struct WorkerNeeds<'a> {
     pub(crate) gpus: &'a [PathBuf],
     /// Whether those include the GPUs of its peers.
     pub(crate) has_all_gpus: bool,
+    pub(crate) limits: WorkerLimits,
+}
+
+/// What a command that installs a job's packages needs of the node.
+pub(crate) struct BuildNeeds<'a> {
+    pub(crate) command: &'a Command,
+    pub(crate) python: Option<&'a PythonInstallation>,
+    pub(crate) inputs: &'a [PathBuf],
+    pub(crate) output: &'a Path,
     pub(crate) limits: WorkerLimits,
 }
 
@@ -127,12 +139,19 @@ impl Sandboxes {
             convoy_files::ensure_folder(folder)?;
         }
         let environment = self.environment(needs);
-        let mut policy = Policy::system();
-        (policy.tmp_bytes, policy.max_processes) =
-            (needs.limits.memory_bytes, needs.limits.processes);
-        policy.grant(Access::Read, [command.get_program()]);
+        let mut policy = base_policy(context, needs.limits, &scratch);
+        // Among the packages it is a link that the job made, and a grant would open its target.
+        let program = Path::new(command.get_program());
+        if !needs
+            .packages
+            .iter()
+            .any(|folder| program.starts_with(folder))
+        {
+            policy.grant(Access::Read, [program]);
+        }
+        policy.grant(Access::Read, &needs.packages);
         policy.grant(Access::Read, libraries(&environment, needs.python));
-        if needs.python.is_some() {
+        if needs.python.is_some() || !needs.packages.is_empty() {
             policy.grant(Access::Read, [sibling_binary(EXTENSION_FILE)?]);
         }
         grant_job_files(&mut policy, context, needs, &scratch);
@@ -152,13 +171,41 @@ impl Sandboxes {
         Ok(SandboxProcess::new(&policy, scratch)?)
     }
 
-    fn environment(&self, needs: &WorkerNeeds<'_>) -> BTreeMap<String, OsString> {
+    /// Like [`Self::prepare`]. Other jobs use what it builds, so it shares no folder with the job.
+    pub(crate) fn prepare_build(
+        &self,
+        context: &WorkerContext,
+        needs: &BuildNeeds<'_>,
+    ) -> anyhow::Result<(SandboxProcess, Command)> {
+        let command = needs.command;
+        let scratch = Arc::new(self.roots.create()?);
+        let mut environment = self.inherited_variables();
+        add_own_variables(&mut environment, command);
+        let mut policy = base_policy(context, needs.limits, &scratch);
+        policy.grant(Access::Read, [command.get_program()]);
+        policy.grant(Access::Read, libraries(&environment, needs.python));
+        policy.grant(Access::Read, needs.inputs);
+        policy.grant(Access::Write, [needs.output]);
+        policy.program = Some(Program {
+            path: command.get_program().into(),
+            arguments: command.get_args().map(OsString::from).collect(),
+            environment,
+            working_dir: command.get_current_dir().unwrap_or(needs.output).into(),
+        });
+        Ok(SandboxProcess::new(&policy, scratch)?)
+    }
+
+    fn inherited_variables(&self) -> BTreeMap<String, OsString> {
         let is_inherited =
             |name: &String| self.member_variables.contains(name) || is_library_setting(name);
         let inherited = env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok().filter(is_inherited)?, value))
         });
-        let mut environment = BTreeMap::from_iter(inherited);
+        inherited.collect()
+    }
+
+    fn environment(&self, needs: &WorkerNeeds<'_>) -> BTreeMap<String, OsString> {
+        let mut environment = self.inherited_variables();
         for (name, value) in &mut environment {
             if let Some(folder) = caches::own_folder(name) {
                 *value = Path::new(HOME).join(folder).into();
@@ -167,20 +214,25 @@ impl Sandboxes {
         if !needs.gpus.is_empty() {
             add_nccl_settings(&mut environment, needs.has_all_gpus);
         }
-        let mut set = |name: &str, value: OsString| environment.insert(name.to_owned(), value);
         if let Some(python) = needs.python {
-            set("PYTHONUSERBASE", python.user_base.clone().into());
+            environment.insert("PYTHONUSERBASE".to_owned(), python.user_base.clone().into());
         }
-        for (name, value) in needs.command.get_envs() {
-            set(&name.to_string_lossy(), value.unwrap_or_default().into());
-        }
-        set(SANDBOX_VARIABLE, "1".into());
-        set("HOME", HOME.into());
-        set("TMPDIR", HOME.into());
-        set("USER", "convoy".into());
-        set(STORE_VARIABLE, STORE.into());
+        add_own_variables(&mut environment, needs.command);
         environment
     }
+}
+
+/// Adds the variables of `command`, and those that describe the sandbox.
+fn add_own_variables(environment: &mut BTreeMap<String, OsString>, command: &Command) {
+    let mut set = |name: &str, value: OsString| environment.insert(name.to_owned(), value);
+    for (name, value) in command.get_envs() {
+        set(&name.to_string_lossy(), value.unwrap_or_default().into());
+    }
+    set(SANDBOX_VARIABLE, "1".into());
+    set("HOME", HOME.into());
+    set("TMPDIR", HOME.into());
+    set("USER", "convoy".into());
+    set(STORE_VARIABLE, STORE.into());
 }
 
 /// Adds what NCCL would read from the agent's files, and turns off what needs the peers' GPUs. The
@@ -207,12 +259,11 @@ fn is_library_setting(name: &str) -> bool {
     INHERITED_VARIABLES.iter().any(matches) && !CACHE_VARIABLES.contains(&name)
 }
 
-fn grant_job_files(
-    policy: &mut Policy,
-    context: &WorkerContext,
-    needs: &WorkerNeeds<'_>,
-    scratch: &Scratch,
-) {
+/// What workers and builds have in common.
+fn base_policy(context: &WorkerContext, limits: WorkerLimits, scratch: &Scratch) -> Policy {
+    let mut policy = Policy::system();
+    policy.tmp_bytes = limits.memory_bytes;
+    policy.max_processes = limits.processes;
     policy.grant(Access::Read, context.confinement.opened_folders());
     policy.grant(Access::Hidden, context.confinement.private_paths());
     let in_home = |home: PathBuf| PRIVATE_IN_HOME.map(|name| home.join(name));
@@ -220,6 +271,17 @@ fn grant_job_files(
         Access::Hidden,
         env::home_dir().into_iter().flat_map(in_home),
     );
+    policy.grant_at(Access::Write, scratch.home(), HOME);
+    policy.grant_at(Access::Write, scratch.in_memory.clone(), SHARED_MEMORY);
+    policy
+}
+
+fn grant_job_files(
+    policy: &mut Policy,
+    context: &WorkerContext,
+    needs: &WorkerNeeds<'_>,
+    scratch: &Scratch,
+) {
     policy.grant(Access::Read, &needs.inputs);
     policy.linked_paths.clone_from(&needs.data);
     policy
@@ -231,8 +293,6 @@ fn grant_job_files(
         Access::Read,
         needs.outputs.iter().map(|folder| folder.join(OWNER_FILE)),
     );
-    policy.grant_at(Access::Write, scratch.home(), HOME);
-    policy.grant_at(Access::Write, scratch.in_memory.clone(), SHARED_MEMORY);
     // Objects are named by the hash of their content, and a worker learns only those of its data.
     let (objects, store) = (
         context.store.objects_folder(),

@@ -8,6 +8,7 @@ use serde::Deserialize;
 
 const QUERY: &str = "import json, site, sys; print(); print(json.dumps({\
     'executable': sys.executable, \
+    'version': '%d.%d' % sys.version_info[:2], \
     'user_base': site.getuserbase(), \
     'paths': [sys.prefix, sys.base_prefix, sys._base_executable, *sys.path]}))";
 
@@ -15,6 +16,8 @@ const QUERY: &str = "import json, site, sys; print(); print(json.dumps({\
 pub(crate) struct PythonInstallation {
     /// The interpreter itself, if the configured program only starts it, as pyenv's does.
     pub(crate) executable: PathBuf,
+    /// Such as `3.12`.
+    pub(crate) version: String,
     /// Where `pip install --user` puts packages. Python would look below the job's `HOME`.
     pub(super) user_base: PathBuf,
     /// Not all of them exist.

@@ -5,10 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use convoy_common::ids::NodeId;
-use convoy_files::FileError;
+use convoy_files::{FileError, folder_tree};
 use convoy_inputs::digest_of;
-
-use crate::folder_tree;
 
 pub(super) const SHARED_MEMORY: &str = "/dev/shm";
 

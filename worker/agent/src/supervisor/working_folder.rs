@@ -4,20 +4,17 @@
 //! workers may share it.
 
 use std::ffi::OsStr;
-use std::fs::{self, Permissions};
-use std::io::{self, Write};
+use std::fs::{self};
+use std::io::{self};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use convoy_common::command::unchanged_code_unix_s;
+use convoy_inputs::write_code_file;
 
 use super::Plan;
-
-/// Lists of pinned files have no permissions, so programs are recognised by their first bytes.
-const PROGRAM_SIGNATURES: [&[u8]; 2] = [b"#!", b"\x7fELF"];
 
 /// The folder appears whole or not at all.
 pub(super) fn fill(plan: &Plan) -> anyhow::Result<()> {
@@ -51,16 +48,7 @@ fn copy_code(plan: &Plan, target: &Path) -> io::Result<()> {
     for name in entries.filter_map(|entry| entry.splitn(2, |byte| *byte == b' ').nth(1)) {
         let name = Path::new(OsStr::from_bytes(name));
         let bytes = fs::read(plan.code_folder.join(name))?;
-        let path = target.join(name);
-        fs::create_dir_all(path.parent().unwrap_or(target))?;
-        let mut file = fs::File::create(path)?;
-        file.write_all(&bytes)?;
-        if PROGRAM_SIGNATURES
-            .iter()
-            .any(|start| bytes.starts_with(start))
-        {
-            file.set_permissions(Permissions::from_mode(0o755))?;
-        }
+        let file = write_code_file(&target.join(name), &bytes)?;
         let marker = Duration::from_secs(unchanged_code_unix_s(name));
         file.set_modified(SystemTime::UNIX_EPOCH + marker)?;
         file.sync_all()?;

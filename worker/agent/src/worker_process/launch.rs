@@ -2,6 +2,7 @@
 //! cgroup and sandbox.
 
 mod program;
+mod python;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,9 +23,11 @@ use crate::gpus::{Admission, GpuLease, GpuLeaseError};
 use crate::inputs::{Inputs, StagedInputs, error_chain};
 use crate::limits::{DiskMonitor, WorkerCgroup, WorkerLimits};
 use crate::log_file::LogFile;
+use crate::packages::UvFailure;
 use crate::preflight::CheckFailure;
 use crate::sandbox::{SandboxProcess, WorkerNeeds};
 use program::Program;
+use python::JobPython;
 
 /// Why a worker process could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +52,12 @@ pub(super) enum LaunchError {
     Sandbox(anyhow::Error),
     #[error("{0:#}")]
     Supervisor(anyhow::Error),
+    #[error("cannot install its packages: {}", error_chain(.0))]
+    Packages(anyhow::Error),
+    #[error(
+        "the environment {0:?} has no Python on this node: an admin must correct [environments] in the agent's configuration"
+    )]
+    NoEnvironment(String),
     #[error("it was stopped before it ran")]
     Stopped,
 }
@@ -67,6 +76,7 @@ pub(super) struct RunningWorker {
     pub(super) supervised: Option<SupervisedCommand>,
     /// Keeps the job's inputs from being evicted while the process runs.
     _inputs: Arc<StagedInputs>,
+    _python: JobPython,
     _admission: Admission,
 }
 
@@ -74,6 +84,7 @@ pub(super) struct RunningWorker {
 struct Resources {
     staged: Arc<StagedInputs>,
     folders: JobFolders,
+    python: JobPython,
     gpu: Option<GpuLease>,
     admission: Admission,
 }
@@ -81,7 +92,11 @@ struct Resources {
 pub(super) fn launch_failure_report(worker: &WorkerRef, error: LaunchError) -> ExitReport {
     let description = format!("could not be started: {error}");
     let mut report = ExitReport::not_started(worker.clone(), description);
-    // Only the preflight check has written a log at this point.
+    if let LaunchError::Packages(error) = &error
+        && let Some(failure) = error.downcast_ref::<UvFailure>()
+    {
+        report.last_lines.clone_from(&failure.last_lines);
+    }
     if let LaunchError::Check(failure) = error {
         match failure {
             CheckFailure::Failed {
@@ -106,10 +121,10 @@ pub(super) async fn launch(
 ) -> Result<RunningWorker, LaunchError> {
     let sandboxes = context.sandboxes_for(assignment);
     let resources = acquire(context, inputs, assignment, may_use_whole_node).await?;
-    let (worker, folders) = (&assignment.worker, &resources.folders);
+    let worker = &assignment.worker;
+    let folders = &resources.folders;
     let Program {
         mut command,
-        python,
         supervised,
     } = Program::new(context, assignment, &resources).await?;
     let limits = (context.limits).for_worker(folders.spec.slots_per_worker());
@@ -121,7 +136,8 @@ pub(super) async fn launch(
         let needs = WorkerNeeds {
             assignment,
             command: &command,
-            python: python.as_ref(),
+            python: resources.python.installation.as_ref(),
+            packages: resources.python.package_folders(),
             inputs: readable_inputs(assignment, &resources),
             outputs: &outputs,
             data: folders.spec.data_locations(),
@@ -150,10 +166,7 @@ pub(super) async fn launch(
         // `run_worker` keeps the receiver until it gets this message.
         let _ = sender.send(());
     })?;
-    if let Some(Err(error)) = cgroup.as_ref().map(|cgroup| cgroup.add(child.pid())) {
-        tracing::warn!(%worker, %error, "ending a worker that can't join its cgroup");
-        child.begin_stop(std::time::Duration::ZERO);
-    }
+    join_cgroup(&child, cgroup.as_ref(), worker);
     Ok(RunningWorker {
         child,
         log,
@@ -164,8 +177,16 @@ pub(super) async fn launch(
         disks,
         supervised,
         _inputs: resources.staged,
+        _python: resources.python,
         _admission: resources.admission,
     })
+}
+
+fn join_cgroup(child: &Child, cgroup: Option<&WorkerCgroup>, worker: &WorkerRef) {
+    if let Some(Err(error)) = cgroup.map(|cgroup| cgroup.add(child.pid())) {
+        tracing::warn!(%worker, %error, "ending a worker that can't join its cgroup");
+        child.begin_stop(std::time::Duration::ZERO);
+    }
 }
 
 fn readable_inputs(assignment: &Assignment, resources: &Resources) -> Vec<PathBuf> {
@@ -216,6 +237,9 @@ async fn acquire(
     spec.resolve_paths(&context.spec_base_dir);
     staged.apply(&mut spec);
     let folders = context.folders.claim_async(job, owner, spec).await?;
+    convoy_files::ensure_folder(&folders.work)?;
+    convoy_files::ensure_folder(&folders.logs)?;
+    let python = JobPython::prepare(context, inputs, assignment, &folders, &staged).await?;
     let is_sandboxed = context.sandboxes_for(assignment).is_some();
     let is_member = is_sandboxed && assignment.is_confined;
     let wants_all = may_use_whole_node && is_member && context.gpus.count() > 0;
@@ -228,11 +252,10 @@ async fn acquire(
     if let Some(lease) = &gpu {
         lease.set_holder(worker, is_sandboxed && !admission.has_all_gpus);
     }
-    convoy_files::ensure_folder(&folders.work)?;
-    convoy_files::ensure_folder(&folders.logs)?;
     Ok(Resources {
         staged,
         folders,
+        python,
         gpu,
         admission,
     })

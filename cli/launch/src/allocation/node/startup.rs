@@ -190,6 +190,9 @@ fn start_agent(
     if let Some(python) = paths.python {
         command.arg("--python").arg(python);
     }
+    if let Some(name) = paths.environment {
+        command.args(["--environment", name]);
+    }
     if let Some(key) = &launch.key_file {
         command.arg("--cluster-key").arg(key);
     }

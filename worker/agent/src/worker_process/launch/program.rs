@@ -7,7 +7,6 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context;
 use convoy_access::TOKEN_VARIABLE;
-use convoy_client::inputs::run_on_thread;
 use convoy_common::ids::ClusterEpoch;
 use convoy_common::spec::JobSpec;
 use convoy_data::MEMORY_VARIABLE;
@@ -21,14 +20,11 @@ use crate::commands::SupervisedCommand;
 use crate::environment::network_environment;
 use crate::gpus::GpuLease;
 use crate::preflight::{Check, GPU_FLAG};
-use crate::sandbox::PythonInstallation;
 use crate::worker_process::{DataPlane, WorkerContext};
 
 /// What would start the worker without a sandbox.
 pub(super) struct Program {
     pub(super) command: Command,
-    /// What a sandbox must contain of the node's Python.
-    pub(super) python: Option<PythonInstallation>,
     pub(super) supervised: Option<SupervisedCommand>,
 }
 
@@ -38,22 +34,12 @@ impl Program {
         assignment: &Assignment,
         resources: &Resources,
     ) -> Result<Self, LaunchError> {
-        let spec = &resources.folders.spec;
-        // A command may need no Python, and the node may have none.
-        let uses_python =
-            spec.python.is_some() || (spec.command.is_some() && context.python().is_ok());
-        let mut python = None;
-        if uses_python && context.sandboxes_for(assignment).is_some() {
-            python = Some(query_python(context).await?);
-        }
-        if spec.command.is_some() {
-            let program = Self::for_command(context, assignment, resources, python);
+        if resources.folders.spec.command.is_some() {
+            let program = Self::for_command(context, assignment, resources);
             return program.await.map_err(LaunchError::Supervisor);
         }
-        let command = worker_command(context, assignment, resources, python.as_ref()).await?;
         Ok(Self {
-            command,
-            python,
+            command: worker_command(context, assignment, resources).await?,
             supervised: None,
         })
     }
@@ -64,31 +50,23 @@ impl Program {
         Resources {
             staged,
             folders,
+            python,
             gpu,
             ..
         }: &Resources,
-        python: Option<PythonInstallation>,
     ) -> anyhow::Result<Self> {
-        crate::spec_file::write(&folders.spec_file(), &folders.spec.to_json()?)?;
+        let mut spec = folders.spec.clone();
+        spec.env.extend(python.variables(&folders.spec));
+        crate::spec_file::write(&folders.spec_file(), &spec.to_json()?)?;
         let code = staged.code.as_ref().context("its code is not staged")?;
-        let executable = match &python {
-            Some(python) => Some(python.executable.clone()),
-            None => context.python().ok(),
-        };
+        let executable = python.executable.clone();
         let supervised =
             SupervisedCommand::prepare(context, assignment, folders, code, executable).await?;
         Ok(Self {
             command: supervised.command(&context.data_plane, gpu.as_ref())?,
-            python,
             supervised: Some(supervised),
         })
     }
-}
-
-async fn query_python(context: &WorkerContext) -> Result<PythonInstallation, LaunchError> {
-    let program = context.python()?;
-    let python = run_on_thread(move || PythonInstallation::query(&program)).await;
-    python.map_err(LaunchError::Sandbox)
 }
 
 /// Checks the worker's program, writes its spec file, and returns its command.
@@ -98,19 +76,18 @@ async fn worker_command(
     Resources {
         staged,
         folders,
+        python,
         gpu,
         ..
     }: &Resources,
-    python: Option<&PythonInstallation>,
 ) -> Result<Command, LaunchError> {
     let (spec, on_gpu) = (&folders.spec, gpu.is_some());
     let environment = environment(spec, gpu.as_ref(), &context.data_plane);
-    let mut command = if let Some(folder) = &staged.working_dir {
+    let mut command = if let Some(folder) = &staged.working_dir
+        && let Some(executable) = &python.executable
+    {
         // A script has no preflight check, since importing torch takes seconds.
-        let mut command = match python {
-            Some(python) => python_worker_command(&python.executable)?,
-            None => python_worker_command(&context.python()?)?,
-        };
+        let mut command = python_worker_command(executable)?;
         let output = spec.checkpoints.folder.join(assignment.worker.job.as_str());
         command.current_dir(folder).env(OUTPUT_VARIABLE, output);
         command
@@ -132,6 +109,7 @@ async fn worker_command(
         .args(arguments(context, assignment, &folders.spec_file()))
         .args(on_gpu.then_some(GPU_FLAG))
         .envs(environment)
+        .envs(python.variables(spec))
         .envs(staged.environment.iter().cloned())
         .env(TOKEN_VARIABLE, &assignment.token)
         .env(MEMORY_VARIABLE, context.memory_share_bytes.to_string())

@@ -15,15 +15,17 @@ const MAX_DEPTH: u32 = 256;
 const OWNER_ACCESS: u32 = 0o700;
 
 /// What an inode counts as, so that a disk without free inodes is full.
-pub(crate) const INODE_BYTES: u64 = 4096;
+pub const INODE_BYTES: u64 = 4096;
 
 /// The disk space that a file takes. POSIX counts blocks of 512 bytes on every file system.
-pub(crate) fn allocated_bytes(file: &Metadata) -> u64 {
+#[must_use]
+pub fn allocated_bytes(file: &Metadata) -> u64 {
     file.blocks().saturating_mul(512).max(INODE_BYTES)
 }
 
 /// The disk space of everything in `folder` that can be read. `None` if it is nested too deeply.
-pub(crate) fn used_bytes(folder: &Path) -> Option<u64> {
+#[must_use]
+pub fn used_bytes(folder: &Path) -> Option<u64> {
     let mut bytes = Some(0_u64);
     let _ = visit(folder, 0, &mut |_, entry, depth| {
         let sum = bytes.map(|bytes| bytes.saturating_add(allocated_bytes(entry)));
@@ -34,7 +36,10 @@ pub(crate) fn used_bytes(folder: &Path) -> Option<u64> {
 }
 
 /// Deletes as much of `folder` as possible. No process of the job may be left.
-pub(crate) fn remove(folder: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// If an entry remains.
+pub fn remove(folder: &Path) -> io::Result<()> {
     loop {
         let mut has_moved = false;
         visit(folder, 0, &mut |path, entry, depth| match entry.is_dir() {

@@ -1,0 +1,32 @@
+//! Checks the name of a job's environment against those that the nodes offer.
+
+use std::collections::BTreeSet;
+
+use convoy_client::JobsClient;
+use convoy_common::scheduling::ENVIRONMENT_LABEL_PREFIX;
+
+use super::InputUploader;
+use crate::formatting::printable;
+
+impl InputUploader<'_> {
+    /// It is no error, since a node with that environment may still join.
+    pub(super) async fn warn_if_unknown(&self, name: &str) -> anyhow::Result<()> {
+        let nodes = JobsClient::new(self.caller.clone()).list_nodes().await?;
+        let labels = nodes.iter().flat_map(|node| node.labels.keys());
+        let offered = BTreeSet::from_iter(
+            labels.filter_map(|label| label.strip_prefix(ENVIRONMENT_LABEL_PREFIX)),
+        );
+        if offered.contains(name) {
+            return Ok(());
+        }
+        let choices = if offered.is_empty() {
+            "none".to_owned()
+        } else {
+            Vec::from_iter(offered).join(", ")
+        };
+        (self.print_line)(&printable(&format!(
+            "warning: the job will wait for a node with the environment {name}; the nodes now have: {choices}"
+        )));
+        Ok(())
+    }
+}

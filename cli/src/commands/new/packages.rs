@@ -1,0 +1,25 @@
+//! Proposes `[packages]` for a script whose project lists its packages.
+
+use convoy_cli::formatting::printable;
+use convoy_cli::packages::find_packages_file;
+use convoy_common::spec::JobSpec;
+use convoy_output::eprint_line;
+
+use super::quote_path;
+
+/// Prints a note, and returns the table as comments. It is empty if there is nothing to propose.
+pub(super) fn propose(draft: &JobSpec) -> anyhow::Result<String> {
+    let python = draft.python.as_ref().filter(|_| draft.packages.is_none());
+    let Some(file) =
+        python.and_then(|python| find_packages_file(python.code_folder(), &python.script))
+    else {
+        return Ok(String::new());
+    };
+    let file = printable(&quote_path(&file)?);
+    eprint_line(format_args!(
+        "note: to have the packages in {file} installed wherever the job runs, add --set packages.file={file}, or uncomment [packages] in the spec"
+    ));
+    Ok(format!(
+        "\n# [packages]   # installed on each node, instead of using the node's own\n# file = {file}\n"
+    ))
+}

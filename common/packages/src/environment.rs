@@ -1,0 +1,152 @@
+//! The Python environment of a job on this machine: where it is cached, and how processes use it.
+
+use std::env;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use convoy_common::spec::JobSpec;
+use convoy_files::FileError;
+use convoy_inputs::{PinnedFiles, Store, digest_of};
+use convoy_process::Environment;
+
+use crate::layer::{LayerKind, VENV_FOLDER};
+use crate::lock::{LOCK_FILE, MAX_LOCK_BYTES};
+use crate::{Layer, Lock, PackagesError, Uv};
+
+/// A build gets only the job's variables with these prefixes, since each is part of its cache key.
+const BUILD_VARIABLE_PREFIXES: [&str; 2] = ["UV_", "SETUPTOOLS_SCM_"];
+
+/// How this machine builds environments.
+#[derive(Clone, Debug)]
+pub struct Installer {
+    pub uv: Uv,
+    pub store: Store,
+    /// The machine's own Python, which is used if it has the job's version.
+    pub python: Option<PathBuf>,
+    /// Builds outside a sandbox may use the node's credentials, so the two kinds share nothing.
+    pub is_sandboxed: bool,
+    /// Use uv's own cache and Pythons, outside the store, as a user's other commands do.
+    pub uses_uv_cache: bool,
+}
+
+/// Its folders are not evicted until this is dropped.
+#[derive(Debug)]
+pub struct JobEnvironment {
+    dependencies: Arc<Layer>,
+    /// The packages in the job's code. They are separate, so that an edit rebuilds only them.
+    local: Option<Arc<Layer>>,
+}
+
+impl JobEnvironment {
+    /// Claims the folders for the lock file in `code`. They may still have to be built. Blocks.
+    ///
+    /// # Errors
+    /// If the lock file is missing or invalid, or the store can't be written.
+    pub fn claim(
+        installer: &Installer,
+        spec: &JobSpec,
+        code: &Arc<PinnedFiles>,
+    ) -> Result<Self, PackagesError> {
+        let name = Path::new(LOCK_FILE);
+        let bytes = code.read(name, MAX_LOCK_BYTES);
+        let mut lock = Lock::parse(&bytes.map_err(|source| FileError::new("read", name, source))?)?;
+        let local_lock = lock.split_off_local();
+        let variables = build_variables(spec);
+        let claim_layer = |key: String, lock, kind| {
+            let claim = Arc::new(installer.store.claim(digest_of(key.as_bytes()))?);
+            let layer = Layer {
+                claim,
+                kind,
+                lock,
+                installer: installer.clone(),
+                variables: variables.clone(),
+            };
+            Ok::<_, PackagesError>(Arc::new(layer))
+        };
+        let key = format!("{} {variables:?} {}", installer.cache_key(), lock.to_toml());
+        let dependencies = claim_layer(key, lock, LayerKind::Dependencies)?;
+        let mut environment = Self {
+            dependencies,
+            local: None,
+        };
+        if local_lock.package_count() > 0 {
+            let key = format!(
+                "local packages {} {}",
+                environment.dependencies.claim.id(),
+                code.list().id()
+            );
+            let kind = LayerKind::Local {
+                code: Arc::clone(code),
+                python: environment.python(),
+            };
+            environment.local = Some(claim_layer(key, local_lock, kind)?);
+        }
+        Ok(environment)
+    }
+
+    /// In the order in which they must be built.
+    pub fn layers(&self) -> impl Iterator<Item = &Arc<Layer>> {
+        std::iter::once(&self.dependencies).chain(&self.local)
+    }
+
+    /// A build makes this link, so after one in a sandbox it may lead anywhere.
+    #[must_use]
+    pub fn python(&self) -> PathBuf {
+        self.venv().join("bin/python")
+    }
+
+    /// Activates the environment for a process that has `job_variables`. The machine's own
+    /// `PYTHONPATH` is dropped, since it would override the pinned versions.
+    #[must_use]
+    pub fn variables(&self, job_variables: &Environment) -> Environment {
+        let venv = self.venv().display().to_string();
+        let mut programs = vec![format!("{venv}/bin")];
+        let mut modules = Vec::from_iter(job_variables.get("PYTHONPATH").cloned());
+        if let Some(local) = &self.local {
+            let folder = local.site_folder().display().to_string();
+            programs.push(format!("{folder}/bin"));
+            modules.push(folder);
+        }
+        programs.extend(
+            job_variables
+                .get("PATH")
+                .cloned()
+                .or_else(|| env::var("PATH").ok()),
+        );
+        Environment::from([
+            ("PATH".to_owned(), programs.join(":")),
+            ("PYTHONPATH".to_owned(), modules.join(":")),
+            ("VIRTUAL_ENV".to_owned(), venv),
+        ])
+    }
+
+    fn venv(&self) -> PathBuf {
+        self.dependencies.folder().join(VENV_FOLDER)
+    }
+}
+
+impl Installer {
+    /// A virtual environment stops working if it, or the Python that it links to, is moved.
+    fn cache_key(&self) -> String {
+        let python = self
+            .python
+            .as_ref()
+            .and_then(|python| python.canonicalize().ok());
+        format!(
+            "packages {:?} {python:?} {}",
+            self.store.folder(),
+            self.is_sandboxed
+        )
+    }
+}
+
+/// The variables of the job's `[env]` that uv gets.
+pub(crate) fn build_variables(spec: &JobSpec) -> Environment {
+    let mut variables = spec.env.clone();
+    variables.retain(|name, _| {
+        BUILD_VARIABLE_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+    });
+    variables
+}

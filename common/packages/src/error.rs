@@ -1,0 +1,38 @@
+//! Why a job's packages can't be resolved or installed.
+
+use std::path::PathBuf;
+
+use convoy_files::FileError;
+use convoy_inputs::InputError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum PackagesError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Store(#[from] InputError),
+    #[error("the program {} was not found: install it with `pip install uv`, or set CONVOY_UV to its path", .0.display())]
+    NoUv(PathBuf),
+    #[error("there is no file {}; its path is relative to the folder of the job's code", .0.display())]
+    NoFile(PathBuf),
+    #[error("{} lists no packages: add them with `uv add --script`, or name a requirements.txt", .0.display())]
+    NoMetadata(PathBuf),
+    #[error("{} can't be read by uv: export its packages to a requirements.txt", .0.display())]
+    UnsupportedFormat(PathBuf),
+    #[error(
+        "cannot choose a Python version; set packages.python_version, or --python-version for a command: {0}"
+    )]
+    NoPythonVersion(String),
+    #[error("uv cannot resolve {} for Python {python_version}:\n{output}", file.display())]
+    Unresolved {
+        file: PathBuf,
+        python_version: String,
+        output: String,
+    },
+    #[error("the package at {} is not part of the job's code: submit from a folder that contains it (for a script, set python.project), and check that .gitignore does not exclude it", .0.display())]
+    OutsideCode(PathBuf),
+    #[error("{} was built with a Python that this machine does not have: install that here, or delete the folder to build it again", .0.display())]
+    InterpreterGone(PathBuf),
+    #[error("the lock file is invalid: {0}")]
+    InvalidLock(String),
+}

@@ -1,0 +1,207 @@
+//! One cached folder of a job's environment, and the uv commands that build it.
+
+use std::path::{Component, Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::{env, fs, io};
+
+use convoy_files::FileError;
+use convoy_inputs::{Claim, FolderBuild, MAX_CODE_BYTES, PinnedFiles, Progress, write_code_file};
+use convoy_process::Environment;
+
+use crate::lock::LOCK_FILE;
+use crate::{Installer, Lock, PackagesError};
+
+pub(crate) const VENV_FOLDER: &str = "venv";
+/// Installed packages take about twice the size of their wheels.
+const INSTALLED_SIZE_FACTOR: u64 = 2;
+
+pub struct Layer {
+    pub(crate) claim: Arc<Claim>,
+    pub(crate) kind: LayerKind,
+    pub(crate) lock: Lock,
+    pub(crate) installer: Installer,
+    /// May hold secrets.
+    pub(crate) variables: Environment,
+}
+
+pub(crate) enum LayerKind {
+    /// A virtual environment. Its build does not see the job's code.
+    Dependencies,
+    /// A folder for `PYTHONPATH`, built with the `python` of the dependencies.
+    Local {
+        code: Arc<PinnedFiles>,
+        python: PathBuf,
+    },
+}
+
+/// A layer that is being built. Dropping it unfinished deletes the layer's folder, which blocks.
+#[derive(Debug)]
+pub struct Build {
+    layer: Arc<Layer>,
+    folder_build: FolderBuild,
+}
+
+impl Layer {
+    #[must_use]
+    pub fn folder(&self) -> PathBuf {
+        self.claim.built_folder()
+    }
+
+    /// What a build does, for people.
+    #[must_use]
+    pub fn activity(&self) -> String {
+        match self.kind {
+            LayerKind::Dependencies => format!(
+                "installing the packages for Python {}",
+                self.lock.python_version
+            ),
+            LayerKind::Local { .. } => "installing the packages in the job's code".to_owned(),
+        }
+    }
+
+    /// Returns `None` if the layer is built. Blocks, also while another job builds it.
+    ///
+    /// # Errors
+    /// If the store can't be written, or `progress` is cancelled.
+    pub fn begin_build(
+        self: &Arc<Self>,
+        progress: &Progress,
+    ) -> Result<Option<Build>, PackagesError> {
+        let Some(folder_build) = self.claim.begin_build(progress)? else {
+            return self.check_interpreter().map(|()| None);
+        };
+        // The estimate may be too high, so only the real size can fail a build.
+        let bytes = self
+            .lock
+            .download_bytes()
+            .saturating_mul(INSTALLED_SIZE_FACTOR);
+        let _ = self.claim.extend(&[], bytes);
+        let folder = self.source_folder();
+        self.write_sources(&folder)
+            .map_err(|source| FileError::new("write to", &folder, source))?;
+        Ok(Some(Build {
+            layer: Arc::clone(self),
+            folder_build,
+        }))
+    }
+
+    pub(crate) fn site_folder(&self) -> PathBuf {
+        self.folder().join("site-packages")
+    }
+
+    /// Other nodes may share the folder and still have that Python, so this deletes nothing.
+    fn check_interpreter(&self) -> Result<(), PackagesError> {
+        let link = self.folder().join(VENV_FOLDER).join("bin/python");
+        if !self.installer.is_sandboxed && link.is_symlink() && !link.exists() {
+            return Err(PackagesError::InterpreterGone(self.folder()));
+        }
+        Ok(())
+    }
+
+    fn temporary_folder(&self) -> PathBuf {
+        self.folder().join(FolderBuild::TEMPORARY_FOLDER)
+    }
+
+    fn source_folder(&self) -> PathBuf {
+        self.temporary_folder().join("source")
+    }
+
+    /// Build backends write beside their sources, so they get a copy.
+    fn write_sources(&self, folder: &Path) -> io::Result<()> {
+        fs::create_dir_all(folder)?;
+        if let LayerKind::Local { code, .. } = &self.kind {
+            for (_, entry) in code.list().entries() {
+                if !entry
+                    .name
+                    .components()
+                    .all(|part| matches!(part, Component::Normal(_)))
+                {
+                    return Err(io::Error::other("code lies outside its folder"));
+                }
+                let bytes = code.read(entry.name, MAX_CODE_BYTES)?;
+                write_code_file(&folder.join(entry.name), &bytes)?;
+            }
+        } else {
+            // Otherwise uv would take the settings of a project that the store lies in.
+            fs::write(folder.join("uv.toml"), "")?;
+        }
+        fs::write(folder.join(LOCK_FILE), self.lock.to_toml())
+    }
+
+    fn uv_command(&self) -> Command {
+        let mut command = self.installer.uv.command(&self.source_folder());
+        // This only hides a warning.
+        command.env("UV_PREVIEW_FEATURES", "pylock");
+        command.envs(&self.variables).env("PYTHONPATH", "");
+        if let Some(python) = &self.installer.python {
+            let mut path = python.with_file_name("").into_os_string();
+            path.push(":");
+            path.push(env::var_os("PATH").unwrap_or_default());
+            command.env("PATH", path);
+        }
+        if !self.installer.uses_uv_cache {
+            command.env("UV_CACHE_DIR", self.temporary_folder().join("cache"));
+            command.env("UV_PYTHON_INSTALL_DIR", self.folder().join("python"));
+            // Symbolic links into the cache would break when that is deleted.
+            command.env("UV_LINK_MODE", "hardlink");
+        }
+        command
+    }
+}
+
+impl std::fmt::Debug for Layer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Layer").field(&self.claim.id()).finish()
+    }
+}
+
+impl Build {
+    /// Run these in order. They write to the layer's folder, and read those of earlier layers.
+    #[must_use]
+    pub fn commands(&self) -> Vec<Command> {
+        let layer = &self.layer;
+        let mut install = layer.uv_command();
+        // A sandbox can't write bytecode, so each start would compile all of torch again.
+        install.args([
+            "pip",
+            "install",
+            "--compile-bytecode",
+            "--requirements",
+            LOCK_FILE,
+        ]);
+        match &layer.kind {
+            LayerKind::Dependencies => {
+                let venv = layer.folder().join(VENV_FOLDER);
+                let mut create = layer.uv_command();
+                create
+                    .args([
+                        "venv",
+                        "--quiet",
+                        "--no-project",
+                        "--python",
+                        &layer.lock.python_version,
+                    ])
+                    .arg(&venv);
+                install.arg("--python").arg(venv);
+                vec![create, install]
+            }
+            LayerKind::Local { python, .. } => {
+                install
+                    .arg("--python")
+                    .arg(python)
+                    .arg("--target")
+                    .arg(layer.site_folder());
+                vec![install]
+            }
+        }
+    }
+
+    /// Call when all commands have succeeded. Blocks.
+    ///
+    /// # Errors
+    /// If the layer does not fit into the store.
+    pub fn finish(&self) -> Result<(), PackagesError> {
+        Ok(self.folder_build.finish()?)
+    }
+}

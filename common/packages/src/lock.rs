@@ -1,0 +1,196 @@
+//! The lock file that is pinned with a job's code: a `pylock.toml` that also names the Python
+//! version. Fields that Convoy does not need are passed on to uv unchanged.
+//!
+//! <https://peps.python.org/pep-0751/>
+
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use convoy_common::spec::is_python_version;
+use toml::{Table, Value};
+use url::Url;
+
+use crate::PackagesError;
+
+/// The lock's name in the job's code. `worker/python/convoy_worker/pins.py` has it too.
+pub(crate) const LOCK_FILE: &str = "pylock.convoy.toml";
+/// The lock file of a large project has 2 MB.
+pub(crate) const MAX_LOCK_BYTES: u64 = 16_000_000;
+
+/// The keys of a package that say where it comes from.
+const SOURCE_KEYS: [&str; 5] = ["archive", "directory", "sdist", "vcs", "wheels"];
+
+#[derive(Clone, Debug)]
+pub struct Lock {
+    pub(crate) python_version: String,
+    /// All top-level keys but `packages` and `tool`.
+    header: Table,
+    packages: Vec<Table>,
+}
+
+impl Lock {
+    /// Parses what [`Self::to_toml`] wrote.
+    ///
+    /// # Errors
+    /// If it is no lock file, or names no Python version.
+    pub fn parse(bytes: &[u8]) -> Result<Self, PackagesError> {
+        let table = parse_table(bytes)?;
+        let python_version = || table.get("tool")?.get("convoy")?.get("python")?.as_str();
+        let python_version = python_version().unwrap_or_default().to_owned();
+        Self::from_table(table, python_version)
+    }
+
+    /// Parses any tool's `pylock.toml`.
+    pub(crate) fn for_python(bytes: &[u8], version: String) -> Result<Self, PackagesError> {
+        Self::from_table(parse_table(bytes)?, version)
+    }
+
+    fn from_table(mut header: Table, python_version: String) -> Result<Self, PackagesError> {
+        if !header.contains_key("lock-version") {
+            return Err(invalid("it has no lock-version"));
+        }
+        if !is_python_version(&python_version) {
+            return Err(invalid("it names no Python version"));
+        }
+        header.remove("tool");
+        let entries = match header.remove("packages") {
+            None => Vec::new(),
+            Some(Value::Array(entries)) => entries,
+            Some(_) => return Err(invalid("packages is not a list")),
+        };
+        let packages: Option<_> = entries
+            .iter()
+            .map(|entry| entry.as_table().cloned())
+            .collect();
+        let packages = packages.ok_or_else(|| invalid("a package is not a table"))?;
+        Ok(Self {
+            python_version,
+            header,
+            packages,
+        })
+    }
+
+    #[must_use]
+    pub fn to_toml(&self) -> String {
+        let mut table = self.header.clone();
+        table.insert("packages".to_owned(), self.packages.clone().into());
+        format!(
+            "{table}\n[tool.convoy]\npython = \"{}\"\n",
+            self.python_version
+        )
+    }
+
+    pub(crate) fn package_count(&self) -> usize {
+        self.packages.len()
+    }
+
+    /// Makes the lock valid on other machines, and fit for other users to read. `relocate` maps
+    /// each local path to the one that nodes use.
+    pub(crate) fn make_portable(
+        &mut self,
+        relocate: impl Fn(&Path) -> Result<PathBuf, PackagesError>,
+    ) -> Result<(), PackagesError> {
+        for package in &mut self.packages {
+            // It is only informative, and may have a password.
+            package.remove("index");
+            for source in sources(package) {
+                // The folder that a package is built from is temporary.
+                source.remove("editable");
+                normalize_url(source);
+                if let Some(Value::String(path)) = source.get_mut("path") {
+                    *path = relocate(Path::new(path))?.display().to_string();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The first address that has a query, without it.
+    pub(crate) fn address_with_query(mut self) -> Option<String> {
+        self.packages
+            .iter_mut()
+            .flat_map(sources)
+            .find_map(|source| {
+                let (address, _) = source.get("url")?.as_str()?.split_once('?')?;
+                Some(address.to_owned())
+            })
+    }
+
+    /// Moves the packages that lie in the job's code to a lock of their own.
+    pub(crate) fn split_off_local(&mut self) -> Self {
+        let is_local = |source: &mut Table| {
+            let path = source.get("path").and_then(Value::as_str);
+            path.is_some_and(|path| Path::new(path).is_relative())
+        };
+        let local = self
+            .packages
+            .extract_if(.., |package| sources(package).any(is_local));
+        Self {
+            packages: local.collect(),
+            python_version: self.python_version.clone(),
+            header: self.header.clone(),
+        }
+    }
+
+    /// An estimate: uv chooses among the wheels of a package, and not all indexes state sizes.
+    pub(crate) fn download_bytes(&self) -> u64 {
+        let largest_wheel = |package: &Table| {
+            let wheels = package.get("wheels")?.as_array()?.iter();
+            let sizes = wheels.filter_map(|wheel| wheel.get("size")?.as_integer());
+            u64::try_from(sizes.max()?).ok()
+        };
+        self.packages
+            .iter()
+            .filter_map(largest_wheel)
+            .fold(0, u64::saturating_add)
+    }
+}
+
+fn parse_table(bytes: &[u8]) -> Result<Table, PackagesError> {
+    if bytes.len() as u64 > MAX_LOCK_BYTES {
+        return Err(invalid(format!("it has more than {MAX_LOCK_BYTES} bytes")));
+    }
+    let text = convoy_common::document::decode_text(bytes, "pylock.toml").map_err(invalid)?;
+    text.parse::<Table>().map_err(invalid)
+}
+
+fn invalid(reason: impl ToString) -> PackagesError {
+    PackagesError::InvalidLock(reason.to_string())
+}
+
+fn sources(package: &mut Table) -> impl Iterator<Item = &mut Table> {
+    let entries = package
+        .iter_mut()
+        .filter(|(key, _)| SOURCE_KEYS.contains(&key.as_str()));
+    let values = entries.flat_map(|(_, value)| {
+        if let Value::Array(wheels) = value {
+            wheels.as_mut_slice()
+        } else {
+            std::slice::from_mut(value)
+        }
+    });
+    values.filter_map(Value::as_table_mut)
+}
+
+/// Removes credentials from the source's address, and turns a file's address into its path.
+fn normalize_url(source: &mut Table) {
+    let text = source.get("url").and_then(Value::as_str);
+    let Some(mut url) = text.and_then(|text| Url::parse(text).ok()) else {
+        return;
+    };
+    let is_repository = source.contains_key("commit-id");
+    if url.scheme() == "file"
+        && !is_repository
+        && let Ok(path) = url.to_file_path()
+    {
+        source.remove("url");
+        source.insert("path".to_owned(), path.display().to_string().into());
+    } else if matches!(url.scheme(), "http" | "https") {
+        // These fail only for an address without a host.
+        let _ = url.set_username("");
+        let _ = url.set_password(None);
+        source.insert("url".to_owned(), url.as_str().into());
+    }
+}

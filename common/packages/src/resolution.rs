@@ -1,0 +1,235 @@
+//! Resolves `packages.file` to exact versions, on the machine that pins the job's code.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use convoy_common::document::decode_text;
+use convoy_common::spec::{JobSpec, PackagesSpec, is_python_version};
+use convoy_files::FileError;
+use convoy_inputs::{CodeFiles, Progress};
+use convoy_process::Environment;
+
+use crate::environment::build_variables;
+use crate::lock::{LOCK_FILE, MAX_LOCK_BYTES};
+use crate::uv::capture;
+use crate::{Lock, PackagesError, Uv};
+
+/// The oldest systems on which Convoy and PyTorch run. Nodes may be older than this machine.
+const PLATFORM: &str = "manylinux_2_28";
+/// The first line of a script's inline metadata.
+const METADATA_START: &str = "# /// script";
+/// The files of other package managers.
+const UNSUPPORTED_ENDINGS: [&str; 4] = [".lock", ".yml", ".yaml", "Pipfile"];
+
+#[derive(Clone, Copy, PartialEq)]
+enum Format {
+    UvLock,
+    Pylock,
+    /// Inline metadata (PEP 723).
+    Script,
+    /// A `requirements.txt` or `pyproject.toml`.
+    Requirements,
+}
+
+struct Resolver<'a> {
+    uv: Uv,
+    packages: &'a PackagesSpec,
+    variables: Environment,
+    progress: &'a Progress,
+    format: Format,
+    /// An absolute path.
+    file: PathBuf,
+    /// Where the relative paths in `file` start.
+    folder: PathBuf,
+}
+
+/// Adds the job's lock file to `code`, if the job brings its packages. Blocks while uv runs.
+/// Returns a warning if that file is empty, or may have a secret.
+///
+/// # Errors
+/// If uv is missing, or finds no versions that fit.
+pub fn pin(
+    code: &mut CodeFiles,
+    spec: &JobSpec,
+    progress: &Progress,
+) -> Result<Option<String>, PackagesError> {
+    let Some((packages, name)) = spec.packages.as_ref().zip(spec.packages_file()) else {
+        return Ok(None);
+    };
+    let file = code.folder().join(name);
+    let format = Format::from_file(&file)?;
+    let folder = match format {
+        // As for `pip install -r`.
+        Format::Requirements => code.folder().to_owned(),
+        Format::UvLock | Format::Pylock | Format::Script => file.with_file_name(""),
+    };
+    let resolver = Resolver {
+        uv: Uv::find(None)?,
+        packages,
+        variables: build_variables(spec),
+        progress,
+        format,
+        file,
+        folder,
+    };
+    let mut lock = resolver.resolve()?;
+    lock.make_portable(|path| path_for_nodes(&resolver.folder.join(path), code))?;
+    code.add_generated(LOCK_FILE, lock.to_toml().into_bytes());
+    if lock.package_count() == 0 {
+        return Ok(Some(format!(
+            "warning: uv found no packages in {name:?}, so the job gets none"
+        )));
+    }
+    Ok(lock.address_with_query().map(|address| format!("warning: {address} is pinned with the part after its `?`, which other users can read: revoke any token in it")))
+}
+
+/// The file in `folder` that most likely lists the packages of `script`, relative to `folder`.
+#[must_use]
+pub fn find_packages_file(folder: &Path, script: &Path) -> Option<PathBuf> {
+    if has_line(script, METADATA_START) {
+        return Some(script.strip_prefix(folder).ok()?.to_owned());
+    }
+    let mut names = vec!["uv.lock", "pylock.toml", "requirements.txt"];
+    // Many projects keep only the settings of their tools there.
+    if has_line(&folder.join("pyproject.toml"), "[project]") {
+        names.push("pyproject.toml");
+    }
+    names
+        .into_iter()
+        .map(PathBuf::from)
+        .find(|name| folder.join(name).is_file())
+}
+
+impl Format {
+    fn from_file(file: &Path) -> Result<Self, PackagesError> {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        if !file.is_file() {
+            Err(PackagesError::NoFile(file.to_owned()))
+        } else if name == "uv.lock" {
+            Ok(Self::UvLock)
+        } else if name.starts_with("pylock.") {
+            Ok(Self::Pylock)
+        } else if name.ends_with(".py") && name != "setup.py" {
+            has_line(file, METADATA_START)
+                .then_some(Self::Script)
+                .ok_or_else(|| PackagesError::NoMetadata(file.to_owned()))
+        } else if UNSUPPORTED_ENDINGS
+            .iter()
+            .any(|ending| name.ends_with(ending))
+        {
+            Err(PackagesError::UnsupportedFormat(file.to_owned()))
+        } else {
+            Ok(Self::Requirements)
+        }
+    }
+}
+
+impl Resolver<'_> {
+    fn resolve(&self) -> Result<Lock, PackagesError> {
+        let python_version = self
+            .python_version()
+            .map_err(PackagesError::NoPythonVersion)?;
+        let mut command = self.command();
+        match self.format {
+            Format::Pylock => return Lock::for_python(&read(&self.file)?, python_version),
+            Format::UvLock => {
+                command.args(["export", "--locked"]);
+            }
+            Format::Script => {
+                command.args(["export", "--script"]).arg(&self.file);
+                // Otherwise uv would update the script's own lock file.
+                if self.file.with_extension("py.lock").exists() {
+                    command.arg("--locked");
+                }
+            }
+            Format::Requirements => {
+                command.args(["pip", "compile"]).arg(&self.file);
+                command.args(["--python-version", &python_version, "--python-platform"]);
+                command.arg(format!("{}-{PLATFORM}", std::env::consts::ARCH));
+            }
+        }
+        command.args(["--format", "pylock.toml"]);
+        for extra in &self.packages.extras {
+            command.args(["--extra", extra]);
+        }
+        match capture(command, self.progress) {
+            Ok(text) => Lock::for_python(text.as_bytes(), python_version),
+            Err(output) => Err(PackagesError::Unresolved {
+                file: self.file.clone(),
+                python_version,
+                output,
+            }),
+        }
+    }
+
+    /// The version decides which packages fit, so all nodes must use the same.
+    fn python_version(&self) -> Result<String, String> {
+        // uv also reads this file, but finds only versions that are installed here.
+        let from_file = || minor_version(&read_text(&self.folder.join(".python-version"))?);
+        if let Some(version) = self.packages.python_version.clone().or_else(from_file) {
+            return Ok(version);
+        }
+        let mut command = self.command();
+        command.args(["python", "find", "--show-version"]);
+        if self.format == Format::Script {
+            command.arg("--script").arg(&self.file);
+        }
+        let found = capture(command, self.progress)?;
+        minor_version(&found).ok_or_else(|| format!("uv found Python {:?}", found.trim()))
+    }
+
+    fn command(&self) -> Command {
+        let mut command = self.uv.command(&self.folder);
+        command.envs(&self.variables).args(["--color", "never"]);
+        command
+    }
+}
+
+/// For example, `3.12` for `3.12.4`.
+fn minor_version(text: &str) -> Option<String> {
+    let line = text
+        .lines()
+        .map(str::trim)
+        .find(|line| !line.is_empty() && !line.starts_with('#'))?;
+    let mut numbers = line.split('.');
+    let version = format!("{}.{}", numbers.next()?, numbers.next()?);
+    is_python_version(&version).then_some(version)
+}
+
+/// Relative for a part of the code. Any other archive must be on the nodes, at the same path.
+fn path_for_nodes(path: &Path, code: &CodeFiles) -> Result<PathBuf, PackagesError> {
+    let real = fs::canonicalize(path).map_err(|source| FileError::new("find", path, source))?;
+    // The code has a copy of what its links lead to.
+    let name = [path, &real]
+        .into_iter()
+        .flat_map(|path| path.strip_prefix(code.folder()))
+        .find(|name| code.contains(name));
+    if let Some(name) = name {
+        return Ok(Path::new(".").join(name));
+    }
+    // A folder has no hash, so nodes would keep an old build after it has changed.
+    if real.is_dir() || real.starts_with(code.folder()) {
+        return Err(PackagesError::OutsideCode(real));
+    }
+    Ok(real)
+}
+
+fn has_line(file: &Path, start: &str) -> bool {
+    read_text(file).is_some_and(|text| text.lines().any(|line| line.starts_with(start)))
+}
+
+fn read_text(file: &Path) -> Option<String> {
+    let bytes = file.is_file().then(|| read(file))?.ok()?;
+    Some(decode_text(&bytes, "").ok()?.into_owned())
+}
+
+/// Stops just past the limit of a lock file.
+fn read(path: &Path) -> Result<Vec<u8>, FileError> {
+    let mut bytes = Vec::new();
+    let result =
+        File::open(path).and_then(|file| file.take(MAX_LOCK_BYTES + 1).read_to_end(&mut bytes));
+    result.map_err(|source| FileError::new("read", path, source))?;
+    Ok(bytes)
+}

@@ -1,0 +1,70 @@
+//! The job spec's `[packages]` table: the Python environment of a script or command.
+
+use std::path::PathBuf;
+
+use garde::Validate;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::JobSpec;
+use super::rules::job_name;
+use crate::document::file_path;
+
+/// Far more than any project has.
+const MAX_EXTRAS: usize = 100;
+
+/// Either `file` or `environment`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
+#[serde(deny_unknown_fields)]
+pub struct PackagesSpec {
+    /// A `uv.lock`, `requirements.txt`, `pyproject.toml` or `pylock.toml`, or a script with inline
+    /// metadata. Relative to the folder of the job's code. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(inner(custom(file_path)))]
+    pub file: Option<PathBuf>,
+    /// With `file`, a version such as `"3.12"`. Default: that of `.python-version`, or else of the
+    /// submitter's Python.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(inner(custom(minor_version)))]
+    pub python_version: Option<String>,
+    /// With a `uv.lock` or `pyproject.toml`, the optional dependencies to install. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[garde(length(max = MAX_EXTRAS), inner(custom(job_name)))]
+    pub extras: Vec<String>,
+    /// Instead of `file`, the name of an environment that an admin has installed on the nodes.
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(inner(custom(job_name)))]
+    pub environment: Option<String>,
+}
+
+impl JobSpec {
+    /// `None` unless the job brings its own packages.
+    #[must_use]
+    pub fn packages_file(&self) -> Option<&PathBuf> {
+        self.packages.as_ref()?.file.as_ref()
+    }
+
+    /// `None` unless the job runs in one of the nodes' named environments.
+    #[must_use]
+    pub fn environment_name(&self) -> Option<&str> {
+        self.packages.as_ref()?.environment.as_deref()
+    }
+}
+
+/// Whether `text` is a minor version of Python 3, such as `3.12`.
+#[must_use]
+pub fn is_python_version(text: &str) -> bool {
+    text.strip_prefix("3.").is_some_and(|minor| {
+        (1..=2).contains(&minor.len()) && minor.bytes().all(|byte| byte.is_ascii_digit())
+    })
+}
+
+fn minor_version(text: &str, (): &()) -> garde::Result {
+    if is_python_version(text) {
+        return Ok(());
+    }
+    Err(garde::Error::new(
+        "must be a version with two numbers, such as \"3.12\"",
+    ))
+}

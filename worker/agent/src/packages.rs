@@ -1,0 +1,129 @@
+//! Builds the environment of a job that brings its packages, before its worker starts. uv runs with
+//! the worker's limits, and for a member in a sandbox.
+//!
+//! **Invariant:** what a sandbox has built is never executed, and its links are never followed,
+//! outside a sandbox.
+
+mod uv_process;
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use convoy_client::inputs::run_on_thread;
+use convoy_inputs::{PinnedFiles, Progress};
+use convoy_packages::{Installer, JobEnvironment, Layer, Uv};
+use convoy_session::agent::Assignment;
+
+use crate::folders::JobFolders;
+use crate::log_file::LogFile;
+use crate::sandbox::PythonInstallation;
+use crate::worker_process::WorkerContext;
+
+/// The status also first appears after this long, so that a cached environment shows none.
+const STATUS_PERIOD: Duration = Duration::from_millis(500);
+/// uv's newest line is cut to this length, so that the status fits into a list of jobs.
+const MAX_STATUS_BYTES: usize = 60;
+
+/// The installation for one worker.
+pub(crate) struct Installation<'a> {
+    pub(crate) context: &'a WorkerContext,
+    pub(crate) assignment: &'a Assignment,
+    pub(crate) folders: &'a JobFolders,
+    /// The node's own Python, if it has one.
+    pub(crate) python: Option<&'a PythonInstallation>,
+    pub(crate) progress: &'a Arc<Progress>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}; its output is in {}", log.display())]
+pub(crate) struct UvFailure {
+    reason: String,
+    log: PathBuf,
+    pub(crate) last_lines: Vec<String>,
+}
+
+impl Installation<'_> {
+    /// Dropping the future kills uv, and deletes what it has built so far.
+    pub(crate) async fn run(&self, code: Arc<PinnedFiles>) -> anyhow::Result<JobEnvironment> {
+        let python = self.python.map(|python| python.executable.clone());
+        let installer = Installer {
+            uv: Uv::find(python.as_deref())?,
+            store: self.context.store.clone(),
+            python,
+            is_sandboxed: self.is_sandboxed(),
+            uses_uv_cache: self.context.folders.is_under_convoy_run && !self.is_sandboxed(),
+        };
+        let spec = self.folders.spec.clone();
+        let environment =
+            run_on_thread(move || JobEnvironment::claim(&installer, &spec, &code)).await?;
+        let path = self.folders.logs.join("worker-packages.log");
+        let log = LogFile::open_at(path.clone())
+            .with_context(|| format!("cannot open {}", path.display()))?;
+        let mut built_folders = Vec::new();
+        for layer in environment.layers() {
+            tokio::select! {
+                result = self.build(layer, &built_folders, &log) => result?,
+                never = self.report_progress(layer, &log) => match never {},
+                never = log.trim_periodically() => match never {},
+            }
+            built_folders.push(layer.folder());
+        }
+        self.progress.end_stage();
+        Ok(environment)
+    }
+
+    fn is_sandboxed(&self) -> bool {
+        self.context.sandboxes_for(self.assignment).is_some()
+    }
+
+    async fn build(
+        &self,
+        layer: &Arc<Layer>,
+        built_folders: &[PathBuf],
+        log: &LogFile,
+    ) -> anyhow::Result<()> {
+        let folder = layer.folder();
+        let layer = Arc::clone(layer);
+        let progress = Arc::clone(self.progress);
+        let Some(build) = run_on_thread(move || layer.begin_build(&progress)).await? else {
+            return Ok(());
+        };
+        let build = Arc::new(build);
+        let runner = uv_process::UvRunner {
+            installation: self,
+            build: &build,
+            folder,
+            built_folders,
+            log,
+        };
+        let result = runner.run_all().await;
+        run_on_thread(move || result.and_then(|()| Ok(build.finish()?))).await
+    }
+
+    /// A compiler may be silent for long, so this always counts as progress. uv has a time limit.
+    async fn report_progress(&self, layer: &Layer, log: &LogFile) -> Infallible {
+        loop {
+            tokio::time::sleep(STATUS_PERIOD).await;
+            self.progress.mirror(&layer.activity(), 0, 0);
+            self.progress
+                .set_obstacle(log.last_lines().last().and_then(|line| status_detail(line)));
+            // It is cancelled only after this future is dropped.
+            let _ = self.progress.advance(0);
+        }
+    }
+}
+
+/// What uv is doing, by the last line of its output.
+fn status_detail(line: &str) -> Option<String> {
+    let line = line.trim();
+    match line.split_once(' ')?.0 {
+        "Building" | "Built" | "Downloading" | "Downloaded" | "Updating" => {
+            Some(line[..line.floor_char_boundary(MAX_STATUS_BYTES)].to_owned())
+        }
+        "Installed" => Some("compiling bytecode".to_owned()),
+        _ => None,
+    }
+}

@@ -1,0 +1,144 @@
+//! Runs the uv commands of one build as children of the agent.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use convoy_client::inputs::run_on_thread;
+use convoy_common::units::duration;
+use convoy_packages::Build;
+use convoy_process::{Child, Signal};
+use tokio::sync::oneshot;
+
+use super::{Installation, UvFailure};
+use crate::limits::{DiskMonitor, WorkerCgroup, WorkerLimits, wait_until_exceeded};
+use crate::log_file::LogFile;
+use crate::sandbox::{BuildNeeds, SandboxProcess};
+use crate::tied_process;
+
+/// Compiling a large CUDA extension takes up to two hours.
+const MAX_RUN_TIME: Duration = Duration::from_secs(3 * 3_600);
+
+pub(super) struct UvRunner<'a> {
+    pub(super) installation: &'a Installation<'a>,
+    pub(super) build: &'a Arc<Build>,
+    /// The only folder that a sandboxed build can change.
+    pub(super) folder: PathBuf,
+    /// The earlier layers of the environment.
+    pub(super) built_folders: &'a [PathBuf],
+    pub(super) log: &'a LogFile,
+}
+
+/// Dropping this kills the process and its group.
+struct ChildGuard(Child);
+
+impl UvRunner<'_> {
+    pub(super) async fn run_all(&self) -> anyhow::Result<()> {
+        for command in self.build.commands() {
+            self.run(&command).await?;
+        }
+        Ok(())
+    }
+
+    async fn run(&self, uv: &Command) -> anyhow::Result<()> {
+        let Installation {
+            context,
+            assignment,
+            folders,
+            ..
+        } = self.installation;
+        let limits = context.limits.for_worker(folders.spec.slots_per_worker());
+        let (mut sandbox, mut command) = self.prepare(uv, limits)?;
+        command
+            .stdout(self.log.writer()?)
+            .stderr(self.log.writer()?);
+        let mut outputs = vec![self.folder.clone(), folders.logs.clone()];
+        outputs.extend(sandbox.iter().flat_map(SandboxProcess::temporary_folders));
+        let disks = run_on_thread(move || DiskMonitor::new(&outputs)).await;
+        let cgroups = context.limits.cgroups.as_ref();
+        let cgroup = cgroups
+            .map(|cgroups| cgroups.create_for_build(limits))
+            .transpose()?;
+
+        let (sender, mut exited) = oneshot::channel();
+        // No other build may begin in the folder while the process lives.
+        let build = Arc::clone(self.build);
+        let guard = ChildGuard(context.spawner.spawn_with_input(command, move |exit| {
+            drop(build);
+            let _ = sender.send(exit.clone());
+        })?);
+        let pid = guard.0.pid();
+        tracing::debug!(worker = %assignment.worker, pid, "uv started");
+        cgroup.iter().try_for_each(|cgroup| cgroup.add(pid))?;
+        if let Some(sandbox) = &mut sandbox {
+            sandbox.start(pid).await;
+        }
+        let failure = tokio::select! {
+            exit = &mut exited => {
+                let exit = exit.context("the exit of uv was not reported")?;
+                let violation = cgroup.as_ref().and_then(WorkerCgroup::violation);
+                let cause = violation.map_or(exit.message, |violation| violation.to_string());
+                (!exit.success).then_some(cause)
+            }
+            violation = wait_until_exceeded(pid, cgroup.as_ref(), context.limits.memory_mib) => {
+                Some(violation.to_string())
+            }
+            violation = disks.wait_until_filling(pid) => Some(violation.to_string()),
+            () = tokio::time::sleep(MAX_RUN_TIME) => {
+                Some(format!("it did not end within {}", duration(MAX_RUN_TIME)))
+            }
+        };
+        drop(guard);
+        if let Some(sandbox) = sandbox {
+            sandbox.finish(context.store.clone()).await;
+        }
+        failure.map_or(Ok(()), |cause| Err(self.failure(&cause).into()))
+    }
+
+    /// Returns the command to spawn, and the sandbox if that is its launcher.
+    fn prepare(
+        &self,
+        uv: &Command,
+        limits: WorkerLimits,
+    ) -> anyhow::Result<(Option<SandboxProcess>, Command)> {
+        let Installation {
+            context,
+            assignment,
+            python,
+            ..
+        } = *self.installation;
+        let Some(sandboxes) = context.sandboxes_for(assignment) else {
+            return Ok((None, tied_process::command(uv)));
+        };
+        let needs = BuildNeeds {
+            command: uv,
+            python,
+            inputs: self.built_folders,
+            output: &self.folder,
+            limits,
+        };
+        let (sandbox, launcher) = sandboxes.prepare_build(context, &needs)?;
+        Ok((Some(sandbox), launcher))
+    }
+
+    fn failure(&self, cause: &str) -> UvFailure {
+        let python = match self.installation.python {
+            Some(python) => format!("Python {}", python.version),
+            None => "no Python".to_owned(),
+        };
+        UvFailure {
+            reason: format!("uv failed ({cause}) on this node, which has {python}"),
+            log: self.log.path.clone(),
+            last_lines: self.log.last_lines(),
+        }
+    }
+}
+
+impl Drop for ChildGuard {
+    fn drop(&mut self) {
+        // It has usually ended.
+        let _ = self.0.signal(Signal::KILL);
+    }
+}

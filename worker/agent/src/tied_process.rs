@@ -1,0 +1,47 @@
+//! Starts any program so that it dies with its parent. Only a process itself can ask for that, so
+//! the agent's program does, and then replaces itself.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode, Stdio};
+
+use convoy_output::eprint_line;
+use convoy_process::{Signal, die_with_parent};
+
+/// The first argument. The program and its arguments follow, and then `--parent-pid PID`.
+pub(crate) const ARGUMENT: &str = "exec";
+/// The exit codes of shells for a program that is missing, and one that can't be run.
+const EXIT_NOT_FOUND: u8 = 127;
+const EXIT_NOT_EXECUTABLE: u8 = 126;
+
+/// Wraps `inner` for the agent's spawner, which appends the parent's pid.
+pub(crate) fn command(inner: &Command) -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .arg(ARGUMENT)
+        .arg(inner.get_program())
+        .args(inner.get_args())
+        .stdin(Stdio::null());
+    command.envs(
+        inner
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    if let Some(folder) = inner.get_current_dir() {
+        command.current_dir(folder);
+    }
+    command
+}
+
+/// Returns only if `program` can't be run.
+pub(crate) fn exec(parent: u32, program: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
+    die_with_parent(parent, Signal::KILL)?;
+    let error = Command::new(program).args(arguments).exec();
+    eprint_line(format_args!("cannot run {program:?} on this node: {error}"));
+    let is_missing = error.kind() == io::ErrorKind::NotFound;
+    Ok(ExitCode::from(if is_missing {
+        EXIT_NOT_FOUND
+    } else {
+        EXIT_NOT_EXECUTABLE
+    }))
+}

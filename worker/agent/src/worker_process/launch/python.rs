@@ -1,0 +1,118 @@
+//! Chooses the Python of a script or command: the node's own, a named environment, or one that is
+//! built from the job's packages.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Context;
+use convoy_client::inputs::run_on_thread;
+use convoy_common::spec::JobSpec;
+use convoy_packages::JobEnvironment;
+use convoy_process::Environment;
+use convoy_process::python::find_python;
+use convoy_session::agent::Assignment;
+
+use super::LaunchError;
+use crate::folders::JobFolders;
+use crate::inputs::{Inputs, StagedInputs};
+use crate::packages::Installation;
+use crate::sandbox::PythonInstallation;
+use crate::worker_process::WorkerContext;
+
+#[derive(Default)]
+pub(super) struct JobPython {
+    /// A script always has one.
+    pub(super) executable: Option<PathBuf>,
+    /// What a sandbox must contain of the node's Python.
+    pub(super) installation: Option<PythonInstallation>,
+    packages: Option<JobEnvironment>,
+}
+
+impl JobPython {
+    pub(super) async fn prepare(
+        context: &WorkerContext,
+        inputs: &Arc<Inputs>,
+        assignment: &Assignment,
+        folders: &JobFolders,
+        staged: &StagedInputs,
+    ) -> Result<Self, LaunchError> {
+        let spec = &folders.spec;
+        if !spec.has_code() {
+            return Ok(Self::default());
+        }
+        let has_packages = spec.packages_file().is_some();
+        // A command may need no Python, and uv can download one.
+        let is_optional = has_packages || (spec.command.is_some() && spec.packages.is_none());
+        let needs_query = has_packages || context.sandboxes_for(assignment).is_some();
+        let mut python = match Self::find(context, spec, needs_query).await {
+            Ok(python) => python,
+            Err(error) if is_optional => {
+                tracing::debug!(%error, "the job starts without the node's Python");
+                Self::default()
+            }
+            Err(error) => return Err(error),
+        };
+        if has_packages {
+            let code = staged.code_files.clone().context("its code is not staged");
+            let task = inputs.staging_task(&assignment.worker.job);
+            let installation = Installation {
+                context,
+                assignment,
+                folders,
+                python: python.installation.as_ref(),
+                progress: &task.progress,
+            };
+            let packages = installation
+                .run(code.map_err(LaunchError::Packages)?)
+                .await
+                .map_err(LaunchError::Packages)?;
+            python.executable = Some(packages.python());
+            python.packages = Some(packages);
+        }
+        Ok(python)
+    }
+
+    pub(super) fn package_folders(&self) -> Vec<PathBuf> {
+        let layers = self.packages.iter().flat_map(JobEnvironment::layers);
+        layers.map(|layer| layer.folder()).collect()
+    }
+
+    /// They override those of the spec.
+    pub(super) fn variables(&self, spec: &JobSpec) -> Environment {
+        self.packages
+            .as_ref()
+            .map(|packages| packages.variables(&spec.env))
+            .unwrap_or_default()
+    }
+
+    async fn find(
+        context: &WorkerContext,
+        spec: &JobSpec,
+        needs_query: bool,
+    ) -> Result<Self, LaunchError> {
+        let program = match spec.environment_name() {
+            None => context.python()?,
+            Some(name) => {
+                let found = context
+                    .environments
+                    .get(name)
+                    .and_then(|path| find_python(Some(path)).ok());
+                found.ok_or_else(|| LaunchError::NoEnvironment(name.to_owned()))?
+            }
+        };
+        if !needs_query {
+            return Ok(Self {
+                executable: Some(program),
+                ..Self::default()
+            });
+        }
+        let installation = run_on_thread(move || PythonInstallation::query(&program))
+            .await
+            .map_err(LaunchError::Sandbox)?;
+        Ok(Self {
+            executable: Some(installation.executable.clone()),
+            installation: Some(installation),
+            packages: None,
+        })
+    }
+}
