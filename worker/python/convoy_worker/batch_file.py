@@ -13,6 +13,8 @@ from typing import Any, BinaryIO
 import torch
 from torch import Tensor
 
+from .memfd import memfd_create
+
 LENGTH_BYTES = 8
 
 
@@ -83,7 +85,7 @@ def memory_of(dense: Tensor) -> Any:
 
 def write_batch(batch: Any) -> int:
     """Returns the descriptor of a new file."""
-    descriptor = os.memfd_create("convoy-batch")
+    descriptor = memfd_create("convoy-batch")
     with open(descriptor, "wb", closefd=False) as file:
         writer = Writer(file)
         writer.dump(batch)

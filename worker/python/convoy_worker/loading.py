@@ -23,6 +23,7 @@ import torch
 
 from .batch_file import read_batch, write_batch
 from .errors import ConvoyError, NodeError, classify
+from .memfd import memfd_create
 from .open_files import InheritedFiles, Offsets, read_offsets
 from .process import SHUTDOWN_SIGNALS
 
@@ -105,7 +106,7 @@ class LoaderProcess:
         parent = os.getpid()
         offsets = read_offsets()
         stacks = convoy_native.StackChannel()
-        self.crash_log = os.memfd_create("convoy-crash-log")
+        self.crash_log = memfd_create("convoy-crash-log")
         self.pid = os.fork()
         if self.pid == 0:
             faulthandler.enable(self.crash_log, all_threads=False)

@@ -15,6 +15,8 @@ from typing import NamedTuple
 
 import convoy_native
 
+from .memfd import memfd_create
+
 # See `common/inputs/src/code/staging.rs`. They are not set if the code is not pinned.
 COPY = os.environ.get("CONVOY_CODE_COPY", "")
 ORIGINAL = os.environ.get("CONVOY_CODE_ORIGINAL", "")
@@ -80,7 +82,7 @@ def redirect_reads() -> None:
 
 
 def memory_file(name: str, content: bytes) -> int:
-    descriptor = os.memfd_create(name, flags=0)
+    descriptor = memfd_create(name, flags=0)
     with open(descriptor, "wb", closefd=False) as file:
         file.write(content)
     return descriptor

@@ -70,6 +70,7 @@ const SOURCES: &[(&str, &str)] = &sources![
     "loss_checks",
     "loss_form",
     "loss_replica",
+    "memfd",
     "mutations",
     "needed_keys",
     "observer",
