@@ -9,6 +9,7 @@ from pathlib import Path
 
 import cgroups
 import kubernetes_cluster
+import package_mirror
 import sandbox
 from kubernetes_cluster import add_volume, apply, get
 from sandbox import ROOT, attempt, folder, run, start, weights, write_job
@@ -21,6 +22,12 @@ RECOVERY_EPOCHS = 40
 ON_CPUS = " --set agents.gpus=0,image.repository=convoy"
 EVERYTHING = "ingress.enabled=true,ingress.host=convoy.example,tls.siteSecret=site,agents.hostNetwork=true,agents.rdma.resource=rdma/hca"
 MONITORS = "serviceMonitor.enabled=true,serviceMonitor.tokenSecret=tokens"
+SCRIPT_SPEC = """name = "script"
+python.script = "train.py"
+packages.file = "requirements.txt"
+training = { epochs = 1, global_batch = 16, data_shards = 4 }
+checkpoints.folder = "checkpoints"
+"""
 
 
 def documented(beginning):
@@ -221,6 +228,23 @@ class Kubernetes(unittest.TestCase):
         values.write_text(json.dumps({"agents": agents, "coordinators": {"replicas": 1}, "image": {"tag": tag}}))
         client = self.install("gpu", 1, f" -f {values} --set image.repository=convoy,agents.replicas=1,agents.gpus=1")
         client.finished(client.run(documented("convoy submit")))
+
+    def test_script_trains_with_a_python_and_packages_that_its_agent_downloads(self):
+        run(f"mount --bind -o ro {os.environ['CONVOY_TORCH_PACKAGES']} {add_claim('torch')}")
+        mirror = package_mirror.serve(folder("mirror"), kubernetes_cluster.NODE, "/mnt/torch")
+        agents = {
+            "env": [{"name": "UV_PYTHON_DOWNLOADS_JSON_URL", "value": f"{mirror}/pythons.json"}],
+            "volumes": [{"name": "torch", "persistentVolumeClaim": {"claimName": "torch", "readOnly": True}}],
+            "volumeMounts": [{"name": "torch", "mountPath": "/mnt/torch", "readOnly": True}],
+        }
+        values = folder("values") / "packages.json"
+        values.write_text(json.dumps({"agents": agents, "coordinators": {"replicas": 1}}))
+        client = self.install("packages", 1, f" -f {values}{ON_CPUS},agents.replicas=1")
+        project = folder("script")
+        (project / "requirements.txt").write_text(f"--index-url {mirror}\ntorchlink\nscale\n")
+        (project / "train.py").write_text((ROOT / "tests/harness/python/tiny.py").read_text() + "\nimport scale\n")
+        (project / "train.toml").write_text(SCRIPT_SPEC)
+        client.finished(client.run(f"convoy submit {project}/train.toml --workers 1"))
 
     def test_command_line_reaches_the_site_certificate_through_tls_passthrough(self):
         site, home = folder("site"), folder("kubernetes")

@@ -173,10 +173,12 @@ fn pack_image(
         Variant::Cpu => workspace.libtorch_link(),
         Variant::Cuda => python::TORCHVISION.ensure(workspace, steps)?.join("torch"),
     };
+    python::UV.ensure(workspace, steps)?;
     let image = Image {
         variant,
         programs: &workspace.target.join(PROFILE),
         torch: &torch,
+        uv: &python::uv_program(workspace),
     };
     steps.run("image", "the programs with libtorch", || {
         let archive = image.pack(out)?;

@@ -68,6 +68,23 @@ pub(crate) fn test_kubernetes(workspace: &Workspace, steps: &mut Steps) -> Resul
             conda::install(&tools, &KUBERNETES_TOOLS, &files)
         },
     )?;
+    python::UV.ensure(workspace, steps)?;
+    test.env("CONVOY_UV", python::uv_program(workspace));
+    test.env(
+        "CONVOY_TORCH_PACKAGES",
+        python::TORCHVISION.ensure(workspace, steps)?,
+    );
+    let portable_python = workspace.tools().join("portable-python");
+    steps.run("Python", "one that pods can download", || {
+        let mut query = Command::new("python3");
+        query.args([
+            "-c",
+            "import sys; print('python=%d.%d' % sys.version_info[:2])",
+        ]);
+        let package = commands::capture(&mut query, "python3")?;
+        conda::install(&portable_python, &[package.trim()], &["bin/python3"])
+    })?;
+    test.env("CONVOY_PORTABLE_PYTHON", &portable_python);
     steps.run(
         "Kubernetes",
         "the image, the Helm chart and the Job, with real pods",
@@ -76,6 +93,7 @@ pub(crate) fn test_kubernetes(workspace: &Workspace, steps: &mut Steps) -> Resul
                 variant: Variant::Cpu,
                 programs: &workspace.test_programs(),
                 torch: &workspace.libtorch_link(),
+                uv: &python::uv_program(workspace),
             };
             test.env("CONVOY_IMAGE", image.pack(image.programs)?);
             test.env("CONVOY_KUBERNETES_TOOLS", tools.join("bin"));

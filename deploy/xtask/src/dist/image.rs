@@ -1,5 +1,5 @@
 //! Builds a container image as an OCI archive, without a container engine or a base image. It holds
-//! the binaries, libtorch, and the system libraries of this machine that they load.
+//! the binaries, libtorch, uv, and the system libraries of this machine that they load.
 //!
 //! <https://github.com/opencontainers/image-spec/blob/main/image-layout.md>
 
@@ -22,12 +22,16 @@ const USER: u32 = 65_532;
 const MEDIA_TYPE_PREFIX: &str = "application/vnd.oci.image";
 const PACKAGES_DIR: &str = "opt";
 const CERTIFICATES: &str = "/etc/ssl/certs/ca-certificates.crt";
-/// Loaded by name at run time, by glibc or by the NVIDIA driver that is mounted into the container.
-const EXTRA_GLIBC_LIBRARIES: [&str; 4] = [
+/// uv finds the system's libc through it, and the programs of packages start with it.
+const SHELL: &str = "/bin/sh";
+/// Loaded at run time by glibc, by wheels, or by the NVIDIA driver that is mounted into the
+/// container. They lie beside libc.
+const EXTRA_LIBRARIES: [&str; 5] = [
     "libdl.so.2",
     "libpthread.so.0",
     "librt.so.1",
     "libutil.so.1",
+    "libz.so.1",
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -44,6 +48,8 @@ pub(crate) struct Image<'a> {
     pub(crate) programs: &'a Path,
     /// The `torch` package folder. Its NVIDIA dependencies are in the sibling folder `nvidia`.
     pub(crate) torch: &'a Path,
+    /// The program uv, which downloads a Python for jobs that bring their packages.
+    pub(crate) uv: &'a Path,
 }
 
 impl Image<'_> {
@@ -105,6 +111,10 @@ impl Image<'_> {
             link(&torch.join(part), &packages.join("torch").join(part))?;
         }
         let mut binaries = Vec::from_iter(binaries().map(|program| self.programs.join(program)));
+        for (program, destination) in [(self.uv, "/usr/local/bin/uv"), (Path::new(SHELL), SHELL)] {
+            link(program, Path::new(destination))?;
+            binaries.push(program.to_owned());
+        }
         // The CPU image needs two NVIDIA packages too, unless libtorch was built without CUDA.
         let nvidia = fs::read_dir(torch.with_file_name("nvidia"));
         for package in nvidia.into_iter().flatten().flatten() {
@@ -168,7 +178,7 @@ fn system_libraries(files: &[PathBuf], torch: &Path) -> Result<BTreeSet<PathBuf>
         .find(|path| path.ends_with("libc.so.6"))
         .cloned();
     let libc = libc.context("the programs load no libc.so.6")?;
-    resolved.extend(EXTRA_GLIBC_LIBRARIES.map(|part| libc.with_file_name(part)));
+    resolved.extend(EXTRA_LIBRARIES.map(|part| libc.with_file_name(part)));
     Ok(resolved)
 }
 
@@ -182,7 +192,7 @@ fn configuration(layers: &[Value]) -> Value {
             "Entrypoint": ["convoy"],
             "WorkingDir": "/work",
             "Env": [
-                "PATH=/usr/local/bin",
+                "PATH=/usr/local/bin:/bin",
                 format!("CONVOY_LIBTORCH=/{PACKAGES_DIR}/torch"),
                 "NVIDIA_DRIVER_CAPABILITIES=compute,utility",
                 // GKE mounts the driver here, and leaves the search path to the image.
