@@ -15,7 +15,7 @@ pub enum PackagesError {
     NoUv(PathBuf),
     #[error("there is no file {}; its path is relative to the folder of the job's code", .0.display())]
     NoFile(PathBuf),
-    #[error("{} lists no packages: add them with `uv add --script`, or name a requirements.txt", .0.display())]
+    #[error("{} has no line that is exactly `# /// script`: check for trailing spaces, add its packages with `uv add --script`, or name a requirements.txt", .0.display())]
     NoMetadata(PathBuf),
     #[error("{} can't be read by uv: export its packages to a requirements.txt", .0.display())]
     UnsupportedFormat(PathBuf),

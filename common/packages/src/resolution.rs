@@ -88,12 +88,12 @@ pub fn pin(
 /// The file in `folder` that most likely lists the packages of `script`, relative to `folder`.
 #[must_use]
 pub fn find_packages_file(folder: &Path, script: &Path) -> Option<PathBuf> {
-    if has_line(script, METADATA_START) {
+    if has_metadata(script) {
         return Some(script.strip_prefix(folder).ok()?.to_owned());
     }
     let mut names = vec!["uv.lock", "pylock.toml", "requirements.txt"];
     // Many projects keep only the settings of their tools there.
-    if has_line(&folder.join("pyproject.toml"), "[project]") {
+    if read_text(&folder.join("pyproject.toml")).is_some_and(|text| text.contains("[project]")) {
         names.push("pyproject.toml");
     }
     names
@@ -112,7 +112,7 @@ impl Format {
         } else if name.starts_with("pylock.") {
             Ok(Self::Pylock)
         } else if name.ends_with(".py") && name != "setup.py" {
-            has_line(file, METADATA_START)
+            has_metadata(file)
                 .then_some(Self::Script)
                 .ok_or_else(|| PackagesError::NoMetadata(file.to_owned()))
         } else if UNSUPPORTED_ENDINGS
@@ -216,8 +216,8 @@ fn path_for_nodes(path: &Path, code: &CodeFiles) -> Result<PathBuf, PackagesErro
     Ok(real)
 }
 
-fn has_line(file: &Path, start: &str) -> bool {
-    read_text(file).is_some_and(|text| text.lines().any(|line| line.starts_with(start)))
+fn has_metadata(script: &Path) -> bool {
+    read_text(script).is_some_and(|text| text.lines().any(|line| line == METADATA_START))
 }
 
 fn read_text(file: &Path) -> Option<String> {

@@ -22,7 +22,9 @@ impl CommandStatus {
         }
         self.warnings.clone_from(&view.warnings);
         let is_idle = matches!(view.state(), v1::JobState::Waiting | v1::JobState::Paused);
-        if (is_idle || view.staging.is_some()) && view.reason != self.reason {
+        let is_staging =
+            view.staging.is_some() && view.workers.iter().any(|worker| worker.pid == 0);
+        if (is_idle || is_staging) && view.reason != self.reason {
             // While it is staged, the reason begins with a node.
             let separator = if is_idle { " " } else { ": " };
             eprint_line(format_args!(
