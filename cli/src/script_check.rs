@@ -40,7 +40,7 @@ pub(crate) fn check_or_choose(
     let (files, bytes) = code.totals();
     let python = LocalPython::prepare(spec, python, None)?;
     eprint_line(format_args!(
-        "checking {name} ({} of code, {}) with {}: a data shard is computed twice, and again in a fresh process",
+        "checking {name} ({} of code, {}) with {}: computing one data shard twice, then again in a fresh process",
         count(files, "file"),
         size(bytes),
         python.name()
@@ -73,7 +73,7 @@ pub(crate) fn check_or_choose(
 pub(crate) fn print_report(report: &ScriptReport) {
     let parameters = Vec::from_iter(report.parameters.keys().cloned());
     let rows = [
-        ("model", count(report.trained_values, "trained value")),
+        ("model", count(report.trained_values, "trainable parameter")),
         ("parameters", parameters.join(", ")),
         ("metrics", report.metrics.join(", ")),
         ("environment", report.environment.clone()),
@@ -95,7 +95,7 @@ pub(crate) fn describe_splits(spec: &JobSpec, report: &ScriptReport) -> String {
 
 /// The script's prints and the check's error go to our standard error as they come.
 fn run(mut command: Command, spec: &JobSpec) -> anyhow::Result<ScriptReport> {
-    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let [spec_file, report_file] =
         ["spec.json", "report.json"].map(|name| folder.path().join(name));
     let json = spec.to_json()?;
@@ -113,7 +113,9 @@ fn run(mut command: Command, spec: &JobSpec) -> anyhow::Result<ScriptReport> {
     ensure!(status.success(), "Python ended with {status}");
     let report = std::fs::read(report_file).ok();
     let report = report.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    report.context("Python ended without a report: see that the script does not exit by itself")
+    report.context(
+        "Python exited without reporting a result: make sure that the script does not exit early",
+    )
 }
 
 pub(crate) fn has_gpu() -> bool {

@@ -136,8 +136,9 @@ pub(crate) fn stated_batch_warning(report: &ScriptReport, spec: &JobSpec) -> Opt
     let samples = batch / shards;
     (shards > 1 && samples < MIN_BATCH_NORM_SHARD).then(|| {
         format!(
-            "warning: with a batch of {batch}, each of {shards} data shards gets {}, which is few if the \
-             model has BatchNorm; lower training.data_shards, or raise training.global_batch",
+            "warning: with a batch of {batch}, each of {shards} data shards gets {}, which may be \
+             too few if the model has BatchNorm; lower training.data_shards, or raise \
+             training.global_batch",
             count(samples.into(), "sample")
         )
     })
@@ -238,7 +239,7 @@ pub(crate) fn loss_note(spec: &JobSpec, workers: u32) -> Option<String> {
     let speed = spec.worker_bounds().relative_speed(workers - 1, workers);
     (speed < 1.0).then(|| {
         format!(
-            "if 1 of {workers} workers is lost, the job falls to {} speed until it is replaced; --spares 1 keeps a worker ready to take over",
+            "if 1 of {workers} workers is lost, the job drops to {} speed until it is replaced; --spares 1 keeps a worker ready to take over",
             whole_percent(speed)
         )
     })
@@ -268,7 +269,7 @@ fn suggest_settings(spec: &JobSpec, samples: Option<u64>, target: TargetWorkers)
         lines.push(format!("`global_batch = {batch}` in [training]"));
     }
     let (workers, lines) = (count(workers.into(), "worker"), lines.join(" and "));
-    (!lines.is_empty()).then(|| format!("for up to {workers}, write {lines}"))
+    (!lines.is_empty()).then(|| format!("for up to {workers}, set {lines}"))
 }
 
 /// The effective shard size. An epoch is split into equal steps, so on a small dataset a step can
@@ -306,11 +307,11 @@ mod tests {
             let (actual, expected) = (actual.unwrap_or_default(), expected.unwrap_or_default());
             assert!(actual.ends_with(expected), "{actual}");
         };
-        let fewer = "write `data_shards = 2` in [training] and `max_workers = 2` in [elastic]";
+        let fewer = "set `data_shards = 2` in [training] and `max_workers = 2` in [elastic]";
         check(&spec(32, 8), 2, false, Some(fewer));
         check(&spec(64, 8), 2, false, None);
         check(&spec(64, 8), 2, true, Some(fewer));
-        let larger = "for up to 8 workers, write `global_batch = 128` in [training]";
+        let larger = "for up to 8 workers, set `global_batch = 128` in [training]";
         check(&spec(64, 8), 8, true, Some(larger));
         assert_eq!(TargetWorkers::max_for_batch(&spec(32, 8), true).count, 2);
         let mut frozen = spec(32, 8);
@@ -332,10 +333,10 @@ mod tests {
         };
         assert_eq!(warn(32, count, 50_001), None);
         let expected = "warning: an epoch of 40 samples in 2 steps of 2 data shards leaves 10 samples in each, \
-                        too few to keep a GPU busy; for up to 2 workers, write `global_batch = 40` in [training]";
+                        too few to keep a GPU busy; for up to 2 workers, set `global_batch = 40` in [training]";
         assert_eq!(warn(32, count, 40).unwrap(), expected);
         assert_eq!(warn(40, count, 40), None);
-        let single_worker = "for up to 1 worker, write `data_shards = 1` in [training] and `max_workers = 1` in [elastic]";
+        let single_worker = "for up to 1 worker, set `data_shards = 1` in [training] and `max_workers = 1` in [elastic]";
         assert!(warn(32, count, 20).unwrap().ends_with(single_worker));
         assert_eq!(warn(32, 1, 20), None);
         assert_eq!(warn(32, 1, 5), None, "no line would help");

@@ -221,7 +221,7 @@ fn merge_small_counts(
         let reason_count = per_noun.entry(noun.clone()).or_default();
         *reason_count += 1;
         if *reason_count > MAX_REASONS {
-            reason = "elsewhere, likewise left out".to_owned();
+            reason = "also skipped in other places".to_owned();
         }
         let tally = merged.entry((noun, reason)).or_insert((0, examples));
         tally.0 += count;

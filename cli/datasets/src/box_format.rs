@@ -112,7 +112,7 @@ pub(crate) fn check_default(files: &Files, list: &SampleList) {
     let format = guess(&boxes).format;
     if format != BoxFormat::Xywh {
         files.audit.warn(format!(
-            "boxes are read as left, top, width and height, and fit their images better with data.labels.box_format = {}; check that with `convoy data show`",
+            "boxes are read as left, top, width and height, but fit their images better with data.labels.box_format = {}; check that with `convoy data show`",
             serde_json::json!(format)
         ));
     }

@@ -33,12 +33,12 @@ impl MaskEncoding<'_> {
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> + use<> {
         let palettes = self.histogram.palettes_disagree.then(|| {
             format!(
-                "the palettes of the masks disagree: one colour has different indexes, and indexes are the classes; list the colour of each class in data.masks.palette (found: {})",
+                "the masks have inconsistent palettes: the same colour has different indexes, so it would be read as different classes; list the colour of each class in data.masks.palette (found: {})",
                 format_list(self.colours().into_iter().map(Colour::from))
             )
         });
         let alpha = self.is_in_alpha().then(|| {
-            "the masks hold one value, and differ only in transparency: set data.masks.alpha = true".to_owned()
+            "the masks have a single value and differ only in transparency: set data.masks.alpha = true".to_owned()
         });
         palettes.into_iter().chain(alpha)
     }
@@ -55,7 +55,7 @@ impl MaskEncoding<'_> {
             let (spec, rest) = self
                 .guess_from_numbers(&alphas, classes, ignore)
                 .unwrap_or_default();
-            let note = "masks are painted in the alpha channel (data.masks.alpha)";
+            let note = "masks are read from the alpha channel (data.masks.alpha)";
             let separator = if rest.is_empty() { "" } else { "; " };
             return Some((
                 MasksSpec {
@@ -151,8 +151,7 @@ impl MaskEncoding<'_> {
         let is_blurred = self.histogram.is_lossy || values.len() > classes.max(MAX_LISTED) + 1;
         if is_blurred && classes == 2 && values.last() > Some(&(WHITE / 2)) {
             let threshold = Some(128);
-            let note =
-                "masks are taken to be black and white with soft edges (data.masks.threshold)";
+            let note = "masks are read as black and white with soft edges (data.masks.threshold)";
             return Some((
                 MasksSpec {
                     threshold,
@@ -180,11 +179,18 @@ impl MaskEncoding<'_> {
         };
         (fits && (is_spread || starts_at_one)).then(|| {
             let note = format!(
-                "the grey values {} of the masks are taken to be the classes 0 to {} (data.masks.levels)",
+                "the grey values {} of the masks are read as classes 0 to {} (data.masks.levels)",
                 format_list(levels.iter()),
                 levels.len() - 1
             );
-            (MasksSpec { levels, nearest: is_blurred, ..MasksSpec::default() }, note)
+            (
+                MasksSpec {
+                    levels,
+                    nearest: is_blurred,
+                    ..MasksSpec::default()
+                },
+                note,
+            )
         })
     }
 
@@ -211,12 +217,12 @@ impl MaskEncoding<'_> {
                 .filter(is_far)
                 .take(MAX_LISTED)
                 .collect();
-            note += "; other colours are taken to be blurred edges (data.masks.nearest)";
+            note += "; other colours are treated as blurred edges (data.masks.nearest)";
         }
         let ignore = Vec::from_iter(unlisted.into_iter().map(Colour::from));
         if !ignore.is_empty() {
             note += &format!(
-                "; it lacks {}, which get no class (data.masks.ignore)",
+                "; colours that are not in the label map are ignored: {} (data.masks.ignore)",
                 format_list(ignore.iter())
             );
         }
@@ -255,11 +261,11 @@ impl MaskEncoding<'_> {
         }
         let palette = Vec::from_iter(colours.into_iter().map(Colour::from));
         let cause = match self.histogram.palettes_disagree {
-            true => "the palettes of the masks disagree, so they are read by colour",
+            true => "the masks have inconsistent palettes, so they are read by colour",
             false => "masks are in colour",
         };
         let note = format!(
-            "{cause}: {} are taken to be the classes in this order; correct data.masks.palette if they are not",
+            "{cause}: {} are read as the classes, in this order; edit data.masks.palette if that is wrong",
             format_list(palette.iter())
         );
         (

@@ -74,7 +74,7 @@ pub fn pack(
     let shards_in_output =
         || folders::entries(&Files::default(), output_dir).map(|found| found.packed);
     if !shards_in_output()?.is_empty() {
-        let reason = "there are shards in it already: name another folder, or delete them";
+        let reason = "the folder already contains shards: delete them, or choose another folder";
         return Err(unusable(output_dir, reason));
     }
     let mut listings = vec![("train", train)];

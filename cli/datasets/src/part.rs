@@ -67,9 +67,9 @@ impl LabelKind {
         match self {
             Self::Boxes => "boxes",
             Self::BoxesAndMasks => "boxes and masks",
-            Self::Class => "classes of whole images",
+            Self::Class => "one class per image",
             Self::Masks => "masks",
-            Self::SeveralClasses => "several classes for an image",
+            Self::SeveralClasses => "several classes per image",
         }
     }
 

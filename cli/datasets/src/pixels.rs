@@ -32,7 +32,7 @@ pub(crate) fn warn_about_lost_data(files: &Files, images: &Listing, spec: &Pixel
         };
         let levels = describe_levels(stats);
         files.audit.warn(format!(
-            "{levels}, and {loss}: set data.pixels.value_range = {range:?}"
+            "{levels}, which {loss}: set data.pixels.value_range = {range:?}"
         ));
     }
     if let Some([low, high]) = spec
@@ -40,7 +40,7 @@ pub(crate) fn warn_about_lost_data(files: &Files, images: &Listing, spec: &Pixel
         .and_then(|range| without_outliers(stats, range))
     {
         files.audit.warn(format!(
-            "but for one extreme value or two, as of hot pixels or missing data, images use little of data.pixels.value_range and look flat: replace those values, or set it to [{low}, {high}]"
+            "apart from a few outliers, such as hot pixels or missing data, the images use only a small part of data.pixels.value_range and have little contrast: replace the outliers, or set the range to [{low}, {high}]"
         ));
     }
     if stats.has_more_pages {
@@ -56,7 +56,7 @@ pub(crate) fn warn_about_lost_data(files: &Files, images: &Listing, spec: &Pixel
         spec.background.is_none() && spec.bands.is_empty() && is_blank_without_alpha(stats);
     if let Some(colour) = background(stats).filter(|_| is_blank) {
         files.audit.warn(format!(
-            "images are drawn on a transparent ground, and are blank without it: set data.pixels.background = {colour}"
+            "images have a transparent background and look blank without their alpha channel: set data.pixels.background = {colour}"
         ));
     }
 }
@@ -73,7 +73,7 @@ pub(crate) fn suggest_pixels(
     };
     if let Some([black, white]) = spec.value_range {
         notes.push(format!(
-            "{}: {black} is taken to be black and {white} white (data.pixels.value_range)",
+            "{}: {black} is mapped to black and {white} to white (data.pixels.value_range)",
             describe_levels(stats)
         ));
     }
@@ -82,7 +82,7 @@ pub(crate) fn suggest_pixels(
         spec.bands = (1..).take(channels).collect();
         notes.push(match has_unused_bands {
             true => unused_bands_warning(stats, channels),
-            false => format!("the network gets the bands 1 to {channels} (data.pixels.bands)"),
+            false => format!("the model uses bands 1 to {channels} (data.pixels.bands)"),
         });
     }
     // A network may take alpha as a channel.
@@ -116,7 +116,7 @@ fn has_extra_bands(stats: &PixelStats) -> bool {
 fn unused_bands_warning(stats: &PixelStats, used: usize) -> String {
     let (bands, usable) = (stats.bands, stats.bands.min(MAX_CHANNELS));
     format!(
-        "images have {bands} bands, and the network gets only the first {used}: export a network with --channels {usable}, and set data.pixels.bands = {:?}",
+        "images have {bands} bands, but the model uses only the first {used}: export a model with --channels {usable}, and set data.pixels.bands = {:?}",
         Vec::from_iter(1..=usable)
     )
 }

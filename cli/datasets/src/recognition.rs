@@ -122,7 +122,7 @@ pub fn recognise(
         {
             return recognise_parquet(files, path, local, &tables, task, choices);
         }
-        return Ok(single_split(layout, "it holds images with their labels"));
+        return Ok(single_split(layout, "it contains images with their labels"));
     }
     files.check_archive(local)?;
     let mut first_reason = None;
@@ -220,7 +220,7 @@ fn build_result(
         train
             .other_task_hint
             .iter()
-            .map(|hint| format!("to learn other columns, add {hint}")),
+            .map(|hint| format!("to train on other columns, add {hint}")),
     );
     notes.extend(label_notes(&images.labels));
     let classes = class_names::find(survey, &train, &mut notes);
@@ -262,13 +262,13 @@ fn label_notes(labels: &LabelsSpec) -> Vec<String> {
     let markers = labels.missing_values.as_deref().unwrap_or_default();
     if !markers.is_empty() {
         notes.push(format!(
-            "taken as missing values, not as classes: {} (data.labels.missing_values)",
+            "treated as missing values, not as classes: {} (data.labels.missing_values)",
             format_names(markers)
         ));
     }
     if labels.numeric_labels {
         let note =
-            "labels such as 1.00 are taken as integers, not as names (data.labels.numeric_labels)";
+            "labels such as 1.00 are read as integers, not as names (data.labels.numeric_labels)";
         notes.push(note.to_owned());
     }
     notes

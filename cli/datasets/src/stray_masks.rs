@@ -40,7 +40,7 @@ pub(crate) fn check(files: &Files, images: &Listing) {
     if others.is_empty() || !are_masks(&suspects, read) || are_masks(&others, read) {
         return;
     }
-    let reason = "with the name and the few colours of a mask, yet read as a photo (move masks away, or set data.labels.label_name to a pattern such as \"*_mask\" or \"*.png\")";
+    let reason = "read as input despite having the name and colours of a mask (move masks to another folder, or set data.labels.label_name to a pattern such as \"*_mask\" or \"*.png\")";
     for index in suspects {
         files
             .audit

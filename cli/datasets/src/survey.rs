@@ -239,7 +239,7 @@ impl<'a> Survey<'a> {
     ) -> Option<DatasetPart> {
         let Some(location) = self.locate(names, parent(&part.path), part.role) else {
             let reason = format!(
-                "{:?} names images such as {:?}, which are not in or below its folder",
+                "{:?} lists images such as {:?}, which are not in its folder or a subfolder",
                 part.path,
                 names.first()?
             );

@@ -164,7 +164,7 @@ impl Submission<'_> {
             return Ok(());
         }
         if data.local_paths().next().is_none() && !self.uploader.always_uploads {
-            self.print_line("data: a node downloads them");
+            self.print_line("data: will be downloaded by a node");
             return Ok(());
         }
         let missing_locally = data.missing_path().map(Path::to_path_buf);
@@ -209,7 +209,7 @@ impl Submission<'_> {
                 return Ok(true);
             };
             bail!(
-                "--upload sends the {kind} of this machine, but there is no {}",
+                "--upload needs the {kind} on this machine, but {} does not exist",
                 path.display()
             );
         }
@@ -239,13 +239,13 @@ impl Submission<'_> {
             return Ok(true);
         }
         self.print_line(&format!(
-            "{kind}: uses the files of the nodes, {} on node {}",
+            "{kind}: using the files on the nodes, {} on node {}",
             reply.found,
             node.node()
         ));
         if let Some(warning) = warning {
             self.print_line(&format!(
-                "warning: the {kind} on this machine {warning}; --upload trains on those of this machine"
+                "warning: the {kind} files on this machine {warning}; add --upload to train on the local files"
             ));
         }
         Ok(false)
@@ -258,10 +258,10 @@ impl Submission<'_> {
         match self.compare(kind, node).await {
             Ok(file_mismatches) if file_mismatches.is_empty() => None,
             Ok(file_mismatches) => Some(format!(
-                "differ from those of node {name}: {file_mismatches}"
+                "differ from those on node {name}: {file_mismatches}"
             )),
             Err(error) => Some(format!(
-                "could not be compared with those of node {name}: {error}"
+                "could not be compared with those on node {name}: {error}"
             )),
         }
     }
@@ -278,14 +278,14 @@ impl Submission<'_> {
             // Only if all nodes can be queried: one with an older agent may have the files.
             (Some(_), None) if self.nodes.all_support_queries() => return true,
             (Some((node, reply)), Some(path)) => self.print_line(&format!(
-                "warning: the {kind} were not found: there is no {} on this machine, and on node {} {}",
+                "warning: cannot find the {kind}: there is no {} on this machine, and on node {} {}",
                 path.display(),
                 node.node(),
                 reply.missing
             )),
-            (None, Some(_)) => self.print_line(&format!("{kind}: uses the files of the nodes")),
+            (None, Some(_)) => self.print_line(&format!("{kind}: using the files on the nodes")),
             (Some(_) | None, None) => self.print_line(&format!(
-                "warning: the {kind} are not uploaded and must be on the nodes, as {}",
+                "warning: the {kind} will not be uploaded and must already be on the nodes, because {}",
                 self.nodes.unavailable_reason()
             )),
         }
@@ -298,7 +298,7 @@ impl Submission<'_> {
         known_hashes: Vec<u8>,
         progress: &Arc<Progress>,
     ) -> anyhow::Result<convoy_data::ListedData> {
-        let data = self.data.clone().context("the spec names no data")?;
+        let data = self.data.clone().context("the spec has no data path")?;
         let task = self.task.clone();
         let (store, progress) = (store.clone(), Arc::clone(progress));
         let list = move || {
@@ -348,11 +348,11 @@ impl Submission<'_> {
                 .map(|source| source.node.to_string()),
         );
         let sent = match upload_result.sent_bytes {
-            0 => "already there".to_owned(),
+            0 => "already uploaded".to_owned(),
             sent => format!("{} sent", size(sent)),
         };
         self.print_line(&format!(
-            "{}: uses the files of this machine, {} of {} ({sent}), kept on {} {}",
+            "{}: using local files, {}, {} ({sent}), stored on {} {}",
             kind.noun(self.spec),
             count(file_count, "file"),
             size(bytes),

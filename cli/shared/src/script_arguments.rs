@@ -105,7 +105,7 @@ pub fn set(words: &mut Vec<String>, name: &str, value: &str) -> Result<(), Strin
         (None, 1, "true") => vec![flag],
         (None, 2, "true" | "false") if !is_boolean(&words[option.words.start + 1]) => {
             return Err(format!(
-                "the word after {flag} may be its value or another argument: set the whole list"
+                "the word after {flag} may be its value or another argument: set the whole list in python.arguments"
             ));
         }
         (None, 1 | 2, _) => vec![flag, value.to_owned()],

@@ -111,7 +111,8 @@ impl FromStr for Setting {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let syntax_error = || "write KEY=VALUE, as optimizer.learning_rate=0.01".to_owned();
+        let syntax_error =
+            || "write KEY=VALUE, for example optimizer.learning_rate=0.01".to_owned();
         let (key, value) = text.split_once('=').ok_or_else(syntax_error)?;
         let mut tables = Key::parse(key.trim()).map_err(|_| syntax_error())?;
         Ok(Self {

@@ -47,22 +47,22 @@ pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> 
     let mut summary = format!("network: {}", file.summary());
     let freezes_initial_weights = spec.model.freeze == Freeze::Backbone && model.init.is_none();
     if freezes_initial_weights && !file.network.is_trained {
-        summary += "; model.freeze keeps its weights: see that they are trained ones";
+        summary += "; model.freeze freezes weights that may be untrained: make sure that the model is pretrained";
     }
     if spec.model.freeze_batch_norm && model.init.is_none() && !file.network.is_trained {
-        summary += "; model.freeze_batch_norm keeps its statistics: see that they are trained ones";
+        summary += "; model.freeze_batch_norm freezes statistics that may be untrained: make sure that the model is pretrained";
     }
     let trained = WeightsFile::open(path).and_then(|file| file.trained_model());
     let has_other_classes = trained.is_ok_and(|trained| trained.classes != data.class_names);
     if has_other_classes && model.init.is_none() && !data.class_names.is_empty() && !data.is_sampled
     {
-        summary += "; warning: it was trained for other classes, and its outputs start with their old meanings: name it in model.init, and the untrained network in model.file";
+        summary += "; warning: it was trained for other classes, so its outputs don't match these: set model.init to this file, and model.file to the untrained model";
     }
     let nondeterministic = Vec::from_iter(file.network.nondeterministic_gpu_operators());
     if spec.training.reproducibility == Reproducibility::Bitwise && !nondeterministic.is_empty() {
         let names = nondeterministic.join(", ");
         summary += &format!(
-            "; GPUs have no deterministic kernel for {names}: set training.reproducibility = \"fast\" for them"
+            "; GPUs have no deterministic kernel for {names}: set training.reproducibility = \"fast\" to train on GPUs"
         );
     }
     let is_channels_last = spec.training.memory_format == MemoryFormat::ChannelsLast;
@@ -71,7 +71,7 @@ pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> 
     }
     if !is_reserved(&metric) {
         summary += &format!(
-            "; the epoch with the {} {metric} is the best",
+            "; the best epoch is the one with the {} {metric}",
             direction.name()
         );
     }
@@ -127,7 +127,7 @@ fn ranking_metric(spec: &JobSpec, network: &NetworkDescription) -> anyhow::Resul
 fn check_direction(RankingMetric { metric, direction }: &RankingMetric) -> Result<(), UsageError> {
     match *direction == BestIs::Lowest && metric != metrics::LOSS {
         true => Err(UsageError(format!(
-            "training.best_is: the highest {metric} is the best; leave the key out"
+            "training.best_is: higher is always better for {metric}; remove this key"
         ))),
         false => Ok(()),
     }
@@ -177,7 +177,7 @@ fn check_init(
     let mut file = WeightsFile::open(&path).context(unusable)?;
     let mismatch = match file.metadata(SCRIPT_KEY) {
         Some(_) => {
-            "model.init was trained by a Python script, and does not fit this network: continue its job with `convoy fork`, or load the file of `convoy fetch` in a script's model()"
+            "model.init was trained by a Python script and does not match this model: continue its job with `convoy fork`, or load the file from `convoy fetch` in a script's model()"
         }
         None => unusable,
     };
@@ -187,12 +187,12 @@ fn check_init(
         let tensor = file.read(name).context(unusable)?;
         ensure!(
             are_finite(tensor.dtype, &tensor.bytes),
-            "{unusable}: {source} holds values in {} that are not finite: training that begins so cannot recover; take another file",
+            "{unusable}: {source} has NaN or infinite values in {}; use another file",
             printable(name)
         );
     }
     Ok(Some(format!(
-        "weights: start from {source}, {weight_mapping}"
+        "weights: starting from {source}, {weight_mapping}"
     )))
 }
 

@@ -53,12 +53,12 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
         let setting = match per_shard >= MIN_SORTED_BLOCKS {
             true => format!("set data.shuffle_mb = {megabytes}"),
             false => format!(
-                "the data have only {}, so set data.stream = false",
+                "the data has only {}, so set data.stream = false",
                 count(all_blocks, "block")
             ),
         };
         warnings.push(format!(
-            "warning: the data are sorted by class, and a window of {window} mixes them badly (it takes {MIN_SORTED_BLOCKS}); {setting}, or write them again shuffled or with smaller row groups"
+            "warning: the data is sorted by class, and a window of {window} is too small to shuffle it well (at least {MIN_SORTED_BLOCKS} are needed); {setting}, or rewrite the data in random order or with smaller row groups"
         ));
     }
     if all_blocks * block_bytes > cache {
@@ -74,8 +74,8 @@ pub fn review(spec: &JobSpec, splits: &Splits) -> Option<(String, Vec<String>)> 
     }
     let (bytes, cache) = (size(per_window * block_bytes), size(cache));
     let index = match train.has_deferred_labels() {
-        true if is_lazy(spec) => "; the index is lazy, so labels are checked in training",
-        true => "; _info.json counts the shards, whose labels are checked in training",
+        true if is_lazy(spec) => "; the index is lazy, so labels are checked during training",
+        true => "; sample counts come from _info.json, so labels are checked during training",
         false => "",
     };
     let line = format!(
@@ -106,17 +106,17 @@ fn index_warning(spec: &JobSpec, train: &TaskDataset) -> Option<String> {
         return None;
     };
     if needs_lazy_index(spec, train) {
-        return Some("warning: each worker goes through all samples before its first step; for a new job, set data.lazy_index = true".to_owned());
+        return Some("warning: each worker scans all samples before its first step; for a new job, set data.lazy_index = true".to_owned());
     }
     let bytes = train.estimated_len().saturating_mul(LISTED_SAMPLE_BYTES);
     if bytes > MAX_LIST_BYTES && train.needs_sample_list(images) {
         return Some(format!(
-            "warning: each worker and each agent needs {} or more to list the samples; tar shards need no such list if data.test names shards of its own, and the spec has no share and no missing_values",
+            "warning: each worker and each agent needs {} or more of memory to list the samples; tar shards need no such list if data.test points to separate shards and the spec sets no test_share, validation_share or missing_values",
             size(bytes)
         ));
     }
     (images.lazy_index && !train.has_deferred_labels()).then(|| {
-        "warning: data.lazy_index does not apply, so the whole index is read before the first step. It needs a class number from 0 for every sample, and no balance_classes, missing_values or numeric_labels. Tar shards also need the files of `convoy data index` and model.classes, and Parquet files column statistics and a data.test; docs/reference/streaming.md has all conditions".to_owned()
+        "warning: data.lazy_index does not apply, so the whole index is read before the first step. It needs a class number from 0 for every sample, and no balance_classes, missing_values or numeric_labels. Tar shards also need the files from `convoy data index` and model.classes, and Parquet files need column statistics and data.test; see docs/reference/streaming.md for all conditions".to_owned()
     })
 }
 
@@ -136,7 +136,7 @@ fn is_on_hub(spec: &JobSpec) -> bool {
 fn hub_estimate(files: u64, max_workers: u32) -> String {
     let max_nodes = HUB_RESOLVES_PER_HOUR / files.max(1);
     let estimate = format!(
-        "each node asks the Hub for up to {} an hour, and a free account may ask for {}",
+        "each node requests up to {} per hour from the Hub, and the limit for a free account is {}",
         count(files, "file"),
         grouped(HUB_RESOLVES_PER_HOUR)
     );
@@ -145,7 +145,7 @@ fn hub_estimate(files: u64, max_workers: u32) -> String {
     }
     let nodes = count(max_nodes + 1, "node");
     format!(
-        "warning: {estimate}, so a job on {nodes} or more may have to wait; copy the data to a bucket, or pack them into fewer shards"
+        "warning: {estimate}, so a job on {nodes} or more may have to wait; copy the data to a bucket, or pack it into fewer shards"
     )
 }
 
@@ -157,7 +157,7 @@ fn cache_warning(spec: &JobSpec, window_bytes: u64) -> Option<String> {
     );
     (cache < shards * window_bytes).then(|| {
         format!(
-            "warning: a cache of {} holds the windows of {} of the {shards} data shards ({} each), and a node with more downloads blocks many times; set data.cache_mb = {}, which also leaves room to read ahead",
+            "warning: a cache of {} holds the windows of {} of the {shards} data shards ({} each), so a node that trains more shards will download blocks repeatedly; set data.cache_mb = {}, which also leaves room to read ahead",
             size(cache),
             cache / window_bytes,
             size(window_bytes),
@@ -188,7 +188,7 @@ fn share_warning(
     (path.is_none() && !takes_whole_shards && of_bytes > f64::max(0.5, 1.2 * of_samples)).then(|| {
         let (bytes, samples) = (size(bytes), count(split.len() as u64, "sample"));
         format!(
-            "warning: each evaluation downloads {bytes} again for the {samples} of data.{name}_share, which are spread over most blocks; name files of their own in data.{name}"
+            "warning: each evaluation downloads {bytes} again for the {samples} of data.{name}_share, which are spread over most blocks; set data.{name} to separate files"
         )
     })
 }
@@ -220,9 +220,7 @@ mod tests {
 
     #[test]
     fn limit_of_the_hub_is_a_warning_only_if_the_job_can_reach_it() {
-        assert!(
-            hub_estimate(4_096, 14).starts_with("note: each node asks the Hub for up to 4,096")
-        );
+        assert!(hub_estimate(4_096, 14).starts_with("note: each node requests up to 4,096"));
         assert!(hub_estimate(4_096, 16).contains("a job on 15 nodes or more may have to wait"));
         assert!(hub_estimate(100_000, 1).contains("a job on 1 node or more"));
     }

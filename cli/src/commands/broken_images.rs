@@ -53,8 +53,7 @@ pub(super) fn check_images(source: &Files, spec: &JobSpec) -> anyhow::Result<Spl
         return Ok(splits);
     }
     let empty = broken.empty_split.filter(|_| on_broken == OnBroken::Skip);
-    let empty =
-        empty.map(|split| format!("skipping them would leave nothing of the {split} split"));
+    let empty = empty.map(|split| format!("skipping them would leave the {split} split empty"));
     anyhow::bail!(Vec::from_iter(causes.into_iter().chain(empty)).join("\n"))
 }
 
@@ -81,7 +80,7 @@ impl BrokenSamples {
             .sum();
         if splits[0].1.as_streamed().is_some() {
             eprint_line(format_args!(
-                "note: the data are streamed, so the content of only {} is checked",
+                "note: the data is streamed, so the content check covers only {}",
                 count(samples, "sample")
             ));
         }
@@ -154,8 +153,11 @@ impl BrokenSamples {
             let kind = match defect {
                 Defect::Image(_) => ("image", "can't be decoded"),
                 Defect::Mask(_) => ("mask", "can't be decoded"),
-                Defect::Size(_) => ("image", "can't be used with annotations of another size"),
-                Defect::UnknownClass { .. } => ("mask", "can't be used with the network's classes"),
+                Defect::Size(_) => (
+                    "image",
+                    "can't be used with annotations for a different image size",
+                ),
+                Defect::UnknownClass { .. } => ("mask", "can't be used with the model's classes"),
             };
             let (files, hint) = kinds.entry(kind).or_insert((0, String::new()));
             *files += paths.len() as u64;

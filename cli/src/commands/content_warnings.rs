@@ -31,25 +31,26 @@ pub(super) fn warnings(
         warn(
             copies,
             format!(
-                "warning: {duplicates} {name} samples are copies of training samples, so the {name} metrics will be too good; remove them from one of the splits"
+                "warning: {duplicates} {name} samples are copies of training samples, so the {name} metrics will be too optimistic; remove them from one of the splits"
             ),
         );
     }
     let conflicts = count(findings.conflicts.count, "sample");
-    let hint = "keep one label for each; for several classes in an image, use a network with a \"classes\" target";
+    let hint = "keep one label per image; for multi-label classification, use a model with a \"classes\" target";
     warn(
         &findings.conflicts,
         format!("warning: conflicting labels for {conflicts} with the same content; {hint}"),
     );
     let blank = share(&findings.blank, findings.samples);
-    let hint = "remove them, or look at what the network gets with `convoy data show`";
+    let hint = "remove them, or inspect the model's input with `convoy data show`";
     warn(
         &findings.blank,
-        format!("warning: {blank} images are blank, of one colour; {hint}"),
+        format!("warning: {blank} images are blank (a single colour); {hint}"),
     );
     let truncated = share(&findings.truncated, findings.samples);
-    let message =
-        format!("warning: {truncated} images are cut off, and their end is made up; replace them");
+    let message = format!(
+        "warning: {truncated} images are truncated, so their missing pixels are filled in; replace them"
+    );
     warn(&findings.truncated, message);
     let masks = share(&findings.uniform_masks, findings.with_mask);
     warn(
@@ -64,7 +65,7 @@ pub(super) fn warnings(
     warn(
         &findings.clipped,
         format!(
-            "warning: boxes reach beyond the image and are clipped, {boxes} in {images}; {hint}"
+            "warning: boxes extend beyond the image and are clipped ({boxes} in {images}); {hint}"
         ),
     );
     let names = splits
@@ -77,10 +78,10 @@ pub(super) fn warnings(
 fn uniform_masks_warning(findings: &ContentFindings, masks: &str) -> String {
     match findings.uniform_masks.count == findings.with_mask {
         true => format!(
-            "warning: {masks} masks hold one value, so there is no outline to learn; a mask needs the class of each pixel as its grey value or palette index"
+            "warning: {masks} masks have a single value, so there is no outline to learn; a mask needs the class of each pixel as its grey value or palette index"
         ),
         false => format!(
-            "note: {masks} masks hold one value; that is right for images without an object"
+            "note: {masks} masks have a single value, which is expected for images without an object"
         ),
     }
 }
@@ -122,7 +123,7 @@ fn format_examples(samples: &Occurrences, splits: &[(&str, &dyn Dataset)]) -> St
 fn similar_names_warning(names: &[String], counts: &[u64]) -> Option<String> {
     let pairs = similar_classes(names, counts);
     let mut text = format!(
-        "warning: nearly equal names for {} of classes; if they mean one class, spell them alike",
+        "warning: nearly identical names for {} of classes; if they are the same class, use the same spelling",
         count(pairs.len() as u64, "pair")
     );
     for pair in pairs.iter().take(MAX_PAIRS) {

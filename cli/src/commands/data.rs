@@ -119,7 +119,7 @@ pub(crate) fn index_data(arguments: &IndexArguments) -> anyhow::Result<ExitCode>
         eprint_line(format_args!("warning: {}", printable(warning)));
     }
     print_line(format_args!(
-        "{} in {}: indexed {}, and {} had an index",
+        "{} in {}: {} newly indexed, {} already indexed",
         count(report.images, "image"),
         count(report.written + report.unchanged, "shard"),
         report.written,
@@ -127,7 +127,7 @@ pub(crate) fn index_data(arguments: &IndexArguments) -> anyhow::Result<ExitCode>
     ));
     ensure!(
         report.foreign.is_empty(),
-        "these files are damaged or belong to another program, and were left alone: {}; move them away, and repeat the command",
+        "these files are damaged or belong to another program, and were not overwritten: {}; move them elsewhere and run the command again",
         printable(&short_list(&report.foreign))
     );
     Ok(ExitCode::SUCCESS)
@@ -171,20 +171,21 @@ pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
         ));
         if split.unscaled > 0 {
             eprint_line(format_args!(
-                "note: {} not scaled down, because JPEG would lose levels, bands or transparency",
+                "note: {} not scaled down, because JPEG would lose bit depth, bands or transparency",
                 count(split.unscaled, "image")
             ));
         }
     }
     let out = arguments.out.canonicalize();
-    let out = out.with_context(|| format!("cannot find {} again", arguments.out.display()))?;
-    print_line("for the job spec:");
+    let out =
+        out.with_context(|| format!("cannot resolve the path {}", arguments.out.display()))?;
+    print_line("add to the job spec:");
     for (key, files) in spec_lines(&out, &splits) {
         print_line(format_args!("{key} = {:?}", files.display().to_string()));
     }
     if *recognised.images.pixels != PixelsSpec::default() {
         eprint_line(
-            "note: these images need [data.pixels] too, as `convoy new` writes it for their folder",
+            "note: these images also need [data.pixels]; run `convoy new` on the original folder to get its values",
         );
     }
     Ok(ExitCode::SUCCESS)

@@ -71,7 +71,7 @@ pub(super) async fn run_command(
     };
     spec.packages = (packages != PackagesSpec::default()).then_some(packages);
     if let Some(folder) = &flags.files_in {
-        let hint = "--files-in needs an absolute path, as the nodes see it";
+        let hint = "--files-in needs an absolute path that is valid on the nodes";
         ensure!(folder.is_absolute(), UsageError(hint.to_owned()));
         spec.checkpoints.folder.clone_from(folder);
     }
@@ -126,7 +126,7 @@ impl CommandSubmission<'_> {
         };
         eprint_line(format_args!("submitted job {id}; Ctrl-C cancels it"));
         let hint = format!(
-            "stopped following job {id}, which may still run: `convoy logs -f {id}` follows it, and `convoy cancel {id}` ends it"
+            "stopped following job {id}, which may still be running: follow it with `convoy logs -f {id}`, or cancel it with `convoy cancel {id}`"
         );
         let attach = async {
             let view = jobs.describe(&id).await?;
@@ -174,7 +174,7 @@ fn report_end(view: &v1::JobView) -> ExitCode {
     let id = &view.job_id;
     if view.state() == v1::JobState::Finished {
         eprint_line(format_args!(
-            "job {id} finished; `convoy fetch {id}` gets the files that it wrote"
+            "job {id} finished; download its output files with `convoy fetch {id}`"
         ));
         return ExitCode::SUCCESS;
     }

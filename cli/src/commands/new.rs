@@ -85,7 +85,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let spec = JobSpec::parse(&text, &out.display().to_string())?;
     write_new(&out, &text)?;
     print_line(format_args!(
-        "{} has {} images; {}",
+        "wrote {}: {} images; {}",
         out.display(),
         workload.describe_splits(),
         found_classes(&workload)
@@ -164,13 +164,13 @@ fn detect_built_in_task(
         convoy_datasets::recognise_task(files, data, task, ignore_index, &choices)
     });
     let (mut dataset, stats) = match task {
-        Some(name) => result.with_context(|| format!("the data can't be read for --task {name}; without that flag, their labels choose the task"))?,
+        Some(name) => result.with_context(|| format!("the data can't be read for --task {name}; omit the flag to detect the task from the labels"))?,
         None => result?,
     };
     let name = stats.as_ref().map(|stats| stats.task).unwrap_or_default();
     ensure!(
         ignore_index.is_none() || name == TaskName::Segmentation,
-        "--ignore-index is for masks, and the task is {name}: leave it out"
+        "--ignore-index is for masks, but the task is {name}: remove the flag"
     );
     let Some(stats) = stats else {
         return Ok((dataset, NetworkTemplate::classifier(arguments.all_layers)));
@@ -182,7 +182,7 @@ fn detect_built_in_task(
         stats.has_mask_files && images.masks.palette.is_empty() && images.masks.threshold.is_none();
     ensure!(
         ignore_index.is_none() || has_numeric_masks,
-        "--ignore-index is for mask files of indexes or grey levels, which these are not: leave it out; data.masks.ignore of the spec names unlabelled colours"
+        "--ignore-index only applies to masks of class indexes or grey levels: remove the flag, and list unlabelled colours in data.masks.ignore in the spec"
     );
     let has_plain_masks = stats.has_mask_files && *images.masks == MasksSpec::default();
     if has_plain_masks
@@ -192,10 +192,10 @@ fn detect_built_in_task(
     {
         let last = stats.classes - 1;
         dataset.notes.push(format!(
-            "the values 0 to {last} of the masks are taken to be classes; if one marks unlabelled pixels, add it as in --ignore-index {last}"
+            "the mask values 0 to {last} are read as classes; if one marks unlabelled pixels, ignore it with, for example, --ignore-index {last}"
         ));
     }
-    dataset.evidence += &format!("; task {name}");
+    dataset.evidence += &format!("; task: {name}");
     Ok((dataset, network_template))
 }
 
@@ -210,12 +210,12 @@ fn check_enough_classes(
     let is_class = |value: u16| u32::from(value) < classes && masks.levels.is_empty();
     let usable_classes = classes - u32::from(ignore_index.is_some_and(is_class));
     let hint = match ignore_index {
-        Some(_) => "leave --ignore-index out, since the background is a class too",
-        None => "label more of them, or name another --task",
+        Some(_) => "remove --ignore-index, since the background is a class too",
+        None => "label more classes, or choose another --task",
     };
     ensure!(
         usable_classes >= min_classes,
-        "{task} needs {min_classes} or more classes, and the training images have {usable_classes}: {hint}"
+        "{task} needs {min_classes} or more classes, but the training images have {usable_classes}: {hint}"
     );
     Ok(())
 }
@@ -252,7 +252,7 @@ fn write_new(out: &Path, text: &str) -> anyhow::Result<()> {
 
 fn exists_error(out: &Path) -> anyhow::Error {
     let out = out.display();
-    anyhow!("{out} exists already: name another file with --out")
+    anyhow!("{out} already exists: choose another file with --out")
 }
 
 fn check_enough_samples(
@@ -277,7 +277,7 @@ fn check_enough_images(folder: &Path) -> anyhow::Result<()> {
     };
     ensure!(
         images == 0 || images >= MIN_IMAGES,
-        "{} holds {}: {MIN_IMAGES} or more are needed for training and testing",
+        "{} contains only {}: at least {MIN_IMAGES} are needed for training and testing",
         folder.display(),
         count(images as u64, "image")
     );
@@ -314,7 +314,8 @@ fn next_steps(
     let Some(workers) = workers else {
         let images = spec.training.global_batch / shards;
         return format!(
-            "it has {shards} data shards of {images} images, for up to {shards} workers; `convoy new --workers N [--gpus]` writes larger ones, which are faster\n\
+            "max workers: {shards} (data_shards), with {images} images per shard; for larger, \
+             faster shards, use `convoy new --workers N [--gpus]`\n\
              next: convoy run {out} --workers 2"
         );
     };
@@ -329,9 +330,7 @@ fn next_steps(
     });
     let loss = loss_note(spec, workers.count).map_or_else(String::new, |note| note + "\n");
     format!(
-        "it has {}, so the job can never have more than {}\n{loss}next: convoy run {out} --workers {}{}{python}{on_cluster}",
-        count(shards.into(), "data shard"),
-        count(shards.into(), "worker"),
+        "max workers: {shards} (data_shards)\n{loss}next: convoy run {out} --workers {}{}{python}{on_cluster}",
         workers.count,
         if workers.on_gpus { " --gpus" } else { "" }
     )
@@ -393,7 +392,7 @@ format = "images"{lines}{data}
 [checkpoints]
 folder = "checkpoints"
 {CHECKPOINT_INTERVAL}
-keep_best = 1   # the best epoch stays, beside the newest ones
+keep_best = 1   # keeps the best checkpoint as well as the latest ones
 "#
     ))
 }

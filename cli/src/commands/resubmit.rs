@@ -82,7 +82,7 @@ pub(super) async fn check_permission(
         .await?;
     if identity.role == Some(Role::Admin) && identity.user != owner {
         bail!(
-            "job {original} belongs to {}, and would run with your rights as an admin: let them resubmit it, or read its spec and add --as-admin",
+            "job {original} belongs to {}, and would run with your admin rights: ask the owner to resubmit it, or review its spec and add --as-admin",
             printable(&owner)
         );
     }
@@ -96,12 +96,12 @@ fn check_nothing_masked(original: &JobId, spec: &JobSpec) -> anyhow::Result<()> 
         let names = Vec::from_iter(spec.env.keys().map(|name| printable(name)));
         format!("the values of [env] ({})", names.join(", "))
     } else if spec.data_locations().iter().any(is_web) {
-        "the signatures and passwords of its web addresses".to_owned()
+        "the signatures and passwords in its URLs".to_owned()
     } else {
         return Ok(());
     };
     bail!(
-        "job {original} can't be resubmitted by you, as only its owner and admins may see {masked}: ask one of them, or run `convoy submit` with a spec that has your own"
+        "you can't resubmit job {original}, because only its owner and admins may see {masked}: ask one of them, or run `convoy submit` with a spec that has your own values"
     )
 }
 
@@ -125,7 +125,7 @@ pub(super) async fn check_uploads(
             .any(|input| input.id == id && input.nodes.is_empty())
         {
             bail!(
-                "no live node has the uploaded {} of job {original} any more, and resubmit uploads nothing: run `convoy submit` with the job's spec",
+                "no live node has the uploaded {} of job {original} any more, and resubmit does not upload files: run `convoy submit` with the job's spec",
                 kind.noun(spec)
             );
         }

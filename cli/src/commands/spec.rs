@@ -94,7 +94,7 @@ fn check_inputs(spec: &JobSpec, work_dir: &Path) -> anyhow::Result<(Workload, Ve
 
 fn validate_script(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Result<ExitCode> {
     if arguments.device_memory.is_some() {
-        let message = "the memory of a script can't be estimated: leave --device-memory out, and validate with --gpus on a machine with that GPU, which computes a data shard there";
+        let message = "a script's memory use can't be estimated: remove --device-memory, and validate with --gpus on a machine with that GPU to test whether a data shard fits";
         return Err(UsageError(message.to_owned()).into());
     }
     let checked = spec

@@ -56,7 +56,7 @@ fn check(arguments: &TorchrunArguments) -> Result<(), String> {
     let script = Path::new(&arguments.script[0]);
     if is_file && script.is_relative() && (!script.exists() || script.starts_with("..")) {
         return Err(format!(
-            "{script:?} is not in the current folder, of which the job gets a copy: run this in the project's folder"
+            "{script:?} is not in the current folder, which is the folder that is copied to the nodes: run this command from the project's folder"
         ));
     }
     Ok(())
@@ -102,9 +102,10 @@ async fn node_size(jobs: &JobsClient, wanted: u32, request: &JobRequest) -> anyh
     nodes.retain(|node| node.lost.is_none() && request.matches(&node.labels));
     nodes.sort_by_key(|node| std::cmp::Reverse(node.slots));
     let smallest = nodes.get(wanted as usize - 1).with_context(|| {
+        let wanted = count(wanted.into(), "whole node");
         let present = count(nodes.len() as u64, "node");
-        let cure = "give --nproc-per-node a number";
-        format!("the job needs {wanted} whole nodes, and can use {present}: {cure}")
+        let cure = "set --nproc-per-node to a number";
+        format!("the job needs {wanted}, but can use only {present}: {cure}")
     })?;
     eprint_line(format_args!(
         "note: using --nproc-per-node {}",

@@ -210,18 +210,21 @@ const CASES: [Case; 11] = [
     (
         Target::Mask,
         |root| write_masks(root, SIDE, |_, _| 0),
-        &["warning: 60 of 60 masks hold one value"],
+        &["warning: 60 of 60 masks have a single value"],
     ),
     (
         Target::Mask,
         |root| write_masks(root, SIDE, |number, x| u8::from(x > 8 && number != 5)),
-        &["note: 1 of 60 masks hold one value", "train/images/5.png"],
+        &[
+            "note: 1 of 60 masks have a single value",
+            "train/images/5.png",
+        ],
     ),
     (
         Target::Boxes,
         |root| write_coco(root, [8, 8, 14, 14]),
         &[
-            "clipped, 60 in 60 images",
+            "clipped (60 in 60 images)",
             "data.labels.box_format = \"xyxy\"",
         ],
     ),
@@ -266,7 +269,7 @@ fn skipping_is_neither_suggested_nor_accepted_if_no_sample_would_remain() {
     for expected in [
         "train/masks/0.png",
         "8x16 pixels",
-        "nothing of the training split",
+        "the training split empty",
     ] {
         assert!(output.stderr.contains(expected), "{}", output.stderr);
     }

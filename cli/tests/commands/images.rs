@@ -28,7 +28,7 @@ fn gpu_spec_has_one_shard_per_worker_and_default_spec_gets_a_warning() {
     let dir = with_images();
     let validate = |file| dir.convoy(&["validate", file, "--no-data", "--workers=2", "--gpus"]);
     let output = dir.convoy(&["new", "photos", "--workers=2", "--gpus", "--out=two.toml"]);
-    let expected = "never have more than 2 workers\nnext: convoy run two.toml --workers 2 --gpus";
+    let expected = "max workers: 2 (data_shards)\nnext: convoy run two.toml --workers 2 --gpus";
     assert!(
         output.stdout.contains(expected),
         "{}{}",
@@ -80,7 +80,7 @@ fn new_writes_a_spec_and_never_overwrites_one() {
     let output = dir.convoy(&["new", "photos"]);
     assert_eq!(output.code, Some(1));
     assert!(
-        output.stderr.contains("name another file with --out"),
+        output.stderr.contains("choose another file with --out"),
         "{}",
         output.stderr
     );
@@ -90,7 +90,7 @@ fn new_writes_a_spec_and_never_overwrites_one() {
     fs::create_dir_all(&few).unwrap();
     for (images, expected) in [
         (0, "there are no images in it"),
-        (1, "few holds 1 image: 40 or more are needed"),
+        (1, "few contains only 1 image: at least 40 are needed"),
     ] {
         if images > 0 {
             fs::copy(dir.path().join("photos/ants/3.png"), few.join("3.png")).unwrap();
@@ -163,7 +163,7 @@ fn masks_with_unknown_classes_report_cause_and_hint_once() {
         );
         fs::write(path("job.toml"), spec).unwrap();
         let output = dir.convoy(&["validate", "job.toml"]);
-        let cause = "30 masks can't be used with the network's classes";
+        let cause = "30 masks can't be used with the model's classes";
         for (expected, count) in [
             (cause, 1),
             ("\"ignore\": 11", 1),

@@ -90,7 +90,7 @@ fn new_lists_the_parameters_and_writes_a_spec_that_validates() {
             .contains("# rate = 0.001\n# root = ...   # its default is None")
     );
     project.expect("validate train.toml", 0, "10 epochs of 32 steps");
-    project.expect("new train.py", 1, "exists already");
+    project.expect("new train.py", 1, "already exists");
     project.expect("new train.py --out data/other.toml", 0, "next: convoy run");
     project.expect("validate data/other.toml", 0, "is valid: job other");
 }
@@ -195,7 +195,7 @@ fn failed_check_is_shown_and_no_spec_is_written() {
             "model.calls",
         ),
         ("kill -KILL $$", "SIGKILL"),
-        ("exit 0", "without a report"),
+        ("exit 0", "without reporting a result"),
     ] {
         let project = Project::with_script(script);
         project.expect("new train.py", 1, phrase);

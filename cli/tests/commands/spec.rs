@@ -9,7 +9,7 @@ use convoy_network::BuiltInNetwork;
 
 use crate::fixture::{CommandOutput, TestDir};
 
-const MEMORY_PREFIX: &str = "memory of a worker on CPUs: ";
+const MEMORY_PREFIX: &str = "memory per CPU worker: ";
 
 #[test]
 fn valid_spec_is_confirmed_with_its_numbers() {
@@ -202,7 +202,7 @@ fn best_is_lowest_is_accepted_for_loss_but_not_f1() {
         let output = ranked_by(name).convoy(&["validate", "job.toml", "--no-data"]);
         assert_eq!(output.code, Some(code), "{}", output.stderr);
         assert_eq!(
-            output.stderr.contains("the highest f1 is the best"),
+            output.stderr.contains("higher is always better for f1"),
             code == 2,
             "{}",
             output.stderr
@@ -353,7 +353,7 @@ fn starting_weights_summary_lists_reinitialised_and_ignored_tensors() {
     fs::write(&file, weights_for_7_classes()).unwrap();
     let output = dir.convoy(&["validate", "job.toml"]);
     let expected = format!(
-        "weights: start from {}, 12 tensors; the last layer is newly initialised, as the file has 7 classes and model.classes is 10; left \
+        "weights: starting from {}, 12 tensors; the last layer is newly initialised, as the file has 7 classes and model.classes is 10; left \
          out: epoch\n",
         file.canonicalize().unwrap().display()
     );
@@ -448,7 +448,7 @@ fn large_job_without_spares_is_told_what_a_loss_costs() {
         );
         dir.convoy(&Vec::from_iter(line.split_whitespace()))
     };
-    let note = "if 1 of 32 workers is lost, the job falls to 50 % speed";
+    let note = "if 1 of 32 workers is lost, the job drops to 50 % speed";
     for flags in ["", "--spares 0 --set elastic.spares=2"] {
         assert!(validate(flags).stdout.contains(note), "{flags}");
     }

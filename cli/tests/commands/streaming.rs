@@ -112,7 +112,7 @@ fn new_streams_what_would_not_fit_unless_a_flag_decides() {
         "new s3://lab/pets --out c.toml",
         0,
         &[
-            "needs 3.0 MB, and the input store has room for 1.0 MB",
+            "needs 3.0 MB, but the input store only has room for 1.0 MB",
             "; 2 classes",
         ],
     );
@@ -126,7 +126,7 @@ fn new_streams_what_would_not_fit_unless_a_flag_decides() {
         1,
         &["don't fit", "data.stream = true"],
     );
-    lab.expect("new data --stream", 2, &["--stream is for an address"]);
+    lab.expect("new data --stream", 2, &["--stream is for URLs"]);
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn validate_warns_of_small_windows_and_caches_until_its_cures_are_applied() {
         ("mixed", 1, 4, false),
     ] {
         lab.write_spec("", &format!("train = 's3://lab/{file}.parquet'\nshuffle_mb = {shuffle_mb}\ncache_mb = {cache_mb}"));
-        let output = lab.expect("validate job.toml", 0, &["the content of only"]);
+        let output = lab.expect("validate job.toml", 0, &["the content check covers only"]);
         assert_eq!(
             warnings.map(|warning| output.contains(warning)),
             [warns; 3],

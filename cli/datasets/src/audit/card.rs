@@ -60,7 +60,7 @@ fn differences(files: &Files, card: &Path, shard: &Path) -> Option<Vec<String>> 
         let split_files = tables.iter().filter(|file| split_of(file) == Some(split));
         let rows = split_files.flat_map(|file| row_count(files, &folder.join(file)));
         let (rows, split) = (rows.fold(0, usize::saturating_add), quote_truncated(split));
-        (rows != *expected).then(|| format!("{card:?} declares {expected} rows for the split {split}, and the files have {rows}; fetch the split again, or correct num_examples"))
+        (rows != *expected).then(|| format!("{card:?} declares {expected} rows for the split {split}, but the files have {rows}; download the split again, or correct num_examples"))
     };
     Some(declared.iter().filter_map(difference).collect())
 }

@@ -74,7 +74,7 @@ pub(super) fn check(files: &Files, pattern: &Path, shards: &[PathBuf]) -> Result
     let first_shards = Vec::from_iter(series.values().map(|shards| &shards[0]));
     first_names.extend(first_shards.iter().map(|shard| shard.file.clone()));
     let message = format!(
-        "{} series of shards are read as one split, beginning with {}; move outdated ones away, or name one series with a pattern",
+        "{} series of shards are read as one split, beginning with {}; remove the outdated ones, or select one series with a pattern",
         first_names.len(),
         format_names(&first_names)
     );
@@ -96,7 +96,7 @@ pub(super) fn check(files: &Files, pattern: &Path, shards: &[PathBuf]) -> Result
             .collect()
     };
     let reason = format!(
-        "of the series {:?} missing (fetch all for the whole split)",
+        "missing from the series {:?} (the split is incomplete)",
         file_name(pattern)
     );
     for name in missing_from_info(files, shards).unwrap_or_else(gaps) {

@@ -37,9 +37,9 @@ pub(super) fn count(record: &Record, resolved: &ResolvedSpec) {
                 .as_ref()
                 .map_or(file_name(folder), |_| "".into());
             if let Err(error) = count_below(record, files, folder, &name, Path::new("")) {
-                files.audit.warn(format!(
-                    "the files that are not used can't be counted: {error}"
-                ));
+                files
+                    .audit
+                    .warn(format!("cannot count the unused files: {error}"));
             }
         }
     }
@@ -87,11 +87,7 @@ fn count_file(record: &Record, files: &Files, root: &Path, display_root: &str, f
         format!(".{}", ext.to_string_lossy().to_lowercase())
     });
     if !files.exists(&root.join(file)) {
-        files.audit.count(
-            "link",
-            "to nothing, so whatever belongs there is missing",
-            example,
-        );
+        files.audit.count("link", "with a missing target", example);
     } else if is_image(file) {
         // The outermost folder that is entirely unused.
         let unused = file
@@ -101,16 +97,16 @@ fn count_file(record: &Record, files: &Files, root: &Path, display_root: &str, f
         let folder = unused.last().or(file.parent()).unwrap_or(file);
         files.audit.count(
             "image",
-            &format!("of {} in no split, left out", quote_path(folder)),
+            &format!("in {} skipped (not in any split)", quote_path(folder)),
             example,
         );
     } else if is_documentation(file) {
         files.audit.count(DOCUMENT, "not read", example);
     } else if has_extension(file, &LABEL_EXTENSIONS) {
-        let reason = format!("({extension}) not used, so no labels come from there");
+        let reason = format!("({extension}) not used for labels");
         files.audit.count("table or label file", &reason, example);
     } else {
-        let reason = format!("({extension}) of a type that is not read");
+        let reason = format!("({extension}) skipped (unsupported file type)");
         files.audit.count("file", &reason, example);
     }
 }

@@ -121,11 +121,16 @@ fn try_part(survey: &Survey<'_>, folder: &Path) -> Option<DatasetPart> {
 
 fn build_part(survey: &Survey<'_>, folder: &Path) -> DatasetPart {
     let classes = survey.children(folder).iter();
+    let name = if folder.as_os_str().is_empty() {
+        "the top-level folder".to_owned()
+    } else {
+        quote_path(folder)
+    };
     DatasetPart {
         classes: classes
             .map(|subfolder| to_nfc(&file_name(subfolder)).into())
             .collect(),
-        evidence: format!("{} has a folder for each class", quote_path(folder)),
+        evidence: format!("{name} has one subfolder per class"),
         ..survey.folder_part(DataLayout::ClassFolders, folder, TaskFit::Guessed)
     }
 }

@@ -44,9 +44,14 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
             fit
         };
         let names = Vec::from_iter(sample_evenly(&outline.images, MAX_EXAMPLES).cloned());
+        let plural = if outline.objects == 1 { "" } else { "s" };
         let part = DatasetPart {
             samples: outline.images.len(),
-            evidence: format!("{} has {} objects", quote_path(path), outline.objects),
+            evidence: format!(
+                "{} has {} object{plural}",
+                quote_path(path),
+                outline.objects
+            ),
             ..DatasetPart::new(DataLayout::Coco, path, fit)
         };
         survey

@@ -58,7 +58,7 @@ fn parts(survey: &Survey<'_>, path: &Path) -> Vec<DatasetPart> {
             role: SplitRole::from_name(&subset).or(SplitRole::from_path(path)),
             subset: Some(subset).filter(|subset| !subset.is_empty()),
             samples: names.len(),
-            evidence: format!("{} is an export of CVAT", quote_path(path)),
+            evidence: format!("{} is a CVAT export", quote_path(path)),
             ..DatasetPart::new(DataLayout::Cvat, path, content.fit(survey.task, true))
         };
         survey.locate_images(

@@ -51,7 +51,7 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<DatasetPart> {
         };
         let part = DatasetPart {
             samples: tasks.len(),
-            evidence: format!("{} is an export of Label Studio", quote_path(path)),
+            evidence: format!("{} is a Label Studio export", quote_path(path)),
             ..DatasetPart::new(
                 DataLayout::LabelStudio,
                 path,

@@ -94,7 +94,7 @@ fn series(
             role,
             // Enough to outweigh some loose images beside them.
             samples: files.len() * MAX_EXAMPLES,
-            evidence: format!("{} holds images with their labels", quote_path(&path)),
+            evidence: format!("{} contains images with their labels", quote_path(&path)),
             ..DatasetPart::new(layout, &path, TaskFit::Named)
         };
         has_layout(survey.files, &full_paths)

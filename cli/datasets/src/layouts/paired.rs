@@ -249,7 +249,7 @@ fn with_evidence(part: DatasetPart) -> DatasetPart {
     let (source, images) = (quote_path(&part.label_source()), quote_path(&part.path));
     let evidence = match source == images {
         true => format!("{images} has {files} beside its images"),
-        false => format!("{source} has {files} for the images of {images}"),
+        false => format!("{source} has {files} for the images in {images}"),
     };
     DatasetPart { evidence, ..part }
 }

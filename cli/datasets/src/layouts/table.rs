@@ -174,7 +174,7 @@ fn note_guessed_columns(survey: &Survey<'_>, table: &TableProfile, part: &mut Da
         .filter(|_| takes_blank_rows)
     {
         part.notes.push(format!(
-            "the rows without a value in the column {} are taken as the training split",
+            "rows with no value in the column {} are used as the training split",
             quote_truncated(column)
         ));
     }
@@ -189,14 +189,14 @@ fn note_guessed_columns(survey: &Survey<'_>, table: &TableProfile, part: &mut Da
 fn note_unused_labels(table: &TableProfile, is_class: bool, part: &mut DatasetPart) {
     if let Some((edges, _)) = table.box_columns().filter(|_| is_class) {
         part.notes.push(format!(
-            "the boxes in {} are not used; `convoy new --task detection` learns them",
+            "the boxes in {} are not used; to train on them, use `convoy new --task detection`",
             format_names(&edges)
         ));
     }
     let other_columns = unused_label_columns(table, &part.labels_spec);
     if !other_columns.is_empty() {
         part.notes.push(format!(
-            "other labels may be in {}; --column chooses them",
+            "other labels may be in {}; select them with --column",
             format_names(&other_columns)
         ));
     }
@@ -270,7 +270,7 @@ fn describe_evidence(part: &DatasetPart) -> String {
         .zip(part.images.as_ref())
     {
         evidence += &format!(
-            " names images of {} in the column {}",
+            " lists the images in {}; image column: {}",
             quote_path(folder),
             quote_truncated(column)
         );
@@ -281,10 +281,14 @@ fn describe_evidence(part: &DatasetPart) -> String {
         .as_ref()
         .filter(|_| part.layout == DataLayout::Parquet && part.images.is_none())
     {
-        evidence += &format!(" holds images in the column {}", quote_truncated(column));
+        evidence += &format!(
+            " contains the images; image column: {}",
+            quote_truncated(column)
+        );
     }
     for (field, columns) in &part.labels_spec.columns {
-        evidence += &format!(", with {field} in {}", format_names(columns));
+        let plural = if columns.len() == 1 { "" } else { "s" };
+        evidence += &format!("; {field} column{plural}: {}", format_names(columns));
     }
     evidence
 }
@@ -318,7 +322,7 @@ pub(crate) fn embedded_parts(
     // `TaskFit` is ordered best first, so this means that no part is usable.
     if table.types.has_images() && parts.iter().all(|part| part.fit > TaskFit::LastResort) {
         survey.notes.borrow_mut().push(format!(
-            "the split {} has no labels, or the same in every row, and is left out; if that label is true, name the split in data.test in place of data.test_share, or in `convoy evaluate --data`",
+            "the split {} is skipped, because it has no labels or the same label in every row; if that label is correct, set data.test to this split and remove data.test_share, or pass it to `convoy evaluate --data`",
             quote_path(&template.path)
         ));
     }

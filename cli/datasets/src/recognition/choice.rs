@@ -22,7 +22,7 @@ use crate::survey::Survey;
 
 /// Starts the last clause of an "other task" error. That clause is kept as a note if recognition
 /// switches to the other task.
-pub(super) const CLASS_FOLDERS_HINT: &str = "to take the folders as classes instead";
+pub(super) const CLASS_FOLDERS_HINT: &str = "to use the folders as classes instead";
 
 pub(super) enum ChoiceError {
     /// No labels were found. The caller may retry in the parent folder.
@@ -129,7 +129,7 @@ fn pick_with_note(best: &[&Interpretation], first: &Interpretation) -> Interpret
         .find(|candidate| candidate.train.labels.is_some());
     let mut interpretation = paired.unwrap_or(first).clone();
     let note = format!(
-        "of several possible readings, this one is used: {}; pass a job spec as --data to choose another",
+        "the data can be read in several ways; using this one: {}; pass a job spec as --data to choose another",
         interpretation.train.evidence
     );
     interpretation.train.notes.push(note);
@@ -145,7 +145,7 @@ fn flags_mismatch_error(candidates: &[Interpretation]) -> ChoiceError {
         )
     };
     ChoiceError::Fatal(format!(
-        "no labels match both the network and the flags; found: {}",
+        "no labels match both the model and the flags; found: {}",
         Vec::from_iter(candidates.iter().take(4).map(describe)).join("; ")
     ))
 }
@@ -184,7 +184,7 @@ fn check_label_files(
         false => "list them in a metadata.csv with the columns file_name and label",
     };
     Err(ChoiceError::Fatal(format!(
-        "{} files such as {} are named after its images and may hold their labels; to use those, {hint}; to take the folders as classes ({}), add --layout class_folders",
+        "{} files such as {} have the same names as the images and may contain their labels; to use these files, {hint}; to use the folders as classes ({}), add --layout class_folders",
         labels.len(),
         quote_path(labels[0]),
         format_names(&Vec::from_iter(folders.train.classes.iter().cloned()))
@@ -319,17 +319,17 @@ fn other_task_error(
         unreachable!("the caller passes an interpretation whose fit is OtherTask");
     };
     let mismatch = match survey.task.is_classifier {
-        true => "and the network learns one class for each image".to_owned(),
+        true => "but the model predicts one class per image".to_owned(),
         false => {
             let fields = Vec::from_iter(survey.task.fields().map(|field| field.name.clone()));
             format!(
-                "which don't give what the network takes ({})",
+                "but the model needs other fields ({})",
                 format_names(&fields)
             )
         }
     };
     let reason = format!(
-        "it has {} ({}), {mismatch}; `convoy new` takes a network for them as --network, or a built-in one with --task {}{alternative}",
+        "it has {} ({}), {mismatch}; run `convoy new` with --network for your own model, or choose a built-in one with --task {}{alternative}",
         labels.describe(),
         interpretation.train.evidence,
         labels.task()

@@ -123,7 +123,7 @@ fn choose(
             return None;
         }
         notes.push(format!(
-            "{path:?} and {other:?} name different classes; those of the first are taken ({}), and data.labels.class_names can name the other",
+            "{path:?} and {other:?} list different classes; using the first file ({}); to use the other, set data.labels.class_names",
             format_names(&list.names)
         ));
     }

@@ -17,9 +17,9 @@ pub(super) fn not_found_message(survey: &Survey<'_>) -> String {
     };
     let hint = match takes_only_classes(survey.task) {
         true => {
-            "put those of each class into a folder named after it, or write a metadata.csv with the columns file_name and label"
+            "put the images in one folder per class, or write a metadata.csv with the columns file_name and label"
         }
-        false => "docs/reference/data.md shows the layouts that are read",
+        false => "see docs/reference/data.md for the supported layouts",
     };
     let may_be_labels = |file: &&PathBuf| {
         !is_documentation(file)
@@ -32,8 +32,9 @@ pub(super) fn not_found_message(survey: &Survey<'_>) -> String {
         .min_by_key(|file| !is_label_file_name(file));
     let unknown_file =
         unknown_file.map(|file| format!(", and {} {}", quote_path(file), why_unused(survey, file)));
+    let plural = if survey.images.len() == 1 { "" } else { "s" };
     format!(
-        "no labels were found for its {} images, such as {}{}; {hint}",
+        "no labels were found for its {} image{plural}, such as {}{}; {hint}",
         survey.images.len(),
         quote_path(first),
         unknown_file.unwrap_or_default()
@@ -56,7 +57,7 @@ fn no_images_message(survey: &Survey<'_>) -> String {
 
 /// Why a file that may hold labels gave none.
 fn why_unused(survey: &Survey<'_>, file: &Path) -> &'static str {
-    const UNKNOWN: &str = "has no known format";
+    const UNKNOWN: &str = "is not in a supported format";
     if !has_extension(file, &["csv", "tsv", "jsonl", "ndjson", "parquet"]) {
         return UNKNOWN;
     }
@@ -71,5 +72,5 @@ fn why_unused(survey: &Survey<'_>, file: &Path) -> &'static str {
     if result.is_ok() && !has_rows {
         return NO_ROWS;
     }
-    "has no column that names them"
+    "has no column with their file names"
 }

@@ -22,7 +22,7 @@ use crate::sampling::spread_indexes;
 const MAX_IMAGES_MEASURED: usize = 32;
 /// Below this share, images with several labels may be duplicate rows in a single-label table.
 const MIN_SHARE_WITH_SEVERAL_LABELS: f64 = 0.05;
-const AMBIGUOUS_LABELS_NOTE: &str = "each label is taken as the name of one class; if some are lists of classes, add --task multi_label";
+const AMBIGUOUS_LABELS_NOTE: &str = "each label is read as the name of one class; if some are lists of classes, add --task multi_label";
 
 /// Whether labels are single class names or lists of classes.
 enum LabelForm {
@@ -111,8 +111,7 @@ pub fn recognise_task(
                 .map(|start| reason[start..].to_owned());
             dataset.notes.extend(folders_hint);
             if labels == LabelKind::BoxesAndMasks {
-                let note =
-                    "objects are taken as boxes; to learn their outlines, add --task segmentation";
+                let note = "objects are read as bounding boxes; to train on their outlines, add --task segmentation";
                 dataset.notes.push(note.to_owned());
             }
             Ok((dataset, stats))
@@ -171,7 +170,7 @@ impl TaskStats {
             masks.levels.remove(class);
             self.classes -= 1;
             let note = format!(
-                "of these, {} is ignored instead",
+                "the grey value {} is ignored instead of being used as a class",
                 requested.unwrap_or_default()
             );
             dataset.notes.push(note);

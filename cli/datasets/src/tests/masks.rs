@@ -180,7 +180,7 @@ const ENCODINGS: Encodings = [
     (
         4,
         shifted_palette_mask,
-        "the palettes of the masks disagree",
+        "the masks have inconsistent palettes",
     ),
     (2, alpha_mask, "data.masks.alpha = true"),
     (2, soft_edged_mask, "data.masks.threshold = 128"),

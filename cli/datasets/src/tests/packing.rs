@@ -48,7 +48,7 @@ fn packed_shards_can_be_read_back_with_and_without_downscaling() {
     let error = pack(&out, options(1 << 30, Some(10)))
         .unwrap_err()
         .to_string();
-    assert!(error.contains("name another folder"), "{error}");
+    assert!(error.contains("choose another folder"), "{error}");
     let out = folder.path().join("smaller");
     pack(&out, options(1 << 30, Some(10))).unwrap();
     let splits = open_splits(out.join("train-000000.tar"), out.join("test-*.tar"));

@@ -173,7 +173,7 @@ fn default_settings_keep_8_bit_rgb_and_warn_about_the_loss() {
         (
             png16(1000),
             4,
-            "16-bit values from 1000 to 1000, and are reduced to 8 bits",
+            "16-bit values from 1000 to 1000, which are reduced to 8 bits",
         ),
         (
             float_tiff([5.0, 6.0, 244.0]),
@@ -207,7 +207,7 @@ fn default_settings_keep_8_bit_rgb_and_warn_about_the_loss() {
     }
     let (_folder, _, notes) = recognise_files(&vec![multiband_tiff(&[7; 4]); 2], 3);
     assert!(
-        notes.contains("export a network with --channels 4"),
+        notes.contains("export a model with --channels 4"),
         "{notes}"
     );
 }
@@ -220,7 +220,7 @@ fn outliers_and_extra_pages_cause_warnings() {
     multi_page[next] = 8;
     let levels = [100, 200, 250, 300, 65_535].map(png16);
     for (files, warning) in [
-        (&levels[..], "set it to [200, 300]"),
+        (&levels[..], "set the range to [200, 300]"),
         (&[multi_page.clone(), multi_page], "several pages"),
     ] {
         let (_folder, data, _) = recognise_files(files, 3);

@@ -42,7 +42,7 @@ pub(crate) fn copy_code(
             print_line(&warning);
         }
     }
-    let temporary = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let temporary = tempfile::tempdir().context("cannot create a temporary folder")?;
     let store = Store::new(temporary.path().into(), None);
     let (list, _) = code.import(&store, &Progress::default())?;
     if spec.command.is_some()
@@ -91,7 +91,7 @@ impl TemporaryCode {
         spec: &mut JobSpec,
         command: &mut Command,
     ) -> anyhow::Result<Self> {
-        let temporary = tempfile::tempdir().context("cannot make a temporary folder")?;
+        let temporary = tempfile::tempdir().context("cannot create a temporary folder")?;
         let store = Store::new(temporary.path().into(), None);
         let progress = Progress::default();
         let (list, claim) = code.import(&store, &progress)?;

@@ -30,10 +30,13 @@ impl Submission<'_> {
         {
             drop(bar);
             let path = self.uploader.folder.join(path);
-            let remote_content = contents(&remote).next().context("it has no such file")?.1;
+            let remote_content = contents(&remote)
+                .next()
+                .context("the file is missing on the node")?
+                .1;
             let mut file_mismatches = FileMismatches::default();
             if self.hash_file(kind, &path).await? != remote_content {
-                file_mismatches.add(&path, "has other content");
+                file_mismatches.add(&path, "has different content");
             }
             return Ok(file_mismatches);
         }
@@ -60,12 +63,12 @@ fn difference(local: &FileList, remote: &FileList) -> FileMismatches {
         let path = remote.origin().location(name, &local.origin().base);
         match unmatched.remove(&*path) {
             Some(content) if content == remote_content => {}
-            Some(_) => file_mismatches.add(&path, "has other content"),
+            Some(_) => file_mismatches.add(&path, "has different content"),
             None => file_mismatches.add(&path, "is only on the node"),
         }
     }
     unmatched
         .into_keys()
-        .for_each(|path| file_mismatches.add(path, "is only here"));
+        .for_each(|path| file_mismatches.add(path, "is only on this machine"));
     file_mismatches
 }

@@ -25,7 +25,7 @@ impl InputUploader<'_> {
             Vec::from_iter(offered).join(", ")
         };
         (self.print_line)(&printable(&format!(
-            "warning: the job will wait for a node with the environment {name}; the nodes now have: {choices}"
+            "warning: the job will wait for a node with the environment {name}; available environments: {choices}"
         )));
         Ok(())
     }

@@ -30,13 +30,13 @@ impl Submission<'_> {
                 .map(|(_, reply)| WeightsSource::from(PathBuf::from(&reply.found)))
                 .find(|found| matches!(found, WeightsSource::Hub(_)));
             if let Some(pinned) = pinned {
-                self.print_line(&format!("weights: a node downloads {pinned}"));
+                self.print_line(&format!("weights: a node will download {pinned}"));
                 self.spec.model.init = Some(pinned);
                 return Ok(());
             }
             if !self.nodes.all_accept_uploads() {
                 let pinned = run_on_thread(move || hub.pin(&address).unwrap_or(address)).await;
-                self.print_line(&format!("weights: a node downloads {pinned}"));
+                self.print_line(&format!("weights: a node will download {pinned}"));
                 self.spec.model.init = Some(WeightsSource::Hub(pinned));
                 return Ok(());
             }
@@ -56,7 +56,7 @@ impl Submission<'_> {
                 bail!("model.init can't be used: {error}")
             }
             Err(error) => self.print_line(&format!(
-                "warning: model.init is left to the nodes: {error}"
+                "warning: cannot check model.init on this machine, so a node will try to download it: {error}"
             )),
         }
         Ok(())

@@ -135,9 +135,9 @@ impl<'a> UploadNodes<'a> {
     pub(super) fn unavailable_reason(&self) -> String {
         match (&self.outdated, self.connect_errors.first()) {
             (Some(node), _) => format!(
-                "node {node} takes no uploads; start and upgrade all coordinators, and upgrade its agent"
+                "node {node} does not accept uploads; start and upgrade all coordinators, and upgrade the node's agent"
             ),
-            (None, Some(reason)) => format!("not every node can be asked ({reason})"),
+            (None, Some(reason)) => format!("not every node can be reached ({reason})"),
             (None, None) => "the cluster has no live node; start an agent".to_owned(),
         }
     }

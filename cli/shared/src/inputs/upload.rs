@@ -46,7 +46,7 @@ pub(super) async fn with_interrupt_hint<T>(work: impl Future<Output = T>) -> T {
     before_signal_exit(|interrupt: Interrupt| {
         if IS_UPLOADING.load(Ordering::SeqCst) {
             eprint_line(format_args!(
-                "\n{}: no job was submitted; the same command continues the upload, or an admin's `convoy prune` frees it",
+                "\n{}: no job was submitted; run the same command to resume the upload, or ask an admin to free its space with `convoy prune`",
                 interrupt.reason()
             ));
         }
@@ -99,9 +99,9 @@ pub(super) async fn upload(
             SETTLE_TIMEOUT
         };
         if last_progress.elapsed() > timeout {
-            bail!("{reason}; the same command resumes the upload");
+            bail!("{reason}; run the same command to resume the upload");
         }
-        progress.start_stage(format!("trying again ({reason})"), 0);
+        progress.start_stage(format!("retrying ({reason})"), 0);
         sleep(RETRY_DELAY).await;
         nodes.reconnect().await?;
     }
@@ -140,7 +140,7 @@ impl Upload<'_> {
                 .is_complete
             {
                 return Err(AttemptError::Transient(format!(
-                    "node {} has lost it",
+                    "node {} no longer has the uploaded files",
                     store.node()
                 )));
             }
@@ -179,7 +179,7 @@ impl Upload<'_> {
                 continue;
             }
             self.progress
-                .start_stage(format!("making room on node {}", store.node()), 0);
+                .start_stage(format!("freeing space on node {}", store.node()), 0);
             match store.reserve(self.files).await.map_err(node_error(store)) {
                 Ok(missing) => targets.push((store, missing)),
                 Err(AttemptError::Permanent(reason)) => rejections.push(reason),
@@ -194,7 +194,7 @@ impl Upload<'_> {
             }
             let (noun, reason) = (self.noun, crate::formatting::one_line(&reason));
             convoy_output::eprint_line(format_args!(
-                "warning: only one node keeps the {noun} until another has room: {reason}"
+                "warning: only one node will store the {noun} until another has free space: {reason}"
             ));
         }
         // This machine sends to the first target, so pick the one that lacks the least.
@@ -223,7 +223,7 @@ impl Upload<'_> {
         match missing.is_empty() {
             true => Ok(()),
             false => Err(AttemptError::Permanent(format!(
-                "files changed during the upload: {}; submit again when nothing writes to them",
+                "files changed during the upload: {}; submit again when nothing is writing to them",
                 self.files.mismatches(missing.indexes())
             ))),
         }

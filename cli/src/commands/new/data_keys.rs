@@ -36,13 +36,14 @@ pub(super) struct DataKeys {
 impl DataKeys {
     pub(super) fn new(images: &ImagesSpec) -> anyhow::Result<Self> {
         let data = serde_json::to_value(DataSpec::from(images.clone()));
-        let data = data.context("a path of the data is not valid UTF-8: rename it")?;
+        let data = data.context("a data path is not valid UTF-8: rename it")?;
         let (mut lines, mut tables) = (String::new(), String::new());
         for key in KEYS.into_iter().filter(|key| !data[key].is_null()) {
             write!(lines, "\n{key} = {}", to_toml(&data[key]))?;
         }
         if images.test.is_none() {
-            lines += "\ntest_share = 0.1                      # of these images, never trained on";
+            lines +=
+                "\ntest_share = 0.1                      # fraction of images held out for testing";
         }
         for (name, keys) in TABLES.map(|name| (name, data[name].as_object())) {
             for (index, (key, value)) in keys.into_iter().flatten().enumerate() {

@@ -111,7 +111,7 @@ impl NetworkTemplate {
         let [channels, height, width] = network.images;
         anyhow::ensure!(
             height == width,
-            "{} takes images of {height}x{width}, and folders of images give squares: export it with another --size",
+            "{} takes images of {height}x{width}, but image folders are loaded as square images: export it with another --size",
             file.display()
         );
         let Preprocessing {
@@ -161,10 +161,10 @@ fn pretrained(all_layers: Option<Recipe>) -> (String, Recipe) {
         return (FREEZE_BACKBONE.to_owned(), Recipe::LastLayer);
     };
     let mut lines = format!(
-        "\nfreeze = \"backbone\"\nfreeze_epochs = {FROZEN_EPOCHS}                     # the last layer learns first, then all"
+        "\nfreeze = \"backbone\"\nfreeze_epochs = {FROZEN_EPOCHS}                     # trains the last layer first, then all layers"
     );
     if recipe == Recipe::AllLayers {
-        lines += "\nfreeze_batch_norm = true              # keeps the statistics of ImageNet";
+        lines += "\nfreeze_batch_norm = true              # keeps the ImageNet statistics";
     }
     (lines, recipe)
 }

@@ -11,7 +11,7 @@ use super::data_keys::to_toml;
 pub(super) fn commented_parameters(defaults: &BTreeMap<String, Value>) -> String {
     let line = |(name, default): (&String, &Value)| {
         let value = if default.is_null() {
-            "...   # its default is None, or has no one value in TOML".to_owned()
+            "...   # its default is None, or can't be written as a single TOML value".to_owned()
         } else {
             to_toml(default)
         };

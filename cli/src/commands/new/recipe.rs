@@ -82,7 +82,9 @@ impl Recipe {
                 return "# `convoy new --all-layers` writes a spec that trains all layers"
                     .to_owned();
             }
-            Self::Task => return format!("# augment = {{ {CROPS} }}   # masks and boxes follow"),
+            Self::Task => {
+                return format!("# augment = {{ {CROPS} }}   # also applied to masks and boxes");
+            }
             Self::Scratch | Self::AllLayers | Self::AllLayersExported | Self::MultiLabel
                 if has_floats =>
             {
@@ -159,7 +161,7 @@ impl Recipe {
                 epochs = (factor * needed_epochs.max(EPOCHS)).min(MAX_EPOCHS);
             }
             keys = format!(
-                "\ndata_shards = {shards}   # the most workers that the job can have; BatchNorm sees one shard"
+                "\ndata_shards = {shards}   # maximum number of workers; BatchNorm sees one shard"
             );
             if workers.on_gpus {
                 keys += "\nprecision = \"bf16\"   # \"f16\" on GPUs before Ampere, such as the T4";
@@ -196,7 +198,7 @@ impl Recipe {
             let mut rates = format!("{:?}", scaled(SGD_RATE, 1e3));
             if self == Self::AllLayers {
                 rates = format!(
-                    "{:?}   # of the pretrained layers\nhead_learning_rate = {rates}\nclip_norm = 10.0",
+                    "{:?}   # for the pretrained layers\nhead_learning_rate = {rates}\nclip_norm = 10.0",
                     scaled(PRETRAINED_SGD_RATE, 1e3)
                 );
             }
@@ -206,7 +208,7 @@ impl Recipe {
         let capped = |rate: f64| scaled(rate, 1e5).min(2.0 * rate);
         format!(
             "name = \"adamw\"
-learning_rate = {}   # of the pretrained layers
+learning_rate = {}   # for the pretrained layers
 head_learning_rate = {}
 weight_decay = 0.05
 decay_norm_and_bias = false

@@ -68,16 +68,16 @@ pub(super) fn is_script(arguments: &NewArguments) -> Result<bool, UsageError> {
         || arguments.reading.is_set();
     let problem = match is_script {
         false if has_script_flags || !arguments.settings.is_empty() => {
-            "--data, --python and --set are for a script: name a .py file, or leave them out"
+            "--data, --python and --set are for a script: pass a .py file, or remove these flags"
         }
         false if !arguments.script_arguments.is_empty() => {
-            "the arguments after -- are for a script: name a .py file, or leave them out"
+            "the arguments after -- are for a script: pass a .py file, or remove the arguments"
         }
         true if arguments.network.is_some() || arguments.all_layers => {
-            "a script builds its own model: leave --network and --all-layers out"
+            "a script builds its own model: remove --network and --all-layers"
         }
         true if has_data_flags && arguments.data.is_none() => {
-            "the flags that say how to read data are for Convoy's readers: add --data FOLDER, or leave them out"
+            "the data layout flags only apply when Convoy loads the data: add --data FOLDER, or remove these flags"
         }
         true | false => return Ok(is_script),
     };
@@ -141,7 +141,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let plan = SamplePlan::from_spec(&spec, report.train_samples)?;
     write_new(&out, &text)?;
     print_line(format_args!(
-        "{} has {} samples, for {} with a global batch of {batch}",
+        "wrote {}: {} samples; {} with a global batch of {batch}",
         out.display(),
         estimate.map_or(script_check::describe_splits(&spec, &report), |data| data
             .describe_splits()),
@@ -298,7 +298,7 @@ impl Template {
         };
         let keep_best = match report.validation_samples {
             0 => "",
-            _ => "keep_best = 1   # the best epoch stays, beside the newest ones\n",
+            _ => "keep_best = 1   # keeps the best checkpoint as well as the latest ones\n",
         };
         let elastic = self.elastic_table();
         let python_keys = self.python_keys();
@@ -313,8 +313,8 @@ script = {script}
 [python.parameters]   # override the default arguments of the script's functions
 {parameters}{data_tables}
 [training]
-{length}global_batch = {batch}   # samples in a step, over all workers{batch_source}
-data_shards = {data_shards}   # the most workers that the job can have; each call of the script gets one
+{length}global_batch = {batch}   # samples per step, across all workers{batch_source}
+data_shards = {data_shards}   # maximum number of workers; each call of the script gets one shard
 {precision}{chosen}{ranking}{elastic}
 [checkpoints]
 folder = "checkpoints"

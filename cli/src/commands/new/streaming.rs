@@ -17,7 +17,7 @@ pub(super) fn choose_source(data: &Path, arguments: &NewArguments) -> anyhow::Re
     let disk = Files::default();
     if arguments.stream && !is_remote(data) {
         let message = format!(
-            "--stream is for an address, and {data:?} is a path: leave the flag out, as files are read in place"
+            "--stream is for URLs, but {data:?} is a local path: remove the flag, since local files are read in place"
         );
         return Err(UsageError(message).into());
     }
@@ -32,7 +32,7 @@ pub(super) fn choose_source(data: &Path, arguments: &NewArguments) -> anyhow::Re
         }
         let (needed, capacity) = (size(needed), size(capacity));
         print_line(format_args!(
-            "the data will be streamed (data.stream): a download needs {needed}, and the input store has room for {capacity}"
+            "the data will be streamed (data.stream): a download needs {needed}, but the input store only has room for {capacity}"
         ));
     }
     Ok(with_files(&disk, |disk| {

@@ -23,14 +23,14 @@ pub(super) fn check(
         Ok(estimate) => estimate,
         Err(error) => {
             eprint_line(printable(&format!(
-                "warning: its memory can't be estimated: {error:#}"
+                "warning: cannot estimate memory use: {error:#}"
             )));
             return Ok(Vec::new());
         }
     };
     match estimate.shortage {
         Some(shortage) if shortage.is_certain => {
-            bail!("the job does not fit: {}", shortage.message)
+            bail!("the job does not fit in memory: {}", shortage.message)
         }
         Some(shortage) => eprint_line(format_args!("warning: {}", shortage.message)),
         None => {}
@@ -46,9 +46,9 @@ pub(super) fn check(
             .iter()
             .zip(1..)
             .map(|(memory, number)| match estimate.devices.len() {
-                1 if arguments.gpus => format!("memory of a worker's GPU: {memory}"),
-                1 => format!("memory of a worker on CPUs: {memory}"),
-                _ => format!("memory of a worker's GPU {number}: {memory}"),
+                1 if arguments.gpus => format!("GPU memory per worker: {memory}"),
+                1 => format!("memory per CPU worker: {memory}"),
+                _ => format!("memory per worker on GPU {number}: {memory}"),
             });
     Ok(lines.collect())
 }
@@ -71,7 +71,7 @@ fn request_estimate(
     let program = WorkerProgram::find()?;
     ensure!(
         !program.lacks_libtorch(),
-        "that needs libtorch, which `convoy setup` fetches"
+        "libtorch is not installed; run `convoy setup`"
     );
     let mut command = program.command();
     command

@@ -37,7 +37,9 @@ pub(super) async fn prepare(
     let (folder, mut earlier) = (arguments.spec.folder()?, None);
     if arguments.resume_or_start {
         if let Some(job) = open_job(jobs, spec, &folder).await? {
-            eprint_line(format_args!("job {job} has this spec and has not ended"));
+            eprint_line(format_args!(
+                "job {job} has the same spec and is still active"
+            ));
             print_line(&job);
             exporter.inspect(|exporter| exporter.start(&job));
             if !arguments.wait {
@@ -60,7 +62,7 @@ pub(super) async fn prepare(
     }
     if let Some(job) = earlier.as_ref().filter(|job| job.record.is_finished) {
         eprint_line(format_args!(
-            "{} finished before: there is nothing left to do",
+            "{} has already finished: nothing to do",
             job.address
         ));
         return Ok(Break(ExitCode::SUCCESS));

@@ -237,18 +237,17 @@ pub(super) fn guess_notes(labels_spec: &LabelsSpec) -> Vec<String> {
             .any(|columns| columns.len() <= 2);
     let boxes = labels_spec.box_format.filter(|_| is_guess).map(|format| {
         format!(
-            "boxes are taken as {} (data.labels.box_format)",
+            "boxes are read as {} (data.labels.box_format)",
             serde_json::to_value(format).unwrap_or_default()
         )
     });
     let runs = labels_spec
         .run_lengths
-        .map(|_| "run lengths are taken to count column by column".to_owned());
+        .map(|_| "run-length masks are assumed to be in column-major order".to_owned());
     let add_hint = |guess| format!("{guess}; check that with `convoy data show`");
     let mut notes = Vec::from_iter(boxes.into_iter().chain(runs).map(add_hint));
     if labels_spec.blank_is_absent {
-        let note =
-            "an empty cell is taken to mean that the class is absent (data.labels.blank_is_absent)";
+        let note = "an empty cell is assumed to mean that the class is absent (data.labels.blank_is_absent)";
         notes.push(note.to_owned());
     }
     notes

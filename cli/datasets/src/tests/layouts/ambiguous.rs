@@ -60,12 +60,12 @@ fn rows_and_splits_are_compared_with_the_dataset_card() {
         assert_mentions(
             test_dataset,
             Target::Class,
-            "40 rows for the split \"train\", and the files have 33",
+            "40 rows for the split \"train\", but the files have 33",
         );
         assert_mentions(
             test_dataset,
             Target::Class,
-            "9 rows for the split \"test\", and the files have 0",
+            "9 rows for the split \"test\", but the files have 0",
         );
         write_card(
             "[{config_name: big}, {config_name: default, splits: [{name: train, num_examples: 33}]}]",

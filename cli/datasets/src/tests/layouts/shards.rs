@@ -120,7 +120,9 @@ fn masks_among_images_are_reported() {
             test_dataset.write_masks(masks);
             let output = messages(test_dataset, "", None);
             assert!(
-                output.contains("33 images with the name and the few colours of a mask"),
+                output.contains(
+                    "33 images read as input despite having the name and colours of a mask"
+                ),
                 "{output}"
             );
         });

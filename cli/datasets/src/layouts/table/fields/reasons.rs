@@ -71,5 +71,5 @@ pub(crate) fn multi_label_hint(
         return None;
     }
     let names = format_names(&Vec::from_iter(flags.into_iter().cloned()));
-    Some(format!("--task multi_label: a class for each of {names}"))
+    Some(format!("--task multi_label: one class for each of {names}"))
 }

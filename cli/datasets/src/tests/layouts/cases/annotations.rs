@@ -28,7 +28,7 @@ const ANNOTATIONS: &[Case] = &[
     (
         "two lists of names",
         Boxes,
-        WithSplits("name different classes"),
+        WithSplits("list different classes"),
         |test_dataset| {
             write_yolo(test_dataset, "{s}/images", "{s}/labels");
             test_dataset.write_yaml("data.yaml", "train: train/images\nval: val/images");

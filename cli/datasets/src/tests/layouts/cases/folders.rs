@@ -13,7 +13,7 @@ const FOLDERS: &[Case] = &[
     (
         "splits and one more folder",
         Class,
-        WithSplits("9 images of \"to_predict\" in no split"),
+        WithSplits("9 images in \"to_predict\" skipped (not in any split)"),
         |test_dataset| {
             test_dataset.write_images("{s}/{c}/{i}.png");
             write_extra_images(test_dataset, "to_predict");
@@ -22,7 +22,7 @@ const FOLDERS: &[Case] = &[
     (
         "test without labels",
         Class,
-        WithSplits("9 images of \"test\""),
+        WithSplits("9 images in \"test\""),
         |test_dataset| {
             test_dataset.write_images("{s}/{c}/{i}.png");
             write_extra_images(test_dataset, "test/unknown");
@@ -40,7 +40,7 @@ const FOLDERS: &[Case] = &[
     (
         "masks for a classifier",
         Class,
-        Rejected("as --network, or a built-in one with --task segmentation"),
+        Rejected("--network for your own model, or choose a built-in one with --task segmentation"),
         |test_dataset| {
             test_dataset.write_images("{s}/images/{i}.png");
             test_dataset.write_masks("{s}/masks/{i}.png");
@@ -150,7 +150,7 @@ const FOLDERS: &[Case] = &[
     (
         "copy of the dataset beside its classes",
         Class,
-        NoSplits("of \"apple\" in no split"),
+        NoSplits("in \"apple\" skipped (not in any split)"),
         |test_dataset| {
             test_dataset.write_images("{c}/{i}.png");
             test_dataset.write_images("fruit/{c}/{i}.png");

@@ -84,7 +84,7 @@ fn empty_tables_are_called_empty() {
         (
             "other images",
             Class,
-            Rejected("has no column that names them"),
+            Rejected("has no column with their file names"),
             |dataset| {
                 dataset.write_images("{i}.png");
                 dataset.write("labels.csv", "file_name,label\nx.png,cat\n");
@@ -95,7 +95,7 @@ fn empty_tables_are_called_empty() {
 
 #[test]
 fn split_column_that_marks_only_test_rows_is_used_or_named() {
-    const USED: &str = "are taken as the training split";
+    const USED: &str = "are used as the training split";
     check(&[
         ("empty", Class, WithSplits(USED), |dataset| {
             write_split_column(dataset, "split", ["", "test"]);
