@@ -36,7 +36,11 @@ pub(crate) fn check_or_choose(
         .script;
     let name = script.file_name().unwrap_or_default().display();
     let code = code_files(spec)?;
-    code.notes().iter().for_each(eprint_line);
+    // `LocalPython::prepare` prints the same notes when it resolves the job's packages.
+    let resolves_packages = python.is_none() && spec.packages_file().is_some();
+    if !resolves_packages {
+        code.notes().iter().for_each(eprint_line);
+    }
     let (files, bytes) = code.totals();
     let python = LocalPython::prepare(spec, python, None)?;
     eprint_line(format_args!(
