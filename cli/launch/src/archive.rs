@@ -54,7 +54,7 @@ impl Archive {
     pub async fn open_run(work_dir: &Path, job: &JobId) -> anyhow::Result<Self> {
         ensure!(
             contains(work_dir, job),
-            "{} has no run {job} that has ended; `convoy runs` lists them",
+            "{} has no run {job} that has ended; use `convoy runs` to list past runs",
             work_dir.display()
         );
         Self::start(vec![read(work_dir, job)?], Some(work_dir)).await
@@ -62,7 +62,7 @@ impl Archive {
 
     /// `work_dir` is where the runs have their work folders, unless they come from a bucket.
     pub(crate) async fn start(runs: Vec<Backup>, work_dir: Option<&Path>) -> anyhow::Result<Self> {
-        let data = tempfile::tempdir().context("cannot make a temporary folder")?;
+        let data = tempfile::tempdir().context("cannot create a temporary folder")?;
         let mut settings = CoordinatorSettings::embedded_reopened(data.path().join("log"));
         let key = ClusterKey::generate().context("cannot generate a key")?;
         settings.access = Access::Keyed(key.clone());

@@ -81,7 +81,7 @@ impl ListedJob {
     pub fn read(&self) -> anyhow::Result<StoredJob> {
         let is_own = |other: &JobFolder| other.name == self.folder().name;
         let mut jobs = stored_jobs(&self.bucket, &self.name, &self.folders, &is_own)?;
-        jobs.pop().context("the job has uploaded no checkpoint")
+        jobs.pop().context("the job has not uploaded a checkpoint")
     }
 
     /// The job that has come furthest, of this one and those that continue it or that it continues.
@@ -279,7 +279,7 @@ impl StoredJob {
             job
         });
         same.map(Some).with_context(|| {
-            format!("{other} can't be resumed: it began with another spec than this one; undo the changes, choose another name, or continue with the changes by `convoy fork {other} --set KEY=VALUE`")
+            format!("{other} can't be resumed: it was started with a different spec; undo the changes, choose another name, or apply the changes with `convoy fork {other} --set KEY=VALUE`")
         })
     }
 

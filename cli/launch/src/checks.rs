@@ -48,10 +48,11 @@ fn busy_gpus(nvml: &Nvml) -> Option<Finding> {
     let describe = |gpu: &gpus::Gpu| {
         let device = nvml.device_by_index(gpu.index?).ok()?;
         let process = largest_other_process(&device, DEFAULT_BUSY_MIB)?;
-        Some(format!("{} is taken by {process}", gpu.name()))
+        Some(format!("{} is in use by {process}", gpu.name()))
     };
     let busy = Vec::from_iter(visible.iter().filter_map(describe));
-    let hint = "a worker there may run out of memory: name free GPUs in CUDA_VISIBLE_DEVICES";
+    let hint =
+        "a worker on that GPU may run out of memory: select free GPUs in CUDA_VISIBLE_DEVICES";
     (!busy.is_empty()).then(|| Finding::new("GPUs", busy.join("; ")).note(hint))
 }
 
@@ -69,7 +70,7 @@ pub(crate) fn locks(work_dir: &Path) -> Option<Finding> {
                 "locks",
                 format!("cannot lock files in {display_path}: {error}"),
             )
-            .problem("name a folder on a file system that supports flock with --work-dir")
+            .problem("set --work-dir to a folder on a file system that supports flock")
         }
     })
 }
@@ -78,7 +79,8 @@ pub fn free_space(folder: &Path) -> Option<Finding> {
     let bytes = convoy_files::free_bytes(folder)?;
     let message = format!("{} free in {}", size(bytes), folder.display());
     let finding = Finding::new("space", message);
-    let hint = "make room, for example with `convoy prune --older-than 7d`, or give runs another --work-dir";
+    let hint =
+        "free up space, for example with `convoy prune --older-than 7d`, or use another --work-dir";
     Some(match bytes {
         0 => finding.problem(hint),
         1..LOW_SPACE_BYTES => finding.note(hint),
@@ -93,11 +95,11 @@ pub(crate) fn slot(cpus: u32, bytes: u64, on_gpus: bool) -> [Finding; 2] {
         0 => "less than 1 CPU".to_owned(),
         _ => count(cpus.into(), "CPU"),
     };
-    let mut cpu = Finding::new("CPUs", format!("{cpu_text} for each {slot}"));
+    let mut cpu = Finding::new("CPUs", format!("{cpu_text} per {slot}"));
     if on_gpus && cpus < MIN_CPUS_PER_GPU {
         cpu = cpu.note("GPUs may wait for data: ask Slurm for --cpus-per-gpu=8, raise the container's CPU limit, or use fewer GPUs");
     }
-    let mut memory = Finding::new("memory", format!("{} of RAM for each {slot}", size(bytes)));
+    let mut memory = Finding::new("memory", format!("{} of RAM per {slot}", size(bytes)));
     if on_gpus && bytes < MIN_BYTES_PER_GPU {
         memory = memory.note("workers may be killed: ask Slurm for --mem-per-gpu=32G, raise the container's memory limit, or use fewer GPUs");
     }

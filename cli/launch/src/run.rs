@@ -140,12 +140,12 @@ fn summary_if_finished(
 
 fn launch_config(options: &RunOptions, flags: &LaunchFlags<'_>) -> anyhow::Result<LaunchConfig> {
     let Some(workers) = options.workers else {
-        let hint = "add --workers N to train on this machine; on several, start this command with srun, or add --nnodes";
+        let hint = "add --workers N to train on this machine; to train on several machines, start this command with srun, or add --nnodes";
         return LaunchConfig::detect(flags)?.ok_or_else(|| UsageError(hint.to_owned()).into());
     };
     if let Some(step) = SlurmStep::from_env().filter(|step| step.task == 0 && step.tasks > 1) {
         eprint_line(format_args!(
-            "warning: with --workers, each of the {} tasks trains a job of its own; leave it out for one job on all",
+            "warning: with --workers, each of the {} tasks trains a job of its own; omit --workers to train one job across all tasks",
             step.tasks
         ));
     }
@@ -162,7 +162,7 @@ pub async fn follow_cluster_job(
     started: Instant,
     spec: Option<&JobSpec>,
 ) -> anyhow::Result<ExitCode> {
-    let folder = std::env::current_dir().context("the working directory is gone")?;
+    let folder = std::env::current_dir().context("the working directory no longer exists")?;
     let mut screen = Screen::new(plain, folder.clone(), started);
     let warnings = spec.and_then(|spec| ScriptWarnings::for_job(&jobs, &job, spec, &screen));
     let host = WorkerHost::Cluster;

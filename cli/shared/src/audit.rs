@@ -29,7 +29,7 @@ pub async fn audit_job(jobs: &JobsClient, job: &JobId) -> anyhow::Result<(bool, 
 pub fn audit_ledger(reply: v1::LedgerReply) -> anyhow::Result<(Ledger, Audit)> {
     let ledger = parse_ledger(reply)?;
     if ledger.samples == 0 {
-        bail!("there is nothing to audit yet: the job has no generation that fixed its dataset");
+        bail!("there is nothing to audit yet: the job has not started training");
     }
     let audit = ledger.audit()?;
     Ok((ledger, audit))
@@ -104,8 +104,7 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
         return format!("not exactly once: {first}{more}");
     }
     if audit.proven_epochs == 0 {
-        return "nothing speaks against it, and nothing is proven yet: no epoch is complete"
-            .to_owned();
+        return "nothing is proven yet: no epoch is complete; no violations so far".to_owned();
     }
     let sample_count = if ledger.is_resampled {
         // With class balancing, an epoch repeats samples of small classes.
@@ -129,6 +128,9 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
     if ledger.batching != Batching::EverySample {
         let draws = count(audit.proven_samples, "planned draw");
         return format!("exactly once: each of {draws} in {epochs}{skipped}");
+    }
+    if audit.proven_epochs == 1 {
+        return format!("exactly once: each of {sample_count} in {epochs}{skipped}");
     }
     format!("exactly once: each of {sample_count} in each of {epochs}{skipped}")
 }
@@ -175,7 +177,7 @@ mod tests {
     #[test]
     fn verdict_names_samples_that_were_counted_twice_or_left_out() {
         let correct_sum = dataset_hash_sum(SAMPLES);
-        let clean = "exactly once: each of 100 samples in each of 1 epoch";
+        let clean = "exactly once: each of 100 samples in 1 epoch";
         assert_eq!(verdict_for(SAMPLES, correct_sum), clean);
         for (samples, expected) in [(101, "more than once"), (99, "left out")] {
             let text = verdict_for(samples, correct_sum);

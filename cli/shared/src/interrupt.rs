@@ -45,10 +45,10 @@ impl Interrupt {
     /// A description for the user.
     pub fn reason(self) -> &'static str {
         match self {
-            Self::Keyboard => "interrupted from the keyboard (Ctrl-C)",
-            Self::Terminate => "asked to terminate (SIGTERM)",
+            Self::Keyboard => "interrupted by Ctrl-C",
+            Self::Terminate => "stopped by SIGTERM",
             Self::HangUp => "the terminal was closed (SIGHUP)",
-            Self::Planned => "paused as --pause-after-epoch asked",
+            Self::Planned => "paused by --pause-after-epoch",
             Self::SpotNotice => SpotCloud::NOTICE,
         }
     }

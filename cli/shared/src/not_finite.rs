@@ -29,14 +29,14 @@ pub fn final_warnings(view: &v1::JobView) -> Vec<String> {
     let steps = progress.position.map_or(0, |position| position.step);
     let guess = match explained.is_empty() {
         true => {
-            ": the training may diverge; a lower optimizer.learning_rate, a higher \
-             schedule.warmup_epochs or a set optimizer.clip_norm helps then; for a Python script, \
-             its own learning rate or python.clip_norm"
+            ": training may be diverging; try a lower optimizer.learning_rate, a higher \
+             schedule.warmup_epochs, or setting optimizer.clip_norm; for a Python script, \
+             lower its learning rate or set python.clip_norm"
         }
         false => "",
     };
     let total = format!(
-        "warning: {} of {} changed no weights, as gradients were not finite{guess}",
+        "warning: {} of {} changed no weights, because gradients were not finite{guess}",
         grouped(progress.skipped),
         count(steps, "step"),
     );
@@ -83,9 +83,9 @@ mod tests {
             ..Default::default()
         });
         let total =
-            "warning: 1,900 of 2,000 steps changed no weights, as gradients were not finite";
+            "warning: 1,900 of 2,000 steps changed no weights, because gradients were not finite";
         let guess = final_warnings(&view).concat();
-        assert!(guess.starts_with(total) && guess.contains("may diverge"));
+        assert!(guess.starts_with(total) && guess.contains("may be diverging"));
         view.not_finite_steps.push(step(1, "bad_sample", 7));
         assert_eq!(final_warnings(&view), [total, "warning: step 1\u{fffd}"]);
     }

@@ -18,7 +18,7 @@ pub fn hint(view: &v1::JobView, spec: &JobSpec, is_local: bool) -> Option<String
     let job = printable(&view.job_id);
     let mut hint = String::new();
     if FailedStep::from_reason(&view.reason).is_some() {
-        hint = format!("`convoy replay {job} --pdb` opens a debugger in that step\n");
+        hint = format!("`convoy replay {job} --pdb` opens a debugger at the failed step\n");
     }
     let (flag, resume) = if is_local {
         ("", "--resume")
@@ -27,10 +27,10 @@ pub fn hint(view: &v1::JobView, spec: &JobSpec, is_local: bool) -> Option<String
     };
     hint += &match view.checkpoints.last() {
         Some(newest) => format!(
-            "once the script is corrected, `convoy fork {job}{flag}` continues with it after step {}; {resume} would run the code as it was",
+            "fix the script, then run `convoy fork {job}{flag}` to continue after step {}; {resume} would run the old code",
             newest.step
         ),
-        None => "correct the script and run it again: there is no checkpoint that `convoy fork` could continue from".to_owned(),
+        None => "fix the script and run it again: there is no checkpoint that `convoy fork` could continue from".to_owned(),
     };
     Some(hint)
 }

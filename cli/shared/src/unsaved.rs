@@ -18,7 +18,7 @@ pub fn sentence(work: UnsavedWork) -> String {
         "workers"
     };
     if work.steps == 0 {
-        return format!("losing all {lost} now would cost no step");
+        return format!("losing all {lost} now would cost no progress");
     }
     let steps = count(work.steps, "step");
     let time = time(work).map_or_else(String::new, |time| format!(" ({})", duration(time)));

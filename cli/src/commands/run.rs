@@ -37,7 +37,7 @@ pub(crate) fn run(arguments: &mut RunArguments) -> anyhow::Result<ExitCode> {
     };
     let exporter = Exporter::for_run(tracker, options);
     // A file of its own is never stale, and on several nodes only the founder gets one.
-    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let id_file = folder.path().join("job");
     let users_file = options.id_file.replace(id_file.clone());
     users_file

@@ -59,7 +59,7 @@ pub(crate) fn runs(arguments: &RunsArguments) -> anyhow::Result<ExitCode> {
     })?;
     match arguments.output {
         OutputFormat::Table if runs.is_empty() => eprint_line(format_args!(
-            "{} has no run that has ended; --work-dir names another folder",
+            "no past runs in {}; use --work-dir to look in another folder",
             arguments.work_dir.display()
         )),
         OutputFormat::Table => print_line(list(&COLUMNS, false, &runs)),

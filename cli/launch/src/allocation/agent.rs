@@ -96,7 +96,7 @@ fn format_exit_reason(
     last_lines: &[String],
 ) -> String {
     let mut reason = format!(
-        "the agent (pid {pid}) ended before the job: {description}; its log is {}",
+        "the agent (pid {pid}) exited unexpectedly: {description}; its log is {}",
         log.display()
     );
     for line in last_lines {
@@ -125,7 +125,7 @@ mod tests {
         );
         assert_eq!(
             reason,
-            "the agent (pid 42) ended before the job: killed by signal 9 (SIGKILL); its log is /logs/agent.log\n  line 1"
+            "the agent (pid 42) exited unexpectedly: killed by signal 9 (SIGKILL); its log is /logs/agent.log\n  line 1"
         );
     }
 }

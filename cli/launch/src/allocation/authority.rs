@@ -20,7 +20,7 @@ impl LaunchAuthority {
     pub(super) fn generate() -> anyhow::Result<Self> {
         let authority = Authority::generate();
         Ok(Self(
-            authority.context("cannot make a certificate authority")?,
+            authority.context("cannot create a certificate authority")?,
         ))
     }
 

@@ -22,16 +22,16 @@ pub(super) enum ChannelError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(
-        "another program or version of Convoy answers there: choose another port in --rdzv-endpoint"
+        "another program, or a different version of Convoy, is using that port: choose another port in --rdzv-endpoint"
     )]
     ProtocolMismatch,
-    #[error("it has another secret: give all nodes the same file as --cluster-key")]
+    #[error("the cluster keys don't match: pass the same --cluster-key file on all nodes")]
     WrongKey,
     #[error(
-        "the run of another user (uid {0}) listens there: choose another port in --rdzv-endpoint"
+        "a run of another user (uid {0}) is using that port: choose another port in --rdzv-endpoint"
     )]
     OtherUser(u32),
-    #[error("its message is malformed, so install the same version on all nodes: {0}")]
+    #[error("received a malformed message ({0}): install the same version of Convoy on all nodes")]
     Malformed(#[from] serde_json::Error),
 }
 

@@ -31,7 +31,7 @@ pub(super) fn accessible() -> Option<Vec<String>> {
 /// The first `count` visible GPUs, or all of them.
 pub(super) fn visible(count: Option<u32>) -> anyhow::Result<Vec<Gpu>> {
     let nvml = Nvml::init().with_context(|| {
-        format!("the NVIDIA driver can't be used: `convoy doctor` says more; to train on CPUs, leave --gpus out and unset {VISIBLE_GPUS}")
+        format!("the NVIDIA driver can't be used: run `convoy doctor` for details; to train on CPUs, omit --gpus and unset {VISIBLE_GPUS}")
     })?;
     let entries =
         convoy_process::gpus::visible(&nvml, std::env::var(VISIBLE_GPUS).ok().as_deref())?;
@@ -46,12 +46,12 @@ pub(super) fn visible(count: Option<u32>) -> anyhow::Result<Vec<Gpu>> {
     let gpus = Vec::from_iter(gpus.take(count.unwrap_or(MAX_SLOTS) as usize));
     ensure!(
         !gpus.is_empty(),
-        "this process sees no GPU: check {VISIBLE_GPUS}, or ask for GPUs, as with `srun --gpus-per-node N`"
+        "this process sees no GPU: check {VISIBLE_GPUS}, or request GPUs, for example with `srun --gpus-per-node N`"
     );
     let needed = count.unwrap_or_default() as usize;
     ensure!(
         needed <= gpus.len(),
-        "{needed} GPUs are needed, but this process sees {}: lower --workers and --spares, or --nproc-per-node if you gave that",
+        "{needed} GPUs are needed, but this process sees {}: lower --workers and --spares, or --nproc-per-node if you set it",
         gpus.len()
     );
     Ok(gpus)

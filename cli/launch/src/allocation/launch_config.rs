@@ -16,7 +16,7 @@ use super::slurm::{SlurmStep, StepFiles};
 static CAN_RECOGNISE_OWNER: LazyLock<bool> = LazyLock::new(|| {
     let probe = probe_owner_lookup().inspect_err(|error| {
         convoy_output::eprint_line(format_args!(
-            "warning: all users of this machine can control this run, since the user of a connection can't be found ({error}); `convoy run --cluster-key FILE` keeps them out"
+            "warning: all users of this machine can control this run, because the owner of a connection can't be identified ({error}); use --cluster-key FILE to restrict access"
         ));
     });
     probe.is_ok()
@@ -82,13 +82,13 @@ impl LaunchConfig {
             (None, None) => {
                 let hint = "add --rdzv-endpoint HOST, naming the same node on all of them";
                 return Err(
-                    UsageError(format!("{nodes} nodes need a place to meet: {hint}")).into(),
+                    UsageError(format!("{nodes} nodes need a rendezvous address: {hint}")).into(),
                 );
             }
         };
         if nodes.max == 1 && slurm.as_ref().is_some_and(|step| step.absent_tasks > 0) {
             convoy_output::eprint_line(
-                "warning: a shell of `srun --pty` is one task, so only this node is used; for all nodes, run `srun convoy ...` under salloc",
+                "warning: an `srun --pty` shell is a single task, so only this node is used; for all nodes, run `srun convoy ...` under salloc",
             );
         }
         let key_file = match (&rendezvous_point, flags.cluster_key) {
@@ -185,7 +185,7 @@ fn local_address(text: &str) -> anyhow::Result<IpAddr> {
                 .map(|interface| format!("{} ({})", interface.name, interface.ip())),
         );
         UsageError(format!(
-            "--local-addr {text} is neither an IP address nor an interface with one; there are {}",
+            "--local-addr {text} is neither an IP address nor an interface that has one; available interfaces: {}",
             available.join(", ")
         ))
         .into()

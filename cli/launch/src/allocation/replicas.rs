@@ -99,7 +99,7 @@ impl ReplicaFolders {
         let locked = file.try_lock_shared();
         locked.with_context(|| {
             format!(
-                "cannot lock {}: does another run train this job?",
+                "cannot lock {}: is another `convoy run` already training this job?",
                 path.display()
             )
         })?;

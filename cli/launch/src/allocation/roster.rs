@@ -60,10 +60,10 @@ impl Hello {
         let (own_host, other_host) = (&self.host, &other.host);
         if other.work_hash != self.work_hash {
             return Some(format!(
-                "{other_host} has another spec or command than {own_host}: give all nodes the same, or choose another port in --rdzv-endpoint"
+                "{other_host} has a different spec or command than {own_host}: use the same on all nodes, or choose another port in --rdzv-endpoint"
             ));
         }
-        (other.data_hash != self.data_hash).then(|| format!("{other_host} has other data or starting weights than {own_host}: copy them again, as with `rsync -a --checksum --delete`"))
+        (other.data_hash != self.data_hash).then(|| format!("{other_host} has different data or starting weights than {own_host}: copy them again, for example with `rsync -a --checksum --delete`"))
     }
 }
 

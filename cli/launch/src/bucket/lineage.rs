@@ -51,7 +51,7 @@ impl Lineage {
                 let now = data_digest.get_or_insert_with(|| before.clone());
                 ensure!(
                     *now == *before,
-                    "{0} can't be resumed: it began with other data than these; restore them, choose another name, or, if they have as many samples, continue with these by `convoy fork {0}`",
+                    "{0} can't be resumed: it was started with different data; restore the data, choose another name, or, if the number of samples is unchanged, continue on the new data with `convoy fork {0}`",
                     job.address
                 );
             }
@@ -75,7 +75,7 @@ impl Lineage {
                 job.address
             );
             eprint_line(format_args!(
-                "continues job {id} after step {step}, from {}",
+                "continuing job {id} after step {step}, from {}",
                 job.address
             ));
             newer_objects_warning(job, spec)
@@ -83,7 +83,9 @@ impl Lineage {
                 .for_each(eprint_line);
             record = encode_record(&marked)?;
         } else if let (Some(address), None) = (&spec.checkpoints.bucket, &spec.fork) {
-            eprint_line(format_args!("begins anew, with checkpoints in {address}"));
+            eprint_line(format_args!(
+                "starting a new job, with checkpoints in {address}"
+            ));
         }
         Ok(Self {
             record,
@@ -122,7 +124,7 @@ fn newer_objects_warning(job: &StoredJob, spec: &JobSpec) -> Option<String> {
     };
     (!objects.is_empty()).then(|| {
         format!(
-            "warning: objects of the data were written after the job began: {}. {effect} In that case, `convoy fork {}` continues with the current data if they have as many samples; otherwise start a new job with model.init",
+            "warning: dataset objects were written after the job started: {}. {effect} In that case, `convoy fork {}` continues with the current data if the number of samples is unchanged; otherwise start a new job with model.init",
             short_list(&objects),
             job.address
         )

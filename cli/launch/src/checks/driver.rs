@@ -9,7 +9,7 @@ use nvml_wrapper::error::NvmlError;
 use super::Finding;
 
 pub const INSTALL_HINT: &str =
-    "install NVIDIA's driver 580 or newer (CUDA 13), until `nvidia-smi` lists the GPUs";
+    "install NVIDIA's driver 580 or newer (CUDA 13), and check that `nvidia-smi` lists the GPUs";
 /// NVML has no timeout of its own.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -40,7 +40,7 @@ pub fn compare_with_torch(nvml: &Nvml) -> Result<Finding, NvmlError> {
     Ok(match is_compatible {
         true => finding,
         false => finding.problem(&format!(
-            "install the build that fits this driver: `pip install torch=={VERSION}+{build} --index-url https://download.pytorch.org/whl/{build}`"
+            "install the build that matches this driver: `pip install torch=={VERSION}+{build} --index-url https://download.pytorch.org/whl/{build}`"
         )),
     })
 }

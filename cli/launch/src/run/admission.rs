@@ -87,7 +87,7 @@ pub(super) async fn by_rendezvous(
     // roster.
     let mut reserved = None;
     let reserve = |newest| {
-        let setup = setup.as_ref().context("this node can't take part")?;
+        let setup = setup.as_ref().context("this node can't join the run")?;
         let reservation = reserve_new_job(options, setup, newest)?;
         let number = reservation.number();
         reserved = Some(reservation);
@@ -101,7 +101,7 @@ pub(super) async fn by_rendezvous(
             RendezvousOutcome::Exit(code) => return Ok(ControlFlow::Break(code)),
         };
     let (setup, roster) = (
-        setup.context("this node can't take part")?,
+        setup.context("this node can't join the run")?,
         &admission.roster,
     );
     let spares = setup.spec.elastic.spares;
@@ -188,7 +188,7 @@ fn nothing_to_resume(requested_job: Option<&JobId>, setup: &RunSetup) -> anyhow:
         Some(job) => {
             format!("job {job} in {folder} has already ended, or is not a run of {name:?}")
         }
-        None => format!("all runs of {name:?} in {folder} have already ended, or there is none"),
+        None => format!("all runs of {name:?} in {folder} have already ended, or none exists"),
     };
-    anyhow!("there is nothing to resume: {reason}; leave out --resume to start over")
+    anyhow!("there is nothing to resume: {reason}; omit --resume to start over")
 }

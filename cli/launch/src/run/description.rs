@@ -56,7 +56,7 @@ pub(super) fn job(
     }
     if let Some(job) = &prepared.unfinished {
         lines.push(format!(
-            "job {job} did not finish: unless it is still running, --resume={job} continues it"
+            "job {job} did not finish: unless it is still running, you can continue it with --resume={job}"
         ));
     }
     lines
@@ -71,7 +71,7 @@ fn code(prepared: &PreparedRun<'_>) -> Option<String> {
     };
     if prepared.is_resume {
         return Some(format!(
-            "code: as it was when the job began, run by {python}; to continue with later edits, use `convoy fork {job}`"
+            "code: as saved when the job started, run by {python}; to continue with later edits, use `convoy fork {job}`"
         ));
     }
     if prepared.setup.stored.is_some() {
@@ -79,7 +79,7 @@ fn code(prepared: &PreparedRun<'_>) -> Option<String> {
     }
     let (files, bytes) = prepared.setup.code.as_ref()?.totals();
     Some(format!(
-        "code: {} of {}, run by {python}",
+        "code: {} ({}), run by {python}",
         count(files, "file"),
         size(bytes)
     ))
@@ -91,7 +91,7 @@ pub(super) fn cluster(prepared: &PreparedRun<'_>, node: &AllocationNode) -> Vec<
     let (setup, roster, founder) = (&prepared.setup, node.roster(), node.founder_address());
     let dashboard = |key_flag: &str| {
         format!(
-            "dashboard: {founder}/; `convoy top --coordinator {founder}{key_flag}` shows the same here"
+            "dashboard: {founder}/ (or in a terminal: `convoy top --coordinator {founder}{key_flag}`)"
         )
     };
     if node.is_local() {
@@ -123,7 +123,7 @@ pub(super) fn cluster(prepared: &PreparedRun<'_>, node: &AllocationNode) -> Vec<
     let fitting = roster.slots.saturating_sub(spares).max(1);
     if prepared.spares < spares {
         lines.push(format!(
-            "warning: only {} of {} can start, as fewer workers would be slower; add {}, or write a spec with `convoy new --workers {fitting}`",
+            "warning: only {} of {} can start without taking slots from workers; add {}, or write a spec with `convoy new --workers {fitting}`",
             prepared.spares,
             count(spares.into(), "spare"),
             count((spares - prepared.spares).into(), slot),
@@ -136,7 +136,7 @@ pub(super) fn cluster(prepared: &PreparedRun<'_>, node: &AllocationNode) -> Vec<
             false => "training.data_shards",
         };
         lines.push(format!(
-            "warning: only {used} of {slots} are used, as {key} = {workers}; `convoy new --workers {fitting}` writes a spec for all"
+            "warning: only {used} of {slots} will be used, because {key} = {workers}; to use all of them, write a spec with `convoy new --workers {fitting}`"
         ));
     }
     let key = node.launch.key_file.as_deref();

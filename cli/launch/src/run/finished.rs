@@ -73,8 +73,8 @@ pub(super) fn newest_summary(
     }
     match other_spec_job {
         Some(job) => bail!(
-            "job {job} finished, and began with another spec than this one: undo the changes, or leave out --resume-or-start to \
-             begin anew"
+            "job {job} already finished with a different spec: undo the changes, or omit --resume-or-start to \
+             start a new job"
         ),
         None => Ok(None),
     }

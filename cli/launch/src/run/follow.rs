@@ -228,7 +228,7 @@ impl<'a> JobFollower<'a> {
                 |view| outcome(&view).is_none() && view.state() != v1::JobState::Paused;
             self.screen.set_silent(!view.is_ok_and(is_running));
             self.screen.print_line(&format!(
-                "node {} shows the progress from here on",
+                "node {} is now showing the job's progress",
                 node.name()
             ));
         }
@@ -243,7 +243,7 @@ impl<'a> JobFollower<'a> {
             biased;
             view = self.watch.next() => match view {
                 Ok(Some(view)) => Event::View(Box::new(view)),
-                Ok(None) => Event::WatchEnded("the coordinator no longer answers".to_owned()),
+                Ok(None) => Event::WatchEnded("the coordinator stopped responding".to_owned()),
                 Err(error) => Event::WatchEnded(error.to_string()),
             },
             interrupt = next_interrupt(self.interrupts, is_saving) => Event::Interrupted(interrupt),
@@ -266,7 +266,7 @@ impl<'a> JobFollower<'a> {
         };
         let again_suffix = if is_signal(interrupt) { " again" } else { "" };
         let effect = if owns_agent {
-            "to kill it at once"
+            "to stop immediately"
         } else {
             "to stop waiting"
         };
@@ -353,7 +353,7 @@ impl<'a> JobFollower<'a> {
         match self.host {
             WorkerHost::Node(ref node) if node.is_local() => {}
             WorkerHost::Node(_) => {
-                reason += "; if a majority of the coordinators is lost, --resume continues the job"
+                reason += "; if a majority of the coordinators was lost, continue with --resume"
             }
             WorkerHost::Cluster => reason += "; the job may still be running",
         }

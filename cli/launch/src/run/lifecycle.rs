@@ -110,7 +110,7 @@ async fn start_or_start_over(
         started => return started,
     }
     screen.print_line(&format!(
-        "the run of job {} ended before it began to train: starts over",
+        "job {} stopped before training began; starting over",
         prepared.job()
     ));
     (prepared.reservation, prepared.is_resume) = (prepared.setup.reserve_job_after(0)?, false);

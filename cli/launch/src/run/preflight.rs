@@ -113,7 +113,7 @@ pub(super) fn inspect(
         .map(|workers| local_slots(&original_spec, workers));
     if let Some(slots) = slots.filter(|slots| *slots > MAX_SLOTS) {
         anyhow::bail!(UsageError(format!(
-            "workers and spares need {slots} slots, and one machine has at most {MAX_SLOTS}: lower --workers or --spares, or use several nodes"
+            "workers and spares need {slots} slots, but one machine has at most {MAX_SLOTS}: lower --workers or --spares, or use several nodes"
         )));
     }
     let mut spec = original_spec.clone();
@@ -159,7 +159,7 @@ pub(super) fn inspect(
         workload,
         weights_summary,
         network,
-        folder: current_dir().context("the working directory is gone")?,
+        folder: current_dir().context("the working directory no longer exists")?,
         work_dir,
     })
 }
@@ -214,6 +214,6 @@ fn is_requeued() -> bool {
 
 pub(super) fn spec_mismatch_message(job: &JobId) -> String {
     format!(
-        "job {job} can't be resumed: it began with another spec than this one; undo the changes, name the run of this spec with --resume=JOB, or continue with the changes by `convoy fork {job} --set KEY=VALUE`"
+        "job {job} can't be resumed: it was started with a different spec; undo the changes, select the matching run with --resume=JOB, or apply the changes with `convoy fork {job} --set KEY=VALUE`"
     )
 }

@@ -58,11 +58,9 @@ impl Reporter<'_> {
 
     /// Reports the stored summary of a run that had already finished.
     pub(super) fn already_finished(self, finished: &RunSummary) -> anyhow::Result<ExitCode> {
-        let folder = current_dir().context("the working directory is gone")?;
+        let folder = current_dir().context("the working directory no longer exists")?;
         let job = finished.job.as_ref().map_or("the job", JobId::as_str);
-        eprint_line(format_args!(
-            "{job} finished before: there is nothing left to do"
-        ));
+        eprint_line(format_args!("{job} has already finished: nothing to do"));
         print_line(table(&summary_rows(finished, &folder)));
         self.write(finished).map(|()| ExitCode::SUCCESS)
     }

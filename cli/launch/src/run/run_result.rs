@@ -56,10 +56,10 @@ impl RunResult {
 pub(super) fn resume_hint(view: &v1::JobView) -> String {
     match view.checkpoints.last() {
         Some(newest) => format!(
-            "the same command with --resume continues after step {}",
+            "rerun the command with --resume to continue after step {}",
             newest.step
         ),
-        None => "the same command with --resume begins again, as there is no checkpoint".to_owned(),
+        None => "no checkpoint was saved, so --resume will start from the beginning".to_owned(),
     }
 }
 

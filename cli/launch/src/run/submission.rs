@@ -28,9 +28,7 @@ const SUBMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LAUNCH_ANNOTATION: &str = "launch";
 
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "job {0} can't be resumed: its run ended before it began to train; leave out --resume to start over"
-)]
+#[error("job {0} can't be resumed: it stopped before training began; omit --resume to start over")]
 pub(super) struct NeverStartedError(JobId);
 
 /// One worker per slot, within the spec's limits. Slots are left for `spares` only if that costs no
@@ -82,7 +80,7 @@ pub(super) async fn submit_local(
     let (original_workers, original_spares) = check_same_spec(prepared, jobs, screen).await?;
     ensure!(
         max <= original_workers || original_spares > 0,
-        "job {job} can't be resumed with {max} workers: it began with {original_workers}, and can go on with fewer, not with more"
+        "job {job} can't be resumed with {max} workers: it was started with {original_workers}; use --workers {original_workers} or fewer"
     );
     let has_trained = jobs.describe(job).await?.generation > 0;
     ensure!(has_trained, NeverStartedError(job.clone()));
@@ -120,7 +118,7 @@ pub(super) async fn submit_as_founder(
     } else {
         if prepared.is_resume {
             job_number::remove_lone_owner_file(&spec.checkpoints.folder.join(job.as_str()));
-            screen.print_line("the earlier run ended before it began to train: starts over");
+            screen.print_line("the previous run stopped before training began; starting over");
         }
         submit(prepared, &jobs, workers).await?;
     }
@@ -158,15 +156,19 @@ async fn resume(
     jobs: &JobsClient,
     screen: &Screen,
 ) -> anyhow::Result<()> {
+    let view = jobs.describe(job).await?;
     // Only its upload to a bucket may be left to do.
-    if jobs.describe(job).await?.state() == v1::JobState::Finished {
+    if view.state() == v1::JobState::Finished {
         return Ok(());
     }
     if workers.is_some() {
         jobs.change(job, workers, None).await?;
     }
     jobs.resume(job, false).await?;
-    screen.print_line("resumed from its newest checkpoint, or from the start if there is none");
+    screen.print_line(&match view.checkpoints.last() {
+        Some(newest) => format!("resumed from the checkpoint at step {}", newest.step),
+        None => "resumed from the beginning: no checkpoint was saved".to_owned(),
+    });
     Ok(())
 }
 
@@ -188,11 +190,11 @@ async fn check_same_spec(
     let spares = setup.spec.elastic.spares;
     ensure!(
         spares <= original,
-        "job {job} can't be resumed with more spares than the {original} that it began with: use --spares {original}, or continue it by `convoy fork {job} --spares {spares}`"
+        "job {job} can't be resumed with more spares than the {original} it was started with: use --spares {original}, or run `convoy fork {job} --spares {spares}`"
     );
     if spares < original {
         screen.print_line(&format!(
-            "note: job {job} began with --spares {original}: repeat that to keep slots for them"
+            "note: job {job} was started with --spares {original}; pass that flag again to reserve slots for spares"
         ));
     }
     Ok((submitted.workers, original))
@@ -220,11 +222,11 @@ pub(super) async fn wait_for_founder(job: &JobId, node: &AllocationNode) -> anyh
     let (jobs, launch, started) = (node.jobs(), node.launch_id(), Instant::now());
     if node.launch.slurm.is_none() {
         eprint_line(format_args!(
-            "node {} takes part in job {job}; another node shows its progress",
+            "node {} joined job {job}; progress is shown on another node",
             node.name()
         ));
     }
-    let failure = || format!("job {job} did not start; the first node may say why");
+    let failure = || format!("job {job} did not start; see the first node's output for details");
     loop {
         match jobs.describe(job).await {
             Ok(view) if view.annotations.get(LAUNCH_ANNOTATION) == Some(&launch) => return Ok(()),

@@ -79,7 +79,7 @@ pub(super) async fn lineage(prepared: &PreparedRun<'_>) -> anyhow::Result<Lineag
         let earlier = earlier.transpose()?.flatten();
         ensure!(
             resume.is_none() || earlier.as_ref().is_some_and(|job| !job.record.is_finished),
-            "there is nothing to resume in the bucket; leave out --resume to start over"
+            "there is nothing to resume in the bucket; omit --resume to start over"
         );
         Lineage::new(&spec, earlier, data)
     };
@@ -110,7 +110,7 @@ pub(super) async fn wait(
         biased;
         uploaded = poll(jobs, job, is_finished, screen) => uploaded,
         interrupt = next_interrupt(interrupts, is_saving) => Err(anyhow!(interrupt.reason())),
-        _ = host.exited() => Err(anyhow!("the agent has ended")),
+        _ = host.exited() => Err(anyhow!("the agent has exited")),
     };
     let Err(error) = uploaded else {
         return;

@@ -108,12 +108,12 @@ impl WorkerHost<'_> {
                 if barred.reason.contains(CHANGED_CODE) {
                     return barred.reason.clone();
                 }
-                format!("job {job} can't continue on this machine: {reason}; --resume continues it on a machine like the one that it ran on")
+                format!("job {job} can't continue on this machine: {reason}; use --resume on a machine with the same kind of hardware as before")
             }),
             Self::Node(node) => {
                 let timeout = node.launch.slurm.as_ref().map_or(RENDEZVOUS_NODE_TIMEOUT, |_| SLURM_NODE_TIMEOUT);
                 (waited >= timeout).then(|| {
-                    format!("job {job} has waited for {} s: {reason}; --resume continues it on other nodes", timeout.as_secs())
+                    format!("job {job} has waited for {} s: {reason}; use --resume to continue on other nodes", timeout.as_secs())
                 })
             }
             Self::Cluster => None,

@@ -256,7 +256,7 @@ fn worker_lines(
 fn evaluation_line(evaluation: &v1::Evaluation) -> String {
     let evaluation = Evaluation::from(evaluation.clone());
     match evaluation.results.is_empty() {
-        true => format!("an epoch ended after step {}", evaluation.step),
+        true => format!("epoch finished after step {}", evaluation.step),
         false => format!("evaluation after step {}: {evaluation}", evaluation.step),
     }
 }

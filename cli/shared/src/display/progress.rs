@@ -67,7 +67,7 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
             (None, _) => reason(),
             (Some(progress), Some(capacity)) if capacity.speed < 1.0 => {
                 let speed = formatting::whole_percent(capacity.speed);
-                format!("{}  at {speed} speed", line(progress))
+                format!("{}  capacity {speed}", line(progress))
             }
             (Some(progress), _) => line(progress),
         }),

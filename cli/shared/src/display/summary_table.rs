@@ -138,7 +138,7 @@ fn epochs(summary: &RunSummary) -> String {
         epochs, max_epochs, ..
     } = summary;
     match summary.outcome == Outcome::Finished && epochs < max_epochs {
-        true => format!("{epochs} of {max_epochs}, as no later one was better"),
+        true => format!("{epochs} of {max_epochs} (stopped early)"),
         false => epochs.to_string(),
     }
 }

@@ -29,17 +29,17 @@ pub(super) fn read(
 ) -> anyhow::Result<SpecFile> {
     if !options.may_resume() || matches!(options.resume, Some(Some(_))) {
         bail!(UsageError(format!(
-            "{address} is a job in a bucket: add --resume, without a job's id, to continue it"
+            "{address} is a job in a bucket: add --resume, without a job id, to continue it"
         )));
     }
     let listed = ListedJob::resolve(address)?;
     let stored = listed.read_furthest()?;
-    let folder = std::env::current_dir().context("the working directory is gone")?;
+    let folder = std::env::current_dir().context("the working directory no longer exists")?;
     let spec = spec_with_settings(&stored, source, &folder)?;
     if stored.record.is_finished {
         ensure!(
             options.resume_or_start,
-            "there is nothing to resume: {0} has finished; `convoy fetch {0}` gets its model",
+            "there is nothing to resume: {0} has finished; download its model with `convoy fetch {0}`",
             stored.address
         );
     } else {
@@ -70,7 +70,7 @@ fn inherited_code_warning(
         && !own.pins().contains_key(&InputKind::Network);
     is_inherited.then(|| {
         format!(
-            "warning: {address} was lost before it had uploaded its {}, so that of the job before it is used; if you changed it in between, stop and use `convoy run SPEC --resume`",
+            "warning: {address} was lost before it had uploaded its {}, so the previous job's copy is used; if you changed it between the two jobs, stop and use `convoy run SPEC --resume`",
             InputKind::Network.noun(spec)
         )
     })
@@ -98,7 +98,7 @@ fn spec_with_settings(
     ensure!(
         unknown.is_empty(),
         printable(&format!(
-            "a bucket does not keep the values of [env], and {address} had {}: set them as variables, or by --set env.NAME=VALUE",
+            "[env] values are not stored in the bucket, and {address} had {}: set them as environment variables, or with --set env.NAME=VALUE",
             short_list(&unknown)
         ))
     );
@@ -106,7 +106,7 @@ fn spec_with_settings(
     let spec = parse_spec(spec_text(&recorded)?.as_bytes(), &name, &settings)?;
     ensure!(
         is_same_job(&stored.record.spec_json, &spec, folder),
-        "{address} can't be resumed with these changes: leave them out, or continue with them by `convoy fork {address} --set KEY=VALUE`"
+        "{address} can't be resumed with these changes: omit them, or apply them with `convoy fork {address} --set KEY=VALUE`"
     );
     Ok(spec)
 }
@@ -125,7 +125,7 @@ fn check_inputs(stored: &StoredJob, spec: &JobSpec, folder: &Path) -> anyhow::Re
     let data = DataSource::new(spec, folder);
     if let Some(path) = data.as_ref().and_then(DataSource::missing_path) {
         bail!(printable(&format!(
-            "{address} trains on files that a bucket does not keep, and there is no {}: put the data there, or run this command in the folder of the job's spec",
+            "{address} trains on files that are not stored in the bucket, and {} does not exist: put the data there, or run this command in the folder of the job's spec",
             path.display()
         )));
     }
@@ -147,14 +147,16 @@ fn check_author(
     let Some(id) = network.filter(|_| !author.is_trusted()) else {
         return Ok(());
     };
-    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let store = Store::new(folder.path().into(), None);
     let claim = store.claim(*id)?;
     let bar = TransferBar::start(false);
     let bucket = &listed.bucket;
     bucket.download_input(listed.folders(), &claim, "network", bar.progress())?;
-    let list = store.list(id)?.context("the bucket has lost the network")?;
+    let list = store
+        .list(id)?
+        .context("the model file is missing from the bucket")?;
     let content = list.get(0).and_then(|entry| entry.kind.content());
-    let content = content.context("the network in the bucket is not a file")?;
+    let content = content.context("the model in the bucket is not a file")?;
     author.check_network(&store.object_path(&content.digest))
 }

@@ -161,7 +161,7 @@ async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result
     };
     Caller::connect(&awaited, START_TIMEOUT)
         .await
-        .with_context(|| format!("the cluster did not start; {} may say why", founder.0))?;
+        .with_context(|| format!("the cluster did not start; see {} for details", founder.0))?;
     Ok(Caller::new(endpoints(coordinators)?))
 }
 
@@ -256,7 +256,7 @@ async fn wait_for_vacancy(
         if !has_notified {
             has_notified = true;
             eprint_line(format_args!(
-                "the run has all its {} nodes: this one waits until one is lost",
+                "the run already has its maximum number of nodes ({}); this node will join if another is lost",
                 nodes.len()
             ));
         }

@@ -170,7 +170,7 @@ pub(super) async fn collect_findings(
     join_all(guests.into_iter().map(dismiss)).await;
     let mut findings = placement::assess(launch, &hellos, &mut assign_nodes(&hellos)?);
     let message = format!("{} of {} have reported", hellos.len(), launch.nodes);
-    let hint = "name a --work-dir that all nodes share, and with --local-addr an interface on which they reach each other; srun names tasks that failed";
+    let hint = "set --work-dir to a folder that all nodes share, and --local-addr to an interface that connects them; see srun's output for failed tasks";
     findings.push(match hellos.len() < launch.nodes.min as usize {
         true => Finding::new("tasks", message).problem(hint),
         false => Finding::new("tasks", message),
@@ -221,13 +221,13 @@ async fn wait_for_guests(
         if now >= deadline {
             let seconds = JOIN_TIMEOUT.as_secs();
             bail!(
-                "{nodes} of {min} nodes came to the rendezvous within {seconds} s: run the same command on all, and let them reach this one"
+                "{nodes} of {min} nodes joined the rendezvous within {seconds} s: run the same command on every node, and check that they can reach this one"
             );
         }
         if now >= next_notice {
             next_notice = now + NOTICE_PERIOD;
             eprint_line(format_args!(
-                "waiting for nodes: {nodes} of {} are here",
+                "waiting for nodes: {nodes} of {} joined",
                 launch.nodes
             ));
         }
@@ -279,20 +279,20 @@ fn plan_start(
         .find(|hello| hello.code_hash != own_hello.code_hash);
     if let Some(other) = other_code.filter(|_| !roster.is_resume()) {
         bail!(
-            "{} has other Python or YAML files in the script's folder than {}: copy them again, as with `rsync -a --checksum --delete`",
+            "{} has different Python or YAML files in the script's folder than {}: copy them again, for example with `rsync -a --checksum --delete`",
             other.host,
             own_hello.host
         );
     }
     if roster.slots == 0 && own_hello.slots_per_worker > 1 {
         bail!(
-            "no node has the {} slots of one worker: give each task more GPUs, or lower training.gpus_per_worker",
+            "no node has the {} slots that one worker needs: give each task more GPUs, or lower training.gpus_per_worker",
             own_hello.slots_per_worker
         );
     }
     if roster.slots < own_hello.min_slots && hellos.len() >= launch.nodes.max as usize {
         bail!(
-            "the nodes have slots for {} workers, and the job waits for elastic.min_workers = {}: give it more GPUs or tasks, or lower that key",
+            "the nodes have slots for only {} of the job's workers, but elastic.min_workers = {}: add GPUs or tasks, or lower that setting",
             roster.slots,
             own_hello.min_slots
         );
