@@ -55,7 +55,7 @@ function lost(lostMs) {
 function outage() {
   const words = {
     copy: 'The cluster has no leader. Running jobs keep training, but no job can start, recover or finish until a leader is elected. This page may be out of date.',
-    nobody: `This coordinator does not respond, or has ended. The page shows what was known at ${moment(link.lostSince, Date.now())}. Any other coordinator serves the same dashboard.`,
+    nobody: `This coordinator is not responding or has stopped. This page was last updated at ${moment(link.lostSince, Date.now())}. Any other coordinator serves the same dashboard.`,
   }[link.lastAnswer];
   return words && h('p', { key: 'outage', class: 'notice' }, words);
 }
@@ -65,6 +65,6 @@ function themeSwitch(refresh) {
     switchTheme();
     refresh();
   };
-  const props = { class: 'icon-button', type: 'button', 'aria-pressed': String(isDark()), 'aria-label': 'Dark theme', title: 'Dark or light', on: { click: turn } };
+  const props = { class: 'icon-button', type: 'button', 'aria-pressed': String(isDark()), 'aria-label': 'Dark theme', title: 'Switch between the dark and light themes', on: { click: turn } };
   return h('button', props, icon(isDark() ? 'moon' : 'sun'));
 }

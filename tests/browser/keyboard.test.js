@@ -145,7 +145,7 @@ test('two jobs are chosen and compared', async () => {
   await page.goto('/jobs');
   for (const job of ['fashion-mnist-118', 'cifar10-resnet18-120']) await page.getByRole('checkbox', { name: `Compare ${job}` }).press('Space');
   await page.getByRole('link', { name: 'Compare' }).press('Enter');
-  await page.getByText('Both jobs ended with the same weights, bit for bit.').waitFor();
+  await page.getByText('Both jobs ended with bit-identical weights.').waitFor();
   assert.deepEqual(troubles, []);
 });
 

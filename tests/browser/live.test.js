@@ -102,7 +102,7 @@ describe('an open page', { concurrency: 3 }, () => {
     const { fixture, page } = await opened(t, '/cluster');
     await page.getByText('tolerates one failure').waitFor();
     fixture.turn('electing');
-    await page.getByText('Coordinator 1 knows no leader').waitFor();
+    await page.getByText('Coordinator 1 has no leader').waitFor();
     assert.equal(await page.getByText('tolerates one failure').count(), 0);
     for (const [path, words] of [['/', '3 coordinators'], ['/jobs', JOB], [`/jobs/${JOB}`, 'Full-speed steps'], ['/nodes/gpu-01', 'Unknown: its agent is not connected.']]) {
       await page.goto(path);

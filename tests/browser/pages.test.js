@@ -98,7 +98,7 @@ test('steps that were not finite are explained, and markup in them stays text', 
   const { page, close } = await openPage(shared.browser, fixture.address);
   await page.goto(`/jobs/${job.id}`);
   await page.getByText(notFinite[0].text).waitFor();
-  await page.getByText('1 later step not finite').click();
+  await page.getByText('1 later step with NaN or infinite values').click();
   await page.getByText(notFinite[2].text).waitFor();
   assert.equal(await page.locator('.not-finite img').count(), 0);
   await close();
@@ -114,7 +114,7 @@ test('a job of 256 workers shows counts and the odd ones, and all on request', a
   const { page, troubles, close } = await openPage(shared.browser, fixture.address);
   await page.goto(`/jobs/${JOB}`);
   await page.getByText('255 training, 2 spare, 1 lost, 1 slow').waitFor();
-  await page.getByText(/100\s% if a worker is lost/).waitFor();
+  await page.getByText(/100% if a worker is lost/).waitFor();
   await page.getByText('20 workers started').waitFor();
   const rows = page.locator('#workers tbody th');
   assert.deepEqual((await rows.allTextContents()).map((text) => Number(text.match(/\d+/))), [200, 256, 257, 258, 0, 1]);

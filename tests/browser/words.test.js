@@ -81,7 +81,7 @@ test('labels of an axis never repeat', () => {
   assert.deepEqual(axisLabels([0.7, 0.65, 0.6], (value) => value.toFixed(1)), ['0.7', '0.65', '0.6']);
   assert.deepEqual(axisLabels([1_210, 1_220], short), ['1210', '1220']);
   assert.deepEqual(axisLabels([1_000, 2_000], short), ['1k', '2k']);
-  assert.deepEqual(axisLabels([0.99991, 0.99992], percentTick), ['99.991 %', '99.992 %']);
+  assert.deepEqual(axisLabels([0.99991, 0.99992], percentTick), ['99.991%', '99.992%']);
 });
 
 test('numbers are written as people read them', () => {

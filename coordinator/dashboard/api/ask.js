@@ -108,7 +108,7 @@ export async function order(path, { method = 'POST', body } = {}) {
     } catch (error) {
       const isRefused = error instanceof Refused;
       if (isRefused && (!error.isPassing || attempt === ORDER_ATTEMPTS)) throw error;
-      if (attempt === ORDER_ATTEMPTS) throw new Refused(0, 'No coordinator responds. Check whether it was done before you try again.');
+      if (attempt === ORDER_ATTEMPTS) throw new Refused(0, 'No coordinator is responding. Check whether the action took effect before you try again.');
       await pause(FIRST_PAUSE_MS);
     }
   }

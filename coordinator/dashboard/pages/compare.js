@@ -100,7 +100,7 @@ function chooser(index, chosen, jobs, change) {
 }
 
 function comparison(sides, refresh) {
-  if (sides.length < 2) return empty('Choose two jobs or more.', 'Their curves, results and specs are shown side by side.');
+  if (sides.length < 2) return empty('Choose two or more jobs.', 'Their curves, results and specs are shown side by side.');
   if (sides.some((side) => !side.job || !side.curve || !side.spec)) return loading();
   return [
     h('section', { class: 'panel', 'aria-label': 'Curves' }, curveControls(refresh), curves(sides)),
@@ -150,7 +150,7 @@ function outcomes(sides) {
     ...sides.map((side) => ({ name: jobLink(side.id), label: side.id, class: 'cell-value', cell: ({ value }) => value(side.job, side.spec) })),
   ];
   return panel({ name: 'Results', id: 'results' },
-    areSame && h('p', { class: 'notice is-good' }, `${sides.length > 2 ? 'All' : 'Both'} jobs ended with the same weights, bit for bit.`),
+    areSame && h('p', { class: 'notice is-good' }, `${sides.length > 2 ? 'All' : 'Both'} jobs ended with bit-identical weights.`),
     scrolling('Results', table({ caption: 'Results of the jobs', rows, identity: ({ name }) => name, columns })));
 }
 
@@ -170,6 +170,6 @@ function specs(sides) {
     { name: 'Key', class: 'cell-main', cell: ([key]) => h('code', null, key) },
     ...sides.map(({ id }, index) => ({ name: jobLink(id), label: id, class: 'cell-value', cell: (row) => value(row[index + 1]) })),
   ];
-  return panel({ name: 'Specs', id: 'specs', beside: `${same} keys are equal` },
+  return panel({ name: 'Specs', id: 'specs', beside: `identical keys: ${same}` },
     rows.length === 0 ? empty('The specs are the same.') : scrolling('Specs', table({ caption: 'Differences between the specs', rows, identity: ([key]) => key, columns })));
 }

@@ -36,7 +36,7 @@ export function coordinatorsPage({ signal, refresh }) {
           ['Leader', leader === null ? 'none' : `coordinator ${leader}`, `term ${number(term)}`],
           ['Committed', number(commit), count(last - commit, 'entry pending', 'entries pending')],
           ['Applied', number(applied), applied === commit ? 'all committed entries' : `${number(commit - applied)} behind`],
-          ['Snapshot', number(snapshot), `${number(last - snapshot)} entries since`],
+          ['Snapshot', number(snapshot), `${count(last - snapshot, 'entry', 'entries')} ago`],
           ['Log on disk', bytes(size), `of coordinator ${cluster.answered_by}`],
           ['Cluster version', number(version), 'supported by all'],
         ]),
@@ -65,5 +65,5 @@ function log({ matched, state: word }, commit, snapshot) {
   const behind = Math.max(0, commit - matched);
   const share = commit > snapshot ? Math.max(0, matched - snapshot) / (commit - snapshot) : 1;
   return h('span', { class: 'use' }, meter(share, null, ['leads', 'follows'].includes(word) ? 'info' : 'warn'),
-    h('span', { class: 'use-words' }, behind > 0 ? `${number(matched)}, ${number(behind)} behind` : `${number(matched)}, all`));
+    h('span', { class: 'use-words' }, behind > 0 ? `${number(matched)}, ${number(behind)} behind` : `${number(matched)}, up to date`));
 }

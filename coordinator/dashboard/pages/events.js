@@ -73,8 +73,8 @@ function list(events, words) {
     const line = `${kind} ${kind.replaceAll('-', ' ')} ${text} ${job ?? ''} ${node ?? ''}`.toLowerCase();
     return wanted.every((word) => line.includes(word));
   });
-  const beside = words ? `${count(found.length, 'event')} of ${events.length}` : count(events.length, 'event');
-  return panel({ name: 'Newest first', id: 'all-events', beside }, found.length > 0 ? eventList(found) : empty(words ? `None of these ${count(events.length, 'event')} matches.` : 'No events on record.'));
+  const beside = words ? `${found.length} of ${count(events.length, 'event')}` : count(events.length, 'event');
+  return panel({ name: 'Newest first', id: 'all-events', beside }, found.length > 0 ? eventList(found) : empty(words ? `No matches in ${count(events.length, 'event')}.` : 'No events on record.'));
 }
 
 function pager(events, isOlder, go) {

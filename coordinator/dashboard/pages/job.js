@@ -98,14 +98,14 @@ export function jobPage({ id, section, signal, refresh }) {
         job.stall?.stacks && h('pre', { class: 'log stacks', tabindex: 0 }, job.stall.stacks),
         notResumed && problem(notResumed),
         job.warnings.map((warning) => h('p', { key: warning, class: 'notice' }, warning)),
-        job.data_wait?.advice && h('p', { class: 'notice' }, `Waits for data for ${percent(job.data_wait.share, 0)} of each step: ${job.data_wait.advice}.`),
+        job.data_wait?.advice && h('p', { class: 'notice' }, `${percent(job.data_wait.share, 0)} of each step is spent waiting for data: ${job.data_wait.advice}.`),
         job.gpus && gpuUsage(job.gpus),
         notFinite(job.not_finite_steps ?? []),
         job.skipped_samples && skippedSamples(job.skipped_samples),
         hasTrained ? training(known, workerList) : workersPanel(job, workerList),
         logs.view(job),
         eventsPart([happened.refused, happened.events?.at(-1)?.number, happened.events?.length], () =>
-          eventsPanel(happened, { of: 'job', none: 'The events of this job are no longer kept.' })),
+          eventsPanel(happened, { of: 'job', none: 'The events of this job have expired.' })),
         h('details', { class: 'panel', on: { toggle: showSpec } },
           h('summary', null, 'Spec'), spec && h('pre', { class: 'log', tabindex: 0 }, JSON.stringify(spec, null, 2))),
         asks?.(job, path, ask(null)),
@@ -140,7 +140,7 @@ function training({ job, history, curves, images, interruptions, wentOn }, worke
     job.staging && h('div', { class: 'journey' }, staging(job)),
     journey(job),
     figures(summary(job)),
-    h('nav', { class: 'sections', 'aria-label': 'Parts of this page' }, SECTIONS.filter(([to]) => !isAbsent[to]).map(([to, name]) => h('a', { href: `#${to}` }, name))),
+    h('nav', { class: 'sections', 'aria-label': 'Sections of this page' }, SECTIONS.filter(([to]) => !isAbsent[to]).map(([to, name]) => h('a', { href: `#${to}` }, name))),
     h('section', { id: 'curves', class: 'panel', 'aria-label': 'Curves' }, curves.view(history?.generations ?? [])),
     imagesPanel,
     h('div', { class: 'columns' }, h('div', null, goodputPanel(job), ledgerPanel(history, job.job)), recoveryPanel(job, interruptions, wentOn)),
@@ -170,16 +170,16 @@ function summary(job) {
   const results = resultsOf(job.evaluations.at(-1));
   const [first] = results;
   return [
-    ['Loss', loss(known?.loss), 'newest step'],
-    ...results.slice(0, 2).map(({ name, test }) => [`Test ${name}`, metric(name, test), best ? `best epoch: ${metric(name, metricOf(best, name))}` : 'newest evaluation']),
-    Number.isFinite(first?.validation) && [`Validation ${first.name}`, metric(first.name, first.validation), 'newest evaluation'],
-    ['Images/s', number(shownState(job) === 'training' ? known?.images_per_second : null), 'all workers together'],
+    ['Loss', loss(known?.loss), 'latest step'],
+    ...results.slice(0, 2).map(({ name, test }) => [`Test ${name}`, metric(name, test), best ? `best epoch: ${metric(name, metricOf(best, name))}` : 'latest evaluation']),
+    Number.isFinite(first?.validation) && [`Validation ${first.name}`, metric(first.name, first.validation), 'latest evaluation'],
+    ['Images/s', number(shownState(job) === 'training' ? known?.images_per_second : null), 'across all workers'],
     ['Goodput', percent(goodput?.share), goodput && `of ${duration(1_000 * goodput.wall_seconds)}`],
     ['Workers', isOver(job) ? number(wanted) : `${members} of ${wanted}`, `generation ${number(job.generation)}`],
-    capacity && ['Speed', percent(capacity.speed, 0), `${percent(capacity.speed_after_loss, 0)} if a worker is lost`],
+    capacity && ['Capacity', percent(capacity.speed, 0), `${percent(capacity.speed_after_loss, 0)} if a worker is lost`],
     capacity?.spares_wanted > 0 && ['Spares', `${capacity.spares_ready} of ${capacity.spares_wanted}`, 'ready to take over'],
     ['Run time', runTime(job), began !== null && ['since ', time(began)]],
-    known?.skipped > 0 && ['Skipped', count(known.skipped, 'step'), 'gradients were not finite'],
+    known?.skipped > 0 && ['Skipped', count(known.skipped, 'step'), 'NaN or infinite gradients'],
   ];
 }
 
@@ -188,7 +188,7 @@ function skippedSamples(skipped) {
   const counts = splits.map(([key, name]) => `${number(skipped[key])} of ${number(skipped[`${key}_samples`])} ${name}`);
   return h('p', { class: 'notice' },
     `Skipped as broken: ${skipped.is_lower_bound ? 'at least ' : ''}${counts.slice(0, -1).join(', ')} and ${counts.at(-1)} samples. `,
-    h('code', null, 'convoy validate'), ' names their files.');
+    h('code', null, 'convoy validate'), ' lists the files.');
 }
 
 /**
@@ -200,7 +200,7 @@ function notFinite(steps) {
   const others = notices.splice(MAX_NOT_FINITE_SHOWN);
   return [
     notices,
-    others.length > 0 && h('details', null, h('summary', null, `${count(others.length, 'later step')} not finite`), others),
+    others.length > 0 && h('details', null, h('summary', null, `${count(others.length, 'later step')} with NaN or infinite values`), others),
   ];
 }
 
@@ -225,7 +225,7 @@ function cancelDialog({ job, checkpoints }, path, close) {
   const last = checkpoints.at(-1);
   return dialog({
     question: `Cancel ${job}?`,
-    consequence: `Its workers stop at once. ${last ? `You can resume it from its newest checkpoint, after step ${number(last.step)}.` : 'It has no checkpoint yet: if you resume it, it starts again.'}`,
+    consequence: `Its workers stop at once. ${last ? `You can resume it from its newest checkpoint, after step ${number(last.step)}.` : 'It has no checkpoint yet: if you resume it, it starts from the beginning.'}`,
     yes: 'Cancel job',
     no: 'Keep running',
     example: 'wrong learning rate',

@@ -101,7 +101,7 @@ function filters(asked, search) {
 function found({ jobs, next, looked }, { asked, picked, pick, parameters }) {
   if (jobs.length === 0) {
     return asked.size > 0
-      ? empty(next === null ? 'No job matches.' : `None of these ${number(looked)} jobs matches; older jobs were not searched yet.`, h('a', { href: '/jobs' }, 'Show all jobs'))
+      ? empty(next === null ? 'No job matches.' : `None of these ${number(looked)} jobs matches; older jobs have not been searched yet.`, h('a', { href: '/jobs' }, 'Show all jobs'))
       : empty('No jobs yet.', 'Submit one: ', h('code', null, 'convoy submit job.toml --workers 2'));
   }
   const { job, jobState, done, workers, speed, lossNow, tested, ran, submitted, reason } = jobRow;
@@ -131,6 +131,6 @@ function comparison(jobs, clear) {
   const address = `/compare?${new URLSearchParams(jobs.map((id) => ['job', id]))}`;
   return h('div', { class: 'tray', role: 'region', 'aria-label': 'Comparison' },
     h('span', null, jobs.length > 2 ? `${number(jobs.length)} jobs` : `${one} and ${other ?? '…'}`),
-    other ? h('a', { class: 'button is-main', href: address }, 'Compare') : h('span', { class: 'soft' }, 'Choose another one'),
+    other ? h('a', { class: 'button is-main', href: address }, 'Compare') : h('span', { class: 'soft' }, 'Choose another job'),
     h('button', { type: 'button', class: 'button', on: { click: clear } }, 'Clear'));
 }

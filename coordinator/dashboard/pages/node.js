@@ -84,11 +84,11 @@ function load(node) {
   const { workers, busy_processors: busy } = node.load;
   const own = workers.reduce((sum, worker) => sum + worker.busy_processors, 0);
   return facts([
-    ['Processors', processors(node)],
+    ['CPUs', processors(node)],
     ['Memory', memory(node)],
     ['Accelerators', accelerators(node)],
     ['Slots', slots(node)],
-    ['Other programs', `${number(Math.max(0, busy - own), 1)} processors`],
+    ['Other programs', `${number(Math.max(0, busy - own), 1)} CPUs`],
   ]);
 }
 
@@ -123,7 +123,7 @@ function slotsPanel({ slots: all, used, load: known }) {
   const columns = [
     { name: 'Slot', class: 'cell-main is-number', cell: ({ slot }) => number(slot) },
     { name: 'Used by', class: 'cell-holder', cell: ({ holder }) => (holder ? [jobLink(holder.job), ' ', h('span', { class: 'soft whole' }, `${holder.slow ? 'slow ' : ''}${holder.spare ? 'spare ' : ''}worker ${holder.worker}`)] : h('span', { class: 'soft' }, 'no worker')) },
-    { name: 'Processors', class: 'cell-number', cell: (row) => number(takes(row)?.busy_processors, 2) },
+    { name: 'CPUs', class: 'cell-number', cell: (row) => number(takes(row)?.busy_processors, 2) },
     { name: 'Memory', class: 'cell-number', cell: (row) => bytes(takes(row)?.memory_bytes) },
   ];
   return panel({ name: 'Slots', id: 'slots', beside: `${used.length} of ${all} in use` },
@@ -133,7 +133,7 @@ function slotsPanel({ slots: all, used, load: known }) {
 function drainDialog({ node }, path, close) {
   return dialog({
     question: `Drain ${node}?`,
-    consequence: 'Its workers leave after the current step, and their jobs go on without them. No new workers start here until you undo the drain.',
+    consequence: 'Its workers leave after the current step, and their jobs continue without them. No new workers start here until you undo the drain.',
     yes: 'Drain',
     no: 'Cancel',
     example: 'new disks',

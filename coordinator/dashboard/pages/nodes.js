@@ -16,7 +16,7 @@ const COLUMNS = [
   { name: 'Node', class: 'cell-main', cell: (node) => nodeLink(node.node) },
   { name: 'State', class: 'cell-state', cell: nodeState },
   { name: 'Slots', cell: slots },
-  { name: 'Processors', cell: processors },
+  { name: 'CPUs', cell: processors },
   { name: 'Memory', cell: memory },
   { name: 'Accelerators', cell: accelerators },
   { name: 'Last heartbeat', class: 'cell-number', cell: heartbeat },
@@ -61,7 +61,7 @@ export function nodesPage({ query, signal, refresh, go }) {
       return [
         title('Nodes'),
         nodes.length === 0
-          ? empty('No nodes yet.', 'Start an agent on one: ', h('code', null, 'convoy-agent --config agent.toml'))
+          ? empty('No nodes yet.', 'To add a machine, start an agent on it: ', h('code', null, 'convoy-agent --config agent.toml'))
           : h('div', { class: 'panel is-bare' }, table({ caption: 'Nodes, and how busy they are', rows: nodes, identity: (node) => node.node, columns: COLUMNS })),
         (isLater || next !== null) && h('nav', { class: 'pager', 'aria-label': 'More nodes' },
           isLater && h('button', { type: 'button', class: 'button', on: { click: () => go('/nodes') } }, 'First'),

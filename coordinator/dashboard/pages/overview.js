@@ -55,7 +55,7 @@ function sentence({ jobs, next }, { nodes }) {
   const parts = ['training', 'running', 'recovering', 'forming', 'waiting'].map((word) => [of(word), word]).filter(([amount]) => amount > 0);
   const words = parts.map(([amount, word], index) => `${index === 0 ? count(amount, 'job') : number(amount)} ${word}`);
   const lost = nodes.filter((node) => node.state === 'lost').length;
-  const newest = next === null ? '' : `, of the newest ${jobs.length}`;
+  const newest = next === null ? '' : ` among the newest ${jobs.length}`;
   return `${words.join(', ') || 'No job is running'}${newest}${lost > 0 ? `; ${count(lost, 'node')} lost` : ''}`;
 }
 
@@ -66,7 +66,7 @@ function counts(cluster, { jobs, next }, { nodes, next: nextNode }) {
   const sum = (rows, amount) => rows.reduce((total, row) => total + amount(row), 0);
   return [
     ['Active jobs', `${jobs.length}${next === null ? '' : '+'}`, `${training.length} training`],
-    ['Images/s', number(sum(training, (job) => job.images_per_second ?? 0)), 'all jobs together'],
+    ['Images/s', number(sum(training, (job) => job.images_per_second ?? 0)), 'across all jobs'],
     ['Nodes', `${alive.length} of ${nodes.length}${more}`, 'available'],
     ['Slots', `${sum(alive, (node) => node.used.length)} of ${sum(alive, (node) => node.slots)}${more}`, 'in use'],
     ['Leader', h('a', { href: '/cluster' }, cluster.leader === null ? 'none' : `coordinator ${cluster.leader}`),
@@ -90,7 +90,7 @@ function recent({ jobs }) {
   const { job, jobState, ran, tested, reason } = jobRow;
   const beside = h('a', { href: '/jobs?state=over' }, 'All ended jobs');
   return panel({ name: 'Ended jobs', id: 'over', beside },
-    table({ caption: 'Ended jobs that were submitted last', rows: jobs, identity: (row) => row.job, columns: [job, jobState, ...jobRow.ownerColumns(jobs), ran, tested, reason] }));
+    table({ caption: 'Ended jobs, newest first', rows: jobs, identity: (row) => row.job, columns: [job, jobState, ...jobRow.ownerColumns(jobs), ran, tested, reason] }));
 }
 
 function nodesPanel({ nodes, next }) {
@@ -99,7 +99,7 @@ function nodesPanel({ nodes, next }) {
     { name: 'Node', class: 'cell-main', cell: (node) => nodeLink(node.node) },
     { name: 'State', class: 'cell-state', cell: nodeState },
     { name: 'Slots', cell: slots },
-    { name: 'Processors', cell: processors },
+    { name: 'CPUs', cell: processors },
     { name: 'Accelerators', cell: accelerators },
   ];
   const summary = summarise(nodes, nodeCategory);
@@ -107,6 +107,6 @@ function nodesPanel({ nodes, next }) {
     summary.counts && h('p', null, summary.counts),
     nodes.length > 0
       ? table({ caption: 'Nodes, and how busy they are', rows: summary.rows, identity: (node) => node.node, columns })
-      : empty('No nodes yet.', 'Start an agent on one: ', h('code', null, 'convoy-agent --config agent.toml')),
+      : empty('No nodes yet.', 'To add a machine, start an agent on it: ', h('code', null, 'convoy-agent --config agent.toml')),
     next !== null && h('p', { class: 'soft' }, `Only the first ${nodes.length} are counted.`));
 }

@@ -25,14 +25,14 @@ const JOB_COLUMNS = [
   { name: 'Position', class: 'cell-number', cell: ({ scheduling }) => number(scheduling?.position) },
   { name: 'Priority', cell: ({ scheduling }) => scheduling?.priority ?? UNKNOWN },
   { name: 'Workers', class: 'cell-number', cell: range },
-  { name: 'Expected start', class: 'cell-number', hint: 'Known once the jobs before it have measured rates', cell: expectedStart },
+  { name: 'Expected start', class: 'cell-number', hint: 'Estimated once the speed of the jobs ahead has been measured', cell: expectedStart },
 ];
 
 /** @type {{name: string, class: string, hint?: string, cell: (user: User) => unknown}[]} */
 const USER_COLUMNS = [
   { name: 'User', class: 'cell-main', cell: ({ user }) => (user === null ? 'Jobs without an owner' : h('span', { class: 'id', title: user }, user)) },
   { name: 'Slots', class: 'cell-number', cell: ({ slots }) => number(slots) },
-  { name: 'Quota', class: 'cell-number', hint: 'Slots that are guaranteed, and lent to others while unused', cell: ({ quota }) => number(quota) },
+  { name: 'Quota', class: 'cell-number', hint: 'Guaranteed slots, which others may borrow while they are unused', cell: ({ quota }) => number(quota) },
   { name: 'Running jobs', class: 'cell-number', cell: ({ running_jobs: jobs }) => number(jobs) },
   { name: 'Queued jobs', class: 'cell-number', cell: ({ queued_jobs: jobs }) => number(jobs) },
   { name: 'Queued slots', class: 'cell-number', cell: ({ queued_slots: slots }) => number(slots) },
@@ -72,7 +72,7 @@ export function queuePage({ signal, refresh }) {
  */
 function users(rows) {
   const identity = (/** @type {User} */ { user }) => user ?? '';
-  return panel({ name: 'Use by user', id: 'usage', beside: null }, table({ caption: 'What each user holds and waits for', rows, identity, columns: USER_COLUMNS }));
+  return panel({ name: 'Usage by user', id: 'usage', beside: null }, table({ caption: 'Slots in use and queued, by user', rows, identity, columns: USER_COLUMNS }));
 }
 
 /**
@@ -86,7 +86,7 @@ function jobs({ jobs: all, next }) {
   const beside = next === null ? null : `The ${PAGE} oldest; convoy ps lists all`;
   const identity = (/** @type {Job} */ { job }) => job;
   return panel({ name: 'Waiting jobs', id: 'waiting', beside },
-    rows.length === 0 ? empty('No job waits.') : table({ caption: 'Waiting jobs, in the order of the queue', rows, identity, columns }));
+    rows.length === 0 ? empty('No jobs are waiting.') : table({ caption: 'Waiting jobs, in queue order', rows, identity, columns }));
 }
 
 /**

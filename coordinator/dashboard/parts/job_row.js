@@ -41,7 +41,7 @@ export const workers = { name: 'Workers', class: 'cell-number', cell: (row) => (
 
 /** @param {{speed_after_loss: number}} capacity */
 function afterLoss({ speed_after_loss: share }) {
-  return h('small', { class: 'metric soft' }, `${percent(share, 0)} speed if one fails`);
+  return h('small', { class: 'metric soft' }, `${percent(share, 0)} capacity if one is lost`);
 }
 
 export const speed = { name: 'Images/s', class: 'cell-number', cell: (row) => number(shownState(row) === 'training' ? row.images_per_second : null) };
@@ -49,7 +49,7 @@ export const lossNow = { name: 'Loss', class: 'cell-number', cell: (row) => loss
 export const tested = {
   name: 'Test',
   class: 'cell-number',
-  hint: 'The newest evaluation on the test split; the metric that ranks it comes first',
+  hint: 'Latest evaluation on the test split, primary metric first',
   cell: ({ evaluation }) => evaluation?.results.length ? evaluation.results.slice(0, 2).map(({ name, test }) => h('span', { key: name, class: 'metric' }, h('span', { class: 'soft', title: name }, name), ' ', h('span', { class: 'whole' }, metric(name, test)))) : UNKNOWN,
 };
 

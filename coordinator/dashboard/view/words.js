@@ -23,14 +23,14 @@ export function loss(value) {
   return value.toFixed(value < 0.1 ? 4 : value < 10 ? 3 : 1);
 }
 
-/** A share from 0 to 1: 92.7 %. */
+/** A share from 0 to 1: 92.7%. */
 export function percent(share, decimals = 1) {
-  return isKnown(share) ? `${(100 * share).toFixed(decimals)} %` : UNKNOWN;
+  return isKnown(share) ? `${(100 * share).toFixed(decimals)}%` : UNKNOWN;
 }
 
-/** A share beside an axis: 90 %, 90.25 %. */
+/** A share beside an axis: 90%, 90.25%. */
 export function percentTick(share) {
-  return `${Number((100 * share).toFixed(2))} %`;
+  return `${Number((100 * share).toFixed(2))}%`;
 }
 
 /**
@@ -55,7 +55,7 @@ export function metric(name, value, isTick = false) {
 export function axisLabels(ticks, words) {
   const areDistinct = (labels) => new Set(labels).size === labels.length;
   let labels = ticks.map((value) => words(value));
-  const [factor, unit] = labels.some((label) => label.endsWith(' %')) ? [100, ' %'] : [1, ''];
+  const [factor, unit] = labels.some((label) => label.endsWith('%')) ? [100, '%'] : [1, ''];
   for (let digits = 3; digits <= 15 && !areDistinct(labels); digits += 1) {
     labels = ticks.map((value) => `${Number((factor * value).toPrecision(digits))}${unit}`);
   }

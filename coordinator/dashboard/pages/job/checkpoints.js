@@ -28,7 +28,7 @@ export function checkpointsPanel({ checkpoints, best_not_kept: note, unsaved }) 
  */
 function costOfLoss({ saved_step: saved, needs_upload: needsUpload, steps, seconds }) {
   const start = `Losing all ${needsUpload ? 'machines' : 'workers'} now would cost`;
-  if (steps === 0) return `${start} no step.`;
+  if (steps === 0) return `${start} no steps.`;
   const time = seconds === null ? '' : ` (${duration(1_000 * seconds)})`;
   return `${start} ${count(steps, 'step')}${time}, back to step ${number(saved)}.`;
 }

@@ -81,7 +81,7 @@ export function makeCurves(refresh) {
         metrics.map(({ name, splits }) => chart({ ...titled(TITLES.get(name) ?? name), series: splits, words: (value, isTick) => metric(name, value, isTick) })),
         rate[0].points.length > 0 && chart({ ...titled('Learning rate'), fromZero: true, series: rate, words: learningRate }),
         chart({ ...common, name: 'Throughput', yTitle: 'Images/s', fromZero: true, series: speed, words: (value, isTick) => (isTick ? short(value) : number(value)) })),
-      marks.length > 0 && h('p', { class: 'soft' }, 'Dotted lines: a new generation takes over.')];
+      marks.length > 0 && h('p', { class: 'soft' }, 'Dotted lines mark new generations, such as after a worker joined or left.')];
     },
   };
 }

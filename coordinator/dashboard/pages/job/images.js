@@ -102,7 +102,7 @@ export function makeImages({ path, signal, changed }) {
         h('div', { class: 'images' }, images.map((image) => figure(path, image))),
         hidden.length > 0 && h('p', { class: 'soft' },
           `${count(hidden.length, 'more name')} not shown; `,
-          h('code', null, 'convoy fetch --files'), ' gets all images.'));
+          h('code', null, 'convoy fetch --files'), ' downloads all images.'));
     },
   };
 }

@@ -27,7 +27,7 @@ export function contributions({ generations, reached_step: reached }) {
 
 export function ledgerPanel(history, job) {
   if (!history) return panel({ name: 'Generations', id: 'generations' }, loading());
-  if (history.generations.length === 0) return panel({ name: 'Generations', id: 'generations' }, empty('The first one begins as soon as all workers are ready.'));
+  if (history.generations.length === 0) return panel({ name: 'Generations', id: 'generations' }, empty('The first generation begins as soon as all workers are ready.'));
   const all = contributions(history);
   const columns = [
     { name: 'Generation', class: 'cell-main is-number', cell: ({ number: own }) => number(own) },
@@ -65,5 +65,5 @@ function epochs({ epochs: complete, forgotten_epochs: forgotten, train_samples: 
   const words = wrong
     ? `Epoch ${wrong.epoch + 1} has ${number(wrong.samples)} of ${count(planned(wrong), countsDraws ? 'planned draw' : 'sample')}.`
     : `${count(amount, 'complete epoch')}, each with all ${all}.`;
-  return h('p', { class: 'soft' }, swatch(wrong ? 'recovery' : 'steps'), words, ' ', audit, ' proves that each counted exactly once.');
+  return h('p', { class: 'soft' }, swatch(wrong ? 'recovery' : 'steps'), words, ' ', audit, ' verifies that each sample was counted exactly once.');
 }

@@ -97,7 +97,7 @@ function lifeOf({ workers }, wanted) {
 }
 
 function status({ is_complete: isComplete, length }) {
-  return `${bytes(length)}, ${isComplete ? 'worker has ended' : 'following'}`;
+  return `${bytes(length)}, ${isComplete ? 'worker has exited' : 'following'}`;
 }
 
 /** Stays at the end while somebody is there, and leaves alone who reads further up. */
@@ -120,5 +120,5 @@ function makeText(first) {
 function matching(parts, words) {
   const lines = parts.map(({ text }) => text).join('').split('\n');
   const found = lines.filter((line) => line.toLowerCase().includes(words.toLowerCase()));
-  return [{ offset: 'found', text: found.length > 0 ? found.join('\n') : 'No line matches.' }];
+  return [{ offset: 'found', text: found.length > 0 ? found.join('\n') : 'No matching lines.' }];
 }

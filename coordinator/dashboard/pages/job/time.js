@@ -15,7 +15,7 @@ import { timeline } from './timeline.js';
 const MOST = 12;
 
 export function goodputPanel({ goodput }) {
-  if (!goodput) return panel({ name: 'Goodput', id: 'goodput' }, empty('Measured from the first step on.'));
+  if (!goodput) return panel({ name: 'Goodput', id: 'goodput' }, empty('Available after the first step.'));
   const whole = Math.max(goodput.wall_seconds, 1e-9);
   const parts = timeParts(goodput);
   const words = parts.map(({ name, amount }) => `${name} ${duration(1_000 * amount)}`).join(', ');
@@ -45,7 +45,7 @@ export function timeParts(goodput) {
 export function recoveryPanel(job, { events, refused }, wentOn) {
   if (!events) return panel({ name: 'Recoveries', id: 'recoveries' }, refused ? problem(refused) : loading());
   const all = outages(events).filter(({ causes, endedMs }) => endedMs !== null || (!isOver(job) && !wentOn(causes.at(-1))));
-  if (all.length === 0) return panel({ name: 'Recoveries', id: 'recoveries' }, empty('No interruption on record.'));
+  if (all.length === 0) return panel({ name: 'Recoveries', id: 'recoveries' }, empty('No interruptions on record.'));
   const shown = all.slice(-MOST).toReversed();
   const length = ({ beganMs, endedMs }) => (endedMs ?? now()) - beganMs;
   const longest = Math.max(...shown.map(length));
@@ -70,7 +70,7 @@ function outageRow({ beganMs, causes, parts, generation, endedMs }, lengthMs, lo
   const words = drawn.map(({ name, amount }) => `${name} ${duration(amount)}`).join(', ');
   return h('li', { key: causes[0].number },
     h('div', { class: 'outage-head' }, time(beganMs), h('b', null, duration(lengthMs)),
-      h('span', { class: 'soft' }, endedMs === null ? 'so far' : `until generation ${generation} trained`)),
+      h('span', { class: 'soft' }, endedMs === null ? 'so far' : `until generation ${generation} started training`)),
     h('ul', { class: 'causes' }, causes.slice(0, MAX_LISTED).map(({ number, text }) => h('li', { key: number }, text)),
       causes.length > MAX_LISTED && h('li', null, `and ${causes.length - MAX_LISTED} more`)),
     stack(drawn, longestMs, words),

@@ -34,8 +34,8 @@ export function workersPanel({ workers, straggler }, { showLog, showsAll, toggle
     ...(isTimed ? timeColumns(total, longest) : []),
     { name: 'Log', class: 'cell-action', cell: (worker) => worker.log && logButton(worker, showLog) },
   ];
-  return panel({ name: 'Workers', id: 'workers', beside: isTimed && 'average of the last steps, in ms' },
-    straggler && h('p', { class: 'notice' }, `Worker ${straggler.worker} on node ${straggler.node} is a straggler: it needs ${number(straggler.times_slower, 1)} times as long for a data shard as the others, which wait for it.`),
+  return panel({ name: 'Workers', id: 'workers', beside: isTimed && 'average over recent steps, in ms' },
+    straggler && h('p', { class: 'notice' }, `Worker ${straggler.worker} on node ${straggler.node} is a straggler: it takes ${number(straggler.times_slower, 1)} times as long per data shard as the other workers, which have to wait for it.`),
     counts && h('p', null, `${counts} `, h('button', { type: 'button', class: 'button is-small', on: { click: toggle } }, showsAll ? 'Show a summary' : `Show all ${number(workers.length)}`)),
     table({ caption: 'Workers, and where the time of their steps goes', rows: showsAll ? members : rows, identity: (worker) => worker.worker, rowClass: ({ gone }) => (gone ? 'is-gone' : null), columns }),
     isTimed && h('p', { class: 'soft part-names', 'aria-hidden': 'true' }, PARTS.map((part) => h('span', { key: part }, swatch(part), part))));
@@ -66,7 +66,7 @@ function name({ worker, rank, gone, lost, slow, released }, straggler) {
 function timeColumns(total, longest) {
   return [
     { name: 'Data shards', class: 'cell-number', cell: ({ shards }) => ranges(shards) || UNKNOWN },
-    { name: 'ms/shard', class: 'cell-number', hint: 'Compute time for each data shard, without waiting for other workers', cell: ({ shard_ms: ms }) => number(ms, 1) },
+    { name: 'ms/shard', class: 'cell-number', hint: 'Compute time per data shard, excluding time spent waiting for other workers', cell: ({ shard_ms: ms }) => number(ms, 1) },
     { name: 'Step', class: 'cell-stack', cell: (worker) => stepBar(worker, total(worker), longest) },
     ...PARTS.map(partColumn),
   ];

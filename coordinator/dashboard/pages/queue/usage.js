@@ -46,7 +46,7 @@ export function watchUsage(signal, refresh) {
     if (history.users.length === 0) return [];
     const jobs = history.jobs.slice(0, LISTED_JOBS);
     return [
-      usagePanel('user-history', `Use in the last ${DAYS} days`, history.users, COLUMNS),
+      usagePanel('user-history', `Usage in the last ${DAYS} days`, history.users, COLUMNS),
       usagePanel('job-history', `Largest jobs of the last ${DAYS} days`, jobs, [JOB, ...COLUMNS]),
     ];
   };
