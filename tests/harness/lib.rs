@@ -69,7 +69,7 @@ impl TestBench {
         path
     }
 
-    /// Starts `convoy run` on `spec`.
+    /// Starts `convoy run --verbose` on `spec`.
     #[must_use]
     pub fn run(&self, spec: &Path, workers: u32, extra_args: &[&str]) -> Run {
         self.run_with(convoy(), spec, workers, extra_args)
@@ -88,7 +88,7 @@ impl TestBench {
         command
             .arg("run")
             .arg(spec)
-            .args(["--plain", "--workers"])
+            .args(["--plain", "--verbose", "--workers"])
             .arg(workers.to_string());
         command
             .arg("--work-dir")

@@ -32,7 +32,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Context;
-use convoy_cli::display::Screen;
+use convoy_cli::display::{OutputStyle, Screen};
 use convoy_cli::failure::UsageError;
 use convoy_cli::summary::RunSummary;
 use convoy_cli::{Interrupts, block_on, result_file, summary};
@@ -61,10 +61,7 @@ pub fn run(
     read_spec: impl FnOnce() -> anyhow::Result<SpecFile>,
     shard_warning: ShardWarning,
 ) -> anyhow::Result<ExitCode> {
-    let reporter = Reporter {
-        summary_file: options.summary.as_deref(),
-        started: Instant::now(),
-    };
+    let reporter = Reporter::new(options);
     let flags = LaunchFlags {
         rendezvous: &options.rendezvous,
         gpus: options.gpus,
@@ -158,12 +155,13 @@ pub async fn follow_cluster_job(
     jobs: JobsClient,
     job: JobId,
     mut interrupts: Interrupts,
-    plain: bool,
+    style: OutputStyle,
     started: Instant,
     spec: Option<&JobSpec>,
 ) -> anyhow::Result<ExitCode> {
     let folder = std::env::current_dir().context("the working directory no longer exists")?;
-    let mut screen = Screen::new(plain, folder.clone(), started);
+    let mut screen = Screen::new(style.plain, folder.clone(), started);
+    screen.set_verbose(style.verbose);
     let warnings = spec.and_then(|spec| ScriptWarnings::for_job(&jobs, &job, spec, &screen));
     let host = WorkerHost::Cluster;
     let follower = JobFollower::watch(
@@ -184,6 +182,7 @@ pub async fn follow_cluster_job(
     screen.close();
     let reporter = Reporter {
         summary_file: None,
+        is_verbose: style.verbose,
         started,
     };
     reporter.result(job, &result, &folder)

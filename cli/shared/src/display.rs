@@ -13,6 +13,6 @@ mod throttle;
 mod transfer;
 
 pub use progress::step_results;
-pub use screen::{LinePrinter, Screen};
+pub use screen::{LinePrinter, OutputStyle, Screen};
 pub use summary_table::{plain_table, summary_rows, table};
 pub use transfer::TransferBar;

@@ -3,6 +3,7 @@
 
 use clap::Args;
 use convoy_cli::arguments::{ClusterFlags, job_id};
+use convoy_cli::display::OutputStyle;
 use convoy_common::ids::{InvalidId, JobId, NodeId, UserName};
 use convoy_common::limits::MAX_TAIL_LINES;
 use convoy_common::scheduling::{Priority, WorkerRange};
@@ -42,8 +43,20 @@ pub(crate) struct SubmitArguments {
     /// Print plain lines instead of a live display.
     #[arg(long, requires = "wait")]
     pub(crate) plain: bool,
+    /// Also print process ids, log paths, and the details of each change of workers.
+    #[arg(long, requires = "wait")]
+    pub(crate) verbose: bool,
     #[command(flatten)]
     pub(crate) coordinators: ClusterFlags,
+}
+
+impl SubmitArguments {
+    pub(crate) fn output_style(&self) -> OutputStyle {
+        OutputStyle {
+            plain: self.plain,
+            verbose: self.verbose,
+        }
+    }
 }
 
 #[derive(Debug, Args)]

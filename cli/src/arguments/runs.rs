@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser};
 use convoy_cli::arguments::job_id;
+use convoy_cli::display::OutputStyle;
 use convoy_cli::settings::{Setting, SparesFlag};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::WorkerRange;
@@ -81,6 +82,18 @@ pub(crate) struct ForkArguments {
     /// Print plain lines instead of a live display.
     #[arg(long)]
     pub(crate) plain: bool,
+    /// Also print process ids, log paths, and the details of each change of workers.
+    #[arg(long)]
+    pub(crate) verbose: bool,
     #[command(flatten)]
     pub(crate) locator: JobLocator,
+}
+
+impl ForkArguments {
+    pub(crate) fn output_style(&self) -> OutputStyle {
+        OutputStyle {
+            plain: self.plain,
+            verbose: self.verbose,
+        }
+    }
 }

@@ -95,14 +95,13 @@ pub(super) fn cluster(prepared: &PreparedRun<'_>, node: &AllocationNode) -> Vec<
         )
     };
     if node.is_local() {
-        let (pid, log) = (
-            node.agent.pid(),
-            relative_to(&setup.folder, node.agent.log()),
-        );
-        return vec![
-            dashboard(""),
-            format!("agent started: pid {pid}, log {log}"),
-        ];
+        let mut lines = vec![dashboard("")];
+        if prepared.options.verbose {
+            let pid = node.agent.pid();
+            let log = relative_to(&setup.folder, node.agent.log());
+            lines.push(format!("agent started: pid {pid}, log {log}"));
+        }
+        return lines;
     }
     let unit = node.launch.slurm.as_ref().map_or("node", |_| "task");
     let slot = if node.launch.gpus { "GPU" } else { "slot" };

@@ -257,6 +257,7 @@ impl<'a> JobFollower<'a> {
     /// job are cancelled instead: a local one that has not trained yet, and one on a standing
     /// cluster.
     async fn request_stop(&mut self, interrupt: Interrupt) {
+        self.screen.set_stopping();
         let reason = interrupt.reason();
         let owns_agent = self.host.agent().is_some();
         let (outcome, action) = if self.host.is_resumable(&self.view) {

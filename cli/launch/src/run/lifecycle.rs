@@ -187,6 +187,7 @@ async fn follow(
     }
     let jobs = node.jobs();
     let warnings = ScriptWarnings::for_job(&jobs, job, &prepared.setup.spec, screen);
+    screen.set_verbose(prepared.options.verbose);
     screen.set_resumed(prepared.is_resume);
     let host = WorkerHost::Node(node);
     let follower = JobFollower::watch(jobs, job.clone(), host, interrupts, screen).await?;

@@ -67,6 +67,9 @@ pub struct RunOptions {
     /// Print plain lines instead of a live display.
     #[arg(long)]
     pub plain: bool,
+    /// Also print process ids, log paths, and the details of each change of workers.
+    #[arg(long)]
+    pub verbose: bool,
     /// Whether the command names a job in a bucket instead of a spec.
     #[arg(skip)]
     pub names_stored_job: bool,

@@ -15,16 +15,27 @@ use convoy_common::ids::JobId;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
+use super::options::RunOptions;
 use super::run_result::RunResult;
 
 #[derive(Clone, Copy)]
 pub(super) struct Reporter<'a> {
     pub(super) summary_file: Option<&'a Path>,
+    pub(super) is_verbose: bool,
     /// The command's start time.
     pub(super) started: Instant,
 }
 
-impl Reporter<'_> {
+impl<'a> Reporter<'a> {
+    /// A reporter for a run that starts now.
+    pub(super) fn new(options: &'a RunOptions) -> Self {
+        Self {
+            summary_file: options.summary.as_deref(),
+            is_verbose: options.verbose,
+            started: Instant::now(),
+        }
+    }
+
     pub(super) fn with_summary_file_if(mut self, writes_file: bool) -> Self {
         self.summary_file = self.summary_file.filter(|_| writes_file);
         self
@@ -39,7 +50,7 @@ impl Reporter<'_> {
     ) -> anyhow::Result<ExitCode> {
         let summary = self.summary(job, result);
         let written = self.write(&summary);
-        let mut rows = summary_rows(&summary, folder);
+        let mut rows = self.rows(&summary, folder);
         rows.extend(early_stop::reason(&result.view).map(|reason| ("note", reason)));
         print_line(table(&rows));
         let warnings = not_finite::final_warnings(&result.view);
@@ -61,7 +72,7 @@ impl Reporter<'_> {
         let folder = current_dir().context("the working directory no longer exists")?;
         let job = finished.job.as_ref().map_or("the job", JobId::as_str);
         eprint_line(format_args!("{job} has already finished: nothing to do"));
-        print_line(table(&summary_rows(finished, &folder)));
+        print_line(table(&self.rows(finished, &folder)));
         self.write(finished).map(|()| ExitCode::SUCCESS)
     }
 
@@ -84,6 +95,15 @@ impl Reporter<'_> {
             audit: result.audit.clone(),
             ..summary::summarise(Some(job), result.outcome, message, &result.view, elapsed)
         }
+    }
+
+    /// The rows of the final table. It lists the logs only after a failure or in verbose output.
+    fn rows(self, summary: &RunSummary, folder: &Path) -> Vec<(&'static str, String)> {
+        let mut rows = summary_rows(summary, folder);
+        if !self.is_verbose && summary.outcome != Outcome::Failed {
+            rows.retain(|(name, _)| *name != "logs");
+        }
+        rows
     }
 
     fn write(self, summary: &RunSummary) -> anyhow::Result<()> {

@@ -1,5 +1,6 @@
 //! Compares successive views (status snapshots) of a job, and produces a line of text for each new
-//! event, such as a worker start, an evaluation or a checkpoint.
+//! event, such as a worker start, an evaluation or a checkpoint. Generations, pids and paths appear
+//! only in verbose output, or for a worker that was lost.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ use crate::formatting::{MAX_LISTED, count, id_ranges, one_line, printable, relat
 pub(crate) struct EventLines {
     /// Paths inside this folder are shown relative to it.
     folder: PathBuf,
+    pub(crate) is_verbose: bool,
     has_seen_view: bool,
     /// The first view of a run that was killed may still say that it trains.
     pub(crate) is_resumed: bool,
@@ -147,18 +149,30 @@ impl EventLines {
             .filter(|worker| WorkerStage::parse(&worker.state) == Some(WorkerStage::Training));
         let members = members.count() as u64;
         if members == 0 {
-            return Some(one_line(&view.reason));
+            let follows_loss = !self.ended.is_empty();
+            return (self.is_verbose || follows_loss).then(|| one_line(&view.reason));
         }
         let workers = count(members, "worker");
-        let line = format!("training: generation {} with {workers}", view.generation);
+        let line = if self.is_verbose {
+            format!("training: generation {} with {workers}", view.generation)
+        } else {
+            format!("training with {workers}")
+        };
+        let is_notable = |capacity: &v1::Capacity| {
+            self.is_verbose || capacity.speed < 1.0 || capacity.spares_wanted > 0
+        };
         // What the loss of a job's only worker costs is obvious.
-        Some(match view.capacity.filter(|_| view.workers.len() > 1) {
+        let capacity = view.capacity.filter(|_| view.workers.len() > 1);
+        Some(match capacity.filter(is_notable) {
             Some(capacity) => format!("{line}; {}", Capacity::from(capacity)),
             None => line,
         })
     }
 
     fn starts(&mut self, view: &v1::JobView) -> Vec<String> {
+        if !self.is_verbose {
+            return Vec::new();
+        }
         let is_starting = |worker: &v1::WorkerView| worker.pid == 0 && worker.gone.is_none();
         if is_large(view) && view.workers.iter().any(is_starting) {
             return Vec::new();
@@ -169,15 +183,16 @@ impl EventLines {
     }
 
     fn exits(&mut self, view: &v1::JobView) -> Vec<String> {
-        // Exits at the end of a job are expected, and not reported. Nor are the planned ones of a
-        // large job.
+        // Exits at the end of a job are expected, and not reported. Other planned exits are
+        // reported only in the verbose output of a small job.
+        let shows_planned = self.is_verbose && !is_large(view);
         let running = matches!(view.state(), v1::JobState::Forming | v1::JobState::Training)
             || (view.state() == v1::JobState::Waiting && view.generation > 0);
         let mut new = Vec::from_iter(view.workers.iter().filter(|worker| {
             let has_exited = WorkerStage::parse(&worker.state) == Some(WorkerStage::Exited);
             // A job that continues from a bucket begins with workers that never existed.
             let has_existed = worker.incarnation > 0;
-            running && has_exited && has_existed && (worker.is_lost || !is_large(view))
+            running && has_exited && has_existed && (worker.is_lost || shows_planned)
         }));
         new.retain(|worker| self.ended.insert((worker.worker_id, worker.incarnation)));
         worker_lines(view, &new, "ended", |worker| match &worker.gone {
@@ -220,6 +235,9 @@ impl EventLines {
     }
 
     fn checkpoint_line(&self, checkpoint: &v1::Manifest) -> String {
+        if !self.is_verbose {
+            return format!("saved checkpoint after step {}", checkpoint.step);
+        }
         let path = Path::new(&checkpoint.folder).join(MANIFEST_FILE);
         format!(
             "checkpoint after step {}: {}",

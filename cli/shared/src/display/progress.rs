@@ -51,18 +51,10 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
     let unsaved = unsaved.map_or_else(String::new, |note| format!("  {note}"));
     let line = |progress: &v1::Progress| line(progress) + &unsaved;
     match view.state() {
-        // The reason reads like "generation 3 lost worker 0; waits for ...".
-        v1::JobState::Waiting | v1::JobState::Forming if view.generation > 0 => {
-            Some(format!("waiting: {}", reason()))
-        }
-        // While inputs are being staged, the reason is a complete sentence.
-        v1::JobState::Waiting | v1::JobState::Forming if view.staging.is_some() => Some(reason()),
-        // The reason starts with a verb: "waits for ...", "forms generation ...".
-        v1::JobState::Running | v1::JobState::Waiting | v1::JobState::Forming => {
-            Some(format!("the job {}", reason()))
-        }
-        // The reason reads like "paused after step 600: ...".
-        v1::JobState::Paused => Some(format!("the job is {}", reason())),
+        v1::JobState::Running
+        | v1::JobState::Waiting
+        | v1::JobState::Forming
+        | v1::JobState::Paused => Some(reason()),
         v1::JobState::Training => Some(match (&view.progress, view.capacity) {
             (None, _) => reason(),
             (Some(progress), Some(capacity)) if capacity.speed < 1.0 => {
@@ -76,6 +68,23 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
         | v1::JobState::Failed
         | v1::JobState::Cancelled => None,
     }
+}
+
+/// A short replacement for [`status`] while workers start, which every job waits for. `None` in
+/// other states, and if the job waits for something else.
+pub(crate) fn startup_status(view: &v1::JobView) -> Option<&'static str> {
+    if view.stall.is_some() || waits_for_inputs(view) {
+        return None;
+    }
+    if view.state() == v1::JobState::Forming {
+        return Some("waiting for workers to start");
+    }
+    let is_before_first_step = view.state() == v1::JobState::Training && view.progress.is_none();
+    is_before_first_step.then_some("running the first step")
+}
+
+pub(crate) fn waits_for_inputs(view: &v1::JobView) -> bool {
+    view.staging.is_some() || view.data_wait.iter().any(|wait| wait.reason.is_some())
 }
 
 /// `epoch 2/5  step 600/2345  loss 0.412  accuracy 85.3 %  5,120 images/s  1 min 12 s left`
@@ -194,14 +203,14 @@ mod tests {
 
     #[test]
     fn waiting_job_shows_what_it_waits_for() {
-        let reason = "waits for 2 slots\nmore".to_owned();
+        let reason = "waiting for 2 slots\nmore".to_owned();
         let view = |state: v1::JobState| v1::JobView {
             state: state.into(),
             reason: reason.clone(),
             ..Default::default()
         };
         let waiting = status(&view(v1::JobState::Waiting));
-        assert_eq!(waiting.as_deref(), Some("the job waits for 2 slots"));
+        assert_eq!(waiting.as_deref(), Some("waiting for 2 slots"));
         assert_eq!(status(&view(v1::JobState::Finished)), None);
     }
 

@@ -19,12 +19,25 @@ use crate::summary::completed_epochs;
 /// Smooth enough, and cheap.
 const SPINNER_PERIOD: Duration = Duration::from_millis(120);
 
+/// Workers usually start sooner. After this, the status says in detail what the job waits for.
+const LONG_STARTUP: Duration = Duration::from_secs(20);
+
+/// The flags `--plain` and `--verbose` of a command that follows a job.
+#[derive(Clone, Copy, Debug)]
+pub struct OutputStyle {
+    pub plain: bool,
+    pub verbose: bool,
+}
+
 /// Writes to stderr, so that stdout contains only the summary table.
 pub struct Screen {
     started: Instant,
     events: EventLines,
     progress: ProgressView,
     printer: LinePrinter,
+    /// When the current wait for workers began, as the time since `started`.
+    startup_began: Option<Duration>,
+    is_stopping: bool,
 }
 
 enum ProgressView {
@@ -76,6 +89,8 @@ impl Screen {
             started,
             events: EventLines::new(folder),
             progress,
+            startup_began: None,
+            is_stopping: false,
             printer: LinePrinter {
                 bar,
                 is_silent: Arc::default(),
@@ -86,6 +101,17 @@ impl Screen {
     /// While silent, a plain screen prints nothing but still tracks the job's events.
     pub fn set_silent(&mut self, is_silent: bool) {
         self.printer.is_silent.store(is_silent, Ordering::Relaxed);
+    }
+
+    /// Also prints generations, worker starts, paths and the details of routine waits.
+    pub fn set_verbose(&mut self, is_verbose: bool) {
+        self.events.is_verbose = is_verbose;
+    }
+
+    /// Call when the user stops the job. From then on only verbose output shows the status, which
+    /// would say that the job waits for the workers that are being stopped.
+    pub fn set_stopping(&mut self) {
+        self.is_stopping = true;
     }
 
     /// Call before the first view, if the job's results so far are from an earlier run.
@@ -112,12 +138,12 @@ impl Screen {
         for line in self.events.update(view) {
             self.print_line(&line);
         }
-        let Some(status) = progress::status(view) else {
+        let now = self.started.elapsed();
+        let Some(status) = self.status(view, now) else {
             return;
         };
         let progress = view.progress.clone().unwrap_or_default();
         let count = progress::step_count(&progress);
-        let now = self.started.elapsed();
         match &mut self.progress {
             ProgressView::Live(bar) => draw(bar, count, status),
             ProgressView::Plain(throttle) => {
@@ -129,10 +155,34 @@ impl Screen {
         }
     }
 
-    /// Call periodically. While a job waits for a store no new view comes, and the status line of
-    /// the last one may have been throttled.
+    /// The status line at `now`, the time since the start of the run.
+    fn status(&mut self, view: &v1::JobView, now: Duration) -> Option<String> {
+        if self.events.is_verbose {
+            return progress::status(view);
+        }
+        if self.is_stopping {
+            return None;
+        }
+        let Some(brief) = progress::startup_status(view) else {
+            self.startup_began = None;
+            return progress::status(view);
+        };
+        self.startup_began = self.startup_began.or(Some(now));
+        if self.is_startup_long(now) {
+            return progress::status(view);
+        }
+        Some(brief.to_owned())
+    }
+
+    fn is_startup_long(&self, now: Duration) -> bool {
+        self.startup_began
+            .is_some_and(|began| now >= began + LONG_STARTUP)
+    }
+
+    /// Call periodically. While a job waits for a store or for slow workers no new view comes, and
+    /// the status line of the last one may have been throttled or shortened.
     pub fn repeat_wait(&mut self, view: &v1::JobView) {
-        if view.staging.is_some() || view.data_wait.iter().any(|wait| wait.reason.is_some()) {
+        if progress::waits_for_inputs(view) || self.is_startup_long(self.started.elapsed()) {
             self.show(view);
         }
     }
@@ -181,6 +231,40 @@ mod tests {
         assert!(printer.is_silent());
         screen.set_silent(false);
         assert!(!printer.is_silent());
+    }
+
+    fn status_at(screen: &mut Screen, state: v1::JobState, seconds: u64) -> Option<String> {
+        let view = v1::JobView {
+            state: state.into(),
+            reason: "details".to_owned(),
+            ..Default::default()
+        };
+        screen.status(&view, Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn details_are_shown_for_a_queued_job_and_after_a_long_startup() {
+        let mut screen = Screen::new(true, PathBuf::new(), Instant::now());
+        let brief = "waiting for workers to start";
+        for (state, seconds, expected) in [
+            (v1::JobState::Forming, 0, brief),
+            (v1::JobState::Forming, 19, brief),
+            (v1::JobState::Forming, 20, "details"),
+            (v1::JobState::Waiting, 21, "details"),
+            (v1::JobState::Forming, 22, brief),
+        ] {
+            assert_eq!(status_at(&mut screen, state, seconds).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn only_verbose_output_has_the_status_of_a_stopping_job() {
+        let mut screen = Screen::new(true, PathBuf::new(), Instant::now());
+        screen.set_stopping();
+        assert_eq!(status_at(&mut screen, v1::JobState::Forming, 0), None);
+        screen.set_verbose(true);
+        let status = status_at(&mut screen, v1::JobState::Forming, 0);
+        assert_eq!(status.unwrap(), "details");
     }
 
     #[test]

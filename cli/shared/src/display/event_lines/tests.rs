@@ -20,9 +20,43 @@ fn worker(worker_id: u32, state: &str) -> v1::WorkerView {
     }
 }
 
+fn verbose_events() -> EventLines {
+    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    events.is_verbose = true;
+    events
+}
+
+#[test]
+fn default_output_has_a_pid_and_a_log_only_for_a_lost_worker() {
+    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    let mut job = view(v1::JobState::Training);
+    job.generation = 1;
+    job.workers = (0..3).map(|id| worker(id, "training")).collect();
+    job.checkpoints = vec![v1::Manifest {
+        step: 35,
+        ..Default::default()
+    }];
+    assert_eq!(
+        events.update(&job),
+        ["training with 3 workers", "saved checkpoint after step 35"]
+    );
+
+    job.generation = 2;
+    job.workers[1] = worker(1, "exited");
+    job.workers[2] = worker(2, "exited");
+    job.workers[2].is_lost = true;
+    assert_eq!(
+        events.update(&job),
+        [
+            "worker 2 ended: pid 42, log logs/worker-2.log",
+            "training with 1 worker"
+        ]
+    );
+}
+
 #[test]
 fn each_event_is_reported_once() {
-    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    let mut events = verbose_events();
     let mut training = view(v1::JobState::Training);
     training.generation = 1;
     training.workers = vec![worker(0, "training"), worker(1, "training")];
@@ -74,7 +108,7 @@ fn each_event_is_reported_once() {
 
 #[test]
 fn large_job_gets_one_line_for_its_starts_and_one_for_simultaneous_losses() {
-    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    let mut events = verbose_events();
     let mut job = view(v1::JobState::Training);
     job.workers = (0..256).map(|id| worker(id, "started")).collect();
     job.workers[255].pid = 0;
@@ -107,7 +141,7 @@ fn large_job_gets_one_line_for_its_starts_and_one_for_simultaneous_losses() {
 
 #[test]
 fn warning_is_reported_when_it_appears_and_when_it_is_resolved() {
-    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    let mut events = verbose_events();
     let mut training = view(v1::JobState::Training);
     training.warnings = vec!["the disk is full".to_owned()];
     assert_eq!(events.update(&training), ["warning: the disk is full"]);
@@ -120,7 +154,7 @@ fn warning_is_reported_when_it_appears_and_when_it_is_resolved() {
 
 #[test]
 fn early_exit_is_reported_but_exits_at_the_end_are_not() {
-    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    let mut events = verbose_events();
     let mut training = view(v1::JobState::Training);
     training.workers = vec![worker(0, "training"), worker(1, "exited")];
     assert!(
@@ -142,7 +176,7 @@ fn resumed_job_does_not_report_its_earlier_evaluations_as_new() {
         loss: 0.5,
         ..Default::default()
     };
-    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    let mut events = verbose_events();
     let mut job = view(v1::JobState::Waiting);
     job.evaluations = vec![evaluation(16), evaluation(32)];
     job.checkpoints = vec![v1::Manifest {
@@ -176,7 +210,7 @@ fn killed_run_that_still_seems_to_train_gets_one_line_for_its_evaluations() {
 
 #[test]
 fn job_that_continues_from_a_bucket_reports_no_exit_before_its_first_worker() {
-    let mut events = EventLines::new(PathBuf::from("/jobs/ada"));
+    let mut events = verbose_events();
     let mut forming = view(v1::JobState::Forming);
     forming.workers = vec![v1::WorkerView {
         incarnation: 0,
