@@ -30,7 +30,7 @@ const SMALL_DATASET: SyntheticDataset = SyntheticDataset {
     compression: FileCompression::Gzip,
 };
 
-/// The page shows 88.5 %, and says that other CPUs give slightly different results.
+/// The page shows 88.5%, and says that other CPUs give slightly different results.
 const MIN_ACCURACY_PERCENT: f64 = 86.0;
 
 fn repository() -> &'static Path {
@@ -95,11 +95,11 @@ fn assert_promised_results(clone: &Path, output: &str) {
     assert_eq!(hashes, [hashes[0]; 4], "{output}");
     assert_eq!(hashes[0].len(), 64, "{output}");
 
-    // The kill ended the first generation. Worker 0 started once in each job, and no step was
-    // restored from a checkpoint.
+    // The kill ended the first generation. Worker 0 was not restarted (only the second run is
+    // verbose, and prints starts), and no step was restored from a checkpoint.
     let (_, history) = output.rsplit_once("history").unwrap();
     assert!(history.matches("generation").count() >= 2, "{output}");
-    assert_eq!(output.matches("worker 0 started").count(), 2, "{output}");
+    assert_eq!(output.matches("worker 0 started").count(), 1, "{output}");
     for phrase in ["8 of 8 proven", "none but steps in flight"] {
         assert!(PAGE.contains(phrase), "the page lacks {phrase:?}");
         assert!(output.contains(phrase), "{phrase:?} is not in:\n{output}");
@@ -132,6 +132,7 @@ fn long_tutorial_learns_fashion_mnist_and_exports_onnx() {
     assert_promised_results(&clone, &output);
     assert!(clone.join("../first-job/clothes.onnx").is_file());
     // Only `convoy evaluate` begins a line with this word.
-    let accuracy: f64 = words_after(&output, "\naccuracy")[0].parse().unwrap();
+    let percentage = words_after(&output, "\naccuracy")[0];
+    let accuracy: f64 = percentage.trim_end_matches('%').parse().unwrap();
     assert!(accuracy >= MIN_ACCURACY_PERCENT, "{output}");
 }
