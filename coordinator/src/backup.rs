@@ -37,7 +37,7 @@ pub const MAX_BACKUP_BYTES: u64 = MAX_SNAPSHOT_BYTES + MAX_AUTHORITY_BYTES + FRA
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The magic bytes don't match.
-    #[error("it is no backup: it does not begin with \"CVBACKUP\"")]
+    #[error("it is not a backup: it does not begin with \"CVBACKUP\"")]
     NotABackup,
     /// A newer build wrote the file.
     #[error("it has format {found}, and this build reads up to format {FORMAT}: use a newer build")]
@@ -150,7 +150,7 @@ impl Backup {
         let length = file.metadata()?.len();
         anyhow::ensure!(
             length <= MAX_BACKUP_BYTES,
-            "it is no backup: it has {length} bytes, and none has more than {MAX_BACKUP_BYTES}"
+            "it is not a backup: it has {length} bytes, and the limit is {MAX_BACKUP_BYTES}"
         );
         let mut bytes = Vec::new();
         file.take(MAX_BACKUP_BYTES).read_to_end(&mut bytes)?;

@@ -65,7 +65,7 @@ pub enum StartError {
     #[error(transparent)]
     Replication(#[from] ReplicationError),
     /// The thread or its runtime couldn't be created.
-    #[error("no thread for the coordinator: {0}")]
+    #[error("can't start the coordinator's thread: {0}")]
     Thread(io::Error),
 }
 

@@ -52,7 +52,7 @@ impl Api {
         match caller.manages(self.call_leader(spec_request).await?.owner.as_ref()) {
             true => Ok(()),
             false => Err(Status::permission_denied(format!(
-                "job {job} is not a job of {caller}: ask its owner or an admin"
+                "job {job} does not belong to {caller}: ask its owner or an admin"
             ))),
         }
     }

@@ -119,7 +119,7 @@ async fn not_found(request: Request) -> Response {
     }
     let path = request.uri().path();
     ApiError::not_found(format!(
-        "there is nothing at {path}; /openapi.json lists what there is"
+        "there is nothing at {path}; /openapi.json lists the endpoints"
     ))
     .into_response()
 }

@@ -98,7 +98,8 @@ impl Networks for NetworkStore {
     ) -> Result<Response<Self::ReadStream>, Status> {
         let path = self.path(&request.into_inner().sha256)?;
         let permit = Arc::clone(&self.permits).acquire_owned().await;
-        let permit = permit.map_err(|_| Status::unavailable("this coordinator ends"))?;
+        let permit =
+            permit.map_err(|_| Status::unavailable("this coordinator is shutting down"))?;
         let opened = spawn_blocking(move || {
             mark_used(&path)?;
             File::open(path)
@@ -133,14 +134,14 @@ fn write_file(
     ensure_folder(folder).map_err(|error| error.to_string())?;
     if expected_bytes > MAX_MODEL_BYTES {
         return Err(format!(
-            "it has {expected_bytes} bytes, at most {MAX_MODEL_BYTES} are kept"
+            "it has {expected_bytes} bytes, and the limit is {MAX_MODEL_BYTES}"
         ));
     }
     // The Raft log is on the same disk.
     let free = free_bytes(folder).unwrap_or(u64::MAX);
     if free < expected_bytes + RESERVED_BYTES && !path.exists() {
         return Err(format!(
-            "its disk has {free} free bytes, and {RESERVED_BYTES} of them are for the log of decisions"
+            "its disk has {free} free bytes, and {RESERVED_BYTES} of them are reserved for the journal"
         ));
     }
     let create_outcome = create_with_sha256(path, sha256, |file| {

@@ -28,7 +28,7 @@ pub(crate) enum LeaderError {
     #[error("{peer} opened a newer session, which replaces this one")]
     Replaced { peer: String },
     #[error(
-        "node {node} has an agent already, which answers at {existing_address}: the one at {new_address} is turned away; \
+        "node {node} has an agent already, which answers at {existing_address}: the one at {new_address} was rejected; \
          give each agent a node_id of its own (--name of `convoy join`)"
     )]
     DuplicateAgent {
@@ -40,15 +40,15 @@ pub(crate) enum LeaderError {
     Slow { peer: String, queued: usize },
     #[error("no heartbeat from {peer} for {}", Seconds { ms: *.silent_ms })]
     Silent { peer: String, silent_ms: u64 },
-    #[error("{peer} was evicted while it came back: {reason}")]
+    #[error("{peer} was evicted while reconnecting: {reason}")]
     Evicted { peer: String, reason: String },
     #[error(
-        "this client used this sequence number before, for another command, which had the outcome {outcome:?}: count up"
+        "this client used this sequence number before, for another command, which had the outcome {outcome:?}: use a higher number"
     )]
     SequenceReused { outcome: Outcome },
     #[error("{0}")]
     Invalid(String),
-    #[error("node {node} can't be reached, which has the log of {worker}: {reason}")]
+    #[error("node {node} can't be reached to read the log of {worker}: {reason}")]
     NodeUnreachable {
         node: NodeId,
         worker: WorkerRef,
@@ -83,23 +83,23 @@ pub(crate) enum LeaderError {
     },
     #[error("{0}")]
     CleanupFailed(String),
-    #[error("node {node} was not disturbed: {reason}")]
+    #[error("no fault was injected on node {node}: {reason}")]
     FaultNotInjected { node: NodeId, reason: String },
-    #[error("node {node} was not told to disturb anything: {reason}")]
+    #[error("the fault was not sent to node {node}: {reason}")]
     FaultNotSent { node: NodeId, reason: String },
-    #[error("nobody knows whether node {node} was disturbed: {reason}")]
+    #[error("the fault may or may not have been injected on node {node}: {reason}")]
     FaultOutcomeUnknown { node: NodeId, reason: String },
     #[error("{}", not_leader_message(leader.as_ref()))]
     NotLeader { leader: Option<CoordinatorAddress> },
-    #[error("{}; what was asked for may be done all the same", not_leader_message(leader.as_ref()))]
+    #[error("{}; the request may still take effect", not_leader_message(leader.as_ref()))]
     OutcomeUnknown { leader: Option<CoordinatorAddress> },
     #[error("{0}; try again")]
     RetryLater(String),
-    #[error("nothing is written down at the moment: {reason}")]
+    #[error("changes can't be committed right now: {reason}")]
     DiskFull { reason: String },
-    #[error("the coordinators stay as they are: {0}")]
+    #[error("the coordinators were not changed: {0}")]
     MembershipChange(String),
-    #[error("the coordinator shuts down")]
+    #[error("the coordinator is shutting down")]
     ShuttingDown,
 }
 
@@ -141,7 +141,7 @@ pub(super) fn find_job<'a>(cluster: &'a Cluster, id: &JobId) -> Result<&'a Job, 
 
 fn not_leader_message(leader: Option<&CoordinatorAddress>) -> String {
     match leader {
-        Some(leader) => format!("this coordinator does not lead, {leader} does"),
-        None => "this coordinator does not lead, and who does is not known yet".to_owned(),
+        Some(leader) => format!("this coordinator is not the leader; {leader} is"),
+        None => "this coordinator is not the leader, and no leader is known yet".to_owned(),
     }
 }

@@ -204,12 +204,12 @@ impl Sessions {
     pub(super) fn shutdown(self) {
         if self.stops_agents {
             for agent in self.agents.values() {
-                let reason = "the coordinator shuts down".to_owned();
+                let reason = "the coordinator is shutting down".to_owned();
                 let _ = agent.outbound.send(AgentDirective::Shutdown { reason });
             }
         }
         let (agents, workers) = (self.agents.len(), self.workers.len());
-        tracing::info!(agents, workers, "coordinator shuts down");
+        tracing::info!(agents, workers, "coordinator is shutting down");
     }
 
     /// Returns the agents that may need a directive. `in_use` lists the nodes that currently have

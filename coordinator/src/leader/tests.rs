@@ -132,7 +132,7 @@ fn agent_that_reconnects_before_node_lost_commits_must_register_again() {
     fixture.advance_ms(100, &[0, 1]);
     let error = fixture.agent_close_error().unwrap().to_string();
     assert!(
-        error.contains("evicted while it came back: no heartbeat"),
+        error.contains("evicted while reconnecting: no heartbeat"),
         "{error}"
     );
     fixture.attach_agent("n1", 2);
@@ -168,7 +168,7 @@ fn load_timeout_error_names_the_worker() {
     assert!(fixture.take_directives(0).is_empty(), "nobody stops for it");
     assert_eq!(
         fixture.reason(),
-        "waits for worker 1 to load data and model"
+        "waiting for worker 1 to load the data and model"
     );
     fixture.advance_ms(120_000, &[0, 1]);
     fixture.assert_failed_with(&["worker 1 on node n1 did not attach and load the job"]);
@@ -182,7 +182,7 @@ fn stop_timeout_error_names_the_worker() {
     fixture.advance_ms(119_000, &[0, 1]);
     assert_eq!(fixture.phase(), JobPhase::Forming);
     fixture.advance_ms(2_000, &[0, 1]);
-    fixture.assert_failed_with(&["worker 1", "stop and tell its position"]);
+    fixture.assert_failed_with(&["worker 1", "stop and report the current step"]);
 }
 
 #[test]

@@ -98,7 +98,7 @@ fn newest_state(folders: &[PathBuf], job_number: u64) -> anyhow::Result<Option<C
     let is_locked_minority = locked.len() < logs.len();
     if !is_locked_minority && let Some(folder) = locked.first() {
         bail!(
-            "{} is locked, so another run trains this job: wait for its end, or stop it. After a crash, a file server may keep the lock for some minutes",
+            "{} is locked, so another run is training this job: wait for it to finish, or stop it. After a crash, a file server may keep the lock for some minutes",
             folder.display()
         );
     }

@@ -331,5 +331,5 @@ fn malformed(message: &str) -> Status {
 }
 
 fn shutting_down() -> Status {
-    Status::unavailable("this coordinator shuts down")
+    Status::unavailable("this coordinator is shutting down")
 }

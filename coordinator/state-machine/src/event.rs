@@ -8,6 +8,7 @@
 
 pub(crate) mod facts;
 mod message;
+mod stored_message;
 mod subject;
 
 use convoy_common::accounts::{HostRole, Role};
@@ -24,7 +25,7 @@ use crate::node::WithheldSlots;
 use crate::shared_map::SharedMap;
 use crate::text::truncate_text;
 use crate::version::ClusterVersion;
-use crate::worker_set::{format_all_workers, format_workers};
+use crate::worker_set::format_workers;
 
 pub use subject::EventSubject;
 
@@ -58,7 +59,7 @@ impl Event {
     ) -> Self {
         let kind = EventKind::from(&fact);
         if version < ClusterVersion::STRUCTURED_EVENTS {
-            let text = message::describe(&fact, &subject, format_all_workers);
+            let text = stored_message::describe(&fact, &subject);
             return Self::from_text(unix_ms, kind, text, subject);
         }
         Self {

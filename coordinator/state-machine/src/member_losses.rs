@@ -139,9 +139,7 @@ impl MemberLosses {
         let (times, last) = (self.count, &self.last);
         (times >= MAX_MEMBER_LOSSES).then(|| {
             format!(
-                "workers were lost {times} times without new progress after step {}; the last was {last}; stop what ends them \
-                 (a scheduler, or a daemon that guards memory), then resume job {job}; on nodes that don't live longer, submit it \
-                 with a checkpoints.every_steps that workers reach",
+                "workers were lost {times} times without new progress after step {}; the last was {last}; stop whatever is killing them (such as a scheduler or an out-of-memory daemon), then resume job {job}; if the nodes are short-lived, submit it with a lower checkpoints.every_steps",
                 self.furthest
             )
         })
@@ -165,11 +163,11 @@ fn memory_hint(job: &Job, limit: MemoryLimit) -> String {
     };
     if job.runs_script() {
         return format!(
-            "{remedy}, then {next_step}; or start it anew with a higher training.data_shards, or a lower training.global_batch or training.data_threads"
+            "{remedy}, then {next_step}; or start a new job with a higher training.data_shards, or a lower training.global_batch or training.data_threads"
         );
     }
     format!(
-        "{remedy}, then {next_step}; or start it anew with training.recompute = true, a higher training.data_shards or a lower training.global_batch: `convoy validate --device-memory GB` says which keys make it fit"
+        "{remedy}, then {next_step}; or start a new job with training.recompute = true, a higher training.data_shards or a lower training.global_batch: `convoy validate --device-memory GB` says which keys make it fit"
     )
 }
 

@@ -38,7 +38,7 @@ pub enum Rejection {
         worker: WorkerId,
         workers: usize,
     },
-    #[error("job {job} is not a job of user {user}: ask its owner or an admin")]
+    #[error("job {job} does not belong to user {user}: ask its owner or an admin")]
     NotOwner { job: JobId, user: UserName },
     #[error(transparent)]
     Account(AccountError),
@@ -54,7 +54,7 @@ pub enum Rejection {
     Range(InvalidRange),
     #[error("the job requires {labels} labels, and a node has at most {MAX_LABELS}")]
     TooManyRequirements { labels: usize },
-    #[error("job {job} has changed since it was to be resized: its size is {size}")]
+    #[error("job {job} changed before it could be resized: its size is {size}")]
     StaleResize { job: JobId, size: u32 },
     #[error("command {given} of client {client_id} is older than its last one, {newest}")]
     StaleSequence {
@@ -64,9 +64,9 @@ pub enum Rejection {
     },
     #[error("{open} jobs are open, which is the limit: wait for one to end or cancel one")]
     TooManyOpenJobs { open: usize },
-    #[error("job {job} is over: it is {phase}")]
+    #[error("job {job} has already ended ({phase})")]
     JobOver { job: JobId, phase: PhaseName },
-    #[error("job {job} is {phase}: wait for its end, or end it with `convoy cancel {job}`")]
+    #[error("job {job} is {phase}: wait for it to end, or cancel it with `convoy cancel {job}`")]
     JobNotOver { job: JobId, phase: PhaseName },
     #[error("job {job} was removed: submit its spec again to train it from the start")]
     JobRemoved { job: JobId },
@@ -84,7 +84,7 @@ pub enum Rejection {
     },
 
     #[error(
-        "job {job} has {workers}: pause or cancel it first, then it can begin again from its first step", workers = count_workers(*workers)
+        "job {job} has {workers}: pause or cancel it before restarting it from step 0", workers = count_workers(*workers)
     )]
     JobHasWorkers { job: JobId, workers: usize },
 
@@ -156,9 +156,7 @@ pub enum Rejection {
     #[error("worker {worker} of job {job} is not gone: it can't be replaced")]
     #[serde(rename = "WorkerLives")]
     WorkerIsLive { job: JobId, worker: WorkerId },
-    #[error(
-        "the agent of node {node} is heard, and a node is removed when its machine is gone: drain it, and stop its agent first"
-    )]
+    #[error("the agent of node {node} is still connected: drain the node and stop its agent first")]
     #[serde(rename = "NodeIsHeard")]
     NodeIsAlive { node: NodeId },
     #[error(
@@ -174,7 +172,7 @@ pub enum Rejection {
     },
     #[error("node {node} is lost: {reason}")]
     NodeIsLost { node: NodeId, reason: String },
-    #[error("node {node} drains: {reason}")]
+    #[error("node {node} is draining: {reason}")]
     NodeDrains { node: NodeId, reason: String },
 
     #[error("job {job} avoids node {node}: {reason}")]

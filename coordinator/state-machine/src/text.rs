@@ -43,7 +43,7 @@ pub fn describe_slow_worker(worker: WorkerId, node: &str, slowness: Slowness) ->
     };
     format!(
         "worker {worker} on node {node} is slow: it takes {ratio:.1} times as long for a data shard as the others \
-         ({own_ms:.1} ms against {median_ms:.1} ms){outcome}"
+         ({own_ms:.1} ms vs. {median_ms:.1} ms){outcome}"
     )
 }
 

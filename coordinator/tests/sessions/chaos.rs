@@ -57,7 +57,7 @@ async fn node_fault_is_forwarded_to_the_agent_which_may_reject_it() {
     );
     let error = result.unwrap_err();
     assert!(matches!(error, ClientError::Rejected { .. }), "{error}");
-    let expected = "node n1 was not disturbed: it is not allowed";
+    let expected = "no fault was injected on node n1: it is not allowed";
     assert!(error.to_string().ends_with(expected), "{error}");
     coordinator.shutdown().await;
 }

@@ -112,7 +112,7 @@ async fn member_manages_only_their_own_jobs_and_sets_no_loader_variable() {
             .cancel(&job, "mine")
             .await
             .unwrap_err(),
-        "not a job of user two",
+        "does not belong to user two",
     );
     assert_eq!(
         cluster

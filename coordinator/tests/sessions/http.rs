@@ -26,7 +26,7 @@ async fn job_lifecycle_is_visible_as_json() {
     let jobs = get(server, "/v1/jobs?state=open").await.json();
     assert_eq!(jobs["jobs"][0]["state"], "waiting");
     let reason = jobs["jobs"][0]["reason"].as_str().unwrap();
-    assert!(reason.starts_with("waits for 2 worker slots"), "{reason}");
+    assert!(reason.starts_with("waiting for 2 worker slots"), "{reason}");
     assert!(jobs["jobs"][0]["submitted_unix_ms"].as_u64() > Some(1_700_000_000_000));
     for part in ["", "/curve", "/history", "/spec", "/checkpoints", "/events"] {
         let response = get(server, &format!("/v1/jobs/talk-1{part}")).await;

@@ -122,7 +122,7 @@ async fn missing_log_or_unreachable_node_is_reported_with_the_reason() {
         drop(agent);
     });
     let error = result.await.unwrap_err();
-    let expected = "node n1 can't be reached, which has the log of worker 0 of job talk-1";
+    let expected = "node n1 can't be reached to read the log of worker 0 of job talk-1";
     assert!(error.contains(expected), "{error}");
 
     let unknown_worker = WorkerRef {
@@ -191,7 +191,7 @@ async fn loss_files_are_listed_in_pages_and_read_after_the_job_has_ended() {
     let (error, ()) = tokio::join!(read(), answer(("a", 5, ""), old));
     let error = error.unwrap_err().to_string();
     assert!(
-        error.contains("node n1: its agent is of an older build"),
+        error.contains("node n1: its agent runs an older build"),
         "{error}"
     );
 }

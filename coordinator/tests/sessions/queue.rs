@@ -70,11 +70,11 @@ async fn jobs_run_concurrently_on_separate_slots_and_the_rest_wait_in_order() {
     let reason = async |job| jobs.describe(job).await.unwrap().reason;
     assert_eq!(
         reason(&third).await,
-        "waits for 1 more worker slot: 1 wanted, 0 free on 2 nodes with 3 slots"
+        "waiting for 1 more worker slot: 1 needed, 0 free on 2 nodes with 3 slots"
     );
     assert_eq!(
         reason(&fourth).await,
-        "waits behind job talk-3, which was submitted earlier"
+        "waiting behind job talk-3, which was submitted earlier"
     );
 
     // A cancelled job holds its slot until its worker is gone.
@@ -83,7 +83,7 @@ async fn jobs_run_concurrently_on_separate_slots_and_the_rest_wait_in_order() {
     assert!(
         reason(&third)
             .await
-            .starts_with("waits for 1 more worker slot")
+            .starts_with("waiting for 1 more worker slot")
     );
     report_exit(&small_node, &workers[0]).await;
     assert_eq!(
@@ -93,7 +93,7 @@ async fn jobs_run_concurrently_on_separate_slots_and_the_rest_wait_in_order() {
     assert!(
         reason(&fourth)
             .await
-            .starts_with("waits for 1 more worker slot")
+            .starts_with("waiting for 1 more worker slot")
     );
 
     let nodes = jobs.list_nodes().await.unwrap();

@@ -347,7 +347,7 @@ fn two_gpu_worker_takes_two_slots_on_one_node_and_leaves_spare_slots_to_others()
         .unwrap()
         .to_string();
     assert!(
-        scenario.plan(&too_wide).never_fits && reason.contains("4 free slots of one node"),
+        scenario.plan(&too_wide).never_fits && reason.contains("4 free slots on one node"),
         "{reason}"
     );
 }

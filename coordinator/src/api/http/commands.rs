@@ -102,12 +102,11 @@ pub(super) async fn submit(
             return Err(ApiError::invalid(detail));
         }
         (_, Some(_)) => {
-            let detail = "`workers` stands in the body, beside `spec`, where that is JSON";
+            let detail = "`workers` must be in the body, next to `spec`, in a JSON request";
             return Err(ApiError::invalid(detail));
         }
         (_, None) if !query_request.is_default() => {
-            let detail =
-                "`min_workers` and `priority` stand in the body, beside `spec`, where that is JSON";
+            let detail = "`min_workers` and `priority` must be in the body, next to `spec`, in a JSON request";
             return Err(ApiError::invalid(detail));
         }
         (_, None) => {

@@ -51,10 +51,10 @@ async fn forward_once(
     let failure = tokio::select! {
         response = timeout(RESPONSE_TIMEOUT, response) => match response {
             Ok(Ok(response)) => return response,
-            Ok(Err(error)) => format!("could not be asked: {error}"),
+            Ok(Err(error)) => format!("could not be reached: {error}"),
             Err(_) => "did not answer".to_owned(),
         },
-        () = forwarder.wait_until_replaced(leader) => "was replaced while it was asked".to_owned(),
+        () = forwarder.wait_until_replaced(leader) => "was replaced during the request".to_owned(),
     };
     ApiError::no_leader(format!("the leader at {address} {failure}")).into_response()
 }

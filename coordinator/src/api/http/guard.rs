@@ -55,7 +55,7 @@ impl AccessGuard {
     async fn admit(&self, request: &mut Parts) -> Result<Principal, ApiError> {
         if !request.method.is_safe() && is_cross_origin(&request.headers) {
             return Err(ApiError::forbidden(
-                "the request comes from a page of another site, which may change nothing here",
+                "requests from another site are not allowed to make changes",
             ));
         }
         self.check_host(&request.headers)?;
@@ -144,7 +144,7 @@ impl AccessGuard {
             || address.is_ok_and(|address| address.to_canonical().is_loopback());
         if self.requires_local_host && !is_loopback {
             return Err(ApiError::forbidden(format!(
-                "{host:?} is not a name of this machine, and only that is accepted without a cluster key: ask for 127.0.0.1 or localhost"
+                "{host:?} is not a name of this machine, and other hosts are rejected without a cluster key: use 127.0.0.1 or localhost"
             )));
         }
         Ok(())

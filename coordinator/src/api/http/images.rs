@@ -150,7 +150,8 @@ async fn list(api: &Api, job: &JobId, steps: v1::StepRange) -> Result<Listing, S
     let nodes = api.output_nodes(job).await?;
     let mut listing = Listing::default();
     for node in nodes.absent_node_ids {
-        let warning = format!("images that only node {node} has are missing while it is away");
+        let warning =
+            format!("images stored only on node {node} are unavailable while it is offline");
         listing.warnings.push(warning);
     }
     let list_one = |node: String| async move {

@@ -124,7 +124,7 @@ pub(super) async fn job(
 ) -> Result<Json<Job>, ApiError> {
     if let Some(seconds) = wait {
         if stale == Some(Stale::Ok) {
-            let detail = "the leader knows first when a job ends: `wait` goes without `stale=ok`";
+            let detail = "`wait` needs the leader, so it can't be combined with `stale=ok`";
             return Err(ApiError::invalid(detail));
         }
         let max_wait = Duration::from_secs(seconds.into()).min(MAX_POLL_WAIT);
@@ -319,7 +319,7 @@ pub(super) async fn log(
     use convoy_proto::v1::read_log_request::From;
     let from = match (params.offset, params.tail) {
         (Some(_), Some(_)) => {
-            let detail = "a part of a log begins at `offset` or at `tail`, not at both";
+            let detail = "`offset` and `tail` can't be combined";
             return Err(ApiError::invalid(detail));
         }
         (Some(offset), None) => Some(From::Offset(offset)),

@@ -90,7 +90,7 @@ impl ApiError {
     }
 
     pub(super) fn method_not_allowed() -> Self {
-        let detail = "this method is not allowed here; /openapi.json lists what there is";
+        let detail = "this method is not allowed here; /openapi.json lists the endpoints";
         Self::new(StatusCode::METHOD_NOT_ALLOWED, detail)
     }
 

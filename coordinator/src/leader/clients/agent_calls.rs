@@ -113,7 +113,7 @@ impl<S, T> AgentCalls<S, T> {
                     let limit = Seconds { ms: timeout_ms };
                     format!("its agent did not answer within {limit}")
                 }
-                Some(_) => "its agent's session ended meanwhile".to_owned(),
+                Some(_) => "its agent disconnected".to_owned(),
             };
             (call, reason)
         });
@@ -132,7 +132,7 @@ impl<S, T> AgentCalls<S, T> {
 pub(super) fn unreachable_reason(node: &NodeId, cluster: &Cluster) -> String {
     match cluster.node(node).map(|node| &node.state) {
         Some(NodeState::Lost { reason }) => reason.clone(),
-        Some(NodeState::Alive) => "its agent has no session at the moment".to_owned(),
-        None => "it is not known any more".to_owned(),
+        Some(NodeState::Alive) => "its agent is not connected".to_owned(),
+        None => "it is no longer in the cluster".to_owned(),
     }
 }

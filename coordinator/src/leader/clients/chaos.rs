@@ -94,7 +94,9 @@ fn not_sent_error(
         // lost.
         CallSendError::NoSession if record.is_alive() => {
             let reason = unreachable_reason(&node, cluster);
-            return LeaderError::RetryLater(format!("node {node} was not disturbed: {reason}"));
+            return LeaderError::RetryLater(format!(
+                "no fault was injected on node {node}: {reason}"
+            ));
         }
         CallSendError::NoSession | CallSendError::Disconnected => {
             unreachable_reason(&node, cluster)

@@ -73,9 +73,7 @@ impl ReadTarget {
             // Retryable: after a leader change, an agent either reconnects shortly or is soon
             // declared lost.
             CallSendError::NoSession if cluster.node(&node).is_some_and(Node::is_alive) => {
-                LeaderError::RetryLater(format!(
-                    "the agent of node {node}, which is to read for this, has no session at the moment"
-                ))
+                LeaderError::RetryLater(format!("the agent of node {node} is not connected"))
             }
             CallSendError::NoSession | CallSendError::Disconnected => {
                 let reason = unreachable_reason(&node, cluster);
@@ -109,13 +107,13 @@ impl ReadTarget {
         match self {
             Self::Losses { job } => {
                 if reason == OLD_AGENT_ERROR {
-                    "its agent is of an older build; upgrade it".clone_into(&mut reason);
+                    "its agent runs an older build; upgrade it".clone_into(&mut reason);
                 }
                 LeaderError::NoLosses { node, job, reason }
             }
             Self::Outputs { job } => {
                 if reason == OLD_AGENT_ERROR {
-                    "its agent is of an older build; upgrade it".clone_into(&mut reason);
+                    "its agent runs an older build; upgrade it".clone_into(&mut reason);
                 }
                 LeaderError::NoOutputs { node, job, reason }
             }
@@ -127,7 +125,7 @@ impl ReadTarget {
             Self::Slice { job, step } => {
                 if reason == OLD_AGENT_ERROR {
                     reason =
-                        "its agent is of an older build, which can't read checkpoints".to_owned();
+                        "its agent runs an older build, which can't read checkpoints".to_owned();
                 }
                 LeaderError::NoSlice {
                     node,

@@ -160,13 +160,12 @@ impl Coordinators {
                 |known| format!("http://{known}"),
             );
             return Err(LeaderError::MembershipChange(format!(
-                "coordinator {replica} is a member at {known} already, not at http://{address}: give its own address to go on with a \
-                 change of it that was interrupted, or give a new coordinator an id that none ever had"
+                "coordinator {replica} is a member at {known} already, not at http://{address}: give its current address to continue an interrupted change, or give a new coordinator an id that has never been used"
             )));
         }
         if departed.contains(&replica) {
             return Err(LeaderError::MembershipChange(format!(
-                "there was a coordinator {replica} before, and an id is not used again: give the new one an id that none ever had"
+                "there was a coordinator {replica} before, and an id is not used again: give the new one an id that has never been used"
             )));
         }
         Ok(())

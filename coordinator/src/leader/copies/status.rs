@@ -102,16 +102,18 @@ impl<L: Log> Leader<L> {
             }
         }
         if !pending.is_empty() {
-            return Some(format!("waits for copies of {pending}"));
+            return Some(format!("waiting for copies of {pending}"));
         }
         if self.awaits_upload(node) {
-            return Some("waits for an upload to a bucket".to_owned());
+            return Some("waiting for an upload to a bucket".to_owned());
         }
         if self.inputs.must_stay(node) {
-            return Some("waits for copies of its inputs".to_owned());
+            return Some("waiting for copies of its inputs".to_owned());
         }
         if self.awaits_evacuation(self.cluster.node(node)?, node) {
-            return Some("waits for copies of its jobs' code, losses and output files".to_owned());
+            return Some(
+                "waiting for copies of its jobs' code, losses and output files".to_owned(),
+            );
         }
         self.pending_verification(node)
     }
@@ -199,7 +201,9 @@ impl<L: Log> Leader<L> {
                 && (!inventory.is_verified(other, &self.sessions)
                     || self.proposals.has_copy_loss(other))
         })?;
-        Some(format!("waits for node {unverified} to verify its copies"))
+        Some(format!(
+            "waiting for node {unverified} to verify its copies"
+        ))
     }
 
     /// The shortfalls of the checkpoints that `node` has a copy of.
@@ -237,7 +241,7 @@ impl<L: Log> Leader<L> {
     /// Why no further copy can be created, or `None` if one can.
     fn obstacle(&self, job: &Job, shortfall: &Shortfall<'_>) -> Option<String> {
         if shortfall.sources().next().is_none() {
-            return Some("no node with a whole copy can be reached".to_owned());
+            return Some("no node with a complete copy can be reached".to_owned());
         }
         let subject = (job.id.clone(), shortfall.checkpoint.key.step);
         self.copies

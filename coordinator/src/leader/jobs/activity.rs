@@ -219,7 +219,7 @@ impl ActivityTracker {
             Some(stuck) if stuck.stalled_ms() >= timeout_ms => Some(Stall::Stuck {
                 worker: stuck.worker.clone(),
                 reason: format!(
-                    "it stood still after step {} for {}, while worker {} waited for it for {}",
+                    "it made no progress after step {} for {}, while worker {} waited for it for {}",
                     stuck.activity.position.step,
                     stall_time(stuck),
                     longest_waiter.worker.worker,
@@ -231,7 +231,7 @@ impl ActivityTracker {
                 .all(|observed| observed.stalled_ms() >= timeout_ms) =>
             {
                 let reason = format!(
-                    "all its members waited for each other after step {} for {}",
+                    "all workers waited for each other after step {} for {}",
                     longest_waiter.activity.position.step,
                     stall_time(longest_waiter)
                 );

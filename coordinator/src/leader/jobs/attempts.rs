@@ -275,7 +275,7 @@ pub(super) fn explain(job: &Job, error: &FormationError) -> String {
         return error.to_string();
     }
     format!(
-        "{error}. A job that continues from a bucket lists its data again, so files that were added since count too: move them elsewhere, and repeat the command. A streamed object that was uploaded again also counts, even with the same bytes: `convoy fork {}` continues with the data as they are now",
+        "{error}. A job that continues from a bucket lists its data again, so files that were added since count too: move them elsewhere, and repeat the command. A streamed object that was uploaded again also counts, even with the same bytes: `convoy fork {}` continues with the current data",
         job.id
     )
 }

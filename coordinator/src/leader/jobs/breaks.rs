@@ -103,7 +103,7 @@ impl BreakTracker {
         let is_persistent = streak.count >= MAX_BREAKS && elapsed_ms >= MIN_STALL_MS;
         (is_new_break && is_persistent).then(|| {
             format!(
-                "{}; that went on for {}, and no worker was lost: check the workers' logs and the network between their nodes (`convoy doctor`), then resume the job",
+                "{}; this continued for {}, and no worker was lost: check the workers' logs and the network between their nodes (`convoy doctor`), then resume the job",
                 streak.describe(),
                 Seconds { ms: elapsed_ms }
             )
@@ -144,6 +144,8 @@ impl Streak {
     fn describe(&self) -> String {
         let (count, step) = (self.count, self.group_state.step);
         let reason = self.previous_reasons.join("; ");
-        format!("the group broke {count} times in a row after step {step}: {reason}")
+        format!(
+            "communication between workers failed {count} times in a row after step {step}: {reason}"
+        )
     }
 }

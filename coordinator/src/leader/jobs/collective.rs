@@ -152,7 +152,8 @@ impl LiveJob {
         });
         if is_already_restored {
             // Rolling back to the same point again would loop forever.
-            let text = format!("the job is where it should go back to, and can't go on: {reason}");
+            let text =
+                format!("the job has already rolled back and still can't continue: {reason}");
             return self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
         cx.propose_decision(Command::RestoreFrom {

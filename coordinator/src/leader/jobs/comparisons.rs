@@ -179,7 +179,7 @@ impl LiveJob {
         else {
             return;
         };
-        let subject = format!("what they make of data shard {shard} in step {step}");
+        let subject = format!("their results for data shard {shard} in step {step}");
         let digests = reports.iter().map(|(id, report)| (*id, &report.digest));
         let mismatch = find_mismatch(cx.job, subject, digests);
         let inconsistent = reports.iter().filter(|(_, report)| {
@@ -191,8 +191,9 @@ impl LiveJob {
         // minority, if there is one.
         let faulty = match (inconsistent.as_slice(), &mismatch) {
             ([culprit], _) => {
-                let reason =
-                    format!("it made two different things of data shard {shard} in step {step}");
+                let reason = format!(
+                    "it computed two different results for data shard {shard} in step {step}"
+                );
                 vec![(*culprit, reason)]
             }
             (_, Some(mismatch)) => mismatch.minority(),
@@ -203,7 +204,7 @@ impl LiveJob {
             (true, Some(mismatch)) => {
                 let hint = match cx.job.runs_script() {
                     true => SCRIPT_HINT,
-                    false => "one of these machines computes wrong, and nothing tells which",
+                    false => "one of these machines gives wrong results, but it is not known which",
                 };
                 let text = format!("{mismatch}; {hint}");
                 self.record_fault(cx, Cause::CoordinatorDecision(text));
@@ -246,9 +247,7 @@ impl LiveJob {
             return self.record_fault(cx, Cause::CoordinatorDecision(mismatch.to_string()));
         }
         if faulty.is_empty() && lacked_majority {
-            let text = format!(
-                "{mismatch}; no side has a majority, and it was so before the job went back for it"
-            );
+            let text = format!("{mismatch}; no result has a majority, even after a rollback");
             return self.record_fault(cx, Cause::CoordinatorDecision(text));
         }
         let verified = cx.job.verified;
@@ -291,7 +290,7 @@ impl LiveJob {
             .map(|candidate| candidate.key.step);
         let from = match checkpoint {
             Some(step) => format!("the checkpoint of step {step}"),
-            None => "its beginning".to_owned(),
+            None => "step 0".to_owned(),
         };
         let reason = format!("{cause}: the job continues from {from}");
         self.comparisons.pending_rollback = Some(Rollback { checkpoint, reason });
@@ -299,7 +298,9 @@ impl LiveJob {
         if checkpoint.is_none() {
             // Only a fresh worker process has the job's initial state.
             for worker in job.live_workers().filter(|worker| job.was_member(worker)) {
-                let reason = "the job begins anew, and this worker's state is of no use".to_owned();
+                let reason =
+                    "the job is restarting from step 0, so this worker's state is obsolete"
+                        .to_owned();
                 cx.evict(&worker, reason);
             }
         }

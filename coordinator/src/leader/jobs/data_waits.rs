@@ -58,10 +58,7 @@ impl DataWaits {
             .filter(|(worker, _)| job.is_live(worker));
         let workers = Vec::from_iter(waiting.clone().map(|(worker, _)| worker.worker));
         let reason = waiting.next().map(|(_, reason)| {
-            format!(
-                "waits for the data of {}: {reason}",
-                format_workers(&workers)
-            )
+            format!("waiting for data on {}: {reason}", format_workers(&workers))
         });
         let share = job
             .active_members()

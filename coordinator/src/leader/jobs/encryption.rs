@@ -135,6 +135,6 @@ fn explain(obstacle: Option<Obstacle>) -> String {
         Some(Obstacle::OldWorker(worker)) => {
             format!("worker {worker} runs an older release: upgrade its node")
         }
-        None => "it was built before an upgrade: pause and resume the job".to_owned(),
+        None => "the workers connected before an upgrade: pause and resume the job".to_owned(),
     }
 }

@@ -88,7 +88,7 @@ impl Ending {
         }
         Some(Command::EvictWorker {
             worker: late.worker.clone(),
-            reason: format!("it was not done {waited} after the others"),
+            reason: format!("it had not finished {waited} after the others"),
         })
     }
 

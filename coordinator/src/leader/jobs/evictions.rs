@@ -17,8 +17,7 @@ pub(super) fn relocate_to_checkpoint(cx: &JobContext<'_>) -> Option<Command> {
         return None;
     }
     let worker = worker_to_relocate(cx.cluster, cx.job)?;
-    let reason =
-        "the newest checkpoint could not be copied to its node: it is started where that is kept";
+    let reason = "the newest checkpoint could not be copied to its node: restarting it on a node that has the checkpoint";
     Some(Command::EvictWorker {
         worker,
         reason: reason.to_owned(),

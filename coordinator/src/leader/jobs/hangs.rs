@@ -134,7 +134,7 @@ impl LiveJob {
         Some(Hang {
             workers: standstill.busy,
             position: standstill.position,
-            reason: format!("it stood still after step {step} for {time}"),
+            reason: format!("it made no progress after step {step} for {time}"),
         })
     }
 }
@@ -146,8 +146,9 @@ fn failure(job: &Job, hang: &Hang, stack_report: &StackReport) -> String {
         reader_samples(job, hang).unwrap_or_default()
     );
     let timeout_s = job.spec.step_timeout_ms().unwrap_or_default() / 1_000;
-    let mut advice =
-        format!("; if that only takes longer than {timeout_s} s, raise elastic.step_timeout_s");
+    let mut advice = format!(
+        "; if the step is expected to take longer than {timeout_s} s, raise elastic.step_timeout_s"
+    );
     if job.restorable_checkpoint(None).is_some() {
         advice += &format!(
             ": `convoy fork {} --set elastic.step_timeout_s={}` continues from the newest checkpoint",

@@ -46,7 +46,7 @@ pub(super) fn poison_failure(job: &Job) -> Option<String> {
         | None => String::new(),
     };
     Some(format!(
-        "{crash_count} crashes in a row soon after step {} on {}, which owned data shards {}{}: another try makes no sense{last_exit}",
+        "{crash_count} crashes in a row soon after step {} on {}, which owned data shards {}{}: not retrying{last_exit}",
         crashes.start,
         format_workers(&workers),
         shards.join(", "),

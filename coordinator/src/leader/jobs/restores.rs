@@ -85,9 +85,9 @@ impl LiveJob {
             None if tracks_copies && step > StepIndex(0) => {
                 return self.on_last_checkpoint_unreadable(cx, worker, checkpoint, failure);
             }
-            None => "the job's beginning, as there is no older one".to_owned(),
+            None => "step 0, because there is no older checkpoint".to_owned(),
         };
-        let reason = format!("{failure}: goes back to {fallback}");
+        let reason = format!("{failure}: rolling back to {fallback}");
         self.propose_rollback(
             cx,
             attempt,

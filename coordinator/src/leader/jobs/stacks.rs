@@ -62,7 +62,7 @@ impl LiveJob {
         let silent = [ProcessStack::without_frames("no answer")];
         let absent = [ProcessStack::without_frames("not connected")];
         let old = [ProcessStack::without_frames(
-            "of an older build, which reports no stack",
+            "running an older build, which can't report stacks",
         )];
         let stacks = cx.job.live_workers().flat_map(|worker| {
             let stacks: &[ProcessStack] = match request.answers.get(&worker) {

@@ -66,7 +66,7 @@ impl LiveJob {
             }
             DetachReason::Rotation => self.on_session_lost(cx, worker, String::new()),
             DetachReason::Invalid(reason) => {
-                let reason = format!("it sent a report that can't be understood: {reason}");
+                let reason = format!("it sent an invalid report: {reason}");
                 if cx.survives_worker_loss() {
                     return cx.evict(worker, reason);
                 }

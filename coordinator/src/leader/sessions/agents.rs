@@ -85,7 +85,7 @@ impl Sessions {
         cluster: &Cluster,
         proposals: &mut Proposals,
     ) {
-        let reason = format!("its agent leaves: {reason}");
+        let reason = format!("its agent was stopped: {reason}");
         if let Some(session) = self.agents.get_mut(&agent.node) {
             session.leave_reason = Some(reason.clone());
             self.agents_to_sync.insert(agent.node.clone());

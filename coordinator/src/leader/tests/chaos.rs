@@ -54,7 +54,7 @@ fn agents_result_is_forwarded_to_the_client() {
         outcome: result,
     });
     let error = response.try_recv().unwrap().unwrap_err();
-    assert_eq!(error.to_string(), "node n1 was not disturbed: no");
+    assert_eq!(error.to_string(), "no fault was injected on node n1: no");
 }
 
 #[test]

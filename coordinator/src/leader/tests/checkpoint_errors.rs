@@ -29,13 +29,14 @@ fn write_error_on_the_final_checkpoint_is_shown_and_suspends_the_timeout() {
     let response = fixture.request(|reply| StateRead::Describe { job, reply });
     let view = response.unwrap().view;
     assert_eq!(view.warnings, ["worker 1 on node n1: it is full"]);
-    let suffix = "; a checkpoint can't be written at the moment";
+    let suffix = "; checkpoints currently can't be written";
     assert!(view.reason.ends_with(suffix), "{}", view.reason);
 
     fixture.report(1, heartbeat_with_errors(&[]));
     fixture.advance_ms(limit_ms - 1_000, &[0, 1]);
     assert!(!fixture.reason().ends_with(suffix));
-    let is_evicted = |fixture: &mut Fixture<_>| fixture.reason().contains("it was not done 300");
+    let is_evicted =
+        |fixture: &mut Fixture<_>| fixture.reason().contains("it had not finished 300");
     assert!(!is_evicted(&mut fixture), "it has all the time again");
     fixture.advance_ms(2_000, &[0, 1]);
     assert!(is_evicted(&mut fixture), "{}", fixture.reason());

@@ -89,17 +89,17 @@ fn watchers_of_queued_jobs_see_queue_changes_immediately() {
     let views = views.expect("the job is there");
     let reason = || views.borrow().view.reason.clone();
     assert!(
-        reason().starts_with("waits behind job talk-2"),
+        reason().starts_with("waiting behind job talk-2"),
         "{}",
         reason()
     );
     cancel(&mut fixture, "talk-2", 4).unwrap();
-    assert!(reason().starts_with("waits for 2 more"), "{}", reason());
+    assert!(reason().starts_with("waiting for 2 more"), "{}", reason());
     fixture.attach_agent("n2", 1);
-    assert!(reason().starts_with("waits for 1 more"), "{}", reason());
+    assert!(reason().starts_with("waiting for 1 more"), "{}", reason());
     fixture.attach_agent("n3", 1);
     assert!(
-        reason().starts_with("waits for 2 of 2 workers to start"),
+        reason().starts_with("waiting for 2 of 2 workers to start"),
         "{}",
         reason()
     );

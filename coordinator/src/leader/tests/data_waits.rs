@@ -17,10 +17,11 @@ fn reason_names_the_store_until_the_wait_or_the_worker_ends() {
     for worker in [0, 1] {
         fixture.report(worker, outage());
     }
-    let expected = "waits for the data of workers 0, 1: s3://data/0.tar can't be read: 503; gen";
+    let expected =
+        "waiting for data on workers 0, 1: s3://data/0.tar can't be read: 503; starting to train";
     assert!(fixture.reason().starts_with(expected));
     fixture.report(0, WorkerReport::DataWait(String::new()));
-    assert!(fixture.reason().contains("the data of worker 1: "));
+    assert!(fixture.reason().contains("data on worker 1: "));
     fixture.crash(1, "killed");
     assert!(!fixture.reason().contains("503"));
 }

@@ -70,7 +70,7 @@ fn job_continues_immediately_with_the_surviving_workers() {
     fixture.crash(1, KILLED);
     assert!(
         fixture.reason().starts_with(&format!(
-            "generation 1 lost worker 1 ({KILLED}); forms generation 2"
+            "generation 1 lost worker 1 ({KILLED}); forming generation 2"
         )),
         "{}",
         fixture.reason()
@@ -103,7 +103,7 @@ fn broken_collective_is_rebuilt_with_all_live_members() {
     assert!(
         fixture
             .reason()
-            .contains("the collective of generation 1 broke: lost rank 1"),
+            .contains("communication between the workers of generation 1 failed: lost rank 1"),
         "{}",
         fixture.reason()
     );
@@ -148,7 +148,7 @@ fn leader_waits_for_a_disconnected_member_to_reconnect() {
     assert!(
         fixture
             .reason()
-            .ends_with("waits for worker 1 to reconnect"),
+            .ends_with("waiting for worker 1 to reconnect"),
         "{}",
         fixture.reason()
     );
@@ -206,7 +206,7 @@ fn job_that_lost_all_workers_waits_for_all_replacements_and_restores_its_checkpo
         (restored.number, restored.start),
         (Generation(2), StepIndex(4))
     );
-    let reason = "no worker is left that holds the state of generation 1: the job continues from the checkpoint of step 4";
+    let reason = "no remaining worker has the state of generation 1: the job continues from the checkpoint of step 4";
     assert_eq!(restored.restored.as_deref(), Some(reason));
     let attempt = fixture.expect_stop(0);
     fixture.report_stopped_at(0, attempt, position(0, 0, Phase::Train));
@@ -260,7 +260,7 @@ fn unreadable_checkpoint_falls_back_to_the_previous_one() {
     let explanation = fixture.generation().restored.unwrap();
     assert!(
         explanation.contains("slice-1 has another hash")
-            && explanation.contains("goes back to the checkpoint of step 4"),
+            && explanation.contains("rolling back to the checkpoint of step 4"),
         "{explanation}"
     );
 }
@@ -382,7 +382,7 @@ fn group_that_keeps_breaking_backs_off_and_then_fails_the_job() {
     let waits_ms = Vec::from_iter((0..6).filter_map(|_| break_and_form(&mut fixture, 3)));
     assert_eq!(waits_ms, [0, 0, 100, 200, 400, 800]);
     let reason = fixture.reason();
-    let expected = "broke 6 times in a row after step 3: lost rank 1";
+    let expected = "failed 6 times in a row after step 3: lost rank 1";
     assert!(reason.contains(expected), "{reason}");
     let further_breaks = (0..100).map_while(|_| break_and_form(&mut fixture, 3));
     assert!((4..30).contains(&further_breaks.count()));
@@ -409,7 +409,7 @@ fn worker_that_never_answers_stop_is_evicted() {
     let job = fixture.leader.cluster.job(&job_id("talk-1")).unwrap();
     let loss_reason = job.workers[&WorkerId(1)].exit_reason().unwrap();
     assert!(
-        loss_reason.contains("worker 1 of job talk-1 did not stop and tell its position"),
+        loss_reason.contains("worker 1 of job talk-1 did not stop and report the current step"),
         "{loss_reason}"
     );
     assert_eq!(fixture.phase(), JobPhase::Training);
@@ -442,7 +442,7 @@ fn joiner_with_different_data_is_evicted_without_stopping_the_members() {
     let job = fixture.leader.cluster.job(&job_id("talk-1")).unwrap();
     let loss_reason = job.workers[&WorkerId(1)].exit_reason().unwrap();
     assert!(
-        loss_reason.contains("restore the files it began with"),
+        loss_reason.contains("restore the original files"),
         "{loss_reason}"
     );
     assert!(fixture.take_directives(0).is_empty());

@@ -89,7 +89,7 @@ impl Hanging {
 fn stall_is_reported_once_with_its_line_and_without_a_speed() {
     let mut job = Hanging::in_step_six();
     job.run_for_ms(29_000);
-    assert!(job.fixture.reason().contains("trains"));
+    assert!(job.fixture.reason().contains("training with"));
     job.run_for_ms(11_000);
     let summary = format!("after step 5: worker 0 is at {LOCATION} (in step 6)");
     let event = format!("job talk-1 is stalled: no progress for 30 s {summary}");
@@ -104,7 +104,7 @@ fn stall_is_reported_once_with_its_line_and_without_a_speed() {
     assert_eq!(view.stall.as_ref().unwrap().stacks, stacks);
 
     job.make_progress();
-    assert!(job.fixture.reason().contains("trains"));
+    assert!(job.fixture.reason().contains("training with"));
     job.run_for_ms(45_000);
     assert_eq!(job.stall_events().len(), 1, "such pauses are usual now");
 }
@@ -132,7 +132,7 @@ fn worker_that_hangs_is_evicted_although_a_generation_is_being_formed() {
     job.workers = vec![0];
     job.run_for_ms(12_000);
     let reason = job.job().workers[&WorkerId(0)].exit_reason().unwrap();
-    assert!(reason.starts_with("it stood still"), "{reason}");
+    assert!(reason.starts_with("it made no progress"), "{reason}");
 }
 
 #[test]

@@ -203,7 +203,7 @@ fn command_that_may_still_be_applied_reports_an_unknown_outcome() {
         LeaderError::from_log_error(ProposalError::OutcomeUnknown, &fixture.leader.directory);
     assert_eq!(error, LeaderError::OutcomeUnknown { leader: None });
     assert!(
-        error.to_string().ends_with("may be done all the same"),
+        error.to_string().ends_with("may still take effect"),
         "{error}"
     );
 }

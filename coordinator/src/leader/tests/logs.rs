@@ -112,7 +112,7 @@ fn read_fails_when_the_agents_session_ends() {
         "the session of before was asked"
     );
     fixture.advance_ms(100, &[0, 1]);
-    assert_node_unreachable(&mut response, "its agent's session ended meanwhile");
+    assert_node_unreachable(&mut response, "its agent disconnected");
 }
 
 #[test]

@@ -115,7 +115,7 @@ fn numerics_mismatch_fails_the_job_before_training_and_names_both_classes() {
     fixture.advance_ms(100, &[0, 1]);
     let (first, second) = (numerics_class(1).to_string(), numerics_class(2).to_string());
     fixture.assert_failed_with(&[
-        "worker 0 on node n1 and worker 1 on node n1 of job talk-1 compute other bits",
+        "worker 0 on node n1 and worker 1 on node n1 of job talk-1 give different results",
         &first,
         &second,
         "convoy drain",
@@ -285,7 +285,7 @@ fn tie_rolls_back_once_and_fails_the_job_if_it_recurs() {
         "worker 0 on node n1",
         "worker 1 on node n2",
         "state after step 10",
-        "no side has a majority",
+        "no result has a majority",
     ]);
 }
 
@@ -333,7 +333,7 @@ fn worker_with_two_different_results_for_one_shard_is_evicted() {
     let reason = loss_reason(&fixture, 1).unwrap();
     assert_eq!(
         reason,
-        "it made two different things of data shard 1 in step 20"
+        "it computed two different results for data shard 1 in step 20"
     );
     assert_eq!(rollback(&fixture).0, 8);
 }
@@ -357,6 +357,6 @@ fn two_workers_that_reproducibly_disagree_fail_the_job_with_step_and_shard() {
         "data shard 1 in step 20",
         "worker 0 on node n1",
         "worker 1 on node n2",
-        "one of these machines computes wrong",
+        "one of these machines gives wrong results",
     ]);
 }

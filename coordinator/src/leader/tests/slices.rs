@@ -99,6 +99,6 @@ fn agent_that_can_read_only_logs_is_reported_as_outdated() {
     let no_worker = convoy_wire::parse_worker_ref(None).unwrap_err();
     let part = Err(no_worker.to_string());
     fixture.agent_reports(AgentReport::LogRead { request, part });
-    let expected = "its agent is of an older build, which can't read checkpoints";
+    let expected = "its agent runs an older build, which can't read checkpoints";
     assert_error(&mut response, expected);
 }

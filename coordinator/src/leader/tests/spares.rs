@@ -26,8 +26,8 @@ fn spares_take_exactly_the_lost_shards_and_new_spares_follow() {
     let job = cluster.submit(4, 2);
     assert_eq!(cluster.size(&job), (4, 2));
     assert_eq!(
-        cluster.events_with("grows"),
-        ["job talk-1 grows to 4 workers and 2 spares"]
+        cluster.events_with("scaling up"),
+        ["job talk-1 is scaling up to 4 workers and 2 spares"]
     );
     let next = cluster.job(&job).next_generation();
     cluster.kill(&job, 0);
@@ -61,8 +61,10 @@ fn spare_gives_way_to_a_new_job_but_not_to_its_spares() {
     );
     cluster.advance_s(70);
     assert_eq!(
-        cluster.events_with("shrinks to"),
-        ["job talk-1 shrinks to 2 workers and 1 spare: job talk-2 needs the slots of its spares"]
+        cluster.events_with("scaling down to"),
+        [
+            "job talk-1 is scaling down to 2 workers and 1 spare: job talk-2 needs the slots of its spares"
+        ]
     );
     assert_eq!(
         cluster.stops, 3,
@@ -99,7 +101,7 @@ fn job_without_a_slot_for_a_lost_worker_frees_its_useless_workers_and_grows_back
             8 + kept + 1,
             "one is on the lost node"
         );
-        assert_eq!(cluster.events_with("grows"), [""; 0]);
+        assert_eq!(cluster.events_with("scaling up"), [""; 0]);
         cluster.start_node("n1", 1);
         cluster.advance_s(10);
         assert_eq!((cluster.size(&job), cluster.stops), ((16, 0), stops));

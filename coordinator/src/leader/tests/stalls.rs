@@ -33,7 +33,7 @@ fn stalled_worker_is_evicted_and_the_other_continues() {
     let job = fixture.leader.cluster.job(&job_id("talk-1")).unwrap();
     let loss_reason = job.workers[&WorkerId(1)].exit_reason().unwrap();
     assert!(
-        loss_reason.starts_with("it stood still after step 5 for 300.")
+        loss_reason.starts_with("it made no progress after step 5 for 300.")
             && loss_reason.contains("worker 0"),
         "{loss_reason}"
     );
@@ -47,7 +47,7 @@ fn deadlocked_workers_form_a_new_generation_without_evictions() {
     stall(&mut fixture, STEP_TIMEOUT_MS, [true, true]);
     let reason = fixture.reason();
     assert!(
-        reason.contains("all its members waited for each other after step 5"),
+        reason.contains("all workers waited for each other after step 5"),
         "{reason}"
     );
     let stop_position = position(1, 5, Phase::Train);

@@ -30,7 +30,7 @@ fn slow_worker_without_a_successor_gets_one_event_and_a_warning_until_it_is_fast
     cluster.advance_s(5);
     assert_eq!(warnings(&mut cluster, &job), "");
     cluster.advance_s(40);
-    let warning = "worker 1 on node n1 is slow: it takes 3.0 times as long for a data shard as the others (1500.0 ms against 500.0 ms)";
+    let warning = "worker 1 on node n1 is slow: it takes 3.0 times as long for a data shard as the others (1500.0 ms vs. 500.0 ms)";
     assert_eq!(
         warnings(&mut cluster, &job),
         format!("{warning}; it is not replaced: there is no spare or free slot")
@@ -65,7 +65,7 @@ fn slow_workers_are_replaced_without_a_stop_by_spares_or_on_free_slots() {
         );
         assert_eq!(
             cluster
-                .events_with("(1500.0 ms against 500.0 ms); it is being replaced")
+                .events_with("(1500.0 ms vs. 500.0 ms); it is being replaced")
                 .len(),
             2
         );

@@ -167,7 +167,7 @@ fn worker_joins_without_stopping_the_members() {
     fixture.report(0, WorkerReport::Progress(update));
     assert!(
         fixture.reason().ends_with(
-            "; the next generation, with workers 0, 1, waits for workers 0, 1 to build its collective"
+            "; the next generation, with workers 0, 1, is waiting for workers 0, 1 to connect"
         ),
         "{}",
         fixture.reason()
@@ -394,11 +394,7 @@ fn draining_the_only_node_saves_a_checkpoint_and_the_job_resumes_elsewhere() {
         });
         fixture.report(worker, left);
     }
-    assert!(
-        fixture.reason().contains("after step 7"),
-        "{}",
-        fixture.reason()
-    );
+    assert!(fixture.reason().contains("step 7"), "{}", fixture.reason());
     assert_eq!(
         loss_reason(&fixture, 0),
         None,
@@ -407,7 +403,7 @@ fn draining_the_only_node_saves_a_checkpoint_and_the_job_resumes_elsewhere() {
     report_manifest(&mut fixture, 1, 7);
     for worker in 0..2 {
         let actual = loss_reason(&fixture, worker).unwrap();
-        let expected = "node n1 drains: its agent leaves: the agent received SIGTERM";
+        let expected = "node n1 drains: its agent was stopped: the agent received SIGTERM";
         assert_eq!(actual, expected);
         fixture.crash(worker, "killed by signal 15 (SIGTERM)");
     }
@@ -416,7 +412,7 @@ fn draining_the_only_node_saves_a_checkpoint_and_the_job_resumes_elsewhere() {
     assert!(
         fixture
             .reason()
-            .contains("no node takes workers; node n1 drains"),
+            .contains("no node accepts workers; node n1 is draining"),
         "{}",
         fixture.reason()
     );

@@ -1,4 +1,6 @@
 //! Formats cluster events as one-sentence messages for users.
+//!
+//! Before rewording an event that cluster version 3 has, keep its old text in `stored_message.rs`.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -24,18 +26,20 @@ pub(super) fn describe(
     match fact {
         Fact::JobSubmitted { workers } => {
             format!(
-                "job {job} was submitted for {}",
+                "job {job} was submitted with {}",
                 pluralize(*workers, "worker")
             )
         }
-        Fact::JobPlaced { slots } => format!("job {job} got {}", pluralize(*slots, "slot")),
+        Fact::JobPlaced { slots } => {
+            format!("job {job} was assigned {}", pluralize(*slots, "slot"))
+        }
         Fact::JobRestored { reason } if step.0 == 0 => {
-            format!("job {job} starts again from step 0: {reason}")
+            format!("job {job} restarted from step 0: {reason}")
         }
         Fact::JobRestored { reason } => {
-            format!("job {job} goes back to the checkpoint of step {step}: {reason}")
+            format!("job {job} rolled back to the checkpoint of step {step}: {reason}")
         }
-        Fact::JobRestarted { reason } => format!("job {job} restarts: {reason}"),
+        Fact::JobRestarted { reason } => format!("job {job} is restarting: {reason}"),
         Fact::LimitsSet { user, limits } => match user {
             Some(user) => format!("the limits of user {user} are now: {limits}"),
             None => format!("the default limits are now: {limits}"),
@@ -69,9 +73,9 @@ pub(super) fn describe(
         } => {
             let size = format_size(*workers, *spares);
             match (workers, reason) {
-                (0, Some(reason)) => format!("job {job} is paused and queued again: {reason}"),
-                (_, Some(reason)) => format!("job {job} shrinks to {size}: {reason}"),
-                (_, None) => format!("job {job} grows to {size}"),
+                (0, Some(reason)) => format!("job {job} was paused and requeued: {reason}"),
+                (_, Some(reason)) => format!("job {job} is scaling down to {size}: {reason}"),
+                (_, None) => format!("job {job} is scaling up to {size}"),
             }
         }
         Fact::QuotaSet { user, slots: 0 } => format!("the quota of user {user} was removed"),
@@ -83,7 +87,7 @@ pub(super) fn describe(
         Fact::JobResumed { from_start: false } => format!("job {job} was resumed"),
         Fact::JobResumed { from_start: true } => format!("job {job} was resumed from step 0"),
         Fact::JobMoved { to } => {
-            format!("job {job} moves to other hardware after step {step}: {to}")
+            format!("job {job} is moving to other hardware after step {step}: {to}")
         }
         Fact::WorkerPlaced { workers } => {
             let mut text = format!("{} will be restarted", format_workers(workers));
@@ -121,15 +125,17 @@ pub(super) fn describe(
             format!("generation {generation} formed after step {step}: {workers} of {job_size}")
         }
         Fact::GenerationPlanned { workers: 0, .. } => {
-            format!("all workers are leaving: generation {generation} begins once others are there")
+            format!(
+                "all workers are leaving: generation {generation} will start when new workers are ready"
+            )
         }
         Fact::GenerationPlanned { workers, spares } => {
             let workers = format_size(*workers, *spares);
-            format!("generation {generation} will follow without a pause: {workers}")
+            format!("generation {generation} will take over without a pause: {workers}")
         }
         Fact::GenerationStarted { workers: 0 } => format!("all workers left after step {step}"),
         Fact::GenerationStarted { .. } => {
-            format!("generation {generation} trains from step {step}")
+            format!("generation {generation} started training from step {step}")
         }
         Fact::Evaluated { samples: 0, .. } => format!("an epoch ended after step {step}"),
         Fact::Evaluated {
@@ -170,7 +176,7 @@ pub(super) fn describe(
         Fact::JoinTokenCreated { role } => format!("a join token for {role}s was created"),
         Fact::JoinTokensRevoked => "all join tokens were revoked".to_owned(),
         Fact::AuthorityRotated => {
-            "the authority was rotated, and all join tokens revoked".to_owned()
+            "the certificate authority was rotated, and all join tokens were revoked".to_owned()
         }
         Fact::NodeRevoked => format!("node {node} was revoked, and so were all join tokens"),
         Fact::NodeReturned => format!("node {node} accepts workers again"),
@@ -187,7 +193,7 @@ pub(super) fn describe(
             format!("coordinator {coordinator} was removed from the cluster")
         }
         Fact::ClusterRecovered { first_job } => format!(
-            "the cluster was recovered; all workers start anew, and job numbers continue at {first_job}"
+            "the cluster was recovered; all workers will restart, and job numbers continue at {first_job}"
         ),
         Fact::VersionChanged { version } => {
             format!("all coordinators support cluster version {version}, which is in use now")
@@ -196,7 +202,7 @@ pub(super) fn describe(
 }
 
 /// "4 workers", or "4 workers and 1 spare".
-fn format_size(workers: u32, spares: u32) -> String {
+pub(super) fn format_size(workers: u32, spares: u32) -> String {
     let workers = pluralize(workers, "worker");
     match spares {
         0 => workers,

@@ -119,7 +119,7 @@ pub fn describe_outcome(job: &Job) -> String {
         JobPhase::Finished { checkpoint, .. } => {
             let (trained, planned) = (job.epochs(), job.spec.epochs());
             let epochs = match trained < planned {
-                true => format!("{trained} of {planned} epochs, as no later one was better,"),
+                true => format!("{trained} of {planned} epochs (no further improvement)"),
                 false => pluralize(trained, "epoch"),
             };
             // A recovered cluster may lack the last evaluation.

@@ -187,7 +187,7 @@ impl Evidence {
         if rank == CauseRank::Symptom {
             let waited = Seconds { ms: waited_ms };
             return Some(format!(
-                "{reason}; no worker's end or failure was reported within {waited}"
+                "{reason}; no worker exit or failure was reported within {waited}"
             ));
         }
         Some(reason)
@@ -233,7 +233,7 @@ impl Evidence {
     pub fn describe_wait(&self, job: &Job) -> Option<String> {
         let (_, best) = self.best()?;
         Some(format!(
-            "looks for the cause of this: {}",
+            "diagnosing a failure: {}",
             first_line(&best.describe(job))
         ))
     }
@@ -309,15 +309,12 @@ impl Cause {
             }
             Self::Broken { worker, reason, .. } => {
                 format!(
-                    "the collective of {} broke: {reason}",
+                    "{} lost contact with the other workers: {reason}",
                     worker_label(job, *worker)
                 )
             }
             Self::Detached { worker, reason } => {
-                format!(
-                    "the session of {} ended: {reason}",
-                    worker_label(job, *worker)
-                )
+                format!("{} disconnected: {reason}", worker_label(job, *worker))
             }
         }
     }

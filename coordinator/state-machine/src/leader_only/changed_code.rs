@@ -106,11 +106,11 @@ pub fn explain_results(
     };
     if differs_only_in_imports(before, now) {
         return Some(format!(
-            "job {id} {CHANGED_CODE} on node {node}, which imports other packages: {files}; {next}, which continues with the code as it is then"
+            "job {id} {CHANGED_CODE} on node {node}, which imports different packages: {files}; {next} to continue with the current code"
         ));
     }
     Some(format!(
-        "job {id} {CHANGED_CODE} on node {node}, which gives different results: {files}; undo the change and {next}, or continue with it by `convoy fork {id}`"
+        "job {id} {CHANGED_CODE} on node {node}, which gives different results: {files}; undo the change and {next}, or keep it and continue with `convoy fork {id}`"
     ))
 }
 
@@ -132,7 +132,7 @@ pub(crate) fn reason_not_to_move(job: &Job, node: &NodeId, kind: &NumericsClass)
     };
     let id = &job.id;
     explain_results(job, node, own, kind).or(Some(format!(
-        "job {id} gives different results on node {node}, although the hardware and the versions of the libraries are the same: {suspects} has changed, or it depends on its process, which `convoy validate` checks; undo the change, or continue with it by `convoy fork {id}`"
+        "job {id} gives different results on node {node}, although the hardware and the versions of the libraries are the same: {suspects} has changed, or its results vary between processes, which `convoy validate` checks; undo the change, or keep it and continue with `convoy fork {id}`"
     )))
 }
 

@@ -145,21 +145,23 @@ impl<'a> HardwareSearch<'a> {
     #[must_use]
     pub fn describe_wait(&self) -> Option<String> {
         if let Some(reason) = self.reason_not_to_move() {
-            return Some(format!("waits, as {reason}"));
+            return Some(format!("waiting because {reason}"));
         }
         let (node, other_kind) = self.other_kind?;
         let id = &self.job.id;
         let hint = if self.job.spec.needs_same_hardware() {
             "elastic.same_hardware forbids a move".to_owned()
         } else if self.is_move_requested() {
-            "it moves there unless a node that was not tried yet is of its kind".to_owned()
+            "the job will move there unless an untried node matches".to_owned()
         } else if self.leaves_gpus(other_kind) {
-            format!("only `convoy resume {id}` moves it from GPUs to CPUs")
+            format!("only `convoy resume {id}` moves the job from GPUs to CPUs")
         } else {
-            format!("it moves there if none comes, or at once with `convoy resume {id}`")
+            format!(
+                "the job will move there if no matching node joins, or immediately with `convoy resume {id}`"
+            )
         };
         Some(format!(
-            "waits for a node of its kind: node {node} computes other bits, and {hint}; the job ran on {}",
+            "waiting for a node with matching hardware: node {node} gives different results, and {hint}; the job ran on {}",
             self.own_kind.contrast("the node has", other_kind)
         ))
     }

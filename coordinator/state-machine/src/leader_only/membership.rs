@@ -219,9 +219,11 @@ impl FormationAttempt {
         let candidate_count = saturating_u32(self.input.candidates.len());
         let workers = pluralize(candidate_count, "worker");
         match self.pending_replies() {
-            None => format!("forms generation {generation}: attempt {attempt} is being committed"),
+            None => {
+                format!("forming generation {generation}: attempt {attempt} is being committed")
+            }
             Some((missing_workers, action)) => format!(
-                "forms generation {generation} with {workers}: attempt {attempt} waits for {missing_workers} to {action}"
+                "forming generation {generation} with {workers}: attempt {attempt} is waiting for {missing_workers} to {action}"
             ),
         }
     }
@@ -271,8 +273,8 @@ impl FormationAttempt {
     /// proposed.
     fn pending_replies(&self) -> Option<(String, &'static str)> {
         let action = match &self.stage {
-            Stage::Stopping(_) => "stop and tell its position",
-            Stage::Preparing { .. } => "build the collective and be ready",
+            Stage::Stopping(_) => "stop and report the current step",
+            Stage::Preparing { .. } => "connect to the group",
             Stage::Proposed => return None,
         };
         let unresponsive: Vec<WorkerId> = self

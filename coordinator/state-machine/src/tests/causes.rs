@@ -107,8 +107,8 @@ fn symptom_becomes_the_reason_after_the_grace_period() {
     assert_eq!(verdict(&causes, 4_999), None);
     assert_eq!(
         verdict(&causes, 5_000).unwrap(),
-        "the collective of worker 0 on node a broke: peer closed the connection; \
-         no worker's end or failure was reported within 5.0 s"
+        "worker 0 on node a lost contact with the other workers: peer closed the connection; \
+         no worker exit or failure was reported within 5.0 s"
     );
 }
 

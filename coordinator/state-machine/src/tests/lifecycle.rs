@@ -223,7 +223,7 @@ fn early_stopped_job_reports_how_many_epochs_it_trained() {
     let mut scenario = Scenario::training();
     finish_after(&mut scenario, 2);
     let message = describe_outcome(scenario.job());
-    let expected = "trained 2 of 3 epochs, as no later one was better, in 30 steps; ";
+    let expected = "trained 2 of 3 epochs (no further improvement) in 30 steps; ";
     assert!(message.starts_with(expected), "{message}");
 }
 
@@ -234,19 +234,20 @@ fn waiting_job_reports_how_many_slots_are_missing() {
     let id = job("digits-1");
     assert_eq!(
         status_message(&cluster, &id),
-        "waits for 2 worker slots: 2 wanted, no node is connected; it can't fit on the present nodes, and holds up no other job"
+        "waiting for 2 worker slots: no node is connected; the job can't fit on the current nodes, and does not block other jobs"
     );
     cluster.apply(register("a", 1, 1)).unwrap();
-    let text = "waits for 1 more worker slot: 2 wanted, 1 free on 1 node with 1 slot; it can't fit";
+    let text =
+        "waiting for 1 more worker slot: 2 needed, 1 free on 1 node with 1 slot; the job can't fit";
     assert!(status_message(&cluster, &id).starts_with(text));
     for sequence in 2..=3 {
         cluster.apply(submit(sequence, 1)).unwrap();
     }
     assert_eq!(
         status_message(&cluster, &job("digits-2")),
-        "is being given slots"
+        "being assigned slots"
     );
-    let text = "waits behind job digits-2, which was submitted earlier";
+    let text = "waiting behind job digits-2, which was submitted earlier";
     assert_eq!(status_message(&cluster, &job("digits-3")), text);
 }
 
@@ -277,7 +278,7 @@ fn a_cancelled_job_keeps_its_slots_until_its_workers_are_gone() {
     assert_eq!(scenario.apply_ok(cancel), Outcome::Unchanged);
     scenario.apply_ok(submit(2, 2));
     let next = job("digits-2");
-    let text = "waits for 2 more worker slots: 2 wanted, 0 free on 1 node with 2 slots; other workers are making room for it";
+    let text = "waiting for 2 more worker slots: 2 needed, 0 free on 1 node with 2 slots; other workers are releasing their slots";
     assert_eq!(status_message(&scenario.cluster, &next), text);
     for (index, incarnation) in [(0, 1), (1, 2)] {
         scenario.apply_ok(worker_exited(worker(&scenario.id, index, incarnation)));
@@ -378,7 +379,7 @@ fn workers_whose_data_differs_from_the_pinned_dataset_form_no_generation() {
     assert_eq!(
         error.to_string(),
         format!(
-            "worker 0 on node n0 of job digits-1 trains on {given}, the job began with {pinned}; restore the files it began with"
+            "worker 0 on node n0 of job digits-1 trains on {given}, but the job began with {pinned}; restore the original files"
         )
     );
 }
@@ -448,7 +449,7 @@ fn overdue_attempt_names_the_missing_workers() {
             .overdue(1_000, MonotonicTime::from_ms(1_500))
             .unwrap()
             .to_string(),
-        "worker 1 of job digits-1 did not stop and tell its position within 1.5 s of attempt 1.1"
+        "worker 1 of job digits-1 did not stop and report the current step within 1.5 s of attempt 1.1"
     );
 }
 
@@ -470,7 +471,7 @@ fn job_view_shows_the_stage_of_each_worker() {
     let view = current_view(&scenario);
     assert_eq!(
         view.reason,
-        "waits for 1 of 2 workers to start and attach: worker 1"
+        "waiting for 1 of 2 workers to start (worker 1)"
     );
     let stages: Vec<_> = view.workers.iter().map(|worker| worker.stage).collect();
     assert_eq!(stages, [WorkerStage::Attached, WorkerStage::Assigned]);

@@ -162,14 +162,14 @@ fn slots_that_are_withheld_take_no_workers() {
     };
     assert_eq!(
         full.to_string(),
-        "waits for 1 more worker slot: 1 wanted, 0 free on 1 node with 2 slots"
+        "waiting for 1 more worker slot: 1 needed, 0 free on 1 node with 2 slots"
     );
     let Decision::Wait(Some(unusable)) = decision(&mut scenario, 4) else {
         panic!("there is no node")
     };
     assert_eq!(
         unusable.to_string(),
-        "waits for 1 worker slot: 1 wanted, no node can start workers; node a: there is no libtorch"
+        "waiting for 1 worker slot: no node can start workers; node a: there is no libtorch"
     );
 }
 

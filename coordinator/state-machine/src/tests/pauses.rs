@@ -46,7 +46,7 @@ fn paused_job_gets_no_workers_until_it_is_resumed() {
     );
     assert_eq!(
         status_message(&scenario.cluster, &scenario.id),
-        "generation 1 begins with 2 workers; is being paused: the GPUs are needed"
+        "starting to train with 2 workers; pausing: the GPUs are needed"
     );
     let worker = scenario.job().worker_ref(WorkerId(0)).unwrap();
     let leave_reason = scenario.cluster.leave_reason(&worker).unwrap();

@@ -287,7 +287,7 @@ fn job_that_all_workers_left_resumes_from_its_checkpoint_without_a_rollback() {
     assert!(scenario.job().is_vacant() && !scenario.job().is_saved());
     assert_eq!(
         status_message(&scenario.cluster, &scenario.id),
-        "all workers leave after step 7, and save the job's state first"
+        "saving a checkpoint of step 7 before all workers stop"
     );
     let worker_set = WorkerSet::new(scenario.job(), |worker| worker.worker.0 != 1);
     assert_eq!(worker_set.absent, [WorkerId(1)], "it still saves the state");
@@ -389,7 +389,7 @@ fn draining_node_takes_no_workers_until_the_drain_ends() {
     };
     assert_eq!(
         reason.to_string(),
-        "waits for 2 worker slots: 2 wanted, no node takes workers; node a drains: new disks"
+        "waiting for 2 worker slots: no node accepts workers; node a is draining: new disks"
     );
     let rejection = Rejection::NodeDrains {
         node: node("a"),

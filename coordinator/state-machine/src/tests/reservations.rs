@@ -101,7 +101,7 @@ fn slot_of_a_killed_worker_is_not_given_to_a_queued_job() {
     assert!(!is_placed(&scenario, &next));
     assert_eq!(
         status_message(&scenario.cluster, &next),
-        "waits for 1 more worker slot: 1 wanted, 0 free on 1 node with 3 slots, 1 kept for lost workers of digits-1"
+        "waiting for 1 more worker slot: 1 needed, 0 free on 1 node with 3 slots, 1 reserved to replace lost workers of digits-1"
     );
     assert_eq!(restart_slots(&scenario, &first), [(1, "a".to_owned(), 1)]);
     let placements = vec![(WorkerId(1), node("a"), SlotIndex(1))];

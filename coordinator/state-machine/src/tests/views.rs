@@ -50,7 +50,7 @@ fn spare_is_not_counted_as_a_worker() {
     let (Scenario { cluster, .. }, job) = job_with_spare(0);
     let row = with_fresh_leader(|live| job_summary(&cluster, &job, live));
     assert_eq!((row.live, row.training, row.scheduling.size), (2, 2, 2));
-    assert_eq!(row.reason, "generation 1 begins with 2 workers and 1 spare");
+    assert_eq!(row.reason, "starting to train with 2 workers and 1 spare");
     let view = with_fresh_leader(|live| job_view(&cluster, &job, live));
     assert_eq!(view.workers[2].stage, WorkerStage::Spare);
 }
@@ -77,4 +77,14 @@ fn events_give_ranges_of_workers_unless_their_text_is_stored() {
         text(ClusterVersion::NEWEST),
         "workers 0-5 will be restarted"
     );
+}
+
+#[test]
+fn stored_event_text_keeps_its_original_wording() {
+    let text = |version| {
+        let fact = Fact::JobPlaced { slots: 2 };
+        Event::new(version, 0, fact, EventSubject::default()).text()
+    };
+    assert!(text(ClusterVersion::EVENTS).ends_with("got 2 slots"));
+    assert!(text(ClusterVersion::NEWEST).ends_with("was assigned 2 slots"));
 }

@@ -108,7 +108,7 @@ fn stuck_member_is_reported_with_step_and_duration() {
     assert_eq!(worker.worker, WorkerId(1));
     assert_eq!(
         reason,
-        "it stood still after step 9 for 2.0 s, while worker 2 waited for it for 2.0 s"
+        "it made no progress after step 9 for 2.0 s, while worker 2 waited for it for 2.0 s"
     );
 }
 
@@ -124,7 +124,7 @@ fn member_inside_a_reduction_that_others_completed_is_stuck() {
     };
     assert_eq!(worker.worker, WorkerId(2));
     assert!(
-        reason.starts_with("it stood still after step 9"),
+        reason.starts_with("it made no progress after step 9"),
         "{reason}"
     );
 }
@@ -167,7 +167,7 @@ fn members_that_all_wait_for_each_other_are_deadlocked() {
     let Some(Stall::Deadlock { reason }) = stall else {
         panic!("{stall:?}")
     };
-    let prefix = "all its members waited for each other after step 9 for 2.";
+    let prefix = "all workers waited for each other after step 9 for 2.";
     assert!(reason.starts_with(prefix), "{reason}");
 }
 

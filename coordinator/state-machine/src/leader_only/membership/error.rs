@@ -10,14 +10,14 @@ use crate::time::Seconds;
 
 /// The hint for workers whose results are not bit-identical. No setting makes CPUs of two vendors
 /// agree.
-const NUMERICS_HINT: &str = "the workers of a job need one model of CPU or GPU and the same numerics in `convoy --version`: take the other \
+const NUMERICS_HINT: &str = "the workers of a job need the same CPU or GPU model and the same numerics in `convoy --version`: take the other \
                              nodes out with `convoy drain`, or ask for no more workers than one node has slots";
 
 fn numerics_hint(first: &NumericsClass, other: &NumericsClass) -> String {
     match first.is_script() {
         // The nodes are alike, and the contrast has the hint.
         true if first.declared == other.declared => String::new(),
-        true => "; the workers of a job need the same versions of Python and its packages, and one model of CPU or GPU: install the \
+        true => "; the workers of a job need the same versions of Python and its packages, and the same CPU or GPU model: install the \
                  same on all nodes, or take the others out with `convoy drain`".to_owned(),
         false => format!("; {NUMERICS_HINT}"),
     }
@@ -37,7 +37,7 @@ pub enum FormationError {
         other_dataset: DatasetFingerprint,
     },
     #[error(
-        "{worker} of job {job} trains on {given}, the job began with {pinned}; restore the files it began with"
+        "{worker} of job {job} trains on {given}, but the job began with {pinned}; restore the original files"
     )]
     OtherDataset {
         job: JobId,
@@ -46,7 +46,7 @@ pub enum FormationError {
         pinned: DatasetFingerprint,
     },
     #[error(
-        "{first} and {other} of job {job} compute other bits: {}{}",
+        "{first} and {other} of job {job} give different results: {}{}",
         first_class.contrast("and", other_class),
         numerics_hint(first_class, other_class)
     )]

@@ -230,7 +230,7 @@ impl SwitchAttempt {
             return format!("the next generation, {next}, is being committed");
         }
         format!(
-            "the next generation, {next}, waits for {} to build its collective",
+            "the next generation, {next}, is waiting for {} to connect",
             format_workers(&late)
         )
     }
@@ -239,7 +239,7 @@ impl SwitchAttempt {
 /// E.g. "with workers 0, 2".
 pub(crate) fn describe_members(members: &[Member]) -> String {
     if members.is_empty() {
-        return "with nobody".to_owned();
+        return "with no workers".to_owned();
     }
     let workers: Vec<WorkerId> = members.iter().map(|member| member.worker.worker).collect();
     format!("with {}", format_workers(&workers))

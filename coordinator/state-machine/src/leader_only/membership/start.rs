@@ -196,10 +196,10 @@ impl HistorySummary {
         let checkpoint = checkpoint.map(|checkpoint| checkpoint.key.step);
         let from = match checkpoint {
             Some(step) => format!("the checkpoint of step {step}"),
-            None => "its beginning, as there is no checkpoint yet".to_owned(),
+            None => "step 0, because there is no checkpoint yet".to_owned(),
         };
         let reason = format!(
-            "no worker is left that holds the state of generation {}: the job continues from {from}",
+            "no remaining worker has the state of generation {}: the job continues from {from}",
             self.started
         );
         Err(Rollback { checkpoint, reason })

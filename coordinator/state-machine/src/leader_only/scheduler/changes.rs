@@ -24,7 +24,7 @@ use crate::version::ClusterVersion;
 /// rest.
 const MAX_COMMANDS: usize = 256;
 
-const NO_GAIN: &str = "its other workers would not shorten its step";
+const NO_GAIN: &str = "the extra workers would not speed up training";
 
 struct CommandBuilder<'c, 'a> {
     cluster: &'c Cluster,

@@ -85,7 +85,7 @@ impl fmt::Display for WaitReason {
         match self {
             Self::NoNodes { wanted } => write!(
                 f,
-                "waits for {}: {wanted} wanted, no node is connected",
+                "waiting for {}: no node is connected",
                 pluralize(*wanted, "worker slot")
             ),
             Self::Draining {
@@ -94,12 +94,12 @@ impl fmt::Display for WaitReason {
                 reason,
             } => write!(
                 f,
-                "waits for {}: {wanted} wanted, no node takes workers; node {node} drains: {reason}",
+                "waiting for {}: no node accepts workers; node {node} is draining: {reason}",
                 pluralize(*wanted, "worker slot")
             ),
             Self::Excluded { wanted } => write!(
                 f,
-                "waits for {}: {wanted} wanted, no node is connected that the job may use",
+                "waiting for {}: the job can't use any of the connected nodes",
                 pluralize(*wanted, "worker slot")
             ),
             Self::Withheld {
@@ -108,7 +108,7 @@ impl fmt::Display for WaitReason {
                 reason,
             } => write!(
                 f,
-                "waits for {}: {wanted} wanted, no node can start workers; node {node}: {reason}",
+                "waiting for {}: no node can start workers; node {node}: {reason}",
                 pluralize(*wanted, "worker slot")
             ),
             Self::TooFewSlots {
@@ -124,13 +124,13 @@ impl fmt::Display for WaitReason {
                 let (nodes, slots) = (pluralize(*nodes, "node"), pluralize(*slots, "slot"));
                 write!(
                     f,
-                    "waits for {missing} more worker slot{s}: {wanted} wanted, {free} free on {nodes} with {slots}"
+                    "waiting for {missing} more worker slot{s}: {wanted} needed, {free} free on {nodes} with {slots}"
                 )?;
                 if *reserved > 0 {
                     let jobs: Vec<&str> = reserved_for.iter().map(JobId::as_str).collect();
                     write!(
                         f,
-                        ", {reserved} kept for lost workers of {}",
+                        ", {reserved} reserved to replace lost workers of {}",
                         jobs.join(", ")
                     )?;
                 }
@@ -138,11 +138,11 @@ impl fmt::Display for WaitReason {
             }
             Self::MissingLabels { labels } => write!(
                 f,
-                "waits for a node with the labels {labels} (see `convoy nodes`)"
+                "waiting for a node with the labels {labels} (see `convoy nodes`)"
             ),
             Self::MixedHardware { wanted } => write!(
                 f,
-                "waits for {} on one kind of hardware",
+                "waiting for {} on one kind of hardware",
                 pluralize(*wanted, "worker slot")
             ),
             Self::Fragmented {
@@ -151,20 +151,20 @@ impl fmt::Display for WaitReason {
                 largest,
             } => write!(
                 f,
-                "waits for slots for {}: each takes {slots_per_worker} free slots of one node (training.gpus_per_worker or command.slots), and the largest node has {largest} in all",
+                "waiting for slots for {}: each needs {slots_per_worker} free slots on one node (training.gpus_per_worker or command.slots), and the largest node has {largest} in total",
                 pluralize(*workers, "worker")
             ),
             Self::SlotCap { slots, cap } => write!(
                 f,
-                "waits for {}: its owner's jobs may hold at most {cap} in all (see `convoy limit ls`)",
+                "waiting for {}: its owner's jobs may use at most {cap} in total (see `convoy limit ls`)",
                 pluralize(*slots, "slot")
             ),
             Self::PreviousNodes { nodes } => write!(
                 f,
-                "waits for slots on {nodes}, where its files are; after `convoy drain` or `convoy forget` it starts elsewhere without them"
+                "waiting for slots on {nodes}, where its files are; after `convoy drain` or `convoy forget` it starts elsewhere without them"
             ),
             Self::GrantedToOthers => {
-                f.write_str("waits for slots: the free ones go to jobs that come before it")
+                f.write_str("waiting for slots: jobs ahead in the queue get the free ones")
             }
             Self::Behind { first, is_older } => {
                 let explanation = if *is_older {
@@ -172,7 +172,7 @@ impl fmt::Display for WaitReason {
                 } else {
                     "comes first by quota, priority, fair share or length"
                 };
-                write!(f, "waits behind job {first}, which {explanation}")
+                write!(f, "waiting behind job {first}, which {explanation}")
             }
         }
     }

@@ -43,11 +43,11 @@ pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<String> {
     {
         let timeout = duration(LOST_NODE_TIMEOUT);
         return Some(format!(
-            "waits up to {timeout} for node {lost}, which is unreachable"
+            "waiting up to {timeout} for node {lost}, which is unreachable"
         ));
     }
     if job.has_failed_run() {
-        return Some("is stopping, as a worker has failed".to_owned());
+        return Some("stopping because a worker failed".to_owned());
     }
     if !job.has_current_run() {
         let cause = job
@@ -55,12 +55,12 @@ pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<String> {
             .values()
             .find_map(|worker| worker.released.as_deref());
         return Some(format!(
-            "is stopping: {}",
+            "stopping: {}",
             cause.unwrap_or("its last run has ended")
         ));
     }
     if nodes.is_empty() {
-        return Some("is finishing".to_owned());
+        return Some("finishing".to_owned());
     }
     let verb = if job.is_command_running() {
         "running"
@@ -68,7 +68,7 @@ pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<String> {
         "starting"
     };
     let slots = pluralize(job.size() * job.spec.slots_per_worker(), "slot");
-    Some(format!("is {verb} with {slots} on {}", short_list(nodes)))
+    Some(format!("{verb} with {slots} on {}", short_list(nodes)))
 }
 
 pub(super) fn warnings(job: &Job) -> impl Iterator<Item = String> {
@@ -86,7 +86,7 @@ pub(super) fn warnings(job: &Job) -> impl Iterator<Item = String> {
     let moved = runs.past_workers.iter().find_map(|(id, past)| {
         let old = &past.node;
         let new = &job.workers.get(id)?.node;
-        let consequence = "where it lacks its earlier files unless the nodes share the folder";
+        let consequence = "where its earlier files are missing unless the nodes share the folder";
         (old != new).then(|| format!("worker {id} moved from node {old} to {new}, {consequence}"))
     });
     restart.into_iter().chain(moved)

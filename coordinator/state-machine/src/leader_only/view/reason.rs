@@ -25,7 +25,7 @@ pub(super) fn reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Strin
     match job.paused.as_ref().filter(|_| !job.phase.is_over()) {
         None => current(),
         Some(cause) if job.state() == PhaseName::Paused => paused_reason(job, cause),
-        Some(cause) => format!("{}; is being paused: {cause}", current()),
+        Some(cause) => format!("{}; pausing: {cause}", current()),
     }
 }
 
@@ -45,7 +45,7 @@ fn phase_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
     let failure = live.evidence.describe_wait(job);
     match &job.phase {
         JobPhase::Training if job.has_lost_state() => {
-            format!("waits, as {}", lost_state_message(job))
+            format!("waiting because {}", lost_state_message(job))
         }
         JobPhase::Training
             if job
@@ -53,7 +53,7 @@ fn phase_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
                 .last()
                 .is_some_and(|last| last.awaits_download()) =>
         {
-            "waits for a node to download its checkpoint from the bucket".to_owned()
+            "waiting for a node to download its checkpoint from the bucket".to_owned()
         }
         JobPhase::Waiting => queue_reason(cluster, job, live.plan),
         JobPhase::Training if job.is_queued() => preempted_reason(cluster, job, live),
@@ -70,7 +70,7 @@ fn phase_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
             if live.write_errors.is_empty() {
                 reason
             } else {
-                format!("{reason}; a checkpoint can't be written at the moment")
+                format!("{reason}; checkpoints currently can't be written")
             }
         }
         JobPhase::Finished { .. } | JobPhase::Failed { .. } | JobPhase::Cancelled { .. } => {
@@ -81,7 +81,7 @@ fn phase_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
 
 fn queue_reason(cluster: &Cluster, job: &Job, plan: &Plan) -> String {
     let Some(reason) = plan.wait_reason(cluster, job) else {
-        return "is being given slots".to_owned();
+        return "being assigned slots".to_owned();
     };
     if matches!(
         reason,
@@ -91,10 +91,12 @@ fn queue_reason(cluster: &Cluster, job: &Job, plan: &Plan) -> String {
     }
     match plan.job(job) {
         Some(planned) if planned.target > 0 => {
-            format!("{reason}; other workers are making room for it")
+            format!("{reason}; other workers are releasing their slots")
         }
         Some(_) | None if plan.never_fits(cluster, job) => {
-            format!("{reason}; it can't fit on the present nodes, and holds up no other job")
+            format!(
+                "{reason}; the job can't fit on the current nodes, and does not block other jobs"
+            )
         }
         Some(_) | None => reason.to_string(),
     }
@@ -110,8 +112,10 @@ fn preempted_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String
         .and_then(|worker| worker.released.as_deref())
         .unwrap_or_default();
     match (job.has_leaving_workers(), live.write_errors.is_empty()) {
-        (true, true) => format!("saves its state to make room: {cause}"),
-        (true, false) => format!("can't write the checkpoint that it needs to make room: {cause}"),
+        (true, true) => format!("saving a checkpoint before releasing its slots: {cause}"),
+        (true, false) => {
+            format!("can't release its slots until a checkpoint can be written: {cause}")
+        }
         (false, _) => format!(
             "queued {} ({cause}); {}",
             saved_step(job),
@@ -122,7 +126,7 @@ fn preempted_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String
 
 fn lost_state_message(job: &Job) -> String {
     format!(
-        "its state is lost: bring back a disk with its checkpoint, or give that up with `convoy resume {} --from-start`",
+        "its state is lost: restore a disk that has its checkpoint, or start over with `convoy resume {} --from-start`",
         job.id
     )
 }
@@ -133,16 +137,16 @@ fn paused_reason(job: &Job, cause: &str) -> String {
     }
     let resume_command = match cause {
         RUN_ENDED => format!(
-            "the command that began it, with --resume={} or as a sweep without --halving,",
+            "the original command plus --resume={} (for a sweep, repeat it without --halving)",
             job.id
         ),
         _ => format!("`convoy resume {}`", job.id),
     };
     if job.is_command() {
-        return format!("paused: {cause}; {resume_command} starts it again");
+        return format!("paused: {cause}; restart it with {resume_command}");
     }
     format!(
-        "paused {}: {cause}; {resume_command} continues it",
+        "paused {}: {cause}; continue with {resume_command}",
         saved_step(job)
     )
 }
@@ -166,14 +170,16 @@ fn forming_reason(job: &Job, live: LiveState<'_>) -> String {
         let loading = ids().filter(|id| !live.loaded.contains(id));
         let loading: Vec<WorkerId> = loading.copied().collect();
         return format!(
-            "waits for {} to load data and model",
+            "waiting for {} to load the data and model",
             format_workers(&loading)
         );
     }
     let missing = ids().filter(|id| !live.attached.contains(id));
     let missing: Vec<WorkerId> = missing.copied().collect();
-    let (absent, wanted, names) = (missing.len(), job.size(), format_workers(&missing));
-    format!("waits for {absent} of {wanted} workers to start and attach: {names}")
+    let absent = missing.len();
+    let wanted = pluralize(job.size(), "worker");
+    let names = format_workers(&missing);
+    format!("waiting for {absent} of {wanted} to start ({names})")
 }
 
 /// What a job waits for between two generations; `None` while a generation is running.
@@ -185,12 +191,12 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<
         (None, _) if !worker_set.lost.is_empty() => lost_reason(job, &worker_set),
         (None, Some(broken)) => {
             let generation = newest.number;
-            format!("the collective of generation {generation} broke: {broken}")
+            format!("communication between the workers of generation {generation} failed: {broken}")
         }
         (None, None) if job.saving_attempt().is_some() => {
             let step = newest.start;
             return Some(format!(
-                "all workers leave after step {step}, and save the job's state first"
+                "saving a checkpoint of step {step} before all workers stop"
             ));
         }
         (None, None) if job.is_vacant() => vacant_reason(job),
@@ -205,11 +211,11 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<
         let restore_nodes: Vec<&str> = restore_nodes.iter().map(|node| node.as_str()).collect();
         let restore_nodes = restore_nodes.join(" or ");
         format!(
-            "waits for a slot on node {restore_nodes}, where its newest checkpoint is kept, or for a copy of that"
+            "waiting for a slot on node {restore_nodes}, which has the latest checkpoint, or for a copy on another node"
         )
     } else if !worker_set.absent.is_empty() {
         format!(
-            "waits for {} to reconnect",
+            "waiting for {} to reconnect",
             format_workers(&worker_set.absent)
         )
     } else if present < min_members as usize {
@@ -222,17 +228,17 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<
         {
             Some(shortage) => shortage.to_string(),
             None => format!(
-                "waits for {}: {present} there, {loading} loading data and model",
+                "waiting for at least {} ({present} ready, {loading} loading)",
                 describe_min_members(job)
             ),
         }
     } else if !worker_set.loading.is_empty() {
         format!(
-            "waits for {} to load data and model",
+            "waiting for {} to load the data and model",
             format_workers(&worker_set.loading)
         )
     } else {
-        "is about to continue".to_owned()
+        "about to continue".to_owned()
     };
     Some(format!("{cause}; {wait_message}"))
 }
@@ -240,7 +246,7 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<
 fn describe_min_members(job: &Job) -> String {
     let workers = pluralize(job.min_members(), "worker");
     if job.min_workers_for_memory() > job.spec.bounds().min_workers {
-        return format!("{workers}, since fewer lack the memory for its ranks");
+        return format!("{workers} to fit its ranks in memory");
     }
     workers
 }
@@ -257,7 +263,7 @@ fn vacant_reason(job: &Job) -> String {
             .filter(|_| assigned.incarnation == worker.incarnation)
     });
     let cause = first.map_or_else(String::new, |cause| format!(" ({cause})"));
-    format!("all workers left after step {step}, where the job goes on{cause}")
+    format!("resuming from step {step} after all workers stopped{cause}")
 }
 
 fn lost_reason(job: &Job, worker_set: &WorkerSet) -> String {
@@ -272,7 +278,6 @@ fn lost_reason(job: &Job, worker_set: &WorkerSet) -> String {
 }
 
 fn training_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
-    let generation = job.current_generation();
     let (training, size) = (training_workers(job), job.active_size());
     let workers = if training >= size {
         pluralize(training, "worker")
@@ -281,11 +286,11 @@ fn training_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String 
     };
     if live.trained.len() >= job.members().count() {
         return match job.final_checkpoint() {
-            None => format!("all {workers} are done: waits for the slices of the final checkpoint"),
+            None => "training is complete: writing the final checkpoint".to_owned(),
             Some(last) => {
                 let step = last.key.step;
                 format!(
-                    "all {workers} are done: waits for the manifest of the final checkpoint, after step {step}"
+                    "training is complete: writing the manifest of the final checkpoint (step {step})"
                 )
             }
         };
@@ -293,10 +298,10 @@ fn training_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String 
     let workers = workers + &Capacity::new(job).map_or_else(String::new, capacity_suffix);
     match &progress(job, live) {
         None if job.progress.is_some() => format!(
-            "generation {generation} trains with {workers}: waits for a report of its step{}",
+            "training with {workers}: waiting for a progress report{}",
             switch_suffix(cluster, job, live)
         ),
-        None => format!("generation {generation} begins with {workers}"),
+        None => format!("starting to train with {workers}"),
         Some(progress) => {
             let Progress {
                 position,
@@ -307,21 +312,21 @@ fn training_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String 
             } = progress;
             let (step, epoch) = (position.step, (epoch.0 + 1).min(*epochs));
             format!(
-                "generation {generation} trains with {workers}: step {step} of {steps}, epoch {epoch} of {epochs}{}",
+                "training with {workers}: step {step} of {steps}, epoch {epoch} of {epochs}{}",
                 switch_suffix(cluster, job, live)
             )
         }
     }
 }
 
-/// " and 1 spare, at 50 % speed"; empty at full speed without spares.
+/// " and 1 spare, at 50% speed"; empty at full speed without spares.
 fn capacity_suffix(capacity: Capacity) -> String {
     let spares = match capacity.spares_ready {
         0 => String::new(),
         ready => format!(" and {}", pluralize(ready, "spare")),
     };
     match capacity.speed < 1.0 {
-        true => format!("{spares}, at {:.0} % speed", 100.0 * capacity.speed),
+        true => format!("{spares}, at {:.0}% speed", 100.0 * capacity.speed),
         false => spares,
     }
 }
@@ -330,13 +335,13 @@ fn capacity_suffix(capacity: Capacity) -> String {
 fn switch_suffix(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String {
     match (&job.planned, live.planning) {
         (Some(planned), _) => format!(
-            "; goes over to generation {}, {}",
+            "; switching to generation {} {}",
             planned.number,
             describe_members(&planned.members)
         ),
         (None, Some(switch_attempt)) => format!("; {}", switch_attempt.describe_wait()),
         (None, None) if job.scheduling.has_fallen && job.active_size() < job.max_workers => {
-            "; it shrank when lost workers found no slot, and grows when that is faster".to_owned()
+            "; scaled down after losing workers, and will scale up when that is faster".to_owned()
                 + &replacement_suffix(cluster, job, live.plan)
         }
         (None, None) => replacement_suffix(cluster, job, live.plan),
@@ -357,7 +362,7 @@ fn replacement_suffix(cluster: &Cluster, job: &Job, plan: &Plan) -> String {
     }
     let wanted = saturating_u32(lost.len());
     match plan.shortage(cluster, job, wanted) {
-        Some(shortage) => format!("; for {} it {shortage}", format_workers(&lost)),
+        Some(shortage) => format!("; to replace {}, {shortage}", format_workers(&lost)),
         None => String::new(),
     }
 }
