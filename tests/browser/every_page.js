@@ -20,7 +20,7 @@ export const PAGES = {
   '/nodes/gpu-03': 'fell off the bus',
   '/cluster': 'leader elected',
   '/events': 'coordinator 2 was elected leader in term 7',
-  '/events?before=6&text=gpu': 'None of these 5 events matches',
+  '/events?before=6&text=gpu': 'No matches in 5 events',
   '/compare?a=fashion-mnist-118&b=fashion-mnist-119': 'Results',
   '/nowhere': 'There is nothing at this address',
 };
