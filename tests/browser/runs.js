@@ -22,7 +22,9 @@ test('three runs are chosen and compared by their learning rates', async () => {
   await page.locator('#specs').getByRole('row', { name: 'optimizer.learning_rate 0.1 0.02 0.003' }).waitFor();
   assert.equal(await page.locator('#specs tbody tr').count(), 1);
   await page.getByRole('group', { name: /^Learning rate/ }).waitFor();
+  const described = page.waitForResponse('**/v1/jobs/tiny-2');
   await page.goto('/jobs/tiny-2');
+  assert.equal((await described).headers()['convoy-read-only'], 'true');
   await page.getByRole('group', { name: /^Learning rate/ }).waitFor();
   assert.deepEqual(troubles, []);
 });

@@ -70,6 +70,21 @@ test('a forbidden action shows why, and the page stays', async (t) => {
   }
 });
 
+test('read-only access offers no actions', async (t) => {
+  const page = await open(t);
+  await page.route('**/v1/**', async (route) => {
+    if (!/\/v1\/(jobs|nodes)\/[^/]+$/.test(route.request().url())) return route.abort();
+    const response = await route.fetch();
+    return route.fulfill({ response, headers: { ...response.headers(), 'convoy-read-only': 'true' } });
+  });
+  for (const path of [`/jobs/${JOB}`, '/jobs/fashion-mnist-119', `/nodes/${shared.fixture.cluster.nodes[0].node}`]) {
+    await page.goto(path);
+    await page.locator('.actions').first().waitFor({ state: 'attached' });
+    assert.equal(await page.getByRole('button', { name: /^(Resume job|Pause job|Cancel job|Drain|Undo drain|Remove)$/ }).count(), 0, path);
+  }
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+});
+
 test('a token that is revoked while a page is open shows why, also on the next page', async (t) => {
   const page = await open(t);
   const detail = 'the token of <i>bob</i> was revoked';

@@ -32,6 +32,13 @@ export function onTurnedAway(listener) {
   turnedAway = listener;
 }
 
+let hasReadOnlyAccess = false;
+
+/** @returns {boolean} whether the coordinator would reject every change that this browser requests */
+export function isReadOnly() {
+  return hasReadOnlyAccess;
+}
+
 /** One question or order. Throws `Refused`, or what `fetch` throws where nobody answers. */
 export async function ask(path, { signal, method = 'GET', headers = {}, body } = {}) {
   const timeout = AbortSignal.timeout(TIMEOUT_MS);
@@ -42,6 +49,7 @@ export async function ask(path, { signal, method = 'GET', headers = {}, body } =
     body: body && JSON.stringify(body),
   });
   heard(response);
+  if (response.ok) hasReadOnlyAccess = response.headers.has('convoy-read-only');
   const text = await response.text();
   if (response.ok) return text === '' ? null : JSON.parse(text);
   const refused = new Refused(response.status, detail(text) ?? `${response.status} ${response.statusText}`);

@@ -1,6 +1,6 @@
 // One job: how it goes, what its time was worth, who works on it, and what happened to it.
 
-import { Refused, insist, order } from '../api/ask.js';
+import { Refused, insist, isReadOnly, order } from '../api/ask.js';
 import { bestEvaluation, metricOf, resultsOf, shownState } from '../api/jobs.js';
 import { progress, staging } from '../parts/bar.js';
 import { dialog } from '../parts/dialog.js';
@@ -122,7 +122,7 @@ function gpuUsage(gpus) {
 }
 
 function heading(job, { cancel, pause, resume }) {
-  const button = (click, name) => h('button', { type: 'button', class: 'button', on: { click } }, name);
+  const button = (click, name) => !isReadOnly() && h('button', { type: 'button', class: 'button', on: { click } }, name);
   const isResting = ['paused', 'failed', 'cancelled'].includes(job.state);
   const owner = job.owner && h('span', { class: 'soft id', title: job.owner }, `Owner: ${job.owner}`);
   return title(job.job, state(shownState(job)), owner, h('div', { class: 'actions' },

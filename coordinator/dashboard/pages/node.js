@@ -1,6 +1,6 @@
 // One node: what it has, who works there, to let its workers leave, and to forget it once its machine is gone.
 
-import { Refused, ask, order } from '../api/ask.js';
+import { Refused, ask, isReadOnly, order } from '../api/ask.js';
 import { newestEvents } from '../api/events.js';
 import { watch } from '../api/live.js';
 import { dialog } from '../parts/dialog.js';
@@ -65,7 +65,7 @@ export function nodePage({ id, signal, refresh, go }) {
       if (missing) return [title(id), problem(missing), h('p', null, h('a', { href: '/nodes' }, 'All nodes'))];
       if (!node) return [title(id), loading()];
       return [
-        title(id, nodeState(node), h('div', { class: 'actions' }, actions())),
+        title(id, nodeState(node), h('div', { class: 'actions' }, !isReadOnly() && actions())),
         h('p', { class: 'lead reason' }, node.reason),
         refused && problem(refused),
         h('div', { class: 'columns' },
