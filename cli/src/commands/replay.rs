@@ -95,7 +95,7 @@ async fn script_spec(job: &LocatedJob, flag: &str) -> anyhow::Result<JobSpec> {
     let spec = JobSpec::from_masked_json(&job.jobs.spec(&job.id).await?.spec_json)?;
     ensure!(
         spec.python.is_some(),
-        UsageError(format!("{flag} is for a job with a Python script"))
+        UsageError(format!("{flag} requires a job with a Python script"))
     );
     Ok(spec)
 }
@@ -109,7 +109,7 @@ async fn debug_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::Re
     ensure!(
         shard < shards,
         UsageError(format!(
-            "--shard {shard}: job {} has the data shards 0 to {}",
+            "--shard {shard}: job {} only has data shards 0 to {}",
             job.id,
             shards - 1
         ))
@@ -117,7 +117,7 @@ async fn debug_step(job: &LocatedJob, arguments: &ReplayArguments) -> anyhow::Re
     let step = failed.map(|failed| failed.step.0).or(arguments.step);
     let mut ready = reach_step(job, arguments, step).await?;
     eprint_line(format_args!(
-        "step {}, data shard {shard}: `c` continues, up to any exception; `q` quits",
+        "step {}, data shard {shard}: enter `c` to continue (stops at any exception), or `q` to quit",
         grouped(ready.step)
     ));
     ready.worker.debug(shard)?;
@@ -135,7 +135,12 @@ async fn reach_step(
     let (step, choice) = match step {
         Some(step) => (step, None),
         None => {
-            let hint = || format!("job {} has no recorded loss: name a --step", job.id);
+            let hint = || {
+                format!(
+                    "job {} has no recorded loss; choose a step with --step",
+                    job.id
+                )
+            };
             let (step, choice) = losses.most_suspect_step().with_context(hint)?;
             (step, Some(choice))
         }
@@ -251,7 +256,7 @@ async fn read_checkpoint(job: &LocatedJob, step: u64) -> Option<Checkpoint> {
     let warn = |error| {
         let (step, reason) = (grouped(step), one_line(&format!("{error:#}")));
         eprint_line(format_args!(
-            "warning: the checkpoint after step {step} is not used: {reason}"
+            "warning: ignoring the checkpoint after step {step}: {reason}"
         ));
     };
     read.map_err(warn).ok()
@@ -260,8 +265,10 @@ async fn read_checkpoint(job: &LocatedJob, step: u64) -> Option<Checkpoint> {
 /// A step with a gradient that is not finite may still have the recorded loss.
 fn compare_skipping(was_skipped: Option<bool>, is_skipped: bool) -> Option<(Outcome, String)> {
     let details = match (was_skipped?, is_skipped) {
-        (true, false) => "the job found the step not finite, and here it is finite",
-        (false, true) => "the step was finite in the job, and here it is not",
+        (true, false) => "the step had NaN or infinite values in the job, but not in this replay",
+        (false, true) => {
+            "the step has NaN or infinite values in this replay, but had none in the job"
+        }
         (true, true) | (false, false) => return None,
     };
     Some((Outcome::Different, details.to_owned()))
@@ -278,11 +285,11 @@ fn compare(
     let comparable = recorded.filter(|recorded| recorded.loss.is_finite() || loss.is_finite());
     findings.extend(comparable.map(|recorded| recorded.compare(loss)));
     findings.extend(state.map(|(is_equal, comparison)| match is_equal {
-        true => (true, "the state has the bits of the checkpoint".to_owned()),
+        true => (true, "the state is bit-identical to the checkpoint".to_owned()),
         false => {
             let distance = comparison.distance.unwrap_or(f64::NAN);
             let text =
-                format!("the checkpoint differs, its weights by {distance:.1e} of their norm");
+                format!("the state differs from the checkpoint (relative difference of the weights: {distance:.1e})");
             (false, text)
         }
     }));
@@ -299,15 +306,19 @@ fn compare(
 
 fn explain(outcome: Outcome, details: &str, worker: &ReplayWorker, nodes: &[String]) -> String {
     match (outcome, &worker.inexact_reason) {
-        (Outcome::Equal, _) => format!("equal to the record: {details}"),
+        (Outcome::Equal, _) => format!("matches the original run: {details}"),
         (Outcome::Close | Outcome::Different, Some(reason)) => {
-            format!("not equal to the record, and at best only close, as {reason}: {details}")
+            format!(
+                "differs from the original run: {details}. An exact match is not expected, because {reason}"
+            )
         }
         (Outcome::Close | Outcome::Different, None) => {
             let causes = worker.explain_mismatch(nodes);
-            format!("different from the record: {details}. {causes}")
+            format!("differs from the original run: {details}. {causes}")
         }
-        (Outcome::NotFiniteAgain, _) => "not finite again, as in the record".to_owned(),
-        (Outcome::NotRecorded, _) => "nothing is recorded of this step to compare with".to_owned(),
+        (Outcome::NotFiniteAgain, _) => {
+            "the loss is NaN or infinite, as in the original run".to_owned()
+        }
+        (Outcome::NotRecorded, _) => "this step has no recorded result to compare with".to_owned(),
     }
 }

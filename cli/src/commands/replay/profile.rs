@@ -46,7 +46,7 @@ impl Profile {
         }
         let trace = self.trace.display();
         format!(
-            "the costliest operators of all data shards, each without those that it calls\n{table}\n\n\
+            "most expensive operators by self time, over all data shards\n{table}\n\n\
              trace: {trace}; open it in Perfetto"
         )
     }

@@ -25,15 +25,18 @@ pub(crate) struct RecordedLoss {
 impl RecordedLoss {
     /// Returns whether `loss` has the recorded bits, and a phrase that says so.
     pub(crate) fn compare(self, loss: f64) -> (bool, String) {
-        let (loss, bits) = match self.generation {
-            Some(_) => (loss, "all 64 bits"),
-            None => (f64::from(loss as f32), "the 32 bits that the curve keeps"),
+        let (loss, verdict) = match self.generation {
+            Some(_) => (loss, "bit-identical"),
+            None => (
+                f64::from(loss as f32),
+                "equal at the recorded 32-bit precision",
+            ),
         };
         if loss.to_bits() == self.loss.to_bits() {
-            return (true, format!("the loss is the same in {bits}"));
+            return (true, format!("the loss is {verdict}"));
         }
         let (recorded, difference) = (self.loss, (loss - self.loss).abs());
-        let text = format!("the loss was {recorded:.6}, and differs by {difference:.1e}");
+        let text = format!("the loss differs by {difference:.1e} from the recorded {recorded:.6}");
         (false, text)
     }
 }
@@ -63,7 +66,7 @@ impl RecordedLosses {
         if let Err(error) = for_each_record(job, keep_newest).await {
             let reason = one_line(&format!("{error:#}"));
             eprint_line(format_args!(
-                "warning: only some losses are known: {reason}"
+                "warning: some recorded losses are unavailable: {reason}"
             ));
         }
         // The ledger counts these from 0.
@@ -103,7 +106,10 @@ impl RecordedLosses {
             .chain(self.skipped.first().copied())
             .min()
         {
-            return Some((step, "the first step that was not finite".to_owned()));
+            return Some((
+                step,
+                "the first step with NaN or infinite values".to_owned(),
+            ));
         }
         if losses.len() < 2 {
             return Some((*steps.first()?, "the only recorded step".to_owned()));
@@ -120,8 +126,8 @@ impl RecordedLosses {
         });
         let (_, index, usual) = rises.max_by(|a, b| a.0.total_cmp(&b.0))?;
         let reason = match losses[index] > usual {
-            true => format!("the worst spike of the loss, after steps around {usual:.4}"),
-            false => "the loss has no spike, and fell least here".to_owned(),
+            true => format!("the worst spike in the loss, up from about {usual:.4}"),
+            false => "the smallest decrease in the loss (there is no spike)".to_owned(),
         };
         Some((steps[index], reason))
     }

@@ -113,7 +113,7 @@ impl StepReport {
         let samples = &self.inspection.samples;
         let order = match samples.iter().any(|sample| sample.loss.is_some()) {
             true => "highest loss first",
-            false => "whose loss has no value for each sample",
+            false => "unsorted because there are no per-sample losses",
         };
         let (shown, all) = (limit.min(samples.len()), samples.len());
         format!("{shown} of the step's {all} samples, {order}")

@@ -36,7 +36,7 @@ fn page_with(samples: Vec<InspectedSample>) -> String {
         loss: 1.0,
         recorded_loss: Some(1.0),
         outcome: Outcome::Equal,
-        explanation: "equal to the record".to_owned(),
+        explanation: "matches the original run".to_owned(),
         inspection: highest_loss_first(inspection),
         loaded: LoadedJob {
             train_samples: 24,
