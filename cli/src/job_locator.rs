@@ -54,7 +54,7 @@ impl JobControl {
         };
         let run = LiveRun::connect(work_dir, id)?.with_context(|| {
             format!(
-                "no run {id} is running in {}; `convoy run SPEC --resume={id}` continues an unfinished one, and `convoy fork {id}` a finished one",
+                "job {id} is not running in {}; resume an unfinished run with `convoy run SPEC --workers N --resume={id}`, or continue a finished run with `convoy fork {id}`",
                 work_dir.display()
             )
         })?;
@@ -162,7 +162,7 @@ impl JobLocator {
             (Ok(view), _) => {
                 if local.is_some() {
                     eprint_line(format_args!(
-                        "note: this is job {id} of the cluster; add --work-dir {DEFAULT_WORK_DIR} for the run of this machine"
+                        "note: using job {id} on the cluster; add --work-dir {DEFAULT_WORK_DIR} for the local run with the same id"
                     ));
                 }
                 let (id, work_dir) = (id.clone(), None);
@@ -179,7 +179,7 @@ impl JobLocator {
             }
             (Err(error), None) if is_unreachable(&error) && self.has_runs() => {
                 let hint = format!(
-                    "{DEFAULT_WORK_DIR} has no run {id} that has ended (`convoy runs` lists them), and no cluster answers"
+                    "there is no run {id} in {DEFAULT_WORK_DIR}, and no cluster is reachable; `convoy runs` lists the local runs"
                 );
                 Err(anyhow::Error::from(error).context(hint))
             }
@@ -202,7 +202,7 @@ impl LocatedJob {
         let id = &self.id;
         anyhow::ensure!(
             self.view.command.is_none(),
-            "job {id} is a command, and this needs a job whose steps Convoy runs; {PORTING_HINT}"
+            "job {id} is a plain command, but this feature needs Convoy to run the training loop; {PORTING_HINT}"
         );
         Ok(())
     }

@@ -19,7 +19,7 @@ pub(crate) async fn explain_job_error<T>(
     let names = existing.iter().map(|existing| existing.job_id.as_str());
     Err(match nearest(job.as_str(), names) {
         Some(suggestion) => anyhow!("there is no job {job}; did you mean {suggestion}?"),
-        None => anyhow!("there is no job {job}; `convoy ps --all` lists the existing ones"),
+        None => anyhow!("there is no job {job}; `convoy ps --all` lists all jobs"),
     })
 }
 
@@ -36,6 +36,6 @@ pub(crate) async fn explain_node_error<T>(
     let names = existing.iter().map(|existing| existing.node_id.as_str());
     Err(match nearest(node.as_str(), names) {
         Some(suggestion) => anyhow!("there is no node {node}; did you mean {suggestion}?"),
-        None => anyhow!("there is no node {node}; `convoy nodes` lists the existing ones"),
+        None => anyhow!("there is no node {node}; `convoy nodes` lists all nodes"),
     })
 }

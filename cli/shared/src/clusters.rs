@@ -109,7 +109,7 @@ pub(crate) fn read_token_file(path: &Path) -> anyhow::Result<Token> {
         .and_then(|_| Ok(text.parse()?));
     token.with_context(|| {
         format!(
-            "cannot use the token in {}; `convoy login` stores a new one",
+            "cannot use the token in {}; run `convoy login` to store a new one",
             path.display()
         )
     })
@@ -196,8 +196,11 @@ impl Configuration {
         let names = self.clusters.clusters.keys().map(String::as_str);
         let hint = match nearest(name, names.clone()) {
             Some(suggestion) => format!("; did you mean {suggestion}?"),
-            None if names.len() == 0 => ", which names none".to_owned(),
-            None => format!(", only {}", names.collect::<Vec<_>>().join(", ")),
+            None if names.len() == 0 => "; no clusters are configured".to_owned(),
+            None => format!(
+                "; configured clusters: {}",
+                names.collect::<Vec<_>>().join(", ")
+            ),
         };
         let file = match self.file.to_str() {
             Some("") => "~/.config/convoy/config.toml".to_owned(),
@@ -332,7 +335,7 @@ mod tests {
         let error = resolve(&cluster("prod"), &ClusterSelection::default());
         assert_eq!(
             error,
-            "there is no cluster \"prod\" in config.toml, only lab, open"
+            "there is no cluster \"prod\" in config.toml; configured clusters: lab, open"
         );
         let both = ClusterSelection {
             cluster: Some("lab".to_owned()),

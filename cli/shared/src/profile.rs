@@ -51,8 +51,9 @@ impl fmt::Display for SavedLogin {
 /// # Errors
 /// If there is no home folder, or the configuration can't be read or written.
 pub fn save(login: &Login<'_>) -> anyhow::Result<SavedLogin> {
-    let file = config_file()
-        .context("there is no home folder: name a configuration file in CONVOY_CONFIG")?;
+    let file = config_file().context(
+        "cannot find the home folder; set CONVOY_CONFIG to the path of a configuration file",
+    )?;
     let mut config = ConfigFile::open(std::path::absolute(&file)?)?;
     let existing: ClientConfig = config.validate()?;
     let name = choose_name(&existing, login);

@@ -125,7 +125,7 @@ fn unknown_job_error_suggests_the_nearest_name() {
     let output = cluster.convoy(&["describe", "resnet-50"]);
     assert_eq!(
         output.stderr,
-        "error: there is no job resnet-50; `convoy ps --all` lists the existing ones\n"
+        "error: there is no job resnet-50; `convoy ps --all` lists all jobs\n"
     );
 }
 

@@ -162,7 +162,7 @@ impl AccountsClient {
     ) -> Result<v1::RotateAuthorityReply, ClientError> {
         let rotate =
             |mut stub: Stub<Connection>| async move { stub.rotate_authority(request).await };
-        self.query("rotate the authority", rotate).await
+        self.query("rotate the certificate authority", rotate).await
     }
 
     async fn query<T, Fut>(

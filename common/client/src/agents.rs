@@ -28,7 +28,7 @@ pub async fn connect(
 ) -> Result<AuthenticatedChannel<Channel>, String> {
     let parsed: SocketAddr = address.parse().map_err(|_| {
         format!(
-            "{address:?} is not a valid agent address: is its copy_port in use, or its version older?"
+            "{address:?} is not a valid agent address: its copy_port may be in use, or the agent may be too old"
         )
     })?;
     let endpoint =

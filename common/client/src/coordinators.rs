@@ -130,7 +130,7 @@ impl CoordinatorsClient {
         };
         let reply = self
             .caller
-            .query("hand leadership over", CALL_TIMEOUT, transfer)
+            .query("transfer leadership", CALL_TIMEOUT, transfer)
             .await?;
         Ok(reply.leader)
     }

@@ -57,7 +57,7 @@ pub enum InvalidEndpoints {
     #[error(transparent)]
     Address(#[from] InvalidAddress),
     #[error(
-        "no coordinator address is given: give one or more, as in http://HOST:PORT,http://HOST:PORT"
+        "no coordinator address was given; specify one or more, as in http://HOST:PORT,http://HOST:PORT"
     )]
     None,
     #[error("{count} coordinator addresses exceed the limit of {MAX_COORDINATORS}")]

@@ -30,7 +30,7 @@ pub enum ClientError {
     },
     /// The connection broke during a call or session.
     #[error(
-        "the connection to the coordinator at {address} broke while trying to {operation}: {message}"
+        "the connection to the coordinator at {address} was lost while trying to {operation}: {message}"
     )]
     ConnectionLost {
         address: CoordinatorAddress,
@@ -79,22 +79,22 @@ impl fmt::Display for UnreachableError {
             let operation = self.operation;
             return write!(
                 f,
-                "no coordinator listens at {endpoints} to {operation}: start one there, or give the address of a cluster that runs"
+                "cannot {operation}: no coordinator is listening at {endpoints}; start one there, or specify the address of a running cluster"
             );
         }
         if self.is_leaderless {
-            write!(f, "no coordinator leads at {endpoints}")?;
+            write!(f, "no leader could be found at {endpoints}")?;
         } else {
             write!(f, "no coordinator could be reached at {endpoints}")?;
         }
         let (timeout, operation) = (self.timeout.as_millis(), self.operation);
-        write!(f, " to {operation}, tried for {timeout} ms")?;
+        write!(f, " to {operation} (tried for {timeout} ms)")?;
         for (index, endpoint) in self.failures.iter().enumerate() {
             let separator = if index == 0 { ": " } else { "; " };
             write!(f, "{separator}{endpoint}")?;
         }
         if self.may_have_run {
-            f.write_str(". It may have been done all the same")?;
+            f.write_str(". The request may still have taken effect")?;
         }
         Ok(())
     }
@@ -186,7 +186,7 @@ pub fn is_connection_loss(status: &Status) -> bool {
 
 fn earlier_attempt_note(may_have_run: bool) -> &'static str {
     if may_have_run {
-        ". An earlier try may have been carried out all the same"
+        ". An earlier attempt may still have taken effect"
     } else {
         ""
     }

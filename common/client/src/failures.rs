@@ -55,7 +55,7 @@ impl FailureLog {
             // The last entry absorbs all further messages.
             None => {
                 if let Some((text, count)) = failures.last_mut() {
-                    *text = "something else".to_owned();
+                    *text = "other errors".to_owned();
                     *count = count.saturating_add(1);
                 }
             }
@@ -126,7 +126,7 @@ mod tests {
         let lines = render(failures);
         assert_eq!(
             lines[0],
-            "http://a:7700: error 0 (once), error 1 (once), error 2 (once), something else (7 times)"
+            "http://a:7700: error 0 (once), error 1 (once), error 2 (once), other errors (7 times)"
         );
         assert_eq!(lines.len(), MAX_ENDPOINTS);
     }

@@ -78,7 +78,7 @@ impl JobsClient {
             match stub(connection).read_losses(request.clone()).await {
                 Ok(response) => parse(response.into_inner().bytes).map(Response::new),
                 Err(status) if status.code() == Code::Unimplemented => Err(Status::unimplemented(
-                    "the coordinators are of an older build; upgrade them",
+                    "the coordinators run an older version; upgrade them",
                 )),
                 Err(status) => Err(status),
             }

@@ -52,7 +52,7 @@ impl JobsClient {
 
 fn explain_older_build(status: Status) -> Status {
     if status.code() == Code::Unimplemented {
-        return Status::unimplemented("the coordinators are of an older build; upgrade them");
+        return Status::unimplemented("the coordinators run an older version; upgrade them");
     }
     status
 }

@@ -153,12 +153,12 @@ impl JobsClient {
 fn add_upgrade_hint(status: Status) -> Status {
     explain_unimplemented(
         status,
-        "ranges of workers, priorities, required labels or quotas",
+        "worker ranges, priorities, required labels or quotas",
     )
 }
 
 fn add_limits_hint(status: Status) -> Status {
-    explain_unimplemented(status, "commands, limits or history of usage")
+    explain_unimplemented(status, "commands, limits or usage history")
 }
 
 fn explain_unimplemented(status: Status, features: &str) -> Status {
@@ -166,6 +166,6 @@ fn explain_unimplemented(status: Status, features: &str) -> Status {
         return status;
     }
     Status::unimplemented(format!(
-        "its release has no {features}: upgrade the coordinators"
+        "its version does not support {features}; upgrade the coordinators"
     ))
 }

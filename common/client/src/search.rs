@@ -141,8 +141,8 @@ impl LeaderSearch {
                 // retried in its turn.
                 self.leader_hint = leader.filter(|leader| leader != address);
                 match &self.leader_hint {
-                    Some(leader) => format!("it is a follower and says that {leader} leads"),
-                    None => "it is a follower and knows no leader".to_owned(),
+                    Some(leader) => format!("it is a follower and reports {leader} as the leader"),
+                    None => "it is a follower with no known leader".to_owned(),
                 }
             }
             RetryReason::NotListening { message } | RetryReason::ConnectionLost { message } => {
@@ -346,7 +346,7 @@ mod tests {
             failures,
             [
                 "http://a:7700: connection refused (2 times)",
-                "http://b:7700: it is a follower and knows no leader (2 times)",
+                "http://b:7700: it is a follower with no known leader (2 times)",
                 "http://c:7700: no answer in time (2 times)",
             ]
         );

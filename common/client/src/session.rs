@@ -284,7 +284,7 @@ fn check_epoch<T>(
         .err()
         .map(|status| format!(" ({})", status.message()));
     let message = format!(
-        "its cluster has epoch {remote_epoch}, and this node has been with a recovered one of epoch {local_epoch}{}; \
+        "its cluster has epoch {remote_epoch}, but this node has already joined a recovered cluster with epoch {local_epoch}{}; \
          to move the node to another cluster, stop its agent and remove coordinators-NODE.json from its work_dir",
         detail.unwrap_or_default()
     );

@@ -29,7 +29,7 @@ impl JobsClient {
         let read = |connection| async {
             match stub(connection).stacks(request.clone()).await {
                 Err(status) if status.code() == Code::Unimplemented => Err(Status::unimplemented(
-                    "the coordinators are of an older build; upgrade them",
+                    "the coordinators run an older version; upgrade them",
                 )),
                 result => result,
             }

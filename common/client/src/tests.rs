@@ -179,7 +179,7 @@ async fn unreachable_error_names_the_address_and_the_failures() {
     assert!(matches!(error, ClientError::Unreachable(_)));
     assert!(
         text.starts_with(&format!(
-            "no coordinator could be reached at {address} to connect, tried for 100 ms: {address}: "
+            "no coordinator could be reached at {address} to connect (tried for 100 ms): {address}: "
         )),
         "{text}"
     );

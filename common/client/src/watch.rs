@@ -174,7 +174,7 @@ impl Watcher {
             };
             let version = ViewVersion::from_view(&view);
             if version.term < self.last_version.term {
-                return lost("it was deposed, and does not know it yet");
+                return lost("it is no longer the leader");
             }
             if version <= self.last_version {
                 continue;

@@ -24,7 +24,7 @@ fn list_round_trips_and_drops_duplicates() {
 
 #[test]
 fn parse_errors_name_the_problem() {
-    assert!(parse_error("").contains("no coordinator address is given"));
+    assert!(parse_error("").contains("no coordinator address was given"));
     assert!(parse_error("http://a:7700,").contains("\"\" is not a valid coordinator address"));
     assert!(parse_error("http://a:7700,b:7700").contains("\"b:7700\""));
     let many: Vec<String> = (1..=17).map(|port| format!("http://a:{port}")).collect();

@@ -8,7 +8,7 @@ pub enum TransferError {
     /// Trying again may help.
     #[error("{0}")]
     Unreachable(String),
-    #[error("it serves too many other nodes")]
+    #[error("it is busy serving other nodes")]
     Busy,
     /// The node's store is too small.
     #[error("{0}")]
@@ -51,7 +51,7 @@ impl From<Status> for TransferError {
             // Transient: the node may not know about a new user yet.
             Self::Unreachable(message)
         } else {
-            Self::Unreachable(format!("the connection broke: {message}"))
+            Self::Unreachable(format!("the connection was lost: {message}"))
         }
     }
 }

@@ -72,7 +72,7 @@ async fn fail_fast_client_does_not_wait_when_connections_are_refused() {
     assert_eq!(
         error.to_string(),
         format!(
-            "no coordinator listens at {addresses} to list the jobs: start one there, or give the address of a cluster that runs"
+            "cannot list the jobs: no coordinator is listening at {addresses}; start one there, or specify the address of a running cluster"
         )
     );
 }
@@ -218,12 +218,15 @@ async fn timeout_error_lists_the_failures_of_each_coordinator() {
         (
             &failures[0],
             &first.address,
-            "it is a follower and knows no leader".to_owned(),
+            "it is a follower with no known leader".to_owned(),
         ),
         (
             &failures[1],
             &second.address,
-            format!("it is a follower and says that {} leads", first.address),
+            format!(
+                "it is a follower and reports {} as the leader",
+                first.address
+            ),
         ),
     ] {
         assert_eq!(endpoint.address, *address);
@@ -241,7 +244,7 @@ async fn timeout_error_lists_the_failures_of_each_coordinator() {
     let list = list.to_string().replace(',', ", ");
     assert!(
         text.starts_with(&format!(
-            "no coordinator leads at {list} to hold an agent session, tried for 300 ms: {}: ",
+            "no leader could be found at {list} to hold an agent session (tried for 300 ms): {}: ",
             first.address
         )),
         "{text}"
@@ -266,14 +269,14 @@ async fn timeout_error_warns_if_the_command_may_have_run() {
     assert!(
         error
             .to_string()
-            .ends_with("no answer in time (once). It may have been done all the same"),
+            .ends_with("no answer in time (once). The request may still have taken effect"),
         "{error}"
     );
     fake.set_behavior(Behavior::Follower(None));
     let error = submit_until_timeout(&fake, Duration::from_millis(100)).await;
     let text = error.to_string();
     assert_eq!(
-        text.contains("all the same"),
+        text.contains("may still have taken effect"),
         // The deadline may expire during the last attempt, which leaves its outcome unknown.
         text.contains("no answer in time"),
         "a follower has certainly not done it: {text}"
