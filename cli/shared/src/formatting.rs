@@ -31,19 +31,19 @@ pub fn duration_ms(ms: u64) -> String {
     duration(Duration::from_millis(ms))
 }
 
-/// A share of 0 to 1 as `91.34 %`.
+/// A share of 0 to 1 as `91.34%`.
 pub fn percent(share: f64) -> String {
-    format!("{:.2} %", 100.0 * share)
+    format!("{:.2}%", 100.0 * share)
 }
 
-/// A share with one decimal, `91.3 %`, for values such as one batch's accuracy.
+/// A share with one decimal, `91.3%`, for values such as one batch's accuracy.
 pub fn percent_roughly(share: f64) -> String {
-    format!("{:.1} %", 100.0 * share)
+    format!("{:.1}%", 100.0 * share)
 }
 
-/// A share without decimals: `91 %`.
+/// A share without decimals: `91%`.
 pub fn whole_percent(share: f64) -> String {
-    format!("{:.0} %", 100.0 * share)
+    format!("{:.0}%", 100.0 * share)
 }
 
 /// Images per second, rounded to an integer.
@@ -101,7 +101,7 @@ pub fn printable_lines(text: &str) -> String {
 /// Describes the samples that a job skips, with a hint on how to identify them.
 #[must_use]
 pub fn skipped_samples(skipped: SkippedSamples) -> String {
-    format!("{skipped} are broken; `convoy validate` names their files")
+    format!("{skipped} are broken; `convoy validate` lists the files")
 }
 
 #[cfg(test)]

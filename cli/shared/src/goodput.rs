@@ -30,7 +30,7 @@ pub fn from_status(reported: convoy_status::Goodput) -> Goodput {
     }
 }
 
-/// `95.0 % of 1 min 05 s: steps 95.0 %, missing workers 1.2 %, evaluation 3.8 %`; none before the
+/// `95.0% of 1 min 05 s: steps 95.0%, missing workers 1.2%, evaluation 3.8%`; none before the
 /// first step.
 pub fn line(goodput: &Goodput) -> Option<String> {
     let wall = goodput.wall_seconds;
@@ -42,7 +42,7 @@ pub fn line(goodput: &Goodput) -> Option<String> {
         ("checkpoints", goodput.checkpoints_seconds),
         ("recovery", goodput.recovery_seconds),
         ("waiting", goodput.waiting_seconds),
-        ("rework", goodput.rework_seconds),
+        ("repeated steps", goodput.rework_seconds),
     ];
     let shares = parts.map(|(label, seconds)| (label, seconds / wall));
     let shown = shares.iter().filter(|(_, share)| *share >= MIN_SHOWN_SHARE);
@@ -72,7 +72,7 @@ mod tests {
             }),
             ..Default::default()
         };
-        let expected = "95.0 % of 1 min 05 s: steps 95.0 %, missing workers 1.2 %, evaluation 3.0 %, recovery 0.8 %";
+        let expected = "95.0% of 1 min 05 s: steps 95.0%, missing workers 1.2%, evaluation 3.0%, recovery 0.8%";
         assert_eq!(line(&goodput(&view).unwrap()).unwrap(), expected);
     }
 

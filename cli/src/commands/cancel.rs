@@ -28,7 +28,7 @@ pub(crate) fn cancel(arguments: &CancelArguments) -> anyhow::Result<ExitCode> {
         let ids = cancellation_order(open_jobs(&jobs, owner).await?)?;
         if ids.is_empty() {
             print_line(format_args!(
-                "no open job belongs to {owner}; `convoy ps` shows the owners"
+                "{owner} has no active jobs; `convoy ps` shows the owner of each job"
             ));
         }
         Ok(for_each_job(&ids, cancel).await)
@@ -82,7 +82,7 @@ fn format_outcome(view: &v1::JobView) -> String {
         | JobState::Paused
         | JobState::Finished
         | JobState::Failed) => {
-            format!("job {job} was {state} before, and stays so: {reason}")
+            format!("job {job} was not cancelled; its state is still {state}: {reason}")
         }
     }
 }

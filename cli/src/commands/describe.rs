@@ -11,7 +11,8 @@ use comfy_table::Cell;
 use convoy_cli::display::list::{Column, list, or_dash, summarise};
 use convoy_cli::display::{step_results, table};
 use convoy_cli::formatting::{
-    duration_ms, grouped, one_line, printable, printable_lines, short_list, size, skipped_samples,
+    count, duration_ms, grouped, one_line, printable, printable_lines, short_list, size,
+    skipped_samples,
 };
 use convoy_cli::goodput;
 use convoy_cli::timestamps::{age, now_unix_ms, utc};
@@ -105,7 +106,7 @@ fn print_job(mut job: Job, notes: &[String], arguments: &DescribeArguments) {
         print_line(list(&WORKER_COLUMNS, is_wide, &job.workers));
     }
     if is_wide && job.workers.iter().any(|worker| worker.step_times.is_some()) {
-        print_line("DATA to UPDATE: milliseconds of a step");
+        print_line("The columns from DATA to UPDATE are in milliseconds per step.");
     }
 }
 
@@ -133,7 +134,8 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
     rows.extend(job.capacity.map(|entry| ("capacity", entry.to_string())));
     rows.extend(format_data_wait(job).map(|line| ("data wait", line)));
     rows.extend(job.gpus.iter().map(|gpus| ("GPUs", format_gpus(gpus))));
-    rows.extend(job.ring.iter().map(|ring| ("ring", format_ring(ring))));
+    let encryption = job.ring.as_ref().map(format_ring);
+    rows.extend(encryption.map(|line| ("worker traffic", line)));
     let warnings = job.warnings.iter();
     rows.extend(warnings.map(|warning| ("warning", printable_lines(warning))));
     rows.extend(format_times(job, now_unix_ms).map(|line| ("submitted", line)));
@@ -157,14 +159,11 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
     rows.extend(skipped.map(|line| ("skipped samples", line)));
     rows.extend(checkpoint_rows(job));
     rows.extend(file_rows(job));
-    rows.extend(
-        job.straggler
-            .iter()
-            .map(|slow| ("slow", format_straggler(slow))),
-    );
+    let straggler = job.straggler.as_ref().map(format_straggler);
+    rows.extend(straggler.map(|line| ("slow worker", line)));
     for excluded in &job.barred_nodes {
         let (node, reason) = (printable(&excluded.node), printable_lines(&excluded.reason));
-        rows.push(("without", format!("node {node}: {reason}")));
+        rows.push(("excluded", format!("node {node}: {reason}")));
     }
     let hardware_change = job.comparable_until_step.map(StepIndex);
     rows.extend(hardware_change.map(|step| ("hardware", comparability_note(step))));
@@ -194,11 +193,15 @@ fn checkpoint_rows(job: &Job) -> Vec<(&'static str, String)> {
     rows
 }
 
-/// Where the job's copied output files and its inputs are.
+/// Where the job's copied output files and its inputs are. An input that no node has is omitted
+/// once the job has ended, because that is normal then.
 fn file_rows(job: &Job) -> impl Iterator<Item = (&'static str, String)> {
     let outputs = job.output_copies.iter();
     let outputs = outputs.map(|copy| ("copied outputs", format_location(copy)));
-    let inputs = job.inputs.iter();
+    let inputs = job
+        .inputs
+        .iter()
+        .filter(|input| !input.nodes.is_empty() || !job.state.has_ended());
     outputs.chain(inputs.map(|entry| ("input", format_input(entry))))
 }
 
@@ -211,7 +214,7 @@ fn format_gpus(gpus: &JobGpus) -> String {
     let mut parts = Vec::new();
     parts.extend(
         gpus.utilization
-            .map(|share| format!("{:.0} % busy", 100.0 * share)),
+            .map(|share| format!("{:.0}% busy", 100.0 * share)),
     );
     parts.push(format!("peak memory {}", size(gpus.peak_memory_bytes)));
     parts.extend(gpus.no_nvlink.as_deref().map(one_line));
@@ -221,7 +224,7 @@ fn format_gpus(gpus: &JobGpus) -> String {
 fn format_data_wait(job: &Job) -> Option<String> {
     let wait = job.data_wait.as_ref()?;
     let (percent, advice) = (100.0 * wait.share, one_line(wait.advice.as_ref()?));
-    Some(format!("{percent:.0} % of each step: {advice}"))
+    Some(format!("{percent:.0}% of each step: {advice}"))
 }
 
 /// The job's resource request and queue position.
@@ -232,11 +235,11 @@ fn format_scheduling(job: &Job, now_unix_ms: u64) -> Option<String> {
         max: job.workers_wanted,
     };
     let mut parts = vec![
-        format!("workers {workers}"),
+        format!("workers: {workers}"),
         format!("{} priority", scheduling.priority),
     ];
     if let Some(command) = job.command {
-        parts.insert(1, format!("slots per worker {}", command.slots_per_worker));
+        parts.insert(1, format!("slots per worker: {}", command.slots_per_worker));
         parts.extend(command.resumable.then(|| "resumable".to_owned()));
     }
     let limit = scheduling
@@ -249,7 +252,7 @@ fn format_scheduling(job: &Job, now_unix_ms: u64) -> Option<String> {
     parts.extend(
         scheduling
             .position
-            .map(|position| format!("number {position} in the queue")),
+            .map(|position| format!("position {position} in the queue")),
     );
     let start = convoy_cli::queue::expected_start(scheduling, now_unix_ms);
     parts.extend(start.map(|start| format!("expected to start {start}")));
@@ -258,8 +261,8 @@ fn format_scheduling(job: &Job, now_unix_ms: u64) -> Option<String> {
 
 fn format_input(convoy_status::Input { kind, id, nodes }: &convoy_status::Input) -> String {
     let holders = match nodes.is_empty() {
-        true => "on no live node".to_owned(),
-        false => format!("on {}", short_list(nodes)),
+        true => "not stored on any connected node".to_owned(),
+        false => format!("stored on {}", short_list(nodes)),
     };
     printable(&format!("{kind} {id:.12}, {holders}"))
 }
@@ -282,7 +285,7 @@ fn format_times(job: &Job, now_unix_ms: u64) -> Option<String> {
         } else {
             "trained"
         };
-        let _ = write!(line, "; began after {waited}, {verb} for {trained}");
+        let _ = write!(line, "; started after {waited}, {verb} for {trained}");
     }
     Some(line)
 }
@@ -304,7 +307,7 @@ pub(super) fn format_locations(checkpoint: &Checkpoint) -> String {
     }
 }
 
-/// `step 120 of 5,000, epoch 2 of 5, loss 0.412, accuracy 85.3 %, 2,104 images/s`
+/// `step 120 of 5,000, epoch 2 of 5, loss 0.412, accuracy 85.3%, 2,104 images/s`
 pub(crate) fn format_progress(progress: &Progress) -> String {
     let mut line = format!(
         "step {} of {}, epoch {} of {}",
@@ -317,7 +320,7 @@ pub(crate) fn format_progress(progress: &Progress) -> String {
         line.extend(step_results(progress).map(|entry| format!(", {entry}")));
     }
     if progress.skipped > 0 {
-        let _ = write!(line, ", {} steps skipped", grouped(progress.skipped));
+        let _ = write!(line, ", {} skipped", count(progress.skipped, "step"));
     }
     line
 }
@@ -325,7 +328,7 @@ pub(crate) fn format_progress(progress: &Progress) -> String {
 fn format_straggler(slow: &Straggler) -> String {
     let (worker, node, times) = (slow.worker, printable(&slow.node), slow.times_slower);
     format!(
-        "worker {worker} on node {node} takes {times:.1} times as long for a data shard as the others"
+        "worker {worker} on node {node} takes {times:.1} times as long per data shard as the other workers"
     )
 }
 
@@ -417,7 +420,7 @@ mod tests {
         let reason = "worker 0 ended\n  the \u{fffd}last line".to_owned();
         assert_eq!(rows[2], ("reason", reason));
         assert!(rows.contains(&("warning", "the disk is full".to_owned())));
-        assert!(rows.contains(&("without", "node n3: other bits".to_owned())));
+        assert!(rows.contains(&("excluded", "node n3: other bits".to_owned())));
     }
 
     #[test]
@@ -434,7 +437,7 @@ mod tests {
         });
         assert_eq!(
             format_times(&job, 601_000).unwrap(),
-            "1970-01-01T00:00:01Z, 10 min ago; began after 8.0 s, trained for 1 min 05 s"
+            "1970-01-01T00:00:01Z, 10 min ago; started after 8.0 s, trained for 1 min 05 s"
         );
     }
 

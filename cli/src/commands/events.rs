@@ -109,8 +109,8 @@ fn print(page: EventBatch, output: OutputFormat) -> anyhow::Result<()> {
     }
     if page.missed > 0 {
         eprint_line(format_args!(
-            "{} before these, no longer kept",
-            count(page.missed, "event")
+            "note: {} already expired from the event log",
+            count(page.missed, "earlier event")
         ));
     }
     let names = events.iter().filter_map(|event| event.job.as_deref());
@@ -134,7 +134,10 @@ fn fold_routine(events: &[Event]) -> Vec<Event> {
             Some(verb @ ("started" | "ended")) if run.len() > MAX_LISTED => {
                 let mut ids = Vec::from_iter(run.iter().filter_map(|event| event.worker));
                 ids.sort_unstable();
-                let text = format!("workers {} {verb}; -o json has each", id_ranges(&ids));
+                let text = format!(
+                    "workers {} {verb} (use -o json to list each one)",
+                    id_ranges(&ids)
+                );
                 folded.push(Event {
                     text,
                     ..last.clone()
@@ -173,7 +176,10 @@ mod tests {
             ..v1::Event::default().into()
         };
         let folded = fold_routine(&Vec::from_iter((0..266).map(event)));
-        assert_eq!(folded[0].text, "workers 0-255 started; -o json has each");
+        assert_eq!(
+            folded[0].text,
+            "workers 0-255 started (use -o json to list each one)"
+        );
         assert_eq!(folded.len(), 11);
     }
 

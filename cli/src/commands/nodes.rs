@@ -73,7 +73,7 @@ pub(crate) fn nodes(arguments: &NodesArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Formats a device as `0: 93.1 % 40.2/80.0 GiB 61 C`, or shows its fault.
+/// Formats a device as `0: 93.1% 40.2/80.0 GiB 61 C`, or shows its fault.
 fn format_device(device: &Device) -> String {
     let mut parts = vec![format!("{}:", device.index)];
     if let Some(fault) = &device.fault {
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(slow.category(), "slow");
         assert_eq!(
             slow.reason,
-            "runs 1 slow worker of b-2, runs 1 spare of b-2, runs 2 workers of b-2; is used last, as it was slow for a-1, b-2"
+            "runs 1 slow worker of b-2, runs 1 spare of b-2, runs 2 workers of b-2; deprioritized because it was slow for a-1, b-2"
         );
     }
 
@@ -217,7 +217,7 @@ mod tests {
             "3.2/16",
             "7.5",
             "12.0/64.0 GiB",
-            "0: 93.1 % 40.0/80.0 GiB 61 C,1: is lost",
+            "0: 93.1% 40.0/80.0 GiB 61 C,1: is lost",
             "0.4 s ago",
         ];
         for part in parts {

@@ -2,9 +2,11 @@
 
 use std::process::ExitCode;
 
+use convoy_cli::formatting::{grouped, one_line};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_output::print_line;
+use convoy_status::{Job, JobState};
 
 use super::block_on;
 use super::queue::for_each_job;
@@ -23,11 +25,11 @@ pub(crate) fn pause(arguments: &PauseArguments) -> anyhow::Result<ExitCode> {
         };
         let view = arguments.control.with_client(job, pause).await?;
         let effect = match view.command {
-            Some(_) => "its processes get SIGTERM",
-            None => "its workers save its state and leave",
+            Some(_) => "its processes will receive SIGTERM",
+            None => "its workers will save a checkpoint and exit",
         };
         Ok(format!(
-            "job {job} pauses: {effect}; `convoy resume {job}{flag}` continues it"
+            "pausing job {job}: {effect}; resume with `convoy resume {job}{flag}`"
         ))
     };
     block_on(async { Ok(for_each_job(&arguments.jobs, pause).await) })
@@ -45,18 +47,24 @@ pub(crate) fn resume(arguments: &ResumeArguments) -> anyhow::Result<ExitCode> {
     let has_lost_checkpoints = !view.lost_checkpoints.is_empty();
     super::print_warnings(&view.warnings);
     print_line(match from_start {
-        _ if view.command.is_some() => format!("job {job} runs again, with the files it has"),
-        true => format!("job {job} begins again from its first step"),
+        _ if view.command.is_some() => format!("restarting job {job} with its existing files"),
+        true => format!("restarting job {job} from its first step"),
         // No checkpoint is left to continue from, so print the job's own explanation.
         false if has_lost_checkpoints && view.checkpoints.is_empty() => {
-            format!(
-                "job {job} {}",
-                convoy_cli::formatting::one_line(&view.reason)
-            )
+            format!("job {job}: {}", one_line(&view.reason))
         }
-        false => format!(
-            "job {job} continues from its newest checkpoint, or from its start if there is none"
-        ),
+        false => format!("resuming job {job}{}", starting_point(&Job::from(view))),
     });
     Ok(ExitCode::SUCCESS)
+}
+
+/// Where a resumed job continues. Empty if that is unknown, or if its workers are still training.
+fn starting_point(job: &Job) -> String {
+    if matches!(job.state, JobState::Unknown | JobState::Training) {
+        return String::new();
+    }
+    match job.checkpoints.last() {
+        Some(checkpoint) => format!(" from step {}", grouped(checkpoint.step)),
+        None => " from the start, because it has no checkpoint".to_owned(),
+    }
 }

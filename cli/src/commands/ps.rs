@@ -5,10 +5,10 @@ use std::process::ExitCode;
 
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, job_state, list, or_dash};
-use convoy_cli::formatting::{fraction, one_line, percent, rate};
+use convoy_cli::formatting::{count, fraction, one_line, percent, rate};
 use convoy_cli::timestamps::{age, now_unix_ms};
 use convoy_cli::{queue, unsaved};
-use convoy_client::JobsClient;
+use convoy_client::{ClientError, JobsClient};
 use convoy_common::scheduling::Priority;
 use convoy_output::{eprint_line, print_line};
 use convoy_status::{JobPage, JobSummary};
@@ -69,13 +69,16 @@ const COLUMNS: [Column<JobRow>; 12] = [
 /// Lists jobs in the order of their submission.
 pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
-    let mut jobs = block_on(async { Ok(jobs.list_jobs(!arguments.all).await?) })?;
+    let mut jobs = block_on(async { jobs.list_jobs(!arguments.all).await.map_err(suggest_runs) })?;
     if let Some(owner) = &arguments.owner {
         jobs.retain(|job| job.owner == owner.as_str());
     }
-    let jobs: Vec<JobSummary> = jobs.into_iter().map(JobSummary::from).collect();
+    let mut jobs: Vec<JobSummary> = jobs.into_iter().map(JobSummary::from).collect();
     let by_user = queue::slots_by_user(&jobs).filter(|_| arguments.output != ListFormat::Json);
     let is_terminal = stdout().is_terminal();
+    if is_terminal && arguments.output == ListFormat::Table {
+        clear_routine_reasons(&mut jobs);
+    }
     match arguments.output {
         ListFormat::Table => print_line(table(jobs, false, is_terminal)),
         ListFormat::Wide => print_line(table(jobs, true, is_terminal)),
@@ -88,6 +91,29 @@ pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
         eprint_line(format_args!("slots by user: {by_user}"));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// A user without a cluster is probably looking for the jobs of `convoy run`.
+fn suggest_runs(error: ClientError) -> anyhow::Error {
+    if matches!(&error, ClientError::Unreachable(details) if details.none_listening) {
+        let hint = "no cluster found; to list the jobs of `convoy run`, use `convoy runs`";
+        return anyhow::Error::from(error).context(hint);
+    }
+    error.into()
+}
+
+/// Whether the reason only repeats the columns STATE, WORKERS and STEP. The coordinator appends
+/// anything else after a semicolon.
+fn has_routine_reason(job: &JobSummary) -> bool {
+    let workers = count(job.workers_wanted.into(), "worker");
+    let routine = format!("training with {workers}: step ");
+    job.warnings.is_empty() && job.reason.starts_with(&routine) && !job.reason.contains(';')
+}
+
+fn clear_routine_reasons(jobs: &mut [JobSummary]) {
+    for job in jobs.iter_mut().filter(|job| has_routine_reason(job)) {
+        job.reason.clear();
+    }
 }
 
 fn table(jobs: Vec<JobSummary>, is_wide: bool, is_terminal: bool) -> comfy_table::Table {
@@ -132,10 +158,13 @@ fn table(jobs: Vec<JobSummary>, is_wide: bool, is_terminal: bool) -> comfy_table
         }));
     }
     if capacities().next().is_some() && (has_spares || is_wide || is_terminal) {
-        add(Column::always("IF-ONE-FAILS", |JobRow { job, .. }| {
-            let speed = job.capacity.map(|capacity| capacity.speed_after_loss);
-            or_dash(speed.map(|speed| format!("{:.0}%", 100.0 * speed)))
-        }));
+        add(Column::always(
+            "CAPACITY-IF-WORKER-LOST",
+            |JobRow { job, .. }| {
+                let speed = job.capacity.map(|capacity| capacity.speed_after_loss);
+                or_dash(speed.map(|speed| format!("{:.0}%", 100.0 * speed)))
+            },
+        ));
     }
     if jobs.iter().any(|job| job.unsaved.is_some()) && (is_wide || is_terminal) {
         add(Column::always("UNSAVED", |row: &JobRow| {
@@ -170,7 +199,7 @@ mod tests {
             job_id: "tiny-1".to_owned(),
             number: 1,
             state: v1::JobState::Training.into(),
-            reason: "generation 1 trains with 2 workers: step 1200 of 5000".to_owned(),
+            reason: "training with 2 workers: step 1200 of 5000".to_owned(),
             workers_wanted: 2,
             workers_live: 2,
             generation: 1,
@@ -210,10 +239,20 @@ mod tests {
             render(vec![training_job(), waiting], false),
             [
                 " JOB     STATE     WORKERS  STEP         SPEED           AGE     REASON",
-                " tiny-1  training  2/2      1,200/5,000  2,104 images/s  59 min  generation 1 trains with 2 workers: step 1200 of 5000",
+                " tiny-1  training  2/2      1,200/5,000  2,104 images/s  59 min  training with 2 workers: step 1200 of 5000",
                 " tiny-2  waiting   0/1      -            -               -       waits for 1 more worker slot\u{fffd}[2J",
             ]
         );
+    }
+
+    #[test]
+    fn reason_is_cleared_only_if_it_repeats_other_columns() {
+        let mut jobs = vec![JobSummary::from(training_job()); 3];
+        jobs[1].reason.push_str("; replacing worker 1");
+        jobs[2].warnings.push("the disk is full".to_owned());
+        clear_routine_reasons(&mut jobs);
+        let cleared = Vec::from_iter(jobs.iter().map(|job| job.reason.is_empty()));
+        assert_eq!(cleared, [true, false, false]);
     }
 
     #[test]
@@ -242,8 +281,14 @@ mod tests {
             speed_after_loss: 0.5,
         });
         let text = table(vec![job.into()], false, false).to_string();
-        assert!(text.contains("SPARES  IF-ONE-FAILS  REASON"), "{text}");
-        assert!(text.contains("0/1     50%           generation"), "{text}");
+        assert!(
+            text.contains("SPARES  CAPACITY-IF-WORKER-LOST  REASON"),
+            "{text}"
+        );
+        assert!(
+            text.contains("0/1     50%                      training"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -252,7 +297,7 @@ mod tests {
             let mut job = training_job();
             job.capacity = Some(v1::Capacity::default());
             let text = table(vec![job.into()], is_wide, is_terminal).to_string();
-            text.contains("IF-ONE-FAILS")
+            text.contains("CAPACITY-IF-WORKER-LOST")
         };
         assert!(!has_column(false, false));
         assert!(has_column(true, false) && has_column(false, true));

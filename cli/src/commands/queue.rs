@@ -36,13 +36,13 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
         let submitted = explain_job_error(jobs, job, jobs.spec(job).await).await?;
         let spec = JobSpec::from_masked_json(&submitted.spec_json)?;
         check_range(&spec, *workers).with_context(|| {
-            format!("job {job} keeps the limits of its spec, so other limits need a new job")
+            format!("cannot scale job {job} beyond the limits of its spec; submit a new job instead")
         })?;
         jobs.change(job, Some(*workers), None).await?;
         print_line(match workers.min {
-            Some(min) => format!("job {job} now asks for {min} to {} workers", workers.max),
+            Some(min) => format!("job {job} now requests {min} to {} workers", workers.max),
             None => format!(
-                "job {job} now asks for {}",
+                "job {job} now requests {}",
                 count(workers.max.into(), "worker")
             ),
         });
@@ -51,7 +51,7 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
             let slots: u32 = jobs.list_nodes().await?.iter().map(|node| node.slots).sum();
             if workers.max > slots {
                 eprint_line(format_args!(
-                    "warning: its run has only {}; `convoy fork {job}` continues it with more",
+                    "warning: this run has only {}; to continue with more workers, use `convoy fork {job}`",
                     count(slots.into(), "slot")
                 ));
             }
@@ -79,7 +79,7 @@ pub(crate) fn quota(arguments: &QuotaArguments) -> anyhow::Result<ExitCode> {
             QuotaCommand::Set { user, slots } => {
                 jobs.set_quota(user, *slots).await?;
                 print_line(match slots {
-                    0 => format!("user {user} has no quota any more"),
+                    0 => format!("user {user} no longer has a quota"),
                     _ => format!(
                         "user {user} is guaranteed {}",
                         count((*slots).into(), "slot")
@@ -115,7 +115,7 @@ async fn warn_if_oversubscribed(jobs: &JobsClient) -> anyhow::Result<()> {
     let slots: u64 = nodes.map(|node| u64::from(node.slots)).sum();
     if quotas > slots {
         eprint_line(format_args!(
-            "warning: the quotas add up to {}, and the nodes have {slots}: they can't all be kept at once",
+            "warning: the quotas add up to {}, but the cluster has only {slots}, so they cannot all be met at once",
             count(quotas, "slot")
         ));
     }

@@ -30,11 +30,11 @@ impl From<v1::Capacity> for Capacity {
     }
 }
 
-/// `100 % speed, 50 % if a worker is lost; 0 of 2 spares ready`
+/// `100% capacity, 50% if a worker is lost; 0 of 2 spares ready`
 impl fmt::Display for Capacity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (now, after) = (100.0 * self.speed, 100.0 * self.speed_after_loss);
-        write!(f, "{now:.0} % speed, {after:.0} % if a worker is lost")?;
+        write!(f, "{now:.0}% capacity, {after:.0}% if a worker is lost")?;
         match self.spares_wanted {
             0 => Ok(()),
             1 => write!(f, "; {} of 1 spare ready", self.spares_ready),

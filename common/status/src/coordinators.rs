@@ -154,22 +154,24 @@ fn health(status: &v1::StatusReply, coordinators: &[Coordinator]) -> String {
     let (up, quorum) = (total - silent, total / 2 + 1);
     match status.leader {
         None => format!(
-            "coordinator {} knows no leader: an election is running, or fewer than {quorum} of {total} coordinators are up",
+            "coordinator {} has no leader: an election is in progress, or fewer than {quorum} of {total} coordinators are up",
             status.id
         ),
         Some(leader) if leader != status.id => {
-            format!("coordinator {leader} is the leader and knows how the others are doing")
+            format!("coordinator {leader} is the leader; ask it for the status of the others")
         }
         Some(_) if up < quorum => {
-            format!("{up} of {total} coordinators respond, {quorum} are needed: there is no quorum")
+            format!(
+                "{up} of {total} coordinators responding, but {quorum} are needed: there is no quorum"
+            )
         }
         Some(_) => {
             let failures = match up - quorum {
-                0 => "no failure".to_owned(),
+                0 => "no failures".to_owned(),
                 1 => "one failure".to_owned(),
                 spare => format!("{spare} failures"),
             };
-            format!("{up} of {total} coordinators respond: the cluster tolerates {failures}")
+            format!("{up} of {total} coordinators responding: the cluster tolerates {failures}")
         }
     }
 }
@@ -231,9 +233,9 @@ mod tests {
         assert_eq!(
             health,
             [
-                "3 of 3 coordinators respond: the cluster tolerates one failure",
-                "2 of 3 coordinators respond: the cluster tolerates no failure",
-                "1 of 3 coordinators respond, 2 are needed: there is no quorum",
+                "3 of 3 coordinators responding: the cluster tolerates one failure",
+                "2 of 3 coordinators responding: the cluster tolerates no failures",
+                "1 of 3 coordinators responding, but 2 are needed: there is no quorum",
             ]
         );
     }
@@ -246,7 +248,7 @@ mod tests {
             ..Default::default()
         };
         let cluster = Cluster::from(status);
-        assert!(cluster.health.starts_with("coordinator 1 knows no leader"));
+        assert!(cluster.health.starts_with("coordinator 1 has no leader"));
         assert!(
             cluster
                 .coordinators

@@ -290,7 +290,7 @@ fn missing_best_note(
     }
     let reason = match step > newest && !state.has_ended() {
         true => "has no checkpoint yet",
-        false => "was not kept; checkpoints.keep_best = 1 with every_epochs = 1 keeps it",
+        false => "was not kept; checkpoints.keep_best = 1 with every_epochs = 1 would keep it",
     };
     let results = best.test_text(1);
     Some(format!(

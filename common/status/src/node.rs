@@ -241,7 +241,7 @@ fn reason_with_warnings(node: &v1::NodeView) -> String {
     let mut parts = vec![reason(node)];
     if !node.slow_for_jobs.is_empty() {
         let jobs = short_list(&node.slow_for_jobs);
-        parts.push(format!("is used last, as it was slow for {jobs}"));
+        parts.push(format!("deprioritized because it was slow for {jobs}"));
     }
     parts.extend(sandbox_error(node).map(|error| format!("has no sandbox: {error}")));
     parts.extend(node.drain_waits_for.clone());
@@ -289,8 +289,9 @@ fn reason(node: &v1::NodeView) -> String {
     }
     if let Some(v1::Withheld { slots, reason }) = withheld {
         parts.push(match usable {
-            0 => format!("can start no worker: {reason}"),
-            _some => format!("{slots} can't be used: {reason}"),
+            0 => format!("cannot start workers: {reason}"),
+            _some if *slots == 1 => format!("1 slot can't be used: {reason}"),
+            _some => format!("{slots} slots can't be used: {reason}"),
         });
     }
     parts.join(", ")
@@ -403,10 +404,11 @@ mod tests {
             ..busy_node()
         };
         let impaired = withheld(1, "GPU 2 is lost", busy_node().used);
-        let reason = "runs 1 worker of a-1, runs 2 workers of b-2, 1 can't be used: GPU 2 is lost";
+        let reason =
+            "runs 1 worker of a-1, runs 2 workers of b-2, 1 slot can't be used: GPU 2 is lost";
         check(impaired, NodeState::Alive, reason);
         let unusable = withheld(4, "there is no libtorch", Vec::new());
-        let reason = "can start no worker: there is no libtorch";
+        let reason = "cannot start workers: there is no libtorch";
         check(unusable, NodeState::Unusable, reason);
     }
 }

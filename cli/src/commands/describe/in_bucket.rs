@@ -8,7 +8,7 @@ pub(super) fn adapt(job: &mut Job, address: &str) {
     job.unsaved = None;
     if job.state == JobState::Paused {
         job.reason = format!(
-            "it was unfinished at its last upload; unless it is still running, `convoy run {address} --resume --workers N` continues it"
+            "unfinished at its last upload; if it is no longer running, resume with `convoy run {address} --resume --workers N`"
         );
         // The last report may be of another step than the checkpoint.
         if let Some(progress) = &mut job.progress {
