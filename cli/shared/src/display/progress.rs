@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use convoy_common::logged_values::LEARNING_RATE;
+use convoy_common::worker_stage::WorkerStage;
 use convoy_proto::v1;
 use convoy_status::{LoggedValue, UnsavedWork};
 
@@ -76,7 +77,13 @@ pub(crate) fn startup_status(view: &v1::JobView) -> Option<&'static str> {
     if view.stall.is_some() || waits_for_inputs(view) {
         return None;
     }
-    if view.state() == v1::JobState::Forming {
+    // A job that has trained before counts as waiting while its new workers start.
+    let is_live =
+        |worker: &v1::WorkerView| WorkerStage::parse(&worker.state) != Some(WorkerStage::Exited);
+    let live_workers = view.workers.iter().filter(|worker| is_live(worker)).count();
+    let has_all_slots = live_workers > 0 && live_workers >= view.workers_wanted as usize;
+    let is_restarting = view.state() == v1::JobState::Waiting && has_all_slots;
+    if view.state() == v1::JobState::Forming || is_restarting {
         return Some("waiting for workers to start");
     }
     let is_before_first_step = view.state() == v1::JobState::Training && view.progress.is_none();
@@ -212,6 +219,23 @@ mod tests {
         let waiting = status(&view(v1::JobState::Waiting));
         assert_eq!(waiting.as_deref(), Some("waiting for 2 slots"));
         assert_eq!(status(&view(v1::JobState::Finished)), None);
+    }
+
+    #[test]
+    fn resumed_job_is_starting_once_all_its_workers_have_slots() {
+        let worker = v1::WorkerView {
+            state: "attached".to_owned(),
+            ..Default::default()
+        };
+        let mut view = v1::JobView {
+            state: v1::JobState::Waiting.into(),
+            workers_wanted: 2,
+            workers: vec![worker.clone()],
+            ..Default::default()
+        };
+        assert_eq!(startup_status(&view), None);
+        view.workers.push(worker);
+        assert_eq!(startup_status(&view), Some("waiting for workers to start"));
     }
 
     #[test]
