@@ -13,6 +13,7 @@ mod launchers;
 mod libtorch;
 mod lint;
 mod node;
+mod publishing;
 mod python;
 mod quickstart;
 mod scripts;

@@ -167,6 +167,13 @@ pub(crate) const UV: Packages = Packages {
     check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/uv-0.14.0.dist-info')",
 };
 
+pub(crate) const MKDOCS: Packages = Packages {
+    name: "mkdocs",
+    description: "MkDocs, which builds the manual as a website, into .tools",
+    requirements: &["mkdocs==1.6.1"],
+    check_script: "import mkdocs; assert mkdocs.__version__ == '1.6.1'",
+};
+
 /// Writes wheels, with the hashes of their files.
 pub(crate) const WHEEL: Packages = Packages {
     name: "wheel",

@@ -5,8 +5,8 @@ use clap::ValueEnum;
 use convoy_output::eprint_line;
 
 use super::long::LongStep::{
-    self, Accuracy, Advisories, Dist, Fuzz, Kubernetes, ProcessTests, Quickstart, Simulation,
-    Slurm, UnitTests, Upgrade,
+    self, Accuracy, Advisories, Dist, Fuzz, Kubernetes, ProcessTests, Publishing, Quickstart,
+    Simulation, Slurm, UnitTests, Upgrade,
 };
 use crate::workspace::Workspace;
 
@@ -14,6 +14,7 @@ use crate::workspace::Workspace;
 /// path without a row, such as `Cargo.toml`, touches all steps.
 #[rustfmt::skip]
 const TOUCHED_STEPS: &[(&str, &[LongStep])] = &[
+    (".github/", &[Publishing]),
     ("cli/bench/", &[Simulation, ProcessTests]),
     ("cli/datasets/", &[UnitTests, ProcessTests, Fuzz]),
     ("cli/launch/", &[ProcessTests, Upgrade, Slurm, Kubernetes, Quickstart]),
@@ -36,14 +37,15 @@ const TOUCHED_STEPS: &[(&str, &[LongStep])] = &[
     ("deploy/helm/", &[Kubernetes]),
     ("deploy/kubernetes/", &[Kubernetes]),
     ("deploy/python/", &[ProcessTests, Dist]),
+    ("deploy/site/", &[Publishing]),
     ("deploy/slurm/", &[Slurm]),
     ("deploy/xtask/src/dist", &[Kubernetes, Dist]),
-    ("docs/how-to/back-up-and-recover.md", &[Kubernetes]),
-    ("docs/how-to/install.md", &[Dist]),
-    ("docs/how-to/run-on-kubernetes.md", &[Kubernetes]),
-    ("docs/how-to/run-on-slurm.md", &[Slurm]),
-    ("docs/tutorial/", &[ProcessTests]),
-    ("docs/", &[]),
+    ("docs/how-to/back-up-and-recover.md", &[Publishing, Kubernetes]),
+    ("docs/how-to/install.md", &[Publishing, Dist]),
+    ("docs/how-to/run-on-kubernetes.md", &[Publishing, Kubernetes]),
+    ("docs/how-to/run-on-slurm.md", &[Publishing, Slurm]),
+    ("docs/tutorial/", &[Publishing, ProcessTests]),
+    ("docs/", &[Publishing]),
     ("proto/", &[Simulation, ProcessTests, Upgrade, Fuzz]),
     ("pyproject.toml", &[Dist]),
     ("tests/browser/", &[ProcessTests]),

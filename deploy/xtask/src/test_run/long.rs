@@ -14,7 +14,7 @@ use super::selection::{SLOW_PREFIX, Scope, Selection};
 use super::suites::{EXAMPLE_NEEDS, Suite};
 use super::{TestRun, argument_name, build};
 use crate::steps::{Steps, combine_errors};
-use crate::{dist, fuzz, launchers, lint, python, setup, system_packages};
+use crate::{dist, fuzz, launchers, lint, publishing, python, setup, system_packages};
 
 /// The slow process tests that are a step of their own.
 const ACCURACY_TESTS: &str = "examples::long_";
@@ -41,6 +41,8 @@ pub(crate) enum LongStep {
     Fuzz,
     /// Known vulnerabilities of dependencies.
     Advisories,
+    /// Lint the workflows, and build the manual as a website; needs micromamba.
+    Publishing,
     /// The quick start of the README.
     Quickstart,
     /// Build the packages, install each and train with it; needs root and micromamba.
@@ -107,6 +109,10 @@ impl LongStep {
                 setup::install_pip(steps)?;
                 lint::check_advisories(workspace, steps)
             }
+            Self::Publishing => {
+                publishing::check_workflows(workspace, steps)?;
+                publishing::build_site(workspace, steps)
+            }
             Self::Quickstart => test_quickstart(run),
             Self::Dist => test_dist(run, steps),
         }
@@ -140,4 +146,24 @@ fn prepare_launcher(run: &TestRun<'_>, needs: &[Need], steps: &mut Steps) -> Res
     Need::install_for_build(run.workspace, run.custom_libtorch, &needs, steps)?;
     Need::install_for_tests(run.workspace, &needs, steps)?;
     build::build(run.workspace, &[Scope::Suite(Suite::Gpu)], steps).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nightly_workflow_runs_every_step() {
+        let path = crate::workspace::Workspace::locate()
+            .unwrap()
+            .root
+            .join(".github/workflows/nightly.yml");
+        let workflow = std::fs::read_to_string(path).unwrap();
+        for step in LongStep::value_variants() {
+            assert!(
+                workflow.contains(&format!("- {}\n", step.name())),
+                "{step:?}"
+            );
+        }
+    }
 }

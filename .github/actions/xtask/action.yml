@@ -1,0 +1,29 @@
+name: cargo xtask
+description: Prepares a hosted Ubuntu runner, and runs `cargo xtask` as root.
+inputs:
+  arguments:
+    description: The arguments of `cargo xtask`.
+    required: true
+runs:
+  using: composite
+  steps:
+    - name: Free disk space for PyTorch and the build
+      if: runner.environment == 'github-hosted'
+      shell: bash
+      run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet /usr/local/.ghcup
+    - uses: actions/setup-python@v6
+      with:
+        python-version: "3.11"
+    - uses: mamba-org/setup-micromamba@v2
+    - name: Install the toolchain of rust-toolchain.toml
+      shell: bash
+      run: rustup toolchain install
+    - name: Allow the user namespaces that the sandbox needs
+      shell: bash
+      run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+    # As root, xtask installs system packages and can test Slurm, Kubernetes and the .deb.
+    - name: Run cargo xtask
+      shell: bash
+      env:
+        ARGUMENTS: ${{ inputs.arguments }}
+      run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask $ARGUMENTS
