@@ -24,7 +24,7 @@ pub(crate) use image::{Image, Variant};
 
 const NAME: &str = "convoy-train";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const SUMMARY: &str = "Distributed training of convolutional networks that survives lost workers";
+const SUMMARY: &str = "Fault-tolerant distributed training for PyTorch";
 /// The Cargo profile of packaged binaries.
 const PROFILE: &str = "packaged";
 /// The size limit of the wheel and the .deb with all six binaries, so that they install within

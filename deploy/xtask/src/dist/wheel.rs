@@ -10,6 +10,21 @@ use convoy_setup::{commands, libtorch};
 use super::{NAME, SUMMARY, VERSION, copy_sources, install_files, read, write};
 use crate::workspace::Workspace;
 
+/// `Requires-Python` admits the system Python of RHEL 8, because the programs need no Python.
+const FIXED_METADATA: &str = "\
+License-File: LICENSE-APACHE
+License-File: LICENSE-MIT
+Keywords: pytorch,distributed training,fault tolerance,elastic training,reproducibility
+Classifier: Development Status :: 3 - Alpha
+Classifier: Intended Audience :: Science/Research
+Classifier: Operating System :: POSIX :: Linux
+Classifier: Programming Language :: Python :: 3
+Classifier: Programming Language :: Rust
+Classifier: Topic :: Scientific/Engineering :: Artificial Intelligence
+Classifier: Topic :: System :: Distributed Computing
+Requires-Python: >=3.6
+";
+
 /// Stages the wheel in `tree` and packs it into `out`, using the `wheel` package installed in
 /// `tool`.
 pub(super) fn pack(workspace: &Workspace, tree: &Path, tool: &Path, out: &Path) -> Result<()> {
@@ -41,11 +56,18 @@ fn pack_with_package(
         read(workspace, "README.md")?,
     );
     let metadata = format!(
-        "Metadata-Version: 2.1\nName: {NAME}\nVersion: {VERSION}\nSummary: {SUMMARY}\nLicense: {licence}\n\
+        "Metadata-Version: 2.4\nName: {NAME}\nVersion: {VERSION}\nSummary: {SUMMARY}\nLicense-Expression: {licence}\n\
+         {FIXED_METADATA}\
          Provides-Extra: torch\nRequires-Dist: torch=={torch}; extra == \"torch\"\n\
          Description-Content-Type: text/markdown\n\n{readme}"
     );
     write(&info.join("METADATA"), &metadata)?;
+    for name in metadata
+        .lines()
+        .filter_map(|line| line.strip_prefix("License-File: "))
+    {
+        write(&info.join("licenses").join(name), &read(workspace, name)?)?;
+    }
     write(
         &info.join("WHEEL"),
         &format!(
