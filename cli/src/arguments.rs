@@ -5,10 +5,13 @@ mod checkpoint;
 mod cluster;
 mod data;
 mod exec;
+mod help;
 mod host;
 mod jobs;
 mod kubernetes;
 mod machine;
+#[cfg(test)]
+mod manual_tests;
 mod models;
 mod queue;
 mod removal;
@@ -21,7 +24,7 @@ mod tracking;
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use convoy_testbed::{BenchCommand, ChaosArguments};
 
 use crate::spec_source::SpecSource;
@@ -65,49 +68,40 @@ pub(crate) use sweep::SweepArguments;
 pub(crate) use torchrun::{ProcessCount, TorchrunArguments};
 pub(crate) use tracking::{MetricsArguments, TrackArguments, Tracker};
 
-const AFTER_HELP: &str = "\
-First steps:
-  convoy demo                          train a first network on this machine
-  convoy new photos --workers 2        write photos.toml for a folder of images
-  convoy run job.toml --workers 2      train on this machine
-  srun -N3 convoy run job.toml         train on a Slurm allocation
-  convoy cluster init                  start a cluster on this host
-  convoy submit job.toml --workers 2   hand a job to a cluster
-  convoy top                           watch the cluster
-
-Exit codes:
-  0  done
-  1  not done: the job failed, the cluster refused or can't be reached, or there is no such job
-  2  a wrong command line, spec or configuration
-  `run` and `submit --wait` also 130 after Ctrl-C, 143 after SIGTERM, 129 after the terminal was closed
-  `exec` and `torchrun` return the exit code of their command";
-
-/// Convoy trains convolutional networks on several workers that may come and go.
+/// Fault-tolerant distributed training for PyTorch.
 #[derive(Debug, Parser)]
-#[command(version, long_version = crate::version::LONG.as_str(), propagate_version = true, after_help = AFTER_HELP)]
+#[command(version, long_version = crate::version::LONG.as_str(), propagate_version = true)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
+impl Arguments {
+    /// Like [`Parser::try_parse`], but `--help` groups the commands by task.
+    pub(crate) fn from_command_line() -> Result<Self, clap::Error> {
+        let command = Self::command();
+        let template = help::template(&command);
+        Self::from_arg_matches(&command.help_template(template).try_get_matches()?)
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Train a small CNN on Fashion-MNIST on this machine, and open its dashboard.
+    /// Train an example model on this machine, and open the dashboard.
     Demo(DemoArguments),
     /// Download libtorch for CPUs (544 MB).
     Setup(SetupArguments),
-    /// Check this machine, a cluster or (under srun) an allocation, and suggest a fix for each
-    /// problem.
+    /// Diagnose problems with this machine, a cluster or a Slurm allocation.
     Doctor(DoctorArguments),
-    /// Write a job spec for a folder of images, or for your own PyTorch script.
+    /// Create a job spec for a PyTorch script or a folder of images.
     New(NewArguments),
-    /// Train a job on this machine, or on all nodes that run this command.
+    /// Train on this machine, or on every node that runs this command.
     Run(RunArguments),
-    /// List the runs of this machine that have ended.
+    /// List past runs on this machine.
     Runs(RunsArguments),
-    /// Continue from a checkpoint of a job as a new job, with more epochs or other settings.
+    /// Start a new job from a checkpoint, with more epochs or other settings.
     Fork(ForkArguments),
-    /// Train variants of a spec, and rank them.
+    /// Run a hyperparameter sweep, and rank the trials.
     Sweep(SweepArguments),
     /// Submit a job to a cluster, and print its id.
     Submit(SubmitArguments),
@@ -115,80 +109,80 @@ pub(crate) enum Command {
     Exec(ExecArguments),
     /// Run a torchrun command line on a cluster, unchanged.
     Torchrun(TorchrunArguments),
-    /// List the open jobs of a cluster, each with the reason for its state.
+    /// List the running, queued and paused jobs of a cluster.
     Ps(PsArguments),
     /// List the nodes of a cluster with their workers.
     Nodes(NodesArguments),
-    /// Show everything about a job.
+    /// Show the details of a job.
     Describe(DescribeArguments),
     /// Show the logs of a job's workers.
     Logs(LogsArguments),
-    /// Show the stacks of a job's workers and loaders, with equal ones grouped.
+    /// Show stack traces of a job's workers and data loaders.
     Stack(JobReportArguments),
-    /// Show events: lost workers, generations, evaluations, leader elections.
+    /// Show events such as worker failures, evaluations and leader elections.
     Events(EventsArguments),
-    /// Print the training curves and evaluations of a job, a row for each step.
+    /// Print a job's training and evaluation metrics, one row per step.
     Metrics(MetricsArguments),
     /// Send a job's spec, metrics, recoveries and final model to MLflow or W&B.
     Track(TrackArguments),
     /// Watch nodes, jobs, workers and events live.
     Top(TopArguments),
-    /// Open the dashboard of a cluster, or of the runs of this machine.
+    /// Open the web dashboard for a cluster or for local runs.
     Dashboard(DashboardArguments),
     /// Change the number of workers of a job, without losing a step.
     Scale(ScaleArguments),
     /// Change the priority of a job.
     Priority(PriorityArguments),
-    /// Set quotas, and list each user's usage.
+    /// Guarantee slots to users, and show how many they use.
     Quota(QuotaArguments),
-    /// Limit users' slots and priorities, and set the default time limit of commands.
+    /// Set limits on users' slots, priorities and run times.
     Limit(LimitArguments),
     /// Show slot-hours and GPU utilization, by user or by job.
     Usage(UsageArguments),
     /// Cancel jobs.
     Cancel(CancelArguments),
-    /// Pause jobs: their state is saved and their slots are freed.
+    /// Checkpoint jobs and free their slots.
     Pause(PauseArguments),
-    /// Resume a job that was paused or cancelled, failed, or waits for hardware that is gone.
+    /// Resume a job that is paused, cancelled, failed or waiting for lost hardware.
     Resume(ResumeArguments),
-    /// Submit the spec of a job again as a new job, and print its id.
+    /// Submit an earlier job's spec as a new job.
     Resubmit(ResubmitArguments),
-    /// Delete the logs, checkpoints and inputs of jobs that have ended; final models stay.
+    /// Delete the logs, checkpoints and inputs of ended jobs, except final models.
     Rm(RmArguments),
-    /// Run `rm` on all jobs that ended long ago.
+    /// Run `rm` on all old jobs.
     Prune(PruneArguments),
-    /// Download the model of a job from whichever node has its newest checkpoint.
+    /// Download a job's model or output files from a cluster.
     Fetch(FetchArguments),
-    /// Classify images with a trained model, or find their masks, boxes or text.
+    /// Run a trained model on images.
     Predict(PredictArguments),
-    /// Evaluate a trained model, class by class.
+    /// Evaluate a trained model, with per-class metrics.
     Evaluate(EvaluateArguments),
-    /// Write a trained model as ONNX, .pt2 or safetensors.
+    /// Convert a trained model to ONNX, .pt2 or safetensors.
     Export(ExportModelArguments),
-    /// Export PyTorch networks for training.
+    /// Convert a PyTorch model so that Convoy can train it without Python.
     #[command(subcommand)]
     Model(ModelCommand),
-    /// Check, show and pack images.
+    /// Check, preview, pack and index image datasets.
     #[command(subcommand)]
     Data(DataCommand),
-    /// List and inspect checkpoints, and export models.
+    /// List, inspect and export checkpoints.
     #[command(subcommand)]
     Checkpoint(CheckpointCommand),
-    /// Prove that each sample was counted exactly once in each epoch.
+    /// Check that a job used every sample exactly once per epoch.
     Audit(JobReportArguments),
-    /// Compute one step of a job again, and show its samples and layers.
+    /// Rerun one training step, and inspect its samples and layers.
     Replay(ReplayArguments),
-    /// Train the steps between checkpoints again, and compare the hashes.
+    /// Retrain between checkpoints, and check that the weights are bit-identical.
     Verify(VerifyArguments),
-    /// List the training samples that a job never learned or keeps forgetting: likely wrong labels.
+    /// List the training samples that are most likely mislabelled.
     Samples(SamplesArguments),
-    /// Move all workers off a node without losing a step, and schedule no new ones there.
+    /// Move all workers off a node, and stop scheduling on it.
     Drain(DrainArguments),
-    /// Remove nodes that are gone for good.
+    /// Remove nodes that will not return.
     Forget(ForgetArguments),
     /// Create a cluster, issue join tokens, and manage coordinators.
     Cluster(ClusterArguments),
-    /// Make this host a node or a coordinator of a cluster.
+    /// Add this host to a cluster as a node or coordinator.
     Join(JoinArguments),
     /// Entry points for the pods of the Helm chart.
     #[command(subcommand)]
@@ -285,8 +279,6 @@ pub(crate) enum CompletionShell {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

@@ -26,13 +26,12 @@ mod version;
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use convoy_cli::failure;
 
 use arguments::Arguments;
 
 fn main() -> ExitCode {
-    let mut arguments = match Arguments::try_parse() {
+    let mut arguments = match Arguments::from_command_line() {
         Ok(arguments) => arguments,
         Err(error) => {
             // Also reached for --help and --version, with code 0. A closed terminal is ignored.

@@ -20,7 +20,7 @@ fn help_items(command: &str, page: &str) -> BTreeSet<String> {
             if let Some(value) = text.strip_prefix("- ") {
                 items.push(format!("{entry} {}", value.split(':').next().unwrap()));
             }
-        } else if heading == "Commands:" || text.starts_with(['-', '<']) {
+        } else if heading.to_lowercase().ends_with("commands:") || text.starts_with(['-', '<']) {
             // For example `-o, --output <OUTPUT>  Output format`.
             for spelling in text.split("  ").next().unwrap().split(", ") {
                 entry = spelling.split([' ', '[', '=', '.', '<']).next().unwrap();
