@@ -34,6 +34,7 @@ use inputs::LocalInputs;
 use process::WorkerProcess;
 pub(crate) use progress::StepProgress;
 
+const BREAKPOINT_VARIABLE: &str = "PYTHONBREAKPOINT";
 const UNEXPECTED_REPLY: &str =
     "the worker's reply does not fit the request: install all programs of Convoy from one release";
 
@@ -303,7 +304,9 @@ fn worker_command(
             command.current_dir(script_folder);
             command.env(OUTPUT_VARIABLE, output);
             // A `breakpoint()` would wait for the worker's requests.
-            command.env("PYTHONBREAKPOINT", "0");
+            if !spec.env.contains_key(BREAKPOINT_VARIABLE) {
+                command.env(BREAKPOINT_VARIABLE, "0");
+            }
             command
         }
     };

@@ -212,3 +212,13 @@ def loss(model, batch, progress):
         job.expect("verify train-1 --code .", 1, &phrases);
     }
 }
+
+#[test]
+#[ignore = "starts PyTorch twice"]
+fn long_replay_keeps_the_breakpoint_hook_that_the_spec_sets() {
+    let Some(job) = ScriptJob::tiny("import os\nassert breakpoint() == os.getpid()") else {
+        return;
+    };
+    job.train("--workers 1 --set env.PYTHONBREAKPOINT=os.getpid");
+    job.expect("replay train-1 --step 1", 0, &[]);
+}
