@@ -82,7 +82,7 @@ pub fn pin(
             "warning: uv found no packages in {name:?}, so the job gets none"
         )));
     }
-    Ok(lock.address_with_query().map(|address| format!("warning: {address} is pinned with the part after its `?`, which other users can read: revoke any token in it")))
+    Ok(lock.address_with_query().map(|address| format!("warning: {address} is pinned with its query string, which other users can read: revoke any token in it")))
 }
 
 /// The file in `folder` that most likely lists the packages of `script`, relative to `folder`.

@@ -49,11 +49,15 @@ pub struct PythonNotFound {
 /// # Errors
 /// If there is no such program.
 pub fn find_python(explicit: Option<&Path>) -> Result<PathBuf, PythonNotFound> {
-    let configured = env::var_os(PYTHON_VARIABLE).filter(|name| !name.is_empty());
-    let default = PathBuf::from(configured.unwrap_or_else(|| "python3".into()));
-    let name = explicit.unwrap_or(&default);
-    let found = locate(name, &env::var_os("PATH").unwrap_or_default());
-    found.ok_or_else(|| PythonNotFound { name: name.into() })
+    let name = configured_python(explicit).unwrap_or_else(|| "python3".into());
+    let found = locate(&name, &env::var_os("PATH").unwrap_or_default());
+    found.ok_or(PythonNotFound { name })
+}
+
+/// `explicit`, else the value of `CONVOY_PYTHON`.
+pub fn configured_python(explicit: Option<&Path>) -> Option<PathBuf> {
+    let variable = env::var_os(PYTHON_VARIABLE).filter(|name| !name.is_empty());
+    explicit.map(PathBuf::from).or(variable.map(PathBuf::from))
 }
 
 /// The absolute path of the program `name`, which is looked up in `first_folders` and then on

@@ -278,3 +278,40 @@ def loss(model, batch, progress):
             .contains("# file = \"requirements.txt\"")
     );
 }
+
+#[test]
+#[ignore = "restarts both nodes"]
+fn long_command_fails_instead_of_using_another_python_than_the_configured_one() {
+    let Some(mut lab) = Lab::start() else { return };
+    for host in NODE_HOSTS {
+        let name = "state/convoy/node/agent.toml";
+        let config = lab.team.network().host(host).outer_folder().join(name);
+        let text = fs::read_to_string(&config).unwrap();
+        let labels = "[environments]\nrestarted = '/bin/false'";
+        fs::write(&config, format!("python = '/bin/false'\n{text}\n{labels}")).unwrap();
+        lab.team
+            .start(host, &format!("convoy-agent --config {name}"));
+    }
+    lab.write("show.py", "print('ran')");
+    let ended = lab.convoy(
+        User::Member,
+        "exec --require convoy/environment/restarted=yes python3 show.py",
+    );
+    assert_eq!(ended.code, Some(1), "{}", ended.stdout);
+    assert!(ended.stderr.contains("/bin/false"), "{}", ended.stderr);
+}
+
+#[test]
+#[ignore = "starts a cluster"]
+fn long_run_shows_the_warnings_about_its_packages() {
+    let Some((lab, _index)) = start() else { return };
+    lab.write("train.py", TINY_SCRIPT);
+    lab.write("requirements.txt", "");
+    lab.write(
+        "train.toml",
+        &format!("{SPEC}[packages]\nfile = 'requirements.txt'"),
+    );
+    let ended = lab.convoy(User::Member, "run train.toml --workers 1");
+    let output = ended.stdout + &ended.stderr;
+    assert!(output.contains("found no packages"), "{output}");
+}

@@ -23,7 +23,7 @@ impl MasterPort {
         let free = range.clone().rev().find_map(|port| Self::bind(port).ok());
         free.with_context(|| {
             format!(
-                "no port from {} to {} is free: widen the agent's data_ports",
+                "no port from {} to {} is free: widen the agent's data_port_range",
                 range.start(),
                 range.end()
             )

@@ -9,7 +9,7 @@ use convoy_client::inputs::run_on_thread;
 use convoy_common::spec::JobSpec;
 use convoy_packages::JobEnvironment;
 use convoy_process::Environment;
-use convoy_process::python::find_python;
+use convoy_process::python::{configured_python, find_python};
 use convoy_session::agent::Assignment;
 
 use super::LaunchError;
@@ -41,13 +41,16 @@ impl JobPython {
             return Ok(Self::default());
         }
         let has_packages = spec.packages_file().is_some();
-        // A command may need no Python, and uv can download one.
-        let is_optional = has_packages || (spec.command.is_some() && spec.packages.is_none());
+        // uv can download a Python, and a command may need none. But a command must not silently
+        // get another Python than the one that the job or the node names.
+        let is_named =
+            spec.packages.is_some() || configured_python(context.python.as_deref()).is_some();
+        let is_optional = has_packages || (spec.command.is_some() && !is_named);
         let needs_query = has_packages || context.sandboxes_for(assignment).is_some();
         let mut python = match Self::find(context, spec, needs_query).await {
             Ok(python) => python,
             Err(error) if is_optional => {
-                tracing::debug!(%error, "the job starts without the node's Python");
+                tracing::warn!(%error, "the job starts without the node's Python");
                 Self::default()
             }
             Err(error) => return Err(error),
