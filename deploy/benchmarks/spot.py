@@ -198,7 +198,7 @@ def measure_losses(folder: Path, relay: Relay) -> None:
     undisturbed_run = undisturbed.start(RUN)
     machines[-1].finish(machines[-1].start(RUN))
     for machine, successor, has_notice in zip(machines, machines[1:], notices, strict=False):
-        continued = re.search(r"continues job \S+ after step (\d+)", successor.log.read_text())
+        continued = re.search(r"continuing job \S+ after step (\d+)", successor.log.read_text())
         saved_step = int(continued[1]) if continued else 0
         lost = [seconds for step, seconds in machine.step_times().items() if step > saved_step]
         lost_s = max(lost) - min(lost) if lost else 0.0

@@ -84,10 +84,12 @@ fn tasks_of_a_step_get_one_worker_for_each_gpu_and_share_the_cpus() {
     };
     let bench = TestBench::new();
     let spec = bench.spec(1, with_cpu_augmentation);
-    let tasks = slurm_tasks(&gpus, ["0,1"; 2], |_| format!("run {}", spec.display()));
+    let tasks = slurm_tasks(&gpus, ["0,1"; 2], |_| {
+        format!("run {} --verbose", spec.display())
+    });
     let text = run_tasks(tasks, bench.folder.path(), 0);
     assert_each_appears_once(&text, &["on 2 tasks with 2 GPUs and 1 coordinator"]);
-    assert!(text.contains("begins with 2 workers"), "{text}");
+    assert!(text.contains("starting to train with 2 workers"), "{text}");
     assert!(!text.contains("--gpu-bind"), "{text}");
     let cpus = thread::available_parallelism().unwrap().get() / 2;
     assert_eq!(text.contains("--cpus-per-gpu"), cpus < 3, "{text}");
@@ -150,7 +152,7 @@ fn doctor_prints_one_report_per_slurm_step_and_suggests_flags() {
     let phrases = [
         "PROBLEM binding",
         "--gpu-bind=none",
-        "of RAM for each GPU",
+        "of RAM per GPU",
         "ok      Hub",
         "HF_HUB_OFFLINE=1",
         "ok      driver",

@@ -101,7 +101,11 @@ fn long_persistent_collective_error_fails_the_job_within_a_few_generations() {
         .start(&bench, &bench.spec(1, |text| text), 2)
         .wait_long();
     assert_eq!(outcome.code, Some(1), "{}", outcome.text);
-    for phrase in ["warning: the group broke", "error: the group broke", "NCCL"] {
+    for phrase in [
+        "warning: communication between workers failed",
+        "error: communication between workers failed",
+        "NCCL",
+    ] {
         assert!(outcome.text.contains(phrase), "{}", outcome.text);
     }
     assert!(!outcome.text.contains("generation 30 "), "{}", outcome.text);

@@ -151,7 +151,7 @@ fn fatal_xid_costs_a_gpu_but_no_bit_and_a_harmless_one_nothing() {
     eventually("the step", || cluster.stand_in.collective_has_failed());
     cluster.stand_in.raise_xid(1, 31);
     cluster.stand_in.raise_xid(0, 48);
-    cluster.wait_for_node("1 can't be used: GPU 0: Xid 48 (double-bit ECC error)");
+    cluster.wait_for_node("1 slot can't be used: GPU 0: Xid 48 (double-bit ECC error)");
     let weights = cluster.weights(&job);
     eventually("the events", || {
         let events = cluster.run("events");
@@ -210,7 +210,7 @@ fn long_gpu_of_another_program_is_skipped_until_it_is_free_and_jobs_show_their_o
     let pid = std::process::id();
     cluster.stand_in.set_processes(0, &[(pid, 9_000)]);
     cluster.stand_in.set_processes(1, &[(pid, 400)]);
-    cluster.wait_for_node("1 can't be used: GPU 0 is taken by gpu-");
+    cluster.wait_for_node("1 slot can't be used: GPU 0 is taken by gpu-");
     cluster.wait_for_node(&format!("(pid {pid}, user "));
 
     let job = cluster.submit(100_000, 1);
@@ -219,11 +219,7 @@ fn long_gpu_of_another_program_is_skipped_until_it_is_free_and_jobs_show_their_o
     assert!(String::from_utf8_lossy(&environment.unwrap()).contains("-000000000001\0"));
     assert_eq!(running["gpus"]["utilization"], 0.75);
     assert_eq!(running["gpus"]["peak_memory_bytes"], 4_u64 << 30);
-    assert!(
-        cluster
-            .run(&format!("describe {job}"))
-            .contains("75 % busy")
-    );
+    assert!(cluster.run(&format!("describe {job}")).contains("75% busy"));
     cluster.wait_for_job(&job, "a step", has_stepped);
     let utilization = format!("convoy_job_gpu_utilization_ratio{{job=\"{job}\"}} 0.75");
     assert!(cluster.metrics().contains(&utilization));
@@ -238,7 +234,7 @@ fn long_gpu_of_another_program_is_skipped_until_it_is_free_and_jobs_show_their_o
         .unwrap();
     let warnings = String::from_utf8_lossy(&output.stderr);
     assert!(
-        output.status.success() && warnings.contains("GPU 0 is taken by"),
+        output.status.success() && warnings.contains("GPU 0 is in use by"),
         "{output:?}"
     );
 

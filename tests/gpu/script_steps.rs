@@ -96,7 +96,7 @@ def loss(model, batch, progress):
 fn long_refusing_operator_unfuses_attention_and_a_device_side_assert_fails_the_job_at_once() {
     if let Some((job, _gpus)) = on_stand_in(ScriptJob::tiny(REFUSING_OPERATOR)) {
         let phrases = ["turns off TF32", "probably out of range"];
-        let text = job.expect("run train.toml --gpus --workers 1", 1, &phrases);
+        let text = job.expect("run train.toml --gpus --workers 1 --verbose", 1, &phrases);
         assert_eq!(text.matches("worker 0 started").count(), 1, "{text}");
     }
 }

@@ -91,7 +91,7 @@ fn assert_staged_run_survives(gpus: &Gpus, bench: &TestBench, phrase: &str, faul
     let mut staged_run = start(
         gpus,
         bench,
-        "run tiny.toml --gpus --plain --workers 2 --set training.gpus_per_worker=2",
+        "run tiny.toml --gpus --plain --verbose --workers 2 --set training.gpus_per_worker=2",
     );
     staged_run.wait_for_line_with("evaluation after step");
     fault(&staged_run);

@@ -48,6 +48,6 @@ fn submit_warns_of_small_shards_for_batch_norm_and_once_a_node_has_a_gpu() {
         site.json("nodes").to_string().contains("Stand-in GPU")
     });
     let output = submit(&site, built_in, 16);
-    let expected = "too few to keep a GPU busy; for up to 2 workers, write `global_batch = 32`";
+    let expected = "too few to keep a GPU busy; for up to 2 workers, set `global_batch = 32`";
     assert!(output.contains(expected), "{output}");
 }

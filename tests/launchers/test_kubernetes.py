@@ -290,7 +290,7 @@ class Kubernetes(unittest.TestCase):
 
         eventually("the job trains", lambda: "epoch 2/" in output(0))
         run(f"kubectl delete pod {pod(0)}")
-        eventually("the second pod prints", lambda: "shows the progress from here on" in output(1))
+        eventually("the second pod prints", lambda: "is now showing the job's progress" in output(1))
         eventually("the first pod is back", lambda: re.search("with 3 workers", output(1)))
         eventually("the Job is complete", lambda: get("job train")["status"].get("succeeded") == 3)
         self.assertEqual([run.name for run in (files / "checkpoints").iterdir()], ["job-1"])

@@ -17,7 +17,7 @@ from sandbox import ROOT, attempt, eventually, folder, run, start, weights, writ
 # Long enough for all that a test does to it.
 EPOCHS = 40
 SUMMARY = " --summary summary.json"
-SAVED = r"continues after step (\d+)"
+SAVED = r"to continue after step (\d+)"
 
 
 def documented(beginning):
@@ -70,7 +70,7 @@ class Slurm(unittest.TestCase):
         srun = start(documented("srun -N3 --no-kill") + SUMMARY, log, cwd=self.path)
         wait_for(log, "epoch 3/")
         slurm_cluster.kill_node("n1")
-        wait_for(log, "node n2 shows the progress")
+        wait_for(log, "node n2 is now showing the job's progress")
         self.assertEqual(srun.wait(sandbox.TIMEOUT_S), 0, log.read_text())
         self.assertEqual(weights(self.path / "summary.json"), self.reference(), log.read_text())
 
@@ -124,7 +124,7 @@ class Slurm(unittest.TestCase):
         write_job(self.path, 1)
         ended = attempt("srun -N3 --ntasks-per-node=2 convoy run job.toml", cwd=self.path)
         self.assertEqual(ended.returncode, 0, ended.stderr)
-        for words in ("3 workers for 1 epoch", "3 coordinators", "only 3 of 6 slots are used, as training.data_shards = 3"):
+        for words in ("3 workers for 1 epoch", "3 coordinators", "only 3 of 6 slots will be used, because training.data_shards = 3"):
             self.assertEqual(ended.stderr.count(words), 1, ended.stderr)
         self.assertEqual(ended.stdout.count("weights SHA-256"), 1, ended.stdout)
         self.assertEqual([path.name for path in (self.path / ".convoy").glob(".slurm*")], [])
@@ -202,7 +202,7 @@ class Slurm(unittest.TestCase):
     def test_doctor_names_the_flag_if_nodes_do_not_share_the_work_folder(self):
         ended = attempt("srun -N3 sh -c 'convoy doctor --work-dir $SLURMD_NODENAME'", cwd=self.path)
         self.assertEqual(ended.returncode, 1, ended.stderr)
-        self.assertRegex(ended.stdout, r"PROBLEM tasks +1 of 3 have reported\s+-> name a --work-dir")
+        self.assertRegex(ended.stdout, r"PROBLEM tasks +1 of 3 have reported\s+-> set --work-dir")
 
     def test_benchmarks_run_inside_an_allocation(self):
         write_job(self.path, 1)

@@ -66,18 +66,18 @@ fn new_machine_continues_in_mid_epoch_from_the_bucket_alone() {
         &other,
         &format!("{RUN} --set training.seed=9"),
         1,
-        "another spec",
+        "a different spec",
     );
     let file = other.folder.path().join("data/train-images-idx3-ubyte");
     let mut images = fs::read(&file).unwrap();
     *images.last_mut().unwrap() ^= 1;
     fs::write(file, images).unwrap();
-    expect(&other, RUN, 1, "other data");
+    expect(&other, RUN, 1, "different data");
     expect_queued_continuation_to_block_removal(&bucket, &other);
 
     let second = machine();
     let patient = format!("{RUN} --set elastic.step_timeout_s=3000");
-    expect(&second, &patient, 0, "continues job tiny-1 after step 17");
+    expect(&second, &patient, 0, "continuing job tiny-1 after step 17");
     assert_eq!(second.weights("tiny-2"), weights);
     expect(&second, "audit tiny-2", 0, "3 of 3 proven");
 
@@ -188,12 +188,12 @@ fn long_machine_without_any_file_continues_a_script_by_its_address() {
     let changed = format!("{resume} --trust --set training.seed=5");
     second.expect(&changed, 1, &["convoy fork s3://b/runs/train-1"]);
     let paused = format!("{resume} --trust --pause-after-epoch 2");
-    second.expect(&paused, 0, &["continues job train-1"]);
+    second.expect(&paused, 0, &["continuing job train-1"]);
     take_objects(&bucket, |key| {
         key.contains("train-2.") && key.contains("/input-")
     });
     fs::remove_dir_all(second.path(".convoy")).unwrap();
-    let inherited = ["continues job train-2", "that of the job before it is used"];
+    let inherited = ["continuing job train-2", "the previous job's copy is used"];
     second.expect(&format!("{resume} --trust"), 0, &inherited);
     second.expect("audit train-3", 0, &["4 of 4 proven"]);
     second.expect(&resume, 1, &["train-3", "has finished"]);
@@ -236,7 +236,7 @@ fn long_run_whose_model_was_not_stored_fails_and_keeps_the_earlier_checkpoint() 
     assert!(!outcome.text.contains("can read step"), "{}", outcome.text);
 
     bucket.set_write_fault("", None);
-    expect_exit(&bucket, &machine(), &run, 0, "continues job tiny-1");
+    expect_exit(&bucket, &machine(), &run, 0, "continuing job tiny-1");
 }
 
 #[test]

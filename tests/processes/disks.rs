@@ -286,7 +286,7 @@ fn coordinator_on_a_full_disk_rejects_writes_and_serves_reads() {
             | ClientError::Malformed { .. }),
         ) => panic!("{error}"),
     });
-    let prefix = "nothing is written down at the moment: ";
+    let prefix = "changes can't be committed right now: ";
     let suffix =
         " bytes are free on the disk of the data folder, writes are refused below 268435456";
     assert!(

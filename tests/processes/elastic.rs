@@ -106,7 +106,7 @@ fn run_that_was_interrupted_is_resumed_without_a_lost_step() {
     assert_eq!(outcome.code, Some(143), "{}", outcome.text);
     let summary = bench.summary();
     assert_eq!(summary["outcome"], "interrupted", "{summary:#}");
-    let resume_message = format!("continues after step {}", summary["steps"]);
+    let resume_message = format!("to continue after step {}", summary["steps"]);
     assert!(
         summary["reason"]
             .as_str()
@@ -157,7 +157,11 @@ fn run_resumes_after_its_project_folder_is_moved() {
     assert!(Path::new(&checkpoint).starts_with(&new), "{checkpoint}");
     assert!(!old.exists(), "nothing is written to the old place");
     let rerun = resume();
-    assert!(rerun.text.contains("finished before"), "{}", rerun.text);
+    assert!(
+        rerun.text.contains("has already finished"),
+        "{}",
+        rerun.text
+    );
 }
 
 /// Sends SIGTERM twice to every process of a run, as `timeout` and batch systems do. Children get
@@ -184,7 +188,7 @@ fn resume_or_start_first_starts_then_resumes_then_does_nothing() {
     let outcome = first.wait();
     assert_eq!(outcome.code, Some(143), "{}", outcome.text);
     let summary = bench.summary();
-    let resume_message = format!("continues after step {}", summary["steps"]);
+    let resume_message = format!("to continue after step {}", summary["steps"]);
     let reason = summary["reason"].as_str().unwrap();
     assert!(reason.ends_with(&resume_message), "{}", outcome.text);
 
@@ -196,7 +200,7 @@ fn resume_or_start_first_starts_then_resumes_then_does_nothing() {
 
     let rerun = run().wait();
     assert_eq!(rerun.code, Some(0), "{}", rerun.text);
-    let phrase = "tiny-1 finished before: there is nothing left to do";
+    let phrase = "tiny-1 has already finished: nothing to do";
     assert!(rerun.text.contains(phrase), "{}", rerun.text);
     assert_eq!(bench.summary()["weights_sha256"], summary["weights_sha256"]);
 
@@ -204,7 +208,7 @@ fn resume_or_start_first_starts_then_resumes_then_does_nothing() {
     fs::write(&spec, text.replace("momentum = 0.9", "momentum = 0.8")).unwrap();
     let changed = run().wait();
     assert_eq!(changed.code, Some(1), "{}", changed.text);
-    let phrase = "job tiny-1 finished, and began with another spec than this one";
+    let phrase = "job tiny-1 already finished with a different spec";
     assert!(changed.text.contains(phrase), "{}", changed.text);
 }
 

@@ -192,7 +192,7 @@ fn jobs_run_concurrently_and_queued_job_reports_why_it_waits() {
     let submit = ["submit", spec.to_str().unwrap(), "--workers", "1", "--wait"];
     let mut third = cluster.spawn("third", &submit);
     third.wait_for_line("tiny-3");
-    let reason = "waits for 1 more worker slot: 1 wanted, 0 free on 2 nodes with 2 slots";
+    let reason = "waiting for 1 more worker slot: 1 needed, 0 free on 2 nodes with 2 slots";
     assert_eq!(
         cluster.wait_for_state("tiny-3", "waiting")["reason"],
         reason
@@ -269,7 +269,7 @@ fn logs_work_for_running_and_exited_workers_and_report_an_unreachable_node() {
     drop(cluster.nodes.pop());
     let (code, text) = cluster.convoy(&["logs", &job]);
     assert_eq!(code, Some(1));
-    let phrase = "node n1 can't be reached, which has the log of worker 0 of job tiny-1";
+    let phrase = "node n1 can't be reached to read the log of worker 0 of job tiny-1";
     assert!(text.contains(phrase), "{text}");
     cluster.shut_down();
 }

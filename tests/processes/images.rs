@@ -121,7 +121,7 @@ fn packed_images_train_with_class_balancing_and_early_stopping() {
         "; validation accuracy ",
         "exactly once: each of ",
         " entries in each of ",
-        " of 40, as no later one was better",
+        " of 40 (stopped early)",
         "stopped early: accuracy did not rise for 2 epochs",
     ] {
         assert!(

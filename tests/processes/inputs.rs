@@ -113,16 +113,16 @@ fn laptop_inputs_are_uploaded_once_and_match_a_local_run() {
     );
 
     let output = site.convoy(SUBMIT).unwrap();
-    let source_messages = ["network", "weights", "data"]
-        .map(|kind| format!("{kind}: uses the files of this machine"));
+    let source_messages =
+        ["network", "weights", "data"].map(|kind| format!("{kind}: using local files"));
     assert_contains_all(
         &output,
         &[
             &source_messages[0],
             &source_messages[1],
             &source_messages[2],
-            "24 files of ",
-            " sent), kept on nodes ",
+            "24 files, ",
+            " sent), stored on nodes ",
         ],
     );
     let expected = local_run_weights(&site);
@@ -132,7 +132,7 @@ fn laptop_inputs_are_uploaded_once_and_match_a_local_run() {
 
     let second_output = site.convoy(SUBMIT).unwrap();
     assert_eq!(
-        second_output.matches("(already there)").count(),
+        second_output.matches("(already uploaded)").count(),
         3,
         "{second_output}"
     );
@@ -153,7 +153,7 @@ fn masks_of_a_built_in_segmenter_are_uploaded_with_their_images() {
     fs::write(laptop.join("shapes.toml"), lines.join("\n")).unwrap();
     // More workers than there are slots, so that the job waits.
     let output = site.convoy("submit shapes.toml --workers 2").unwrap();
-    assert_contains_all(&output, &["80 files of "]);
+    assert_contains_all(&output, &["80 files, "]);
 }
 
 #[test]
@@ -229,13 +229,13 @@ fn node_files_are_used_and_differing_node_receives_the_pinned_ones() {
     write_image(&site.laptop().join("photos/1/1.png"), 99);
     write_spec(&site, ENDLESS_EPOCHS, "name = \"small_cnn\"");
     let output = site.convoy("submit photos.toml --workers 1").unwrap();
-    let warning = "warning: the data on this machine differ from those of node a: ";
+    let warning = "warning: the data files on this machine differ from those on node a: ";
     assert_contains_all(
         &output,
         &[
-            "data: uses the files of the nodes",
+            "data: using the files on the nodes",
             warning,
-            "1/1.png\" has other content",
+            "1/1.png\" has different content",
         ],
     );
     site.convoy("cancel photos-1").unwrap();
@@ -297,7 +297,7 @@ fn network_that_was_submitted_before_any_node_joined_moves_into_the_stores() {
     let output = site.convoy(SUBMIT).unwrap();
     assert_contains_all(
         &output,
-        &["warning: the data are not uploaded", "no live node"],
+        &["warning: the data will not be uploaded", "no live node"],
     );
     site.convoy("pause photos-1").unwrap();
     site.add_nodes(&["a", "b"], &[]);
@@ -322,7 +322,7 @@ fn interrupted_upload_prints_a_resume_hint_and_is_pruned_only_once_abandoned() {
     assert_contains_all(&output, &["may be in use"]);
     signal(submit.pid(), "INT");
     signal(submit.pid(), "CONT");
-    assert_contains_all(&submit.wait().text, &["the same command continues"]);
+    assert_contains_all(&submit.wait().text, &["run the same command to resume"]);
     site.convoy("prune --older-than 1h").unwrap();
     site.convoy("prune --older-than 0s --dry-run").unwrap();
     assert!(stored_bytes() > 1 << 20);

@@ -100,7 +100,7 @@ fn full_disk_is_reported_and_job_finishes_once_space_is_freed() {
     harness::eventually("a warning", || describe()["warnings"][0].is_string());
     let job = describe();
     let reason = job["reason"].as_str().unwrap();
-    let suffix = "; a checkpoint can't be written at the moment";
+    let suffix = "; checkpoints currently can't be written";
     assert!(reason.ends_with(suffix), "{job:#}");
     let warning = job["warnings"][0].as_str().unwrap();
     for expected in [
@@ -273,7 +273,9 @@ fn work_folder_without_flock_is_rejected_with_a_hint() {
         let outcome = harness::Run::start(command, folder).wait();
         assert_eq!(outcome.code, Some(1), "{}", outcome.text);
         assert!(
-            outcome.text.contains("flock with --work-dir"),
+            outcome
+                .text
+                .contains("--work-dir to a folder on a file system that supports flock"),
             "{}",
             outcome.text
         );

@@ -208,7 +208,7 @@ def loss(model, batch, progress):
         "not_reproduced",
         &["step 5 is not finite on node"],
     );
-    job.expect("replay train-1", 1, &["here it is finite"]);
+    job.expect("replay train-1", 1, &["but not in this replay"]);
 }
 
 #[test]

@@ -169,7 +169,7 @@ fn mixed_cpus_fail_a_new_bitwise_job_and_are_excluded_from_a_running_one() {
     assert_eq!(failed_job.state(), v1::JobState::Failed);
     for phrase in [
         "worker 0 on node n1 and worker 1 on node n9",
-        "compute other bits",
+        "give different results",
         "instruction set",
     ] {
         assert!(
@@ -200,7 +200,7 @@ fn node_with_corrupt_data_is_caught_by_recomputation_and_does_not_affect_the_wei
     nodes.add("n3", &[], corrupt_training_images);
     let checks = "[checks]\ndigest_every_steps = 5\nrecompute_every_steps = 5";
     let job = nodes.submit(3, EPOCHS, checks);
-    nodes.wait_for_exclusion(&job, "n3", "what they make of data shard");
+    nodes.wait_for_exclusion(&job, "n3", "their results for data shard");
     let actual = weights(&nodes.wait_for_end(&job));
     let expected = weights(&nodes.wait_for_end(&nodes.submit(1, EPOCHS, checks)));
     assert_eq!(actual, expected);

@@ -338,7 +338,7 @@ fn recovery_with_an_invalid_source_or_target_fails_and_writes_nothing() {
         (&changed[..], "does not match its checksum"),
         (&bytes[..bytes.len() - 1], "and its header says"),
         (&[], "truncated"),
-        (b"id = 1", "no backup"),
+        (b"id = 1", "not a backup"),
     ] {
         fs::write(&damaged, content).unwrap();
         assert_rejected(&cluster, &damaged, phrase);

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::ENDLESS_EPOCHS;
 
-const RUN: &str = "run job.toml --summary summary.json --plain";
+const RUN: &str = "run job.toml --summary summary.json --plain --verbose";
 
 struct Hosts {
     network: Network,
@@ -90,21 +90,19 @@ fn multi_node_run_is_encrypted_matches_a_single_machine_and_rejects_mismatched_n
     let mut pixels = fs::read(&images).unwrap();
     pixels[1_000] ^= 1;
     fs::write(images, pixels).unwrap();
-    assert!(expect_exit(hosts.start(3, 1, &line), 1).contains("n3 has other data"));
+    assert!(expect_exit(hosts.start(3, 1, &line), 1).contains("n3 has different data"));
     fs::write(mismatched_host.join("job.toml"), harness::spec(1)).unwrap();
-    assert!(expect_exit(hosts.start(3, 1, &line), 1).contains("another spec"));
+    assert!(expect_exit(hosts.start(3, 1, &line), 1).contains("a different spec"));
     write_key(mismatched_host, 1);
-    assert!(expect_exit(hosts.start(3, 1, &line), 1).contains("another secret"));
+    assert!(expect_exit(hosts.start(3, 1, &line), 1).contains("keys don't match"));
 
     let second = expect_exit(hosts.start(2, 1, &line), 0);
     let first = expect_exit(first, 0);
     assert!(
-        first.contains("only 3 of 4 slots are used, as training.data_shards = 3"),
+        first.contains("only 3 of 4 slots will be used, because training.data_shards = 3"),
         "{first}"
     );
-    assert!(
-        first.contains("generation 1 begins with 3 workers") && !second.contains("generation 1")
-    );
+    assert!(first.contains("starting to train with 3 workers") && !second.contains("generation 1"));
     assert!(capture.contains(RING_HELLO) && capture.contains(b"convoyR3"));
     // Of the ring, of the rendezvous in both directions, and of any gRPC connection.
     for plaintext in [RING_SUM_HEADER, b"purpose", b"PRIVATE KEY", b"PRI * HTTP/2"] {
@@ -156,7 +154,7 @@ fn run_survives_losing_its_first_node_readmits_it_and_resumes_on_fewer_nodes() {
     check_commands_with_the_key(&hosts);
     signal(first.pid(), "KILL");
     first.wait();
-    second.wait_for_line("node n2 shows the progress");
+    second.wait_for_line("node n2 is now showing the job's progress");
     second.wait_for_line("checkpoint after step");
 
     let first = hosts.start(1, 1, &line);
@@ -165,7 +163,7 @@ fn run_survives_losing_its_first_node_readmits_it_and_resumes_on_fewer_nodes() {
     signal(third.pid(), "TERM");
     expect_exit(third, 143);
     expect_exit(first, 1);
-    assert!(expect_exit(second, 1).contains("--resume continues after step"));
+    assert!(expect_exit(second, 1).contains("--resume to continue after step"));
     let saved_step = hosts.json(2, "summary.json")["steps"].as_u64().unwrap();
 
     // The rendezvous host (1) now has the most outdated Raft log.
@@ -228,7 +226,7 @@ fn pause_after_epoch_pauses_the_job_on_all_nodes_even_if_one_could_leave() {
     let line = format!("{RUN} --nnodes 1:2 --pause-after-epoch 1");
     let runs = [1, 2].map(|number| hosts.start(number, 1, &line));
     for text in runs.map(|run| expect_exit(run, 0)) {
-        assert!(text.contains("--resume continues after step"), "{text}");
+        assert!(text.contains("--resume to continue after step"), "{text}");
     }
     let summary = hosts.json(2, "summary.json");
     assert_eq!(summary["outcome"], "interrupted");

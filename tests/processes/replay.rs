@@ -88,7 +88,10 @@ checkpoints = {{ folder = "checkpoints" }}
     let report = bench.json("replay photos-1 --step 8 --report step.html");
     assert_eq!(report["result"], "equal", "{report:#}");
     let explanation = report["explanation"].as_str().unwrap();
-    assert!(explanation.contains("all 64 bits"), "{explanation}");
+    assert!(
+        explanation.contains("the loss is bit-identical"),
+        "{explanation}"
+    );
     assert!(explanation.contains("the checkpoint"), "{explanation}");
     let samples = report["samples"].as_array().unwrap().iter();
     let losses = Vec::from_iter(samples.map(|sample| sample["loss"].as_f64().unwrap()));
@@ -151,7 +154,10 @@ def after_step(model, progress):
     job.train("--workers 2 --set checkpoints.keep_last=8");
     job.write("train.py", "raise SystemExit('edited since')");
     job.expect("verify train-1 --all", 0, &["is verified: steps 1 to 20"]);
-    let phrases = ["13 of job train-1: the worst spike", "equal to the record"];
+    let phrases = [
+        "13 of job train-1: the worst spike",
+        "matches the original run",
+    ];
     job.expect("replay train-1", 0, &phrases);
 
     fs::remove_file(job.path("brake")).unwrap();

@@ -144,7 +144,7 @@ fn job_continues_without_a_partitioned_node_and_uses_it_again_when_it_returns() 
     cluster.network().cut(AGENT);
     cluster.eventually("the job goes on with who is left", |cluster| {
         let job = cluster.job(BYSTANDER, &first);
-        reason(&job).contains(" trains with 1 of 2 workers, at 50 % speed: ")
+        reason(&job).contains("training with 1 of 2 workers, at 50% speed: ")
     });
     wait_for_progress(&cluster, &first);
     cluster.eventually("the node is lost", |cluster| {
@@ -166,7 +166,7 @@ fn job_continues_without_a_partitioned_node_and_uses_it_again_when_it_returns() 
     });
     cluster.eventually("the job has all its workers again", |cluster| {
         let job = cluster.job(BYSTANDER, &first);
-        reason(&job).contains(" trains with 2 workers: ")
+        reason(&job).contains("training with 2 workers: ")
     });
     wait_for_progress(&cluster, &first);
     let cancelled = cluster.convoy(BYSTANDER, &["cancel", &first]);

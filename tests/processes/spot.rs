@@ -84,7 +84,7 @@ fn run_uploads_its_last_step_after_a_notice_although_the_machine_shuts_down() {
 
     let (_bench, mut next) = start_machine(&bucket, &Metadata::start());
     let step = &job["progress"]["step"];
-    next.wait_for_line_with(&format!("continues job tiny-1 after step {step},"));
+    next.wait_for_line_with(&format!("continuing job tiny-1 after step {step},"));
 }
 
 #[test]

@@ -131,7 +131,7 @@ impl StreamedJob {
 
 fn shows_outage(job: &Value) -> bool {
     let reason = job["reason"].as_str().unwrap_or_default();
-    reason.starts_with("waits for the data of") && reason.contains("503")
+    reason.starts_with("waiting for data on") && reason.contains("503")
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn long_job_is_saved_and_paused_while_its_store_is_silent() {
     let streamed = StreamedJob::submit();
     streamed.wait_for_first_steps();
     streamed.bucket.set_outage(Some(Outage::Silent));
-    let waits_for_data = |job: &Value| job["reason"].to_string().contains("waits for the data");
+    let waits_for_data = |job: &Value| job["reason"].to_string().contains("waiting for data on");
     streamed.wait_for("the reason", waits_for_data);
     streamed.site.convoy(&format!("pause {JOB}")).unwrap();
     let paused = streamed.wait_for("the pause", |job| job["state"] == "paused");
@@ -434,7 +434,7 @@ fn long_new_machine_names_the_shard_with_a_new_version_and_a_fork_that_continues
     fs::copy(spec_path(&first), spec_path(&second)).unwrap();
     let outcome = second.start(run).wait();
     assert_eq!(outcome.code, Some(1), "{}", outcome.text);
-    assert_contains_all(&outcome.text, &["the job began: s3://data/train-7.tar. "]);
+    assert_contains_all(&outcome.text, &["the job started: s3://data/train-7.tar. "]);
     let mut quoted = outcome.text.split('`');
     let fork = quoted.find_map(|text| text.strip_prefix("convoy fork s3:"));
     expect_exit(

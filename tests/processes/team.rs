@@ -57,7 +57,7 @@ fn wait_for_progress(team: &Team, host: u8, workers: usize) {
         let job = team.json(host, "convoy describe tiny-1");
         let has_all_workers = job["reason"]
             .as_str()?
-            .contains(&format!(" trains with {workers} worker"));
+            .contains(&format!("training with {workers} worker"));
         job["progress"]["step"].as_u64().filter(|_| has_all_workers)
     };
     let mut first = None;
@@ -308,7 +308,7 @@ fn jobs_of_a_revoked_user_are_listed_and_cancelled_without_starting_the_queued_o
     assert_eq!(count_jobs("convoy ps --owner ada"), 0);
     assert_eq!(count_jobs("convoy ps --owner ada --all"), 3);
     assert_eq!(count_jobs("convoy ps"), 1);
-    assert!(team.run(1, command).contains("no open job belongs to ada"));
+    assert!(team.run(1, command).contains("ada has no active jobs"));
 }
 
 #[test]

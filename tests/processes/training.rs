@@ -107,6 +107,22 @@ fn worker_without_a_coordinator_exits_on_sigterm() {
 }
 
 #[test]
+fn only_a_verbose_run_prints_generations_pids_and_log_paths() {
+    let bench = TestBench::new();
+    let _ = bench.spec(5, unchanged);
+    for (flags, is_verbose) in [("--workers 1", false), ("--workers 1 --verbose", true)] {
+        let RunOutcome { code, text, .. } = bench.start(&format!("run tiny.toml {flags}")).wait();
+        assert_eq!(code, Some(0), "{text}");
+        for phrase in ["dashboard: ", "evaluation after", "checkpoint after"] {
+            assert!(text.contains(phrase), "{phrase}: {text}");
+        }
+        for detail in ["training: generation", "pid ", "logs/agent", "worker-0.log"] {
+            assert_eq!(text.contains(detail), is_verbose, "{detail}: {text}");
+        }
+    }
+}
+
+#[test]
 fn a_killed_convoy_leaves_no_process_behind() {
     let bench = TestBench::new();
     let address = free_address();

@@ -50,7 +50,7 @@ fn worker_that_hangs_mid_step_is_terminated_and_the_others_continue() {
         return;
     }
     training.wait_until("it to be given up on", |_| {
-        let stall_lines = training.grep_coordinator_logs("it stood still after step");
+        let stall_lines = training.grep_coordinator_logs("it made no progress after step");
         (!stall_lines.is_empty()).then_some(())
     });
     // `finish` waits for every process to exit, including the hung worker.

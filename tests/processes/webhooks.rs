@@ -243,6 +243,6 @@ fn only_worker_that_hangs_is_reported_everywhere_and_replaced() {
     }
     receiver.wait_for("job-stalled");
     eventually("the worker is given up", || {
-        text("events").contains("it stood still after step")
+        text("events").contains("it made no progress after step")
     });
 }

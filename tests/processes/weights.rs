@@ -40,7 +40,7 @@ fn a_resnet_starts_from_the_weights_of_another_run() {
     let result = bench.run(&bench.spec(1, pretrained), 2, &[]).wait();
     assert_eq!(result.code, Some(0), "{}", result.text);
     assert!(
-        result.text.contains("weights: start from"),
+        result.text.contains("weights: starting from"),
         "{}",
         result.text
     );

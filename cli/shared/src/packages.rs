@@ -13,7 +13,7 @@ use convoy_process::job_environment;
 use convoy_process::python::{find_python, python_worker_command};
 
 use crate::formatting::printable;
-use crate::inputs::copy_code;
+use crate::inputs::{code_files, copy_code};
 
 pub use convoy_packages::find_packages_file;
 
@@ -81,6 +81,14 @@ impl LocalPython {
         );
         Ok(command)
     }
+}
+
+/// Resolves the job's packages only for the warning, which the agent of `convoy run` can't show.
+/// The agent does report any error. The paths of `spec` must be absolute.
+pub fn resolution_warning(spec: &JobSpec) -> Option<String> {
+    spec.packages_file()?;
+    let mut code = code_files(spec).ok()?;
+    convoy_packages::pin(&mut code, spec, &Progress::default()).ok()?
 }
 
 fn install(spec: &JobSpec, code: &Arc<PinnedFiles>) -> anyhow::Result<JobEnvironment> {

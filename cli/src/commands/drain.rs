@@ -86,7 +86,7 @@ async fn wait_until_drained(caller: Caller, id: &NodeId) -> anyhow::Result<()> {
         view.warnings.clear();
         let reason = one_line(&Node::from(view).reason);
         if reason != last_reason {
-            eprint_line(format_args!("waits for node {id}: {reason}"));
+            eprint_line(format_args!("node {id}: {reason}"));
             last_reason = reason;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -116,6 +116,7 @@ async fn prepare_run(
     argv.push(format!("--workers={workers}").into());
     argv.extend(arguments.gpus.then(|| "--gpus".into()));
     argv.extend(arguments.plain.then(|| "--plain".into()));
+    argv.extend(arguments.verbose.then(|| "--verbose".into()));
     let mut run = RunArguments::try_parse_from(argv)?;
     run.spec.settings = arguments.spares.added_to(&arguments.settings);
     run.options.resume.clone_from(&arguments.resume);
@@ -191,8 +192,8 @@ async fn submit(
     }
     drop(folder);
     eprint_line(format_args!("fork: continues {checkpoint}"));
-    let (plain, started) = (arguments.plain, Instant::now());
-    let wait = arguments.wait.then_some(Wait { plain, started });
+    let (style, started) = (arguments.output_style(), Instant::now());
+    let wait = arguments.wait.then_some(Wait { style, started });
     submit_job(jobs, fork.to_json()?, workers, request, wait, None, None).await
 }
 

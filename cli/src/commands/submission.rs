@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use convoy_cli::Interrupts;
+use convoy_cli::display::{OutputStyle};
 use convoy_cli::formatting::one_line;
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
@@ -19,7 +20,7 @@ use super::track::background::Exporter;
 
 /// How `--wait` follows a job.
 pub(super) struct Wait {
-    pub(super) plain: bool,
+    pub(super) style: OutputStyle,
     /// The start of the wall time in the summary.
     pub(super) started: Instant,
 }
@@ -53,7 +54,7 @@ pub(super) async fn submit_job(
         jobs.clone(),
         job,
         interrupts,
-        wait.plain,
+        wait.style,
         wait.started,
         spec.ok().as_ref(),
     )
@@ -80,7 +81,7 @@ pub(super) async fn warn_if_too_large(jobs: &JobsClient, job: &JobId) {
             .is_some_and(|scheduling| scheduling.never_fits)
     {
         eprint_line(format_args!(
-            "warning: job {job} {}",
+            "warning: job {job} is {}",
             one_line(&view.reason)
         ));
     }

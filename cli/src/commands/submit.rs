@@ -104,8 +104,8 @@ fn submit_with(
         };
         let warning = shards::warning(&spec, shard_context, workers);
         warning.iter().for_each(eprint_line);
-        let plain = arguments.plain;
-        let wait = arguments.wait.then_some(Wait { plain, started });
+        let style = arguments.output_style();
+        let wait = arguments.wait.then_some(Wait { style, started });
         submit_job(
             &jobs,
             spec.to_json()?,

@@ -119,6 +119,7 @@ impl ChaosRun {
         driver.clear_faults().await?;
         let folder = current_dir().context("the working directory is gone")?;
         let mut screen = Screen::new(arguments.plain, folder, started);
+        screen.set_verbose(true);
         let is_short = arguments.short && scenario.short.is_some();
         let mut fault_queue = FaultQueue::new(schedule::schedule(scenario), is_short);
         let job = match &arguments.job {

@@ -23,7 +23,10 @@ fn submitted_job_is_listed_with_its_reason_until_it_is_cancelled() {
         ["JOB", "STATE", "WORKERS", "STEP", "SPEED", "AGE", "REASON"]
     );
     assert_eq!(lines[1][..5], ["shapes-1", "waiting", "0/2", "-", "-"]);
-    assert!(list.contains("2 wanted, no node is connected"), "{list}");
+    assert!(
+        list.contains("2 worker slots: no node is connected"),
+        "{list}"
+    );
 
     let cancelled = cluster.run_ok(&["cancel", "shapes-1", "--reason", "wrong data"]);
     assert_eq!(cancelled, "job shapes-1 is cancelled: wrong data\n");
@@ -89,7 +92,7 @@ fn logs_of_a_job_without_workers_fail_with_the_wait_reason() {
     let job = cluster.submit("1");
     let output = cluster.convoy(&["logs", &job]);
     assert_eq!(output.code, Some(1));
-    let expected = "no worker of job shapes-1 has a slot yet: it waits for 1 worker slot";
+    let expected = "no worker of job shapes-1 has a slot yet: waiting for 1 worker slot";
     assert!(output.stderr.contains(expected), "{}", output.stderr);
 }
 
@@ -203,7 +206,7 @@ fn node_is_drained_with_a_reason_and_takes_workers_again() {
     for (arguments, message) in [
         (["drain", "n7"], "there is no node n7"),
         (["forget", "n7"], "there is no node n7"),
-        (["forget", "n1"], "drain it, and stop its agent first"),
+        (["forget", "n1"], "drain the node and stop its agent first"),
     ] {
         let output = cluster.convoy(&arguments);
         assert_eq!(output.code, Some(1));

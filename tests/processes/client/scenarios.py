@@ -39,7 +39,7 @@ def control(job, events):
     job.scale(1)
     seen += until(events, "job-changed")
     assert job.status["workers_wanted"] == 1
-    with raises(convoy.ConvoyError, "keeps the limits of its spec"):
+    with raises(convoy.ConvoyError, "beyond the limits of its spec"):
         job.scale((1, 3))
     job.cancel()
     seen += events

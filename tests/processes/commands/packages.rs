@@ -195,7 +195,7 @@ fn long_job_waits_for_a_node_with_its_named_environment() {
         User::Member,
         "exec -d --require convoy/environment/former=yes --environment vision python show.py",
     );
-    assert!(submitted.stderr.contains("the nodes now have: none"));
+    assert!(submitted.stderr.contains("available environments: none"));
 
     let venv = tempfile::tempdir_in("/var/tmp").unwrap();
     let mut create = std::process::Command::new("python3");

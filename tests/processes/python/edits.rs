@@ -127,7 +127,11 @@ def factor(state, batch, progress):
     let text = debug(&job, "", "p ('rank', dist.get_rank())\nc\nq\n");
     assert!(text.contains("('rank', 2)"), "{text}");
     assert!(text.contains("data shard 2 raised"), "{text}");
-    let phrases = ["equal to the record", "aten::", "train-1-step-7.trace.json"];
+    let phrases = [
+        "matches the original run",
+        "aten::",
+        "train-1-step-7.trace.json",
+    ];
     let text = job.expect("replay train-1 --step 7 --profile", 0, &phrases);
     for noise in ["UserWarning", "ERROR"] {
         assert!(!text.contains(noise), "{text}");

@@ -255,7 +255,7 @@ def optimizer(model, steps, name):
     let names = "ASGD Adadelta Adafactor Adagrad Adam Adamax Muon RAdam RMSprop Rprop SparseAdam";
     for name in names.split(' ') {
         let command = format!("validate train.toml --set python.parameters.name={name}");
-        job.expect(&command, 0, &["96 trained values"]);
+        job.expect(&command, 0, &["96 trainable parameters"]);
     }
 }
 

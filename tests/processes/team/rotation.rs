@@ -206,7 +206,9 @@ fn long_rotation_waits_for_absent_hosts_survives_restarts_and_sends_no_key_in_pl
     submit(&team);
     let events = team.run(1, "convoy events --since-event 0");
     assert_eq!(
-        events.matches("the authority was rotated").count(),
+        events
+            .matches("the certificate authority was rotated")
+            .count(),
         2,
         "{events}"
     );

@@ -26,7 +26,7 @@ impl CommandStatus {
             view.staging.is_some() && view.workers.iter().any(|worker| worker.pid == 0);
         if (is_idle || is_staging) && view.reason != self.reason {
             // While it is staged, the reason begins with a node.
-            let separator = if is_idle { " " } else { ": " };
+            let separator = if is_idle { " is " } else { ": " };
             eprint_line(format_args!(
                 "job {}{separator}{}",
                 view.job_id,

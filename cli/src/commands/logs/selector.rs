@@ -24,9 +24,7 @@ impl WorkerSelector {
         let job = &view.job_id;
         if view.workers.is_empty() {
             let reason = one_line(&view.reason);
-            return Err(format!(
-                "no worker of job {job} has a slot yet: it {reason}"
-            ));
+            return Err(format!("no worker of job {job} has a slot yet: {reason}"));
         }
         let workers = view.workers.iter();
         let (selected, name): (Vec<_>, String) = match self {
@@ -109,12 +107,12 @@ mod tests {
         assert!(select_error(WorkerSelector::Rank(0), &view(0)).contains("name one with --worker"));
         let waiting = v1::JobView {
             workers: Vec::new(),
-            reason: "waits for 1 more worker slot".to_owned(),
+            reason: "waiting for 1 more worker slot".to_owned(),
             ..view(0)
         };
         assert!(
             select_error(WorkerSelector::All, &waiting)
-                .ends_with("it waits for 1 more worker slot")
+                .ends_with("yet: waiting for 1 more worker slot")
         );
     }
 }

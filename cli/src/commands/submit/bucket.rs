@@ -47,8 +47,8 @@ pub(super) async fn prepare(
             }
             let signals = Interrupts::listen()?;
             let now = Instant::now();
-            let code =
-                follow_cluster_job(jobs.clone(), job, signals, arguments.plain, now, Some(spec));
+            let style = arguments.output_style();
+            let code = follow_cluster_job(jobs.clone(), job, signals, style, now, Some(spec));
             return code.await.map(Break);
         }
         earlier = StoredJob::newest(spec, &folder, None)?;

@@ -18,7 +18,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use convoy_access::Access;
-use convoy_access::gate::{Gate, Principal};
+use convoy_access::gate::{Gate, Principal, Rule};
 use convoy_access::grpc::InterruptMode;
 use convoy_access::tls::Peer;
 use convoy_access::tokens::KeyTokenError;
@@ -33,6 +33,9 @@ const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Set by a reverse proxy: the scheme that the browser used.
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+
+/// Set on responses to a caller who may change nothing, so that the dashboard hides its actions.
+const READ_ONLY: HeaderName = HeaderName::from_static("convoy-read-only");
 
 #[derive(Clone, Debug)]
 pub(super) struct AccessGuard {
@@ -163,7 +166,11 @@ pub(super) async fn guard(
         Err(error) => return error.into_response(),
     };
     parts.extensions.insert(caller.clone());
-    let response = next.run(Request::from_parts(parts, body)).await;
+    let mut response = next.run(Request::from_parts(parts, body)).await;
+    if Rule::User(Role::Member).check(&caller).is_err() {
+        let value = HeaderValue::from_static("true");
+        response.headers_mut().insert(READ_ONLY, value);
+    }
     response.map(|body| {
         Body::new(access_guard.gate.until_revoked(
             &caller,

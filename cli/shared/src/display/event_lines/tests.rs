@@ -127,7 +127,7 @@ fn large_job_gets_one_line_for_its_starts_and_one_for_simultaneous_losses() {
         events.update(&job),
         [
             "workers 0-256 started; worker 0: pid 40, log logs/worker-0.log",
-            "training: generation 1 with 256 workers; 100 % speed, 100 % if a worker is lost; 1 of 2 spares ready",
+            "training: generation 1 with 256 workers; 100% capacity, 100% if a worker is lost; 1 of 2 spares ready",
         ]
     );
 
