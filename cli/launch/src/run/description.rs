@@ -40,6 +40,7 @@ pub(super) fn job(
     lines.extend(code(prepared));
     if !prepared.is_resume {
         lines.extend(prepared.setup.code.iter().flat_map(CodeFiles::notes));
+        lines.extend(prepared.setup.packages_warning.clone());
     }
     lines.extend(convoy_cli::streaming::announcement(spec));
     if let Some(workload) = workload {

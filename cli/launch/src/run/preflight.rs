@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf, absolute};
 use anyhow::Context;
 use convoy_access::Access;
 use convoy_cli::failure::UsageError;
+use convoy_cli::packages::resolution_warning;
 use convoy_cli::spec_file::{self, PinnedNetwork, Workload};
 use convoy_cli::starting_weights;
 use convoy_common::ids::JobId;
@@ -53,6 +54,7 @@ pub(super) struct RunSetup {
     pub(super) network: Option<PinnedNetwork>,
     /// See [`SpecFile::warning`].
     pub(super) spec_warning: Option<String>,
+    pub(super) packages_warning: Option<String>,
     /// From `--pause-after-epoch`.
     pub(super) pause_epoch: Option<u32>,
     /// The working directory.
@@ -108,14 +110,7 @@ pub(super) fn inspect(
     let spec_file = spec_file?;
     let (mut original_spec, spec_dir) = (spec_file.spec, spec_file.folder);
     workers.map_or(Ok(()), |workers| original_spec.check_workers(workers))?;
-    let slots = options
-        .workers
-        .map(|workers| local_slots(&original_spec, workers));
-    if let Some(slots) = slots.filter(|slots| *slots > MAX_SLOTS) {
-        anyhow::bail!(UsageError(format!(
-            "workers and spares need {slots} slots, but one machine has at most {MAX_SLOTS}: lower --workers or --spares, or use several nodes"
-        )));
-    }
+    check_local_slots(options, &original_spec)?;
     let mut spec = original_spec.clone();
     spec.resolve_paths(&spec_dir);
     let newest_in_bucket = super::bucket_access::check(options, &spec)
@@ -146,7 +141,9 @@ pub(super) fn inspect(
     } else {
         convoy_cli::worker_program::WorkerProgram::find_with_libtorch()?;
     }
+    let is_new_code = code.is_some() && options.resume.is_none() && !is_requeued();
     Ok(RunSetup {
+        packages_warning: is_new_code.then(|| resolution_warning(&spec)).flatten(),
         newest_in_bucket,
         spec_warning: spec_file.warning,
         stored: spec_file.stored,
@@ -183,6 +180,18 @@ fn choose_python(options: &RunOptions, spec: &JobSpec) -> anyhow::Result<Option<
     let conflict = "--python conflicts with packages.file in the spec: remove one of them";
     anyhow::ensure!(options.python.is_none(), UsageError(conflict.to_owned()));
     Ok(None)
+}
+
+fn check_local_slots(options: &RunOptions, spec: &JobSpec) -> Result<(), UsageError> {
+    let slots = options
+        .workers
+        .map_or(0, |workers| local_slots(spec, workers));
+    if slots > MAX_SLOTS {
+        return Err(UsageError(format!(
+            "workers and spares need {slots} slots, but one machine has at most {MAX_SLOTS}: lower --workers or --spares, or use several nodes"
+        )));
+    }
+    Ok(())
 }
 
 fn find_code(
