@@ -129,7 +129,7 @@ fn free_uploads(
             .filter(|idle| !is_complete || *idle >= LEASE);
         let is_old_enough = idle.is_some_and(|idle| idle >= min_idle);
         if idle.is_none() && min_idle < LEASE {
-            notes.insert("those that may be in use stay, for ten minutes after their last use");
+            notes.insert("files that may be in use are kept for ten minutes after their last use");
         } else if is_old_enough && is_complete && options.forgotten_idle_s.is_none() {
             notes.insert("complete uploads are kept unless --forgotten is given");
         } else if is_old_enough {

@@ -42,7 +42,7 @@ pub(crate) enum ConfinementError {
     #[error(transparent)]
     Spec(#[from] MemberSpecError),
     #[error(
-        "members may not read {0:?} on this node, as it does not lead into the agent's member_folders: send the files with `convoy submit --upload`, or ask an admin to add their folder"
+        "members may not read {0:?} on this node, because it is outside the agent's member_folders: send the files with `convoy submit --upload`, or ask an admin to add their folder"
     )]
     Read(PathBuf),
     #[error(
@@ -56,7 +56,7 @@ pub(crate) enum ConfinementError {
     #[error("members may not upload the list of streamed data: leave `inputs` out of the spec")]
     UploadedStream,
     #[error(
-        "{0:?} is named like a key or token of Convoy, and is not read for another host: rename it if it is not one"
+        "{0:?} is named like a Convoy key or token, so it is not sent to another host: rename it if it is not one"
     )]
     Credential(PathBuf),
     #[error(

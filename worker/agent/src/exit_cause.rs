@@ -27,7 +27,7 @@ impl ExitEvidence<'_> {
         }
         let reason = match cause.memory_limit() {
             None | Some(MemoryLimit::Agent) => return (cause, description.clone()),
-            Some(MemoryLimit::Kernel) => "out of memory, ended by the kernel's OOM killer",
+            Some(MemoryLimit::Kernel) => "out of memory, killed by the kernel's OOM killer",
             Some(MemoryLimit::Allocation) => "out of memory, an allocation failed",
             Some(MemoryLimit::Gpu) => "out of memory on its GPU",
         };

@@ -107,7 +107,7 @@ impl Gpus {
         if let Some(slots) = slots.and_then(|slots| usize::try_from(slots).ok()) {
             ensure!(
                 slots <= count,
-                "{slots} slots need as many GPUs, and there are {count}: leave slots out to use all, or give `convoy run` fewer --workers, --spares or training.gpus_per_worker"
+                "{slots} slots need one GPU each, but this node has {count}: omit `slots` to use all GPUs, or give `convoy run` fewer --workers, --spares or training.gpus_per_worker"
             );
             // Sort unusable GPUs last, so that they are the first to be dropped.
             gpus.sort_by_key(|gpu| gpu.uuid.is_err());
@@ -266,7 +266,7 @@ impl State {
             .occupants
             .get(index)
             .filter(|_| !self.leased.contains(&index));
-        let taken = || Some(format!("{} is taken by {}", gpu.name(), occupant?));
+        let taken = || Some(format!("{} is in use by {}", gpu.name(), occupant?));
         gpu.error().or(message).or_else(taken)
     }
 

@@ -8,7 +8,7 @@ use std::net::{IpAddr, TcpListener};
 pub(crate) enum InterfaceError {
     #[error("cannot list the network interfaces: {0}")]
     List(#[from] io::Error),
-    #[error("no network interface {name} has an address; there are {}", known.join(", "))]
+    #[error("no network interface {name} has an address; available: {}", known.join(", "))]
     Unknown { name: String, known: Vec<String> },
 }
 
@@ -135,7 +135,7 @@ mod tests {
     fn error_for_an_unknown_interface_lists_the_known_ones() {
         let error = interface_address("nowhere7").unwrap_err().to_string();
         assert!(
-            error.starts_with("no network interface nowhere7 has an address; there are "),
+            error.starts_with("no network interface nowhere7 has an address; available: "),
             "{error}"
         );
     }

@@ -60,11 +60,11 @@ pub(crate) enum Violation {
     )]
     Memory { limit_mib: u64 },
     #[error(
-        "it needed more than the {limit} processes and threads that this node allows; start fewer, for example with a lower training.data_threads, or raise worker_process_limit of the agent"
+        "it needed more than the {limit} processes and threads that this node allows; start fewer, for example with a lower training.data_threads, or raise the agent's worker_process_limit"
     )]
     Processes { limit: u64 },
     #[error(
-        "it was filling the disk of {}: its files and logs grew by {grown_mb} MB, and {free_mb} MB were left; write less, keep fewer checkpoints (checkpoints.keep_last), or make room",
+        "it was filling the disk of {}: its files and logs grew by {grown_mb} MB, and {free_mb} MB were left; write less, keep fewer checkpoints (checkpoints.keep_last), or free up disk space",
         folder.display()
     )]
     Disk {

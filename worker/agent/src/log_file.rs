@@ -87,7 +87,7 @@ impl LogFile {
     pub(crate) fn last_lines(&self) -> Vec<String> {
         match read_tail(&self.path, self.start) {
             Ok(Some((bytes, starts_mid_line))) => last_lines(&bytes, starts_mid_line),
-            Ok(None) => vec![format!("({} is no longer there)", self.path.display())],
+            Ok(None) => vec![format!("({} no longer exists)", self.path.display())],
             Err(error) => vec![format!("(cannot read {}: {error})", self.path.display())],
         }
     }
@@ -234,7 +234,7 @@ mod tests {
         let pipe = rustix::fs::FileType::Fifo;
         rustix::fs::mknodat(rustix::fs::CWD, &log.path, pipe, mode, 0).unwrap();
         let lines = log.last_lines();
-        assert!(lines[0].ends_with("is no longer there)"), "{lines:?}");
+        assert!(lines[0].ends_with("no longer exists)"), "{lines:?}");
     }
 
     #[test]

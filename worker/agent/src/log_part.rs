@@ -38,7 +38,7 @@ pub(crate) struct LogPart {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogPartError {
-    #[error("there is none in {folder}: it was not started there yet, or its log was removed")]
+    #[error("no log in {folder}: the worker has not started there yet, or its log was removed")]
     Missing { folder: String },
     #[error("cannot read {path}: {source}")]
     Read { path: String, source: io::Error },
@@ -204,6 +204,6 @@ mod tests {
         let error = read(folder, &worker(1), LogStart::Offset(0))
             .unwrap_err()
             .to_string();
-        assert!(error.contains("there is none in"), "{error}");
+        assert!(error.contains("no log in"), "{error}");
     }
 }

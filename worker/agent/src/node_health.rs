@@ -71,7 +71,7 @@ impl NodeHealth {
                 true => TrialState::Idle { since: now },
                 false => TrialState::Disabled,
             },
-            last_trial: Err("its agent is finding out whether workers can start".to_owned()),
+            last_trial: Err("its agent is checking whether workers can start".to_owned()),
             address: Ok(()),
             gpu_errors: Vec::new(),
             disk: DiskStatus::default(),

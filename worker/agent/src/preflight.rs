@@ -41,7 +41,7 @@ pub(crate) enum CheckFailure {
     Log { path: PathBuf, source: io::Error },
     #[error("{0}; use --worker-binary to choose another worker binary")]
     Spawn(#[from] SpawnError),
-    #[error("{program} {CHECK_FLAG} gave no answer within {} s; its output is in {log}; if libraries load slowly here, raise {}", STARTUP_TIMEOUT.get().as_secs(), STARTUP_TIMEOUT.name)]
+    #[error("{program} {CHECK_FLAG} did not respond within {} s; its output is in {log}; if libraries load slowly here, raise {}", STARTUP_TIMEOUT.get().as_secs(), STARTUP_TIMEOUT.name)]
     TimedOut { program: PathBuf, log: PathBuf },
     #[error("{0:#}")]
     Libtorch(anyhow::Error),
@@ -235,7 +235,7 @@ fn missing_library(library: &str, program: &Path) -> String {
         format!("libtorch {LIBTORCH_VERSION} was not found ({library} is missing): {SETUP_HINT}")
     } else {
         format!(
-            "{} needs the library {library}, which is missing: install it, or name its folder in LD_LIBRARY_PATH",
+            "{} needs the library {library}, which is missing: install it, or add its folder to LD_LIBRARY_PATH",
             program.display()
         )
     }
@@ -245,7 +245,7 @@ fn missing_library(library: &str, program: &Path) -> String {
 fn version_mismatch(detail: &str, program: &Path) -> String {
     format!(
         "{} was built for libtorch {LIBTORCH_VERSION} and found libraries that lack {detail}: run \
-         `convoy setup`, or name the folder of a libtorch {LIBTORCH_VERSION} in CONVOY_LIBTORCH",
+         `convoy setup`, or set CONVOY_LIBTORCH to the folder of libtorch {LIBTORCH_VERSION}",
         program.display()
     )
 }
@@ -281,7 +281,7 @@ mod tests {
         check(
             "convoy-worker: error while loading shared libraries: libstdc++.so.6: cannot open shared object file",
             "/bin/convoy-worker needs the library libstdc++.so.6, which is missing: install it, \
-             or name its folder in LD_LIBRARY_PATH",
+             or add its folder to LD_LIBRARY_PATH",
         );
     }
 
@@ -290,7 +290,7 @@ mod tests {
         let expected = |symbol: &str| {
             format!(
                 "/bin/convoy-worker was built for libtorch 2.11.0 and found libraries that lack {symbol}: \
-                 run `convoy setup`, or name the folder of a libtorch 2.11.0 in CONVOY_LIBTORCH"
+                 run `convoy setup`, or set CONVOY_LIBTORCH to the folder of libtorch 2.11.0"
             )
         };
         check(

@@ -3,7 +3,7 @@ import os
 import sys
 
 TORCH = "2.11.0"
-CURE = f"install torch=={TORCH} there, or name another Python with --python"
+CURE = f"install torch=={TORCH} there, or choose another Python with --python"
 
 # Huge pages spare large tensors most of their page faults.
 os.environ.setdefault("THP_MEM_ALLOC_ENABLE", "1")
@@ -13,7 +13,7 @@ try:
 except ImportError as error:
     sys.exit(f"error: {sys.executable} has no PyTorch ({error}): {CURE}")
 if torch.__version__.partition("+")[0] != TORCH:
-    sys.exit(f"error: {sys.executable} has PyTorch {torch.__version__}, workers compute with {TORCH}: {CURE}")
+    sys.exit(f"error: {sys.executable} has PyTorch {torch.__version__}, but workers use {TORCH}: {CURE}")
 elif sys.argv[1] == "--deploy":
     from convoy_deploy.main import deploy
 

@@ -37,7 +37,7 @@ class BufferGroup:
         buffers = [module._buffers.get(key) for module, key in self.slots.values()]
         for name, buffer, view in zip(self.slots, buffers, self.start_views, strict=True):
             if buffer is None or buffer.shape != view.shape or buffer.dtype != view.dtype:
-                raise ScriptError(f"the buffer model.{name} changed its shape or type: give it its final ones, or make a cache a plain attribute")
+                raise ScriptError(f"the buffer model.{name} changed its shape or type: keep both fixed, or use a plain attribute for a cache")
         return buffers
 
     def begin(self) -> None:

@@ -137,7 +137,7 @@ class Checks(ABC):
             state = self.state_digests()
             self.replica.report(steps)
             if changed := differences(state, self.state_digests()):
-                raise ScriptError(f"report() changes {list_names(changed)}, but only one worker calls it: let it work on a copy")
+                raise ScriptError(f"report() changes {list_names(changed)}, but only one worker calls it: modify a copy instead")
 
     def require_unchanged(self, state: Snapshot, function: str) -> None:
         if changed := differences(state, self.state_digests()):
@@ -178,7 +178,7 @@ class Checks(ABC):
     def new_warnings(self) -> list[str]:
         """What the worker has not logged yet."""
         if names := self.not_yet_named(self.drift()):
-            self.replica.script.warnings.append(f"{names} changed, but is in no checkpoint")
+            self.replica.script.warnings.append(f"{names} changed, but is not saved in checkpoints")
         self.replica.script.warnings.extend(self.replica.sources.pins.new_warnings())
         return self.replica.warning_log.new_lines()
 

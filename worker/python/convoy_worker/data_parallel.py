@@ -82,7 +82,7 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         refuse("register_comm_hook()", "remove it, since Convoy sums the gradients itself")
 
     def join(self, *_arguments: Any, **_options: Any) -> NoReturn:
-        refuse("join()", "remove it, since all ranks get equally many batches")
+        refuse("join()", "remove it, since all ranks get the same number of batches")
 
 
 def install() -> None:

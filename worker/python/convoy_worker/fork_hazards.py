@@ -24,7 +24,7 @@ def fork_warnings(datasets: Attributes) -> Iterator[str]:
     paths = [container_of(path) for path, value in datasets.walk() if is_unsafe(value)]
     if paths:
         yield (
-            f"the processes that load data are forked, and may hang or get each other's samples if they use {list_names(paths)}: "
+            f"the data loader processes are forked, and may hang or get each other's samples if they use {list_names(paths)}: "
             "create pools, subprocesses and video readers at their first use in __getitem__"
         )
 

@@ -153,7 +153,7 @@ def shared_sums(number: int, parameters: list[Tensor]) -> BucketSums:
         world.sums.append(BucketSums(parameters, [groups.index(key) for key in keys], world.device, world.is_bitwise))
     sums = world.sums[number]
     if [view.shape for view in sums.views] != [parameter.shape for parameter in parameters]:
-        raise ScriptError(f"{calling_line(world.script)}: the module of rank {Rank.current.index} differs from that of rank 0: build the same on all")
+        raise ScriptError(f"{calling_line(world.script)}: the module of rank {Rank.current.index} differs from rank 0's: build the same module on all ranks")
     if any(parameter.device.type != world.device.type for parameter in parameters):
         raise ScriptError(f"{calling_line(world.script)}: the module is not on {world.device}: give setup() the argument `device`, and call .to(device)")
     return sums

@@ -148,7 +148,7 @@ class Adapter:
         metrics = self.trainer.compute_metrics(transformers.EvalPrediction(predictions=predictions.get_arrays(), label_ids=labels.get_arrays()))
         numbers = {metric_name(name): value for name, value in metrics.items() if is_number(value)}
         if others := [name for name, value in metrics.items() if not is_number(value)]:
-            self.script.warn_once(f"these results of compute_metrics are no single numbers, and are not recorded: {', '.join(others)}")
+            self.script.warn_once(f"these results of compute_metrics are not scalars, so they are not recorded: {', '.join(others)}")
         return numbers
 
     def save_model_files(self, folder: Path) -> None:

@@ -25,13 +25,13 @@ class ImageTooLarge(Exception):
 def encode(name: str, image: Any) -> bytes:
     file = encode_figure(image) if hasattr(image, "savefig") else encode_pixels(as_grid(as_bytes(as_batch(name, image))))
     if len(file) > MAX_FILE_BYTES:
-        raise ImageTooLarge(f"its file has more than {MAX_FILE_BYTES >> 20} MiB")
+        raise ImageTooLarge(f"its file is larger than {MAX_FILE_BYTES >> 20} MiB")
     return file
 
 
 def check_size(width: float, height: float) -> None:
     if max(width, height) > MAX_SIDE:
-        raise ImageTooLarge(f"it is wider or higher than {MAX_SIDE} pixels")
+        raise ImageTooLarge(f"it is wider or taller than {MAX_SIDE} pixels")
 
 
 def encode_figure(figure: Any) -> bytes:
@@ -56,14 +56,14 @@ def as_batch(name: str, image: Any) -> Tensor:
         # A copy, since the array may have negative strides.
         image = torch.from_numpy(image.__array__().copy())
     if not isinstance(image, Tensor):
-        raise ScriptError(f"report() returns a {type(image).__name__} as {name!r}, but an image is {KINDS}")
+        raise ScriptError(f"report() returns a {type(image).__name__} as {name!r}, but an image must be {KINDS}")
     batch = image.detach().cpu()
     if batch.ndim in (2, 3):
         batch = batch[(None,) * (4 - batch.ndim)]
     if batch.ndim == 4 and batch.shape[1] not in CHANNELS:
         batch = batch.permute(0, 3, 1, 2)
     if batch.ndim != 4 or batch.shape[1] not in CHANNELS or not batch.numel():
-        raise ScriptError(f"report() returns the shape {list(image.shape)} as {name!r}, but an image is {KINDS}")
+        raise ScriptError(f"report() returns the shape {list(image.shape)} as {name!r}, but an image must be {KINDS}")
     return batch[:, :3].expand(-1, 3, -1, -1)
 
 

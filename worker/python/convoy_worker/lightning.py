@@ -64,7 +64,7 @@ class Trainer(SimpleNamespace):
                 self.on_rank_read(name)
             return 0
         if name in ("current_epoch", "global_step"):
-            raise ScriptError(f"{name} is unknown while data are loaded: give the data set a method set_epoch(epoch)")
+            raise ScriptError(f"{name} is unknown while data is being loaded: give the data set a method set_epoch(epoch)")
         raise AttributeError(f"self.trainer.{name} is not available here, since Convoy runs no Trainer: pass the value to the constructor")
 
     def __setattr__(self, name: str, value: Any) -> None:
@@ -264,7 +264,7 @@ class Adapter:
                 need("python.sampler", True)
             cure = "set python.sampler = true" if is_training else "select or repeat samples with Subset"
             unused.insert(0, f"{type(sampler).__name__} ({cure})")
-        self.warn(f"Convoy takes every sample of {hook}() once an epoch, and does not run", unused)
+        self.warn(f"Convoy takes every sample of {hook}() once per epoch, and does not run", unused)
         self.script.notes.append(f"{hook}(): only dataset and collate_fn are used; training.global_batch replaces batch_size={source.batch_size}")
         return source
 

@@ -103,13 +103,13 @@ class LightningRecipe:
         monitoring = [callback for callback in callbacks if isinstance(callback, kinds.EarlyStopping | kinds.ModelCheckpoint) and callback.monitor]
         of_validation = [callback for callback in monitoring if self.is_validation_metric(callback.monitor)]
         of_training = [callback.monitor for callback in monitoring if callback not in of_validation]
-        self.recipe.list_unused("only metrics of the validation can rank epochs or stop a job, and these don't", of_training)
+        self.recipe.list_unused("only validation metrics can rank epochs or stop a job, so these are ignored", of_training)
         stoppers = [callback for callback in of_validation if isinstance(callback, kinds.EarlyStopping)]
         # A job has one ranking, for early stopping and for the best checkpoint.
         rankings = list(dict.fromkeys((callback.monitor, callback.mode) for callback in stoppers + of_validation))
         for monitor, mode in rankings[:1]:
             self.recipe.state_ranking(metric_name(monitor), mode == "max")
-        self.recipe.list_unused("only the first monitored metric ranks the epochs, and these don't", [monitor for monitor, _ in rankings[1:]])
+        self.recipe.list_unused("only the first monitored metric ranks the epochs, so these are ignored", [monitor for monitor, _ in rankings[1:]])
         if not stoppers:
             self.recipe.state_optional("training.patience", None)
         for stopper in stoppers[:1]:

@@ -25,7 +25,7 @@ from .seeding import Seeder
 from .snapshot import Recipe, Snapshot
 from .tensors import digest
 
-REPEATED_SETUP_NOTE = "setup() or model() runs again for each new rank, also after steps: let it reset the globals that it relies on"
+REPEATED_SETUP_NOTE = "setup() or model() runs again for each new rank, even after training has started: make it reset the globals that it relies on"
 
 
 @dataclass

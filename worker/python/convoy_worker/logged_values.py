@@ -16,7 +16,7 @@ MAX_NAME_BYTES = 64
 RESERVED_NAMES = ("loss", "learning_rate")
 # The names of all curves of training get this.
 PREFIX = "train/"
-NAME_WARNING = f"a logged value is not recorded, since its name is not a text of 1 to {MAX_NAME_BYTES} printable bytes"
+NAME_WARNING = f"a logged value is not recorded, since its name is not a string of 1 to {MAX_NAME_BYTES} printable bytes"
 
 
 class ShardValues:

@@ -30,7 +30,7 @@ def enter_training_mode(script: Script, model: nn.Module) -> None:
     """Leaves alone a model that has only some parts in eval mode, such as a teacher."""
     in_eval_mode = [f"model.{name}" for name, module in model.named_modules() if not module.training]
     if model.training and in_eval_mode:
-        script.warnings.append(f"{list_names(in_eval_mode)} will train in eval mode; unless that is meant, return model.train()")
+        script.warnings.append(f"{list_names(in_eval_mode)} will train in eval mode; if that is not intended, return model.train()")
     else:
         model.train()
 

@@ -58,7 +58,7 @@ class InheritedFiles:
                 if os.lseek(descriptor, 0, os.SEEK_CUR) != offset:
                     name = os.readlink(f"{DESCRIPTORS}/{descriptor}")
                     raise ScriptError(
-                        f"the processes that load data share one offset in {name}, as they can't open it again ({reason}): "
+                        f"the data loader processes share one file offset in {name}, as they can't open it again ({reason}): "
                         "keep the file readable, or read it with os.pread() or mmap"
                     )
 

@@ -44,7 +44,7 @@ class Optimization:
             raise ScriptError(f"optimizer() must return an optimizer, or an optimizer and a scheduler, not {type(self.optimizer).__name__}")
         closure = inspect.signature(type(self.optimizer).step).parameters.get("closure")
         if closure and closure.default is closure.empty:
-            raise ScriptError(f"{type(self.optimizer).__name__} needs a closure, but Convoy computes the loss once for each step: {STEP_FORM_CURE}")
+            raise ScriptError(f"{type(self.optimizer).__name__} needs a closure, but Convoy computes the loss once per step: {STEP_FORM_CURE}")
         entries = schedulers if isinstance(schedulers, tuple | list) else [schedulers]
         self.schedules = [parse_schedule(entry, steps, script) for entry in entries if entry is not None]
         self.clip_norm = clip_norm
@@ -74,7 +74,7 @@ class Optimization:
 
     def prepare_gradients(self) -> None:
         if len(self.parameters()) != len(self.order):
-            raise ScriptError("parameters were added to the optimizer during training: give it all from the start, and switch their requires_grad instead")
+            raise ScriptError("parameters were added to the optimizer during training: add them all at the start, and toggle their requires_grad instead")
         if self.clip_norm is not None:
             nn.utils.clip_grad_norm_(self.trained.values(), self.clip_norm)
         if isinstance(self.optimizer, torch.optim.SparseAdam):
@@ -132,13 +132,13 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
     scheduler = options.get("scheduler")
     name = type(scheduler).__name__
     if hasattr(scheduler, "param_groups"):
-        raise ScriptError(f"optimizer() returns two optimizers, but may have one: use parameter groups, or {STEP_FORM_CURE}")
+        raise ScriptError(f"optimizer() returns two optimizers, but only one is supported: use parameter groups, or {STEP_FORM_CURE}")
     is_valid = options.keys() <= Schedule.__annotations__.keys() and options.get("interval", "step") in ("step", "epoch") and options.get("frequency", 1) > 0
     if not (is_valid and hasattr(scheduler, "step") and hasattr(scheduler, "load_state_dict")):
         raise ScriptError(f"the scheduler from optimizer() needs step(), state_dict() and load_state_dict(), and is returned as it is or as {SCHEDULER_FORM}")
     if isinstance(scheduler, lr_scheduler.ReduceLROnPlateau):
         if scheduler.mode == "max" and (options.get("monitor") or "loss") == "loss":
-            raise ScriptError('ReduceLROnPlateau has mode "max", but would follow the loss: return {"scheduler": scheduler, "monitor": NAME_OF_A_METRIC}')
+            raise ScriptError('ReduceLROnPlateau has mode "max", but would monitor the loss: return {"scheduler": scheduler, "monitor": NAME_OF_A_METRIC}')
         return Schedule(**{**options, "interval": "epoch", "monitor": options.get("monitor") or "loss"})
     if name == "PlateauLRScheduler":
         raise ScriptError("timm's PlateauLRScheduler does not save its whole state: use torch.optim.lr_scheduler.ReduceLROnPlateau")

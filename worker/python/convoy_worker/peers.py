@@ -99,5 +99,5 @@ class ReplayingPeers(Peers):
 
     def submit(self, buffer: Tensor, operation: Operation) -> None:
         if not self.results or self.results[0].shape != buffer.shape:
-            raise ScriptError("a rank makes other calls alone than beside another")
+            raise ScriptError("a rank makes different calls when it shares a worker with another rank")
         buffer.copy_(self.results.popleft())

@@ -140,13 +140,13 @@ class Pins:
             if state & REPLACED or file.name in self.named or file.name == LOCK_FILE:
                 continue
             if state & EXPOSED and state & WRITTEN:
-                reason = "the script opens it for writing, and so reads it as it is now: open it read-only, or name it in .convoyignore if it is an output"
+                reason = "the script opens it for writing, so it sees the changed file: open it read-only, or list it in .convoyignore if it is an output"
             elif state & EXPOSED or file.original[1:] in libraries:
-                reason = "a program or library is loaded as it is now"
+                reason = "programs and libraries are always loaded from the current file"
             elif has_unredirected_programs and not state & WRITTEN:
-                reason = "a program of the job would read it as it is now, as it is linked statically or does not get LD_PRELOAD"
+                reason = "a program of the job would read the changed file, because the program is linked statically or does not get LD_PRELOAD"
             elif state & USED and not state & WRITTEN and not file.name.endswith(".py"):
-                reason = "the job keeps reading the pinned version: name control files in .convoyignore before the job starts"
+                reason = "the job keeps reading the pinned version: list control files in .convoyignore before the job starts"
             else:
                 continue
             if self.has_changed(file):
@@ -154,7 +154,7 @@ class Pins:
                 if len(self.named) <= MAX_NAMED_FILES:
                     yield f"{file.name} has changed since the job pinned it, and {reason}"
                 elif len(self.named) == MAX_NAMED_FILES + 1:
-                    yield f"further pinned files have changed or are deleted, such as {file.name}"
+                    yield f"more pinned files have been changed or deleted, such as {file.name}"
         for folder in sorted(folder for folder in self.folders if not os.path.isdir(folder)):
             self.folders.remove(folder)
             yield f"the folder {folder} is gone: its pinned files can still be opened, but the script does not find the folder itself"
@@ -201,4 +201,4 @@ def explain_missing(error: BaseException) -> str | None:
     if found.is_relative_to(original):
         return f"{found} was left out of the job's code, or added later: see .gitignore and .convoyignore"
     project = os.path.commonpath([found, original])
-    return f"{found} is not part of the job, whose code is the folder {original}: bring the parent folder with `--set python.project={project}`"
+    return f"{found} is not part of the job, whose code is the folder {original}: include the parent folder with `--set python.project={project}`"

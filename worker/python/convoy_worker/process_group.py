@@ -164,7 +164,7 @@ def join_world(world: World, warn: Callable[[str], None]) -> None:
     replacements.update({name: getattr(dist, name) for name in (*COLLECTIVES, "barrier") if hasattr(dist, name)})
     replacements["monitored_barrier"] = lambda *_arguments, **_options: Barrier("barrier").send()
     replacements.update({name: functools.partial(refuse, f"{name}()", "use broadcast or all_gather") for name in POINT_TO_POINT})
-    replacements.update({name: functools.partial(refuse, f"{name}()", "all collectives have all ranks") for name in SUBGROUPS})
+    replacements.update({name: functools.partial(refuse, f"{name}()", "every collective must include all ranks") for name in SUBGROUPS})
     for name, function in replacements.items():
         setattr(dist, name, outside_graphs(function))
 

@@ -128,7 +128,7 @@ class Call:
         raise ScriptError(
             f"{self.line}: {self.signature} is called outside a step, where ranks can only call barrier() and broadcast from rank 0. "
             "Move it into the step, or compute the value on each rank: all start from the same seed. "
-            "If a global that steps fill leads setup() to this call, add that global to the state"
+            "If setup() makes this call because of a global that a step sets, add that global to the state"
         )
 
     def digest(self) -> str:

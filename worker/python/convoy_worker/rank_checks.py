@@ -30,7 +30,7 @@ from .state import MODEL_PREFIX
 
 PAIR = (0, 1)
 MODULE_CURE = "Compute such values from `progress`, or make them state: a buffer, or get_extra_state() and set_extra_state()."
-STATE_CURE = "Keep all that a step changes in the dict that setup() returns; a module saves only its parameters, buffers and extra state."
+STATE_CURE = "Keep everything that a step changes in the dict that setup() returns; a module saves only its parameters, buffers and extra state."
 GLOBAL_CURE = "A global list, dict or tensor may stay if it is an entry of the state: each rank then has its own."
 EVALUATION_CURE = "Set such values from `progress` in evaluate() too, or keep them in a buffer."
 MODEL_ATTRIBUTE = re.compile(r"model\.(\w+)")
@@ -129,7 +129,7 @@ class RankChecks(Checks):
             workers = -(-self.replica.data_shards // max_ranks)
             script.warnings.append(
                 f"a worker has memory for about {max_ranks} of the {self.replica.data_shards} ranks, at {plan.rank_bytes / 1e6:,.0f} MB each. "
-                f"Run the job with {workers} or more workers; it then waits for a replacement or a spare instead of going on with fewer"
+                f"Run the job with {workers} or more workers; it then waits for a replacement or a spare instead of continuing with fewer"
             )
         return max_ranks
 
@@ -144,7 +144,7 @@ class RankChecks(Checks):
         recording = RecordingPeers(PAIR, self.replica.device)
         works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
         cure = GLOBAL_CURE if self.has_own_setup else ""
-        with noting(f"This step has passed with one rank, and fails with two, which share all globals. {cure}"):
+        with noting(f"This step passed with one rank but fails with two, which share all globals. {cure}"):
             together = self.trace(works, step, recording)
         self.require_equal_weights([work.local for work in works if work.local.rank.index in self.ranks.built])
         del works
@@ -177,7 +177,7 @@ class RankChecks(Checks):
 
     def report_shared_globals(self, names: list[str]) -> None:
         replica = self.replica
-        problem = "the results of a step differ between one data shard for each worker and several"
+        problem = "the results of a step differ depending on whether a worker has one data shard or several"
         if names:
             problem += f", since a worker's ranks share {list_names(map(container_of, names))}"
         cure = "Keep such values in local variables or in the state, since another rank may run at any collective, and DDP's forward pass is one."
@@ -197,7 +197,7 @@ class RankChecks(Checks):
                 raise ScriptError(
                     f"after a step, ranks {ranks[0].rank.index} and {local.rank.index} differ in {list_names(names)}\n"
                     "Weights and optimizers must stay equal: call each trained module through DistributedDataParallel or all-reduce its "
-                    "gradients, and change weights alike on all ranks, not only on rank 0 and not with random numbers of their own."
+                    "gradients, and change weights identically on all ranks, not only on rank 0 and not with random numbers of their own."
                 )
 
     def shared_digests(self, local: LocalRank) -> Snapshot:
@@ -242,7 +242,7 @@ class RankChecks(Checks):
         """After a loss, a new rank may evaluate before any step has set its attributes."""
         trained = self.probe_evaluation(validation, step)
         self.ranks.build(0)
-        with noting(f"This evaluation has passed after a step, and fails on a new rank, which lacks the attributes that steps set. {EVALUATION_CURE}"):
+        with noting(f"This evaluation passed after a step but fails on a new rank, which lacks the attributes that steps set. {EVALUATION_CURE}"):
             rebuilt = self.probe_evaluation(validation, step)
         changed = differences(trained, rebuilt)
         # Results that never repeat, such as times, say nothing about the attributes.

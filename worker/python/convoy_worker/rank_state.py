@@ -56,7 +56,7 @@ class RankState:
         classified = {*modules, *self.parameters, *self.optimizers, *self.schedulers}
         self.others = {path: value for path, value in objects.items() if path not in classified}
         if not modules and not self.parameters:
-            raise ScriptError("the dict that setup() returns has no torch.nn.Module: put the networks into it")
+            raise ScriptError("the dict that setup() returns has no torch.nn.Module: add your models to it")
         modules = outermost(modules)
         owned = {id(parameter) for module in modules.values() for parameter in module.parameters()}
         self.parameters = {path: parameter for path, parameter in self.parameters.items() if id(parameter) not in owned}
@@ -119,7 +119,7 @@ class RankState:
         order = []
         for path, optimizer in self.optimizers.items():
             if any(id(parameter) not in names for parameter in parameters_of(optimizer)):
-                raise ScriptError(f"the optimizer {path!r} has a tensor that the state lacks: add its module, or itself as an nn.Parameter")
+                raise ScriptError(f"the optimizer {path!r} has a tensor that the state lacks: add its module, or add the tensor as an nn.Parameter")
             order += [f"{path} ({type(optimizer).__name__})", *(f"{path}: {names[id(parameter)]}" for parameter in parameters_of(optimizer))]
         return order
 

@@ -64,7 +64,7 @@ class Recipe:
         has_batch_norm = any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
         if has_batch_norm and accumulation > 1:
             self.script.warnings.append(
-                f"BatchNorm's running statistics are updated once in a step, and {accumulation} times by the Trainer: for a short job, raise their momentum"
+                f"BatchNorm's running statistics are updated once per step, not {accumulation} times as in the Trainer: for a short job, raise their momentum"
             )
         if shard_size != size:
             effect = "changes BatchNorm, and" if has_batch_norm else "matters only for"

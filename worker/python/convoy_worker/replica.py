@@ -265,7 +265,7 @@ class Replica(ABC):
         for monitor in self.monitors():
             if monitor not in names:
                 cure = f'set its "monitor" to one of {", ".join(names)}' if names else "define validation_dataset()"
-                raise ScriptError(f"the scheduler follows the metric {monitor!r}, which is not measured: {cure}")
+                raise ScriptError(f"the scheduler monitors the metric {monitor!r}, which is not measured: {cure}")
 
 
 def mean_of(loss: Any) -> Any:

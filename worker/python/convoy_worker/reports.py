@@ -27,13 +27,13 @@ def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
         warn(f"report() returns more than {MAX_IMAGES} images, and only the first are saved: return a batch under one name")
     for name, image in images[:MAX_IMAGES]:
         if not (isinstance(name, str) and name.isprintable() and 0 < len(name.encode()) <= MAX_NAME_BYTES):
-            raise ScriptError(f"report() returns an image named {name!r:.100}, but a name is a text of 1 to {MAX_NAME_BYTES} printable bytes")
+            raise ScriptError(f"report() returns an image named {name!r:.100}, but a name must be a string of 1 to {MAX_NAME_BYTES} printable bytes")
         try:
             write_whole(image_path(name, steps), encode(name, image))
         except ImageTooLarge as error:
-            warn(f"an image of report() is not saved, since {error}: scale it down")
+            warn(f"an image from report() is not saved, since {error}: scale it down")
         except OSError as error:
-            warn(f"an image of report() is not saved in {OUTPUT_FOLDER}: {error.strerror}")
+            warn(f"an image from report() is not saved in {OUTPUT_FOLDER}: {error.strerror}")
 
 
 def save_model_files(script: Script) -> None:

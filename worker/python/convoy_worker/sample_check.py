@@ -30,7 +30,7 @@ INITIAL_CREDIT_S = 0.25
 MAX_CREDITED_GAP_S = 2.0
 MAX_REFERENCES = 64
 
-IN_PLACE_CURE = "If __getitem__ or collate() changes stored data in place, let it work on a clone(), copy() or copy.deepcopy() of them."
+IN_PLACE_CURE = "If __getitem__ or collate() changes stored data in place, copy the data first with clone(), copy() or copy.deepcopy()."
 OPT_OUT_HINT = "With checks.recompute_every_steps = 0, this is only a warning."
 
 

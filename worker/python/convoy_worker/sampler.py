@@ -59,7 +59,7 @@ class Sampler:
             self.report_repeated_order(first)
         if self.batches(0) != first[: self.batch_count]:
             raise ScriptError(
-                "sampler() draws other samples when it is asked for the same epoch again: let it depend only on set_epoch() "
+                "sampler() draws different samples when it is asked for the same epoch again: make it depend only on set_epoch() "
                 "and on torch, random, np.random or a generator of its own"
             )
 
@@ -110,11 +110,11 @@ class Sampler:
         return found
 
     def report_repeated_order(self, batches: list[Keys]) -> None:
-        problem = f"sampler() is called anew for each pass, and repeats the same {self.draws:,} draws"
+        problem = f"sampler() is called again for each pass, and repeats the same {self.draws:,} draws"
         cure = "give it a set_epoch(), or replace its fixed seed by random.getrandbits(31)"
         if self.is_cut_off and not self.covers_dataset(batches):
             raise ScriptError(f"{problem}, so the job would never reach its later ones: {cure}")
-        self.script.warnings.append(f"{problem}; unless that is meant, {cure}")
+        self.script.warnings.append(f"{problem}; if that is not intended, {cure}")
 
     def covers_dataset(self, batches: list[Keys]) -> bool:
         """Apart from the samples that fill no step."""
@@ -139,7 +139,7 @@ class Sampler:
         if not batches:
             raise ScriptError(f"sampler() draws no full batch in epoch {epoch}")
         if len(batches) // self.data_shards != self.batch_count // self.data_shards:
-            self.script.warnings.append("the length of sampler() varies: each epoch is cut to that of the first, or filled up from its own start")
+            self.script.warnings.append("the length of sampler() varies: each epoch is truncated or padded with repeats to match the first")
         return list(itertools.islice(itertools.cycle(batches), self.batch_count))
 
     def list_pass(self, epoch: int) -> list[Keys]:
@@ -220,7 +220,7 @@ class Sampler:
         batches = [compact(keys) for keys in draws if len(keys)]
         sizes = {len(keys) for keys in batches[:-1] or batches}
         if len(sizes) != 1:
-            self.script.notes.append("the batches of sampler() differ in size, but count alike in the loss, the audit and the speed")
+            self.script.notes.append("the batches of sampler() differ in size, but count equally in the loss, the audit and the speed")
             return batches
         (size,) = sizes
         need("training.global_batch", size * self.data_shards)

@@ -227,7 +227,7 @@ class Script:
         for name in self.parameters:
             if name not in self.defaults:
                 known = f"its parameters are {', '.join(sorted(self.defaults))}" if self.defaults else "it has no parameters"
-                raise ScriptError(f"python.parameters.{name} is no parameter of a function in {self.path.name}; {known}")
+                raise ScriptError(f"python.parameters.{name} is not a parameter of any function in {self.path.name}; {known}")
 
     def modules(self) -> list[types.ModuleType]:
         """The imported modules of the job's code, beginning with the script."""

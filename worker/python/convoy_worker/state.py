@@ -94,13 +94,13 @@ def load_entries(model: nn.Module, prefix: str, tensors: Tensors, extra: dict[st
 
 def check_version(tensors: Tensors, version: int) -> None:
     if JSON_NAME not in tensors:
-        raise StateMismatch("the state to restore is not that of a Python script")
+        raise StateMismatch("the state to restore was not saved by a Python script")
     _, entries = json.loads(to_text(tensors[JSON_NAME]))
     stored = dict(entries)["version"]
     if stored > RANKS_VERSION:
         raise StateMismatch(f"the state to restore has version {stored}, but this worker reads up to {RANKS_VERSION}: upgrade Convoy")
     if stored != version:
-        raise StateMismatch("only one of the stored state and this job has ranks: keep python.form and python.ranks")
+        raise StateMismatch("either the stored state or this job uses ranks, but not both: don't change python.form or python.ranks")
 
 
 def check_dtypes(weights: Tensors) -> None:
@@ -111,7 +111,7 @@ def check_dtypes(weights: Tensors) -> None:
 
 def check_shapes(own: Tensors, stored: Tensors, function: str = "model()") -> None:
     if names := sorted(own.keys() ^ stored.keys()):
-        raise StateMismatch(f"only one of the stored state and the script's model has {list_names(names)}: create all parameters and buffers in {function}")
+        raise StateMismatch(f"the stored state and the script's model don't both have {list_names(names)}: create all parameters and buffers in {function}")
     for name, tensor in own.items():
         if tensor.shape != stored[name].shape and not name.endswith("_extra_state"):
             raise StateMismatch(f"{name} has the shape {list(stored[name].shape)} in the stored state, but {list(tensor.shape)} in the script's model")

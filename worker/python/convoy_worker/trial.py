@@ -111,7 +111,7 @@ class Trial:
         if found := self.replica.seeder.found:
             script.notes.append(f"Convoy seeds {list_names(found)} for each batch")
         if outside := self.replica.sources.outside_names():
-            script.notes.append(f"imported from outside the job's code, and so compared but not pinned or uploaded: {list_names(outside)}; see python.project")
+            script.notes.append(f"imported from outside the job's code, so checked but not pinned or uploaded: {list_names(outside)}; see python.project")
         if self.is_validation_random():
             script.warnings.append("validation batches are augmented at random: check their transforms, and define validation_collate() if collate() mixes")
         if extra := self.replica.extra_state_names():

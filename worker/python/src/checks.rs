@@ -163,7 +163,7 @@ impl ScriptEngine {
             return Ok(());
         }
         Err(EngineError::Script(format!(
-            "sampler() draws different samples on different workers in epoch {pass}: let it depend only on set_epoch() and seeded generators, not on earlier epochs or the model"
+            "sampler() draws different samples on different workers in epoch {pass}: make it depend only on set_epoch() and seeded generators, not on earlier epochs or the model"
         )))
     }
 

@@ -218,7 +218,7 @@ fn accuracy(results: &NamedValues) -> Result<f64, EngineError> {
     match value_of(results, ACCURACY).unwrap_or(0.0) {
         value if value.is_nan() || (0.0..=1.0).contains(&(value as f32)) => Ok(value),
         value => Err(EngineError::Script(format!(
-            "the metric \"accuracy\" is {value}, but must be the share of correct samples, from 0 to 1: scale it or rename it"
+            "the metric \"accuracy\" is {value}, but must be the fraction of correct samples, from 0 to 1: scale it or rename it"
         ))),
     }
 }

@@ -21,7 +21,7 @@ fn add_hint(reason: String, variable: impl Fn(&str) -> Option<String>) -> String
             "probably over the {limit} processes and threads that this node allows: worker_process_limit"
         ),
         _ if is_sandboxed && reason.contains(WRITE_ERROR) => {
-            format!("a member's job writes only below ${OUTPUT_VARIABLE} and $TMPDIR")
+            format!("a member's job can write only under ${OUTPUT_VARIABLE} and $TMPDIR")
         }
         _ if is_sandboxed && reason.contains(READ_ERROR) => {
             "a member's job sees only its uploads and the agent's member_folders".to_owned()

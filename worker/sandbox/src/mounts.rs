@@ -98,7 +98,8 @@ impl Layout {
 pub(crate) fn enter(policy: &Policy) -> Result<BTreeMap<PathBuf, Access>> {
     let layout = Layout::new(policy)?;
     move_host_root().context("cannot mount a root folder")?;
-    mount_proc().context("cannot mount /proc, perhaps because parts of the host's are covered")?;
+    mount_proc()
+        .context("cannot mount /proc, perhaps because parts of the host's /proc are masked")?;
     let tmp_options = format!("mode=1777,size={}", policy.tmp_bytes);
     mount_tmpfs(&below(NEW_ROOT, Path::new(TMP)), &tmp_options)?;
     let mut paths = BTreeMap::from([(PathBuf::from(TMP), Access::WriteFiles)]);

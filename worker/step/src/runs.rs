@@ -34,7 +34,7 @@ pub enum StepError {
     /// Recomputing the step gives different gradients each time.
     #[error(
         "the gradients of step {step} outgrew the scales that were measured from them, {runs} times in a row: the same \
-         batches give other gradients each time, so that this job can't be trained with training.reproducibility = \"bitwise\""
+         batches give different gradients each time, so this job can't be trained with training.reproducibility = \"bitwise\""
     )]
     NondeterministicGradients {
         step: StepIndex,

@@ -57,7 +57,7 @@ impl Accounting {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the accounting of epoch {epoch} is off: {} samples with hash sum {:016x} were trained on, the dataset has {} with {:016x}; \
-     this is an error in Convoy, please report it with the job spec", found.samples, found.hash_sum, expected.samples, expected.hash_sum
+     this is a bug in Convoy, please report it with the job spec", found.samples, found.hash_sum, expected.samples, expected.hash_sum
 )]
 pub struct AccountingError {
     epoch: EpochIndex,

@@ -33,7 +33,7 @@ pub(super) async fn download(
     let folder = location.folder();
     if sources.is_empty() {
         bail!(
-            "{} is not there, and no node that has the checkpoint can be reached",
+            "{} is missing, and no node that has the checkpoint can be reached",
             folder.display()
         );
     }

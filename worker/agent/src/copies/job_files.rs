@@ -183,7 +183,7 @@ impl LocalFolder {
             let sizes = files.iter().map(|file| file.bytes.max(INODE_BYTES));
             let bytes = sizes.fold(0, u64::saturating_add);
             check_space_for_copy(&self.path, bytes)
-                .with_context(|| format!("the job's files have {}", size(bytes)))?;
+                .with_context(|| format!("the job's files total {}", size(bytes)))?;
         }
         Ok(files)
     }
@@ -212,7 +212,7 @@ impl LocalFolder {
             convoy_files::create_new(&path, |writer| write_parts(writer, parts, file.bytes))?;
         ensure!(
             outcome == CreateOutcome::New,
-            "another process has created it meanwhile"
+            "another process created it during the copy"
         );
         let copy = folder.open_file(name.as_ref())?;
         // A file system without permissions has the file nonetheless.
@@ -248,7 +248,7 @@ fn write_parts(
     parts: &mut dyn Iterator<Item = Vec<u8>>,
     bytes: u64,
 ) -> io::Result<()> {
-    let changed = || io::Error::other("its size has changed meanwhile");
+    let changed = || io::Error::other("its size changed during the copy");
     let mut left = bytes;
     for part in parts {
         left = left.checked_sub(part.len() as u64).ok_or_else(changed)?;

@@ -104,7 +104,7 @@ pub(crate) enum GpuLeaseError {
         faults: String,
     },
     #[error(
-        "a process can use only one slice of a GPU (MIG): leave training.gpus_per_worker out, or require nodes with whole GPUs"
+        "a process can use only one slice of a GPU (MIG): remove training.gpus_per_worker, or require nodes with whole GPUs"
     )]
     MigSlices,
 }

@@ -13,7 +13,8 @@ use convoy_common::ids::WorkerRef;
 use convoy_common::owner::OwnerToken;
 use tokio::sync::watch;
 
-const RESTART_REASON: &str = "it can open all GPUs of its node, where another job is to start";
+const RESTART_REASON: &str =
+    "it can open all GPUs of its node, where another job is about to start";
 
 #[derive(Debug)]
 pub(crate) struct PeerAccess {

@@ -87,7 +87,7 @@ impl UvRunner<'_> {
             }
             violation = disks.wait_until_filling(pid) => Some(violation.to_string()),
             () = tokio::time::sleep(MAX_RUN_TIME) => {
-                Some(format!("it did not end within {}", duration(MAX_RUN_TIME)))
+                Some(format!("it did not finish within {}", duration(MAX_RUN_TIME)))
             }
         };
         drop(guard);

@@ -54,7 +54,7 @@ async fn all_slots_are_withheld_with_a_reason_if_no_worker_can_start() {
     let reason = loop {
         let reason = wait_for_withheld(&mut session, 2).await;
         // Skip reports sent before the first trial finished.
-        if !reason.contains("is finding out") {
+        if !reason.contains("is checking whether") {
             break reason;
         }
     };

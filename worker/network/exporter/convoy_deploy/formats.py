@@ -30,7 +30,7 @@ def require_onnx() -> None:
 
 def write(model: Deployed, example: Sequence[Tensor], metadata: Any, path: Path) -> None:
     if path.suffix == ".onnx" and (size := sum(one.nbytes for one in model.buffers())) > MAX_ONNX_BYTES:
-        refuse(f"the model has {size:,} bytes, and an ONNX file holds {MAX_ONNX_BYTES:,}: write a .pt2 file")
+        refuse(f"the model has {size:,} bytes, but an ONNX file holds at most {MAX_ONNX_BYTES:,}: write a .pt2 file")
     shapes = (tuple({0: torch.export.Dim.DYNAMIC} for _ in example),)
     program = torch.export.export(model, tuple(example), dynamic_shapes=shapes, strict=False)
     if path.suffix == ".pt2":

@@ -29,5 +29,5 @@ def exchange(plan: Any, kind: str, answer: Callable[[list[Tensor]], Tensor | Non
                 if rows is not None:
                     worker.stdin.write(rows.numpy().tobytes())
                     worker.stdin.flush()
-    refuse(f"the worker that computes ended with the code {worker.returncode}")
+    refuse(f"the worker process exited with code {worker.returncode}")
     raise AssertionError

@@ -83,10 +83,10 @@ class Comparison:
             with restoring(self.module):
                 outputs.append(one.run(seed=seed))
         if samples > BATCH:
-            refuse(f"{definition(getattr(self.module, one.name.partition('(')[0], None))}{one.name} computes something else for {samples} samples "
-                   "than for a few: leave the size of the batch out of `if`")
+            refuse(f"{definition(getattr(self.module, one.name.partition('(')[0], None))}{one.name} behaves differently for {samples} samples "
+                   "than for a small batch: don't branch on the batch size")
         if not same(outputs[0], outputs[1]):
-            refuse(f"{one.name} gives other numbers for the same samples and seed: keep state in buffers, and draw random numbers with torch")
+            refuse(f"{one.name} gives different results for the same samples and seed: keep state in buffers, and draw random numbers with torch")
         if one is not self.effects.passes[-1] and not same(outputs[0], outputs[2]):
             if one.method is self.effects.passes[-1].method:
                 refuse("the network draws random numbers in evaluation too: use nn.Dropout, or F.dropout with training=self.training")
@@ -94,8 +94,8 @@ class Comparison:
         if what.startswith("gradients") and (line := custom_backward(outputs[0])) is not None:
             refuse(f"{line}workers can't run the backward of an autograd.Function: use operators of torch, such as `x + (y - x).detach()`")
         if line := self.effects.writes.get(what.removeprefix("values of ")):
-            refuse(f"{line}the exported calls give other {what} than {one.name}: change tensors in place under torch.no_grad(), without `.data`")
-        refuse(f"the exported calls give other {what} than {one.name} for {samples} samples: does it depend on Python state, "
+            refuse(f"{line}the exported calls give different {what} than {one.name}: change tensors in place under torch.no_grad(), without `.data`")
+        refuse(f"the exported calls give different {what} than {one.name} for {samples} samples: does it depend on Python state, "
                "on a hook, or on the size of the batch in an `if`?")
 
     def update(self) -> None:
@@ -116,7 +116,7 @@ class Comparison:
             return
         tolerance = 1e-3 * float(expected.detach().nan_to_num(0, 0, 0).abs().max())
         if found is None or not torch.allclose(found, expected, 1e-3, tolerance, equal_nan=True):
-            refuse(f"{one.name} computes something else for one sample than its exported calls: leave the size of the batch out of `if`")
+            refuse(f"{one.name} and its exported calls give different results for one sample: don't branch on the batch size")
 
 
 def batch(given: Batch, index: int, samples: int) -> Batch:

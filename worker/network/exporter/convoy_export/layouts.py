@@ -28,7 +28,7 @@ ARITHMETIC: dict[str, Callable[..., Any]] = {
     "number::getitem": operator.getitem,
     **{f"number::{name}": function for function, name in NUMBERS.items()},
 }
-CURE = "change no parameter or other tensor in place through a view of it, and leave `as_strided` out"
+CURE = "don't modify a tensor in place through a view, and don't use `as_strided`"
 
 
 def references(value: Json) -> Iterator[int]:
@@ -193,11 +193,11 @@ def for_any_layout(computation: Json, tensors: dict[str, Tensor], given: Batch) 
         computation = inserted(computation, after)
         traced = replay(computation, torch.preserve_format)
         if not torch.allclose(traced.values[computation["output"]], expected, 0, 0, equal_nan=True):
-            refuse(f"the network depends on how its tensors lie in memory: {CURE}")
+            refuse(f"the network depends on the memory layout of its tensors: {CURE}")
     behaviour = traced.behaviour()
     del traced
     with explaining("the exported calls fail on channels_last tensors", None, f"; {CURE}"):
         found = replay(computation, torch.channels_last).behaviour()
     if found != behaviour:
-        refuse(f"the network would compute something else on channels_last tensors: {CURE}")
+        refuse(f"the network would give different results on channels_last tensors: {CURE}")
     return computation

@@ -20,7 +20,7 @@ CURES = (
     (("data-dependent", "GuardOnDataDependent", "Could not guard", "bool(", "control flow"),
      "what is computed must not depend on the values of a tensor: use torch.where instead of `if`"),
     (("specialized", "Constraints violated", "not all values", "marked as dynamic"),
-     "a network must take batches of any size: take the size from images.shape[0], and loop over no batch"),
+     "a network must take batches of any size: take the size from images.shape[0], and don't loop over the batch"),
 )
 
 

@@ -47,7 +47,7 @@ def load(source: str, classes: int | None, trained: bool, channels: int | None =
     library, _, name = source.partition(":")
     if library in LIBRARIES and name:
         if channels not in (None, 3) and library != "timm":
-            refuse(f"networks of {library} take 3 channels: take one of timm, or change the first layer in a Python file")
+            refuse(f"networks of {library} take 3 channels: use a timm model, or change the first layer in a Python file")
         loaded = LIBRARIES[library](name, classes, trained, channels or 3)
         loaded.is_trained = trained
         return loaded
@@ -81,7 +81,7 @@ def from_file(path: Path, classes: int | None) -> Loaded:
         refuse(f"{path} has no function `model` that returns the network: add `{example}`")
     takes_classes = "classes" in inspect.signature(make).parameters
     if takes_classes and classes is None:
-        refuse(f"model() of {path} takes the number of classes: name it with --classes")
+        refuse(f"model() of {path} takes the number of classes: pass it with --classes")
     with explaining("model() failed", path):
         network = make(classes=classes) if takes_classes else make()
     if not isinstance(network, nn.Module):
@@ -157,7 +157,7 @@ def library(name: str) -> Any:
         return importlib.import_module(name)
     except ImportError as error:
         package = name.partition(".")[0]
-        refuse(f"{sys.executable} has no {package} ({error}): install it there with `pip install {package}`, or name another Python with --python")
+        refuse(f"{sys.executable} has no {package} ({error}): install it there with `pip install {package}`, or choose another Python with --python")
 
 
 def made(make: Callable[[], Any], name: str) -> Any:
@@ -167,7 +167,7 @@ def made(make: Callable[[], Any], name: str) -> Any:
     except Refused as refused:
         # So are all errors of downloads.
         if isinstance(refused.__context__, OSError):
-            refuse(f"{refused}; --untrained takes random weights, which need no download")
+            refuse(f"{refused}; --untrained uses random weights, which need no download")
         raise
 
 

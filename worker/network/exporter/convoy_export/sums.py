@@ -92,7 +92,7 @@ def check_loss(loss: Loss, example: Batch, path: Path | None) -> None:
         refuse(f"{definition(loss.module.loss)}loss() is neither a sum nor a mean over the samples: it gives {float(one):.4g}, and {float(two):.4g} for "
                "the same samples twice; reduce all its terms in the same way")
     loss.is_mean = True
-    note("loss() is a mean: that of each data shard is weighted by its samples")
+    note("loss() is a mean: each data shard's loss is weighted by its sample count")
 
 
 def check_metrics(metrics: Metrics, example: Batch, path: Path | None) -> list[Json]:
@@ -127,7 +127,7 @@ def check_metrics(metrics: Metrics, example: Batch, path: Path | None) -> list[J
             if torch.allclose(whole, first + second, rtol=1e-3):
                 continue
             if isinstance(found[name], tuple) or not torch.allclose(whole.prod(), first.prod() + second.prod(), rtol=1e-3):
-                refuse(f"{name} of metrics() is no sum over the samples, and no mean: what it gives for two batches must add up to what it gives for "
+                refuse(f"{name} of metrics() is neither a sum nor a mean over the samples: what it gives for two batches must add up to what it gives for "
                        "both together; for a ratio, return a pair of sums")
             metrics.means |= {name}
         if not undecided:

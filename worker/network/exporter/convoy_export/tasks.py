@@ -61,7 +61,7 @@ class Task:
         self.auxiliary: Nested | None = None
         has_classes = any(one["kind"] in ("class", "classes", "mask", "boxes") for one in self.inputs + self.targets)
         if self.is_declared and has_classes and not classes and not self.class_names:
-            refuse("the network's targets have classes: name their number with --classes, or list them in its `class_names`")
+            refuse("the network's targets have classes: pass their number with --classes, or list them in its `class_names`")
 
     def example_inputs(self, samples: int) -> Batch:
         return torch.randn(samples, *self.images), *(self.example(one, samples) for one in self.inputs)
@@ -186,7 +186,7 @@ def predicts_from_images(predict: Any) -> bool:
 def find_outputs(module: nn.Module, task: Task, path: Path | None) -> None:
     """Tells the task the names and shapes of what forward() returns."""
     given = task.taken(task.example_inputs(BATCH))
-    advice = "" if task.without_image else f"; images were {'x'.join(map(str, task.images))}: name another size with --size and --channels"
+    advice = "" if task.without_image else f"; images were {'x'.join(map(str, task.images))}: set another size with --size and --channels"
     with explaining("forward() failed", path, advice), torch.no_grad():
         answer = module(given)
     if not task.has_loss and task.only_class() and (scores := named_scores(answer)) is not None:
@@ -203,8 +203,8 @@ def find_outputs(module: nn.Module, task: Task, path: Path | None) -> None:
 def find_task(network: Network, classes: int | None, path: Path | None) -> None:
     """A module that declares nothing is a classifier, or a segmenter if it has scores for each pixel."""
     task = network.task
-    advice = "; name their size with --size and --channels, and take the batch from images.shape[0]"
-    with explaining(f"the network takes no images of {'x'.join(map(str, task.images))}", path, advice), torch.no_grad():
+    advice = "; set their size with --size and --channels, and take the batch from images.shape[0]"
+    with explaining(f"the network does not accept images of {'x'.join(map(str, task.images))}", path, advice), torch.no_grad():
         answer = network(torch.zeros(2, *task.images))
     is_segmenter = answer.ndim == 4 and answer.shape[2:] == task.images[1:]
     if answer.shape[:1] != (2,) or answer.ndim > 2 and not is_segmenter:
@@ -215,7 +215,7 @@ def find_task(network: Network, classes: int | None, path: Path | None) -> None:
             refuse(f"forward() returns one score, which tells 2 classes apart instead of {classes}: return one for each class")
         take_one_logit(network.module, task, answer)
     elif not answer.lt(0).any() and torch.allclose(answer.sum(1), torch.ones(())):
-        refuse("forward() returns probabilities: leave the softmax out, as the loss begins with it")
+        refuse("forward() returns probabilities: leave the softmax out, since the loss applies it")
     elif classes not in (None, answer.shape[1]):
         refuse(f"the network has {answer.shape[1]} classes instead of {classes}: use the number that model(classes) is called with")
     task.classes = 2 if task.one_logit else int(answer.shape[1])
@@ -229,7 +229,7 @@ def find_task(network: Network, classes: int | None, path: Path | None) -> None:
 
 def take_one_logit(module: nn.Module, task: Task, logits: Tensor) -> None:
     if ends_with_sigmoid(task.scores(module(task.taken(task.example_inputs(2))))):
-        refuse("forward() returns a probability: leave the sigmoid out, as the loss begins with it")
+        refuse("forward() returns a probability: leave the sigmoid out, since the loss applies it")
     task.one_logit = OneLogit(logits)
     note("forward() returns one score, which is taken as the logit of the second of two classes")
 

@@ -250,7 +250,10 @@ async fn credentials_are_not_read_for_another_host() {
         let mut spec = node.spec("open");
         spec["model"]["init"] = json!(path_of(name));
         let error = node.survey(&spec, Trust::Remote).await.unwrap_err();
-        assert!(error.message().contains("named like a key"), "{error}");
+        assert!(
+            error.message().contains("named like a Convoy key"),
+            "{error}"
+        );
     }
 }
 

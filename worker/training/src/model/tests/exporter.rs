@@ -86,7 +86,7 @@ fn python_module_is_exported_and_errors_name_the_line() {
     assert_rejected(folder.path(), &invalid_edits);
     let message = export(folder.path(), NETWORK, &["--classes=5"]).unwrap_err();
     assert!(
-        message.contains("takes no images of 3x224x224"),
+        message.contains("does not accept images of 3x224x224"),
         "{message}"
     );
 }
@@ -199,7 +199,7 @@ fn metrics_of_a_python_file_are_exported_and_have_to_be_sums_or_means() {
         (
             "hits.sum()",
             "hits.sum() * len(targets)",
-            "top2 of metrics() is no sum over the samples",
+            "top2 of metrics() is neither a sum nor a mean over the samples",
         ),
         (
             "hits.sum()",
