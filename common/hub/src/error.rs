@@ -10,12 +10,14 @@ pub enum HubError {
     Address { reason: String },
     /// The file is not cached, and offline mode is on.
     #[error(
-        "{address} was never downloaded here, and HF_HUB_OFFLINE is set: unset it, or give the path of a file"
+        "{address} is not in the local cache, and HF_HUB_OFFLINE is set: unset it, or give the \
+         path of a file"
     )]
     Offline { address: String },
     /// The Hub did not respond, even after retries.
     #[error(
-        "{0}; where there is no network, run `convoy validate SPEC` on a machine with internet that shares this home folder, or download the file elsewhere and give its path"
+        "{0}; if this machine is offline, run `convoy validate SPEC` on a machine with internet \
+         access that shares this home folder, or download the file elsewhere and give its path"
     )]
     Unreachable(StoreError),
     /// There is no such repository, revision or file.

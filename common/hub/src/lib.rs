@@ -81,7 +81,7 @@ impl Hub {
             hub_file_info => hub_file_info?.headers,
         };
         let commit = commit_header(&headers)
-            .ok_or_else(|| self.invalid_response(&file, "the answer lacks the commit"))?;
+            .ok_or_else(|| self.invalid_response(&file, "the response has no commit hash"))?;
         // Record the new commit, unless only the old one has the file in the cache: moving the ref
         // would then break offline use.
         let may_record =
@@ -185,7 +185,10 @@ impl Hub {
                     bytes,
                 })
             }
-            _ => Err(self.invalid_response(file, "the answer lacks commit, length or SHA-256")),
+            _ => Err(self.invalid_response(
+                file,
+                "the response is missing the commit hash, length or SHA-256",
+            )),
         }
     }
 

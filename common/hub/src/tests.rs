@@ -222,7 +222,7 @@ fn damaged_and_short_files_leave_nothing() {
         (
             "17".to_owned(),
             7,
-            "the answer lacks commit, length or SHA-256",
+            "the response is missing the commit hash, length or SHA-256",
         ),
     ] {
         fixture.publish(&sha256, bytes);

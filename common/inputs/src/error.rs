@@ -15,15 +15,17 @@ pub enum InputError {
     Malformed(&'static str),
     /// The file list exceeds its limit on entries or bytes.
     #[error(
-        "an input has at most {} files, whose list takes at most {}; pack the images into archives with `convoy data pack`",
+        "an input is limited to {} files and a file list of {}; pack the images into archives \
+         with `convoy data pack`",
         crate::MAX_FILES,
         size(crate::MAX_LIST_BYTES)
     )]
     TooManyFiles,
     /// A script's folder holds more than code.
     #[error(
-        "the script's folder {} is copied as the job's code, but holds more than {limit}; the largest entries are {largest}. \
-         Name those that are not code in a file .gitignore or .convoyignore there, or move the script into a folder of its own",
+        "the script's folder {} is copied as the job's code, but holds more than {limit}; the \
+         largest entries are {largest}. List those that are not code in a .gitignore or \
+         .convoyignore file there, or move the script into a folder of its own",
         folder.display()
     )]
     CodeTooLarge {
@@ -33,7 +35,8 @@ pub enum InputError {
         largest: String,
     },
     #[error(
-        "the script lies in {}, which is not below python.project, {}; name a folder above the script, relative to the spec's file",
+        "the script is in {}, which is not below python.project, {}; set that key to a folder \
+         that contains the script, relative to the spec file",
         script_folder.display(), project.display()
     )]
     ScriptOutsideProject {
@@ -57,8 +60,9 @@ pub enum InputError {
     },
     /// The input does not fit on the disk.
     #[error(
-        "{} don't fit on the disk of the input store {}: {} can be made free, and {} of that stay free; \
-         make room, or put `input_dir` of the agent (elsewhere CONVOY_CACHE) on a larger disk",
+        "{} don't fit on the disk of the input store {}: {} can be made available, of which {} \
+         must stay free; free up space, or put `input_dir` of the agent (elsewhere CONVOY_CACHE) \
+         on a larger disk",
         size(*needed_bytes), folder.display(), size(*free_bytes), size(*spare_bytes)
     )]
     DiskFull {

@@ -117,7 +117,7 @@ impl Layer {
                     .components()
                     .all(|part| matches!(part, Component::Normal(_)))
                 {
-                    return Err(io::Error::other("code lies outside its folder"));
+                    return Err(io::Error::other("code is outside its folder"));
                 }
                 let bytes = code.read(entry.name, MAX_CODE_BYTES)?;
                 write_code_file(&folder.join(entry.name), &bytes)?;

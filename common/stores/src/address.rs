@@ -61,13 +61,13 @@ impl Location {
         };
         if rest.contains('?') {
             return Err(invalid(
-                "a bucket takes no query; write a ? in a name as %3F",
+                "a bucket address can't have a query string; write a ? in a name as %3F",
             ));
         }
         let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
         if !is_safe_name(bucket) {
             return Err(invalid(
-                "the name of a bucket consists of letters, digits, '.', '-' and '_'",
+                "a bucket name may contain only letters, digits, '.', '-' and '_'",
             ));
         }
         Ok(Self::Bucket {

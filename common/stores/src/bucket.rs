@@ -306,7 +306,7 @@ impl Bucket {
             }
             let code = error.code.as_deref();
             if let Some(code @ ("ConditionalRequestConflict" | "RequestTimeout")) = code {
-                return Err(AttemptError::transient(format!("the answer is {code}")));
+                return Err(AttemptError::transient(format!("the response is {code}")));
             }
             if code == Some(google::NO_BILLING_PROJECT) {
                 return Err(google::billing_project_error());
@@ -335,15 +335,17 @@ impl Bucket {
         let answer = code.unwrap_or(status.as_str());
         if CREDENTIAL_ERRORS.contains(&answer) {
             return AttemptError::TemporaryDenial(format!(
-                "the answer is {answer}; renew the keys: new ones in a credentials file are used at once, and those in variables after a restart"
+                "the response is {answer}; renew the keys: new ones in a credentials file are \
+                 used at once, and those in variables after a restart"
             ));
         }
         if answer == CLOCK_ERROR {
             return AttemptError::TemporaryDenial(format!(
-                "the answer is {answer}; this machine's clock differs from the store's: synchronize it"
+                "the response is {answer}; this machine's clock differs from the store's: \
+                 synchronize it"
             ));
         }
-        let reason = format!("the answer is {answer}; {hint}");
+        let reason = format!("the response is {answer}; {hint}");
         // A denial without a code is not the bucket's own, but that of a CDN or a proxy.
         let is_temporary = code.is_none_or(|code| STALE_SIGNATURE_ERRORS.contains(&code));
         if is_temporary || status == StatusCode::UNAUTHORIZED {

@@ -232,7 +232,9 @@ fn permanent_failure(error: &ureq::Error) -> Option<AttemptError> {
         // rustls has no variant for this error of webpki.
         let hint = match error.to_string().contains("CaUsedAsEndEntity") {
             true => {
-                "the server's certificate is marked as an authority, which no bundle makes valid: have it issued again with `-addext basicConstraints=critical,CA:FALSE` and a subjectAltName, and name that certificate"
+                "the server's certificate is marked as a CA certificate, so no bundle can make it \
+                 valid: reissue it with `-addext basicConstraints=critical,CA:FALSE` and a \
+                 subjectAltName, and name that certificate"
             }
             false => "name the server's certificate authority",
         };
@@ -287,7 +289,7 @@ pub(crate) fn status_failure(response: &Response<Body>, code: Option<&str>) -> A
     let is_not_implemented =
         status == StatusCode::NOT_IMPLEMENTED || code == Some("NotImplemented");
     let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
-    let reason = format!("the answer is {status}{code}");
+    let reason = format!("the response is {status}{code}");
     match status.as_u16() {
         _ if is_not_implemented => AttemptError::NotImplemented(reason),
         404 | 410 => AttemptError::Missing,
@@ -308,7 +310,7 @@ pub(crate) fn read_body(body: &mut Body, max_bytes: u64) -> Result<Vec<u8>, Atte
     let read = reader.take(max_bytes + 1).read_to_end(&mut bytes);
     read.map_err(|error| AttemptError::transient(error.to_string()))?;
     if bytes.len() as u64 > max_bytes {
-        let reason = format!("the answer has more than {max_bytes} bytes");
+        let reason = format!("the response has more than {max_bytes} bytes");
         return Err(AttemptError::InvalidResponse(reason));
     }
     Ok(bytes)

@@ -176,7 +176,7 @@ impl MetadataService {
 impl Answer {
     fn into_body(self) -> Result<String, AttemptError> {
         if self.status != StatusCode::OK {
-            let reason = format!("the answer is {}", self.status);
+            let reason = format!("the response is {}", self.status);
             return Err(AttemptError::InvalidResponse(reason));
         }
         Ok(self.body)
@@ -220,5 +220,5 @@ pub fn is_notice(cloud: SpotCloud, machine: &str, body: &str) -> Result<bool, St
         }),
         SpotCloud::Gcp => body.to_lowercase().parse().ok(),
     };
-    parsed.ok_or_else(|| format!("the answer is not that of {cloud}: {:?}", one_line(body)))
+    parsed.ok_or_else(|| format!("the response is not from {cloud}: {:?}", one_line(body)))
 }

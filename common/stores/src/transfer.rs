@@ -73,13 +73,13 @@ impl ResponseHead {
             StatusCode::RANGE_NOT_SATISFIABLE => (None, total.and_then(number)),
             StatusCode::PARTIAL_CONTENT => {
                 let start = span.and_then(|span| number(span.split_once('-')?.0));
-                let missing_offset = || "a partial answer lacks its offset".to_owned();
+                let missing_offset = || "a partial response has no offset".to_owned();
                 (
                     Some(start.ok_or_else(missing_offset)?),
                     total.and_then(number),
                 )
             }
-            _ => return Err(format!("the answer is {status}")),
+            _ => return Err(format!("the response is {status}")),
         };
         let versions = [
             text("etag").map(normalize_etag),
@@ -197,12 +197,12 @@ pub(crate) fn append_range(
     }
     if file.version.is_some() && head.versions.is_empty() {
         return Err(invalid(
-            "the answer has no ETag or Last-Modified, so a change would go unnoticed",
+            "the response has no ETag or Last-Modified, so a change would go unnoticed",
         ));
     }
     if !(from.saturating_sub(MAX_SKIPPED_BYTES)..=from).contains(&start) {
         return Err(invalid(&format!(
-            "its server ignores ranges: the answer starts at byte {start} instead of {from}"
+            "its server ignores ranges: the response starts at byte {start} instead of {from}"
         )));
     }
     let mut body = minimum.measure(response.body_mut().as_reader());
@@ -212,7 +212,7 @@ pub(crate) fn append_range(
     part.read_to_end(bytes)
         .map_err(|error| AttemptError::transient(error.to_string()))?;
     if part.limit() > 0 {
-        return Err(AttemptError::transient("the answer ended early"));
+        return Err(AttemptError::transient("the response ended early"));
     }
     // The connection is reused only once the end of the body has been seen.
     let _ = part.into_inner().read_exact(&mut [0]);
@@ -267,7 +267,7 @@ impl Transfer {
         };
         // A server that ignores the range starts earlier than requested; discard the surplus.
         let Some(skip_bytes) = from.checked_sub(start) else {
-            let reason = format!("the answer starts at byte {start} instead of {from}");
+            let reason = format!("the response starts at byte {start} instead of {from}");
             return Err(AttemptError::InvalidResponse(reason));
         };
         let mut body = minimum.measure(response.body_mut().as_reader());
@@ -295,13 +295,13 @@ impl Transfer {
         if let (Some(expected), Some(actual)) = (self.bytes, head.bytes)
             && expected != actual
         {
-            let difference = format!("it had {expected} bytes and has {actual}");
+            let difference = format!("it had {expected} bytes and now has {actual}");
             return Err(AttemptError::Changed(difference));
         }
         if let (Some(expected), Some(actual)) = (&self.version, head.versions.first())
             && !head.versions.contains(expected)
         {
-            let difference = format!("its version was {expected:?} and is {actual:?}");
+            let difference = format!("its version was {expected:?} and is now {actual:?}");
             return Err(AttemptError::Changed(difference));
         }
         self.bytes = self.bytes.or(head.bytes);
@@ -322,7 +322,7 @@ impl Transfer {
             let end = self.next_offset.saturating_add(chunk.len() as u64);
             if let Some(bytes) = self.bytes.filter(|bytes| end > *bytes) {
                 return Err(AttemptError::Changed(format!(
-                    "it had {bytes} bytes and has more"
+                    "it had {bytes} bytes and now has more"
                 )));
             }
             sink.write_all(chunk).map_err(AttemptError::Sink)?;
@@ -334,7 +334,7 @@ impl Transfer {
         })?;
         match self.bytes {
             Some(bytes) if self.next_offset < bytes => Err(AttemptError::transient(format!(
-                "the answer ended after {} of {bytes} bytes",
+                "the response ended after {} of {bytes} bytes",
                 self.next_offset
             ))),
             Some(_) | None => Ok(()),
@@ -358,7 +358,7 @@ fn skip(
     })?;
     match part.limit() {
         0 => Ok(()),
-        _ => Err(AttemptError::transient("the answer ended early")),
+        _ => Err(AttemptError::transient("the response ended early")),
     }
 }
 

@@ -71,7 +71,7 @@ impl WebClient {
             }
             if is_access_denied(status) {
                 let hint = self.denial_hint(&url, original_url, &response);
-                let reason = format!("the answer is {status}; {hint}");
+                let reason = format!("the response is {status}; {hint}");
                 if self.is_final_denial(&url, original_url, &mut response) {
                     return Err(AttemptError::Forbidden(reason));
                 }

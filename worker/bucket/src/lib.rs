@@ -98,7 +98,7 @@ impl CheckpointBucket {
         self.reader.read(&file, 0, &mut stored)?;
         ensure!(
             stored == content,
-            "{} was read back with other content than was written; check the endpoint and any proxy",
+            "{} had different content when it was read back; check the endpoint and any proxy",
             self.address_of(name)
         );
         Ok(())

@@ -129,7 +129,9 @@ impl CheckpointBucket {
             Some(StoreError::Changed {
                 address,
                 difference,
-            }) => bail!("{address} is damaged, or was cut off on the way: {difference}; try again"),
+            }) => {
+                bail!("{address} is damaged, or was truncated in transit: {difference}; try again")
+            }
             Some(error) => Err(error.into()),
         }
     }

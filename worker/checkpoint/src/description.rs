@@ -55,7 +55,7 @@ pub(crate) fn model_entries(
 /// Parses and validates the description in a file's `metadata`.
 pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, String> {
     if metadata.contains_key(NETWORK_KEY) && !metadata.contains_key(MODEL_KEY) {
-        return Err("it is a network that was not trained yet: name a checkpoint of it".to_owned());
+        return Err("it is an untrained model: use a checkpoint instead".to_owned());
     }
     let json = metadata.get(MODEL_KEY).ok_or(
         "it does not record its classes and image size; checkpoints of this version of Convoy do, if the images are square",

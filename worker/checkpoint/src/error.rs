@@ -39,8 +39,8 @@ pub enum CheckpointError {
     },
     /// Another process wrote a different slice under this name.
     #[error(
-        "{} is already there with BLAKE3 {found} and {found_bytes} bytes; this worker would write {attempted} and {attempted_bytes} \
-         bytes: slices are never replaced", path.display()
+        "{} already exists with BLAKE3 {found} and {found_bytes} bytes; this worker would write \
+         {attempted} and {attempted_bytes} bytes: slices are never replaced", path.display()
     )]
     SliceConflict {
         path: PathBuf,
@@ -52,7 +52,8 @@ pub enum CheckpointError {
         attempted_bytes: u64,
     },
     /// A different manifest already exists, from this attempt or a newer one.
-    #[error("{} is already there with other content, of this attempt or a newer one: it is not replaced", path.display())]
+    #[error("{} already exists with different content, from this attempt or a newer one: it is \
+         not replaced", path.display())]
     ManifestConflict { path: PathBuf },
     /// The manifest is malformed.
     #[error("{} is not a valid checkpoint manifest: {reason}", path.display())]
@@ -117,7 +118,7 @@ pub enum CheckpointError {
     #[error("checkpoint {} has no model tensors", folder.display())]
     NoModel { folder: PathBuf },
     /// The output file exists and may not be overwritten.
-    #[error("{} is already there: name another file or say --force", path.display())]
+    #[error("{} already exists: choose another file or pass --force", path.display())]
     OutputExists { path: PathBuf },
     /// The path is neither a manifest nor a folder that contains one.
     #[error("{} is neither a manifest nor a folder of a checkpoint (with manifest.json) or of a job (with step-... folders)", path.display())]

@@ -233,7 +233,7 @@ fn export_overwrites_only_on_request() {
     assert_eq!(
         error.to_string(),
         format!(
-            "{} is already there: name another file or say --force",
+            "{} already exists: choose another file or pass --force",
             out.display()
         )
     );
@@ -353,7 +353,7 @@ fn manifest_is_replaced_only_by_a_newer_one() {
     assert_eq!(
         error.to_string(),
         format!(
-            "{}/manifest.json is already there with other content, of this attempt or a newer one: it is not replaced",
+            "{}/manifest.json already exists with different content, from this attempt or a newer one: it is not replaced",
             folder.display()
         )
     );

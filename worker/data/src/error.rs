@@ -17,18 +17,22 @@ pub enum DataError {
     NotAllowed(String),
     /// A classifier's spec sets options that apply only to other tasks.
     #[error(
-        "data.letterbox, data.augment.scale_jitter and data.augment.mosaic are for boxes, masks and other targets, and this network is a classifier: leave them out, and use data.augment.random_resized_crop"
+        "data.letterbox, data.augment.scale_jitter and data.augment.mosaic are for boxes, masks \
+         and other targets, but this model is a classifier: remove them, and use \
+         data.augment.random_resized_crop"
     )]
     NotForClassifiers,
     /// Some samples have no label, so balanced sampling would never pick them.
     #[error(
-        "training.balance_classes = \"sampling\" needs a class for every sample, and {unlabelled} have none: label them, or leave the key out"
+        "training.balance_classes = \"sampling\" needs a class for every sample, and {unlabelled} \
+         have none: label them, or remove the key"
     )]
     Unlabelled { unlabelled: usize },
     /// Every sample that was tried in a split is broken.
     #[error(
-        "data.on_broken = \"skip\" leaves nothing of the {split} split: {tried} of its {samples} samples were tried, and all are broken. \
-         One is {path:?}: {defect}. Repair the files; `convoy validate` names them all"
+        "data.on_broken = \"skip\" leaves nothing of the {split} split: {tried} of its {samples} \
+         samples were tried, and all are broken. One is {path:?}: {defect}. Repair the files; \
+         `convoy validate` lists them all"
     )]
     AllSkipped {
         split: &'static str,
@@ -121,8 +125,8 @@ pub enum DataError {
     },
     /// A crop could miss the image altogether.
     #[error(
-        "data.augment.crop_padding = {padding} is not smaller than the sides of the images ({shape}): \
-         a crop could hold nothing of the image; lower it"
+        "data.augment.crop_padding = {padding} is not smaller than the sides of the images \
+         ({shape}): a crop could miss the image entirely; lower it"
     )]
     CropMissesImage {
         /// Pixels of padding on each side.

@@ -47,14 +47,14 @@ pub enum FileProblem {
     #[error("cannot map into memory: {0}")]
     Map(#[source] mmap_io::MmapIoError),
     /// The compressed stream is broken.
-    #[error("cannot decompress: {0}; the file is damaged, fetch it again")]
+    #[error("cannot decompress: {0}; the file is damaged, download it again")]
     Gzip(#[source] io::Error),
     /// The decompressed file can't be written.
     #[error("cannot keep the decompressed file: {0}")]
     Decompressed(#[source] FileError),
     /// The cached decompressed copy does not match the content of the `.gz`.
     #[error(
-        "it should be the decompressed {gz:?}, but {difference}; delete it, it will be made again"
+        "it should be the decompressed {gz:?}, but {difference}; delete it so that it is recreated"
     )]
     Stale {
         /// The compressed file.
@@ -63,7 +63,8 @@ pub enum FileProblem {
     },
     /// The file is shorter than an IDX header.
     #[error(
-        "truncated: {actual} bytes are fewer than the {expected} of an IDX header; fetch it again"
+        "truncated: {actual} bytes are fewer than the {expected} of an IDX header; download it \
+         again"
     )]
     HeaderTruncated {
         /// Header size in bytes.
@@ -140,7 +141,8 @@ pub enum FileProblem {
     },
     /// The decompressed size exceeds the limit.
     #[error(
-        "its header announces {bytes} bytes decompressed; at most {limit} are allowed {destination}; decompress it yourself and name that file"
+        "its header declares {bytes} bytes decompressed; at most {limit} are allowed \
+         {destination}; decompress it yourself and name that file"
     )]
     TooLarge {
         /// Size of the header and samples.
@@ -151,7 +153,10 @@ pub enum FileProblem {
         destination: &'static str,
     },
     /// Fewer bytes than the header promises.
-    #[error("truncated: the header announces {expected} bytes, {actual} are there; fetch it again")]
+    #[error(
+        "truncated: the header declares {expected} bytes, but the file has {actual}; download \
+         it again"
+    )]
     Truncated {
         /// Size of the header and samples in bytes.
         expected: u64,
@@ -160,7 +165,8 @@ pub enum FileProblem {
     },
     /// More bytes than the header promises.
     #[error(
-        "the header announces {expected} bytes, but {actual} are there; the file is damaged, fetch it again"
+        "the header declares {expected} bytes, but the file has {actual}; the file is damaged, \
+         download it again"
     )]
     TrailingBytes {
         /// Size of the header and samples in bytes.
@@ -170,7 +176,8 @@ pub enum FileProblem {
     },
     /// The file ends in the middle of a record.
     #[error(
-        "truncated: {expected} bytes would be {} records of {record_bytes} bytes, {actual} are there; fetch it again",
+        "truncated: {expected} bytes would be {} records of {record_bytes} bytes, but the file \
+         has {actual}; download it again",
         expected / record_bytes
     )]
     PartialRecord {

@@ -86,7 +86,7 @@ impl Claim {
         let names = Vec::from_iter(files.list().entries().map(|(_, entry)| entry.name));
         let is_plain = |part| matches!(part, Component::Normal(_));
         if !names.iter().all(|name| name.components().all(is_plain)) {
-            return Err(InputError::Malformed("code lies outside its folder"));
+            return Err(InputError::Malformed("code is outside its folder"));
         }
         let script_in_subfolder = script_in_subfolder(files.list(), &names)?;
         let subfolders =
@@ -145,7 +145,9 @@ fn script_in_subfolder(list: &FileList, names: &[&Path]) -> Result<Option<PathBu
     };
     match root.path.strip_prefix(&origin.base) {
         Ok(name) if names.contains(&name) => Ok(Some(name.to_owned())),
-        Ok(_) | Err(_) => Err(InputError::Malformed("the script is no file of its code")),
+        Ok(_) | Err(_) => Err(InputError::Malformed(
+            "the script is not part of the job's code",
+        )),
     }
 }
 

@@ -62,13 +62,15 @@ impl Page {
         let Document::ListBucketResult(listing) =
             quick_xml::de::from_reader(xml).map_err(|error| {
                 let error = one_line(&error.to_string());
-                format!("the answer is not a listing ({error}); check the endpoint")
+                format!("the response is not a listing ({error}); check the endpoint")
             })?;
         let next = listing
             .next_continuation_token
             .filter(|token| !token.is_empty());
         if listing.is_truncated && next.is_none() {
-            return Err("the listing is truncated: the server lacks ListObjectsV2".to_owned());
+            return Err(
+                "the listing is truncated: the server does not support ListObjectsV2".to_owned(),
+            );
         }
         let objects = listing.contents.into_iter().map(|object| {
             let version = object.e_tag.as_deref().map(normalize_etag);

@@ -139,7 +139,7 @@ impl BucketWriter {
         let started = self.send(WriteRequest::new(&Method::POST, name, "?uploads=", &[]))?;
         let started: StartedUpload = quick_xml::de::from_reader(started.body().as_slice())
             .map_err(|_| {
-                let reason = format!("the answer ({}) has no upload id", started.status());
+                let reason = format!("the response ({}) has no upload id", started.status());
                 self.error(name, AttemptError::NotStored(reason))
             })?;
         let upload = format!("?uploadId={}", url_encode(&started.upload_id));
@@ -241,7 +241,7 @@ impl BucketWriter {
                     "the write was accepted, but the bucket has no such object in its listings",
                 )),
                 None => Err(AttemptError::NotStored(format!(
-                    "the answer is {answer}, but the bucket has no such object"
+                    "the response is {answer}, but the bucket has no such object"
                 ))),
             }
         })
@@ -253,7 +253,7 @@ impl BucketWriter {
             let response = self.attempt(request)?;
             let status = response.status();
             if !status.is_success() {
-                return Err(AttemptError::NotStored(format!("the answer is {status}")));
+                return Err(AttemptError::NotStored(format!("the response is {status}")));
             }
             Ok(response)
         })
@@ -344,7 +344,7 @@ impl BucketWriter {
         if response.status().is_success()
             && let Some(code) = ErrorBody::parse(&answer).code
         {
-            return Err(AttemptError::transient(format!("the answer is {code}")));
+            return Err(AttemptError::transient(format!("the response is {code}")));
         }
         Ok(response.map(|_| answer))
     }

@@ -254,8 +254,12 @@ fn http_url_is_signed_only_after_a_denial_and_only_for_the_known_endpoint() {
 #[test]
 fn errors_identify_invalid_addresses_and_settings() {
     for (address, variable, expected) in [
-        ("s3:///", CREDENTIALS[0], "the name of a bucket consists of"),
-        ("s3://bucket/a?b", CREDENTIALS[0], "a bucket takes no query"),
+        ("s3:///", CREDENTIALS[0], "a bucket name may contain only"),
+        (
+            "s3://bucket/a?b",
+            CREDENTIALS[0],
+            "can't have a query string",
+        ),
         (
             "s3://bucket",
             ("AWS_REGION", "a/b"),

@@ -44,7 +44,7 @@ fn changed_missing_or_unverifiable_file_fails_at_once() {
         ),
         (
             |request| Reply::file(request, "0"),
-            "had 10 bytes and has 1",
+            "had 10 bytes and now has 1",
         ),
         (
             |request| Reply::file(request, CONTENT).without_header("etag"),

@@ -111,7 +111,7 @@ fn server_without_ranges_and_lengths_is_read() {
     };
     assert_contains(
         &read(&remote, &shorter, 0).unwrap_err(),
-        "had 9 bytes and has more",
+        "had 9 bytes and now has more",
     );
 }
 
@@ -139,15 +139,15 @@ fn parts_of_two_versions_are_never_joined() {
     let cases: [(SecondReply, &str); 3] = [
         (
             |request| Reply::file(request, "abcdefghij").with_header("etag", "\"v2\""),
-            "was \"v1\" and is \"v2\"",
+            "was \"v1\" and is now \"v2\"",
         ),
         (
             |request| Reply::file(request, "abcdefghijk"),
-            "had 10 bytes and has 11",
+            "had 10 bytes and now has 11",
         ),
         (
             |request| Reply::file(request, "ab"),
-            "had 10 bytes and has 2",
+            "had 10 bytes and now has 2",
         ),
     ];
     for (second_reply, difference) in cases {
@@ -187,12 +187,12 @@ fn only_transient_failures_are_retried_up_to_a_limit() {
         (
             503,
             MAX_ATTEMPTS,
-            "can't be reached (9 attempts): the answer is 503",
+            "can't be reached (9 attempts): the response is 503",
         ),
         (404, 1, "photos/a.tar: there is no such file"),
         (403, 1, "access is denied"),
-        (400, 1, "the answer is 400"),
-        (204, 1, "the answer is 204"),
+        (400, 1, "the response is 400"),
+        (204, 1, "the response is 204"),
     ] {
         let (server, remote) = serve(move |_| Reply::new(status, ""));
         assert_contains(

@@ -181,14 +181,14 @@ fn truncated_file_is_reported_with_both_lengths() {
         }),
         &[
             "data_batch_5.bin",
-            "6146 bytes would be 2 records of 3073 bytes, 4073 are there",
+            "6146 bytes would be 2 records of 3073 bytes, but the file has 4073",
         ],
     );
     assert_contains(
         &error_after("test_batch.bin", |bytes| bytes.push(0)),
         &[
             "test_batch.bin",
-            "21511 bytes would be 7 records of 3073 bytes, 18439 are there",
+            "21511 bytes would be 7 records of 3073 bytes, but the file has 18439",
         ],
     );
 }

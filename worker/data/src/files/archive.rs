@@ -97,7 +97,7 @@ impl Archive {
     fn index_zip(&mut self, files: &Files, file: File) -> io::Result<()> {
         let damaged = |error| {
             io::Error::other(format!(
-                "it is not a complete zip archive ({error}); fetch it again"
+                "it is not a complete zip archive ({error}); download it again"
             ))
         };
         // Use a small buffer: local headers are short and scattered across the file.
@@ -157,7 +157,7 @@ impl Archive {
             .offset
             .saturating_add(archive_entry.stored_bytes);
         if end > archive_bytes {
-            return Err(io::Error::other("it is cut off: fetch it again"));
+            return Err(io::Error::other("it is truncated: download it again"));
         }
         let name = normalised(name).filter(|name| (1..=MAX_DEPTH).contains(&name.iter().count()));
         let Some(name) = name else {
@@ -237,7 +237,10 @@ pub(crate) fn for_each_tar_file<R: Read + Seek + Clone>(
                     )
                 }
                 _ => {
-                    format!("it is cut off or damaged after {end} bytes ({error}): fetch it again")
+                    format!(
+                        "it is truncated or damaged after {end} bytes ({error}): download it \
+                         again"
+                    )
                 }
             })
         })?;
@@ -249,7 +252,7 @@ pub(crate) fn for_each_tar_file<R: Read + Seek + Clone>(
         };
         end = entry.raw_file_position().saturating_add(bytes);
         if end > length {
-            return Err(io::Error::other("it is cut off: fetch it again"));
+            return Err(io::Error::other("it is truncated: download it again"));
         }
         if is_file {
             visit(&mut entry)?;
@@ -260,12 +263,14 @@ pub(crate) fn for_each_tar_file<R: Read + Seek + Clone>(
     file.take(MAX_TAR_END_BYTES + 1).read_to_end(&mut rest)?;
     if (rest.len() as u64) < TAR_BLOCK_BYTES {
         return Ok(Some(format!(
-            "{path:?} ends after {length} bytes without tar's end marker, so it is probably cut off and lacks files: fetch or write it again"
+            "{path:?} ends after {length} bytes without tar's end marker, so it is probably \
+             truncated and missing files: download or write it again"
         )));
     }
     if rest.len() as u64 > MAX_TAR_END_BYTES || rest.iter().any(|byte| *byte != 0) {
         return Ok(Some(format!(
-            "{path:?} ends early, after {end} of its {length} bytes: fetch it again, or unpack joined archives with `tar --ignore-zeros -xf`"
+            "{path:?} ends early, after {end} of its {length} bytes: download it again, or unpack \
+             joined archives with `tar --ignore-zeros -xf`"
         )));
     }
     Ok(None)

@@ -138,7 +138,7 @@ impl Audit {
         match self.is_strict {
             true => Err(error),
             false => {
-                self.count("sign", "that the data are misread", || error.to_string());
+                self.count("sign", "that the data is misread", || error.to_string());
                 Ok(())
             }
         }

@@ -129,7 +129,10 @@ fn trailing_bytes_are_rejected() {
     let error = error_after(|files| change_bytes(&files.test_images, |bytes| bytes.push(0)));
     assert_contains(
         &error,
-        &["data.test_images", "announces 528 bytes, but 529 are there"],
+        &[
+            "data.test_images",
+            "declares 528 bytes, but the file has 529",
+        ],
     );
 }
 

@@ -112,7 +112,7 @@ pub(super) fn run_decoder<T>(
     }
     let format = image::guess_format(bytes).map_err(|_| describe_unknown_format(bytes))?;
     if format == ImageFormat::Jpeg && jpeg::lacks_end_marker(bytes) {
-        return Err("the file is cut off".to_owned());
+        return Err("the file is truncated".to_owned());
     }
     if format == ImageFormat::Tiff && !tiff::has_plausible_counts(bytes) {
         return Err("the file is damaged".to_owned());

@@ -66,7 +66,7 @@ pub enum ImagesError {
     },
     /// All images have the same class.
     #[error(
-        "{path:?}: all images are of the class {class:?}; a network needs two or more to tell apart",
+        "{path:?}: all images are of the class {class:?}; a classifier needs two or more classes",
         path = redacted_path(.path)
     )]
     OneClass {
@@ -76,7 +76,8 @@ pub enum ImagesError {
     },
     /// The data has more classes than the network.
     #[error(
-        "{path:?} has {found} classes, but model.classes = {classes}; leave model.classes out to have one output for each class",
+        "{path:?} has {found} classes, but model.classes = {classes}; remove model.classes to get \
+         one output per class",
         path = redacted_path(.path)
     )]
     TooManyClasses {
@@ -141,7 +142,7 @@ pub enum ImagesError {
     },
 
     /// The network declares a task, but the data format provides only classes.
-    #[error("a network that declares inputs or targets needs data.format = \"images\"")]
+    #[error("a model that declares inputs or targets needs data.format = \"images\"")]
     TaskNeedsImages,
     /// A file can't be written.
     #[error(transparent)]

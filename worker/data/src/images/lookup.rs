@@ -263,9 +263,11 @@ impl FileLookup {
             [first, ..] if found.iter().all(|file| parent(file) == parent(first)) => {
                 if self.has_exact_names && parent(first) != named_folder {
                     let example = || format!("{} as {first:?}", quote_truncated(raw_name));
-                    self.files
-                        .audit
-                        .count("image", "found in another folder than named", example);
+                    self.files.audit.count(
+                        "image",
+                        "found in a different folder than specified",
+                        example,
+                    );
                 }
                 let file = if self.prefers_last {
                     found[found.len() - 1]

@@ -160,8 +160,8 @@ impl SampleList {
             return names.clone_into(&mut self.class_names);
         }
         let reason = match names.is_empty() {
-            true => "without the list of classes that others have, read by theirs",
-            false => "with another list of classes than those before, matched by name",
+            true => "without a class list, read with the list of the others",
+            false => "with a different class list from earlier ones, matched by name",
         };
         self.audit.count("shard", reason, || format!("{path:?}"));
         let mut index_by_name: HashMap<_, _> = self.class_names.iter().cloned().zip(0..).collect();

@@ -142,7 +142,8 @@ fn build_splits(
     let require_samples = |split_name, samples: Samples| match samples.len() {
         0 if samples.images.holds_out_archives => {
             let reason = format!(
-                "data.lazy_index holds out whole shards, and these are too few for a {split_name} split; give each split shards of its own, or leave that key out"
+                "data.lazy_index holds out whole shards, and these are too few for a {split_name} \
+                 split; give each split shards of its own, or remove that key"
             );
             Err(unusable(&spec.train, reason))
         }
@@ -224,12 +225,13 @@ fn check_channels(path: &Path, pixels: &PixelsSpec, task: &Task) -> Result<(), I
         return Ok(());
     }
     let reason = format!(
-        "the network takes {channels} channels, and data.pixels.bands names {bands}: set data.pixels.bands = {:?}, or {}",
+        "the model takes {channels} channels, but data.pixels.bands names {bands}: set \
+         data.pixels.bands = {:?}, or {}",
         Vec::from_iter(1..=channels),
         if task.is_built_in {
             "change the channels in model.input_shape"
         } else {
-            "export the network with other --channels"
+            "export the model with a different --channels value"
         }
     );
     Err(unusable(path, reason))
@@ -316,7 +318,8 @@ fn masks_spec_for_model(
         .collect();
     let reason = || {
         format!(
-            "its classes are not in the order of the model's ({}), so the numbers in the masks mean others",
+            "its classes are not in the order of the model's ({}), so the numbers in the masks \
+             refer to the wrong classes",
             format_names(&model.classes)
         )
     };

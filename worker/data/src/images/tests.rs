@@ -290,7 +290,7 @@ fn decode_error_describes_what_the_file_contains() {
             b"version https://git-lfs.github.com/spec/v1\nsize 7\n",
             "LFS",
         ),
-        (truncated, "the file is cut off"),
+        (truncated, "the file is truncated"),
         (&[7; 100], "it is not an image of a known format"),
     ];
     for (bytes, expected) in cases {

@@ -55,7 +55,7 @@ pub fn describe(files: &[PathBuf]) -> Option<String> {
             })
         })?;
         Some(format!(
-            "{:?} is {format}, which is not read; {hint}",
+            "{:?} is {format}, which is not supported; {hint}",
             file_name(file)
         ))
     })
@@ -68,10 +68,14 @@ pub(super) fn archive_per_class(files: &[PathBuf]) -> Option<String> {
         .iter()
         .filter(|file| Format::from_path(file).is_some());
     let names = Vec::from_iter(archives.map(|file| file_name(file).into_owned()));
-    (names.len() > 1).then(|| format!(
-        "its images lie in the archives {}, and an archive for each class is not read; unpack each into a folder named after its class, as with `tar -xf NAME.tar --one-top-level` or `unzip NAME.zip -d NAME`",
-        format_names(&names)
-    ))
+    (names.len() > 1).then(|| {
+        format!(
+            "its images are in the archives {}, but one archive per class is not supported; unpack \
+         each into a folder named after its class, as with `tar -xf NAME.tar --one-top-level` or \
+         `unzip NAME.zip -d NAME`",
+            format_names(&names)
+        )
+    })
 }
 
 /// Replaces a "no images found" `error` with a more specific one, if the files at `path` show the

@@ -279,7 +279,7 @@ fn check_fresh(
     if expected == actual {
         return Ok(());
     }
-    let difference = format!("it has {actual}, inside the .gz are {expected}");
+    let difference = format!("it has {actual}, but the .gz contains {expected}");
     Err(stale(gz, difference))
 }
 

@@ -217,7 +217,7 @@ fn bomb_is_stopped_at_the_announced_length() {
     let bomb = [idx_labels(&[1, 2, 3]), vec![0; 10_000_000]].concat();
     let fixture = Fixture::new(&gzip(&bomb));
     let error = fixture.error();
-    assert!(error.contains("announces 11 bytes, but"), "{error}");
+    assert!(error.contains("declares 11 bytes, but"), "{error}");
     assert_eq!(fixture.file_count(), 1);
 }
 

@@ -73,7 +73,7 @@ impl Cache {
         capacity_bytes: u64,
     ) -> Result<Arc<Self>, FileError> {
         ensure_folder(parent)?;
-        let error = |source| FileError::new("make a cache in", parent, source);
+        let error = |source| FileError::new("create a cache in", parent, source);
         let (folder, lock) = create_folder(parent).map_err(error)?;
         let cache = Arc::new(Self {
             objects,

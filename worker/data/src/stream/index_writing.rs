@@ -97,7 +97,7 @@ pub fn write_indexes(
     let mut report = IndexReport::default();
     for RemoteFile { name, .. } in &shards {
         if name.ends_with(".tar.gz") || name.ends_with(".tgz") {
-            let warning = format!("{name} is compressed, and got no index; gunzip it first");
+            let warning = format!("{name} is compressed, so it was not indexed; gunzip it first");
             report.warnings.push(warning);
         }
     }

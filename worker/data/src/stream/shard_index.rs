@@ -54,7 +54,7 @@ impl ShardIndex {
         index
             .is_consistent()
             .then_some(index)
-            .ok_or_else(|| invalid("it does not fit the shard"))
+            .ok_or_else(|| invalid("it does not match the shard"))
     }
 
     fn is_consistent(&self) -> bool {

@@ -95,7 +95,7 @@ impl BlockServer {
         // Not in the store or in TMPDIR if they are deep: a socket's path has at most 107 bytes.
         let parent = Some(std::env::temp_dir()).filter(|folder| folder.as_os_str().len() < 80);
         let parent = parent.unwrap_or_else(|| "/tmp".into());
-        let error = |source| FileError::new("make a socket in", &parent, source);
+        let error = |source| FileError::new("create a socket in", &parent, source);
         let private = Permissions::from_mode(0o700);
         let folder = tempfile::Builder::new()
             .prefix("convoy-")

@@ -127,7 +127,7 @@ impl RemoteShard<'_> {
         // Zeros in place of the next image make the part a complete archive.
         bytes.reserve_exact((padded_bytes - part_bytes) as usize);
         bytes.resize(padded_bytes as usize, 0);
-        let mismatch = || self.index_error("does not fit it");
+        let mismatch = || self.index_error("does not match it");
         let tar = webdataset::index(&Files::default(), Cursor::new(&bytes), self.path);
         let mut tar = tar.map_err(|_| mismatch())?;
         let ends_as_indexed = location.next_image_bytes.is_none()

@@ -135,7 +135,7 @@ pub fn for_each_image(
             Event::Eof if open_tags.is_empty() => return Ok(names),
             Event::Eof => {
                 return Err(error_here(
-                    "the file is cut off; export it again".to_owned(),
+                    "the file is truncated; export it again".to_owned(),
                 ));
             }
             Event::Empty(_)
@@ -246,7 +246,7 @@ fn annotation(
                         quote_truncated(image.element.text("name"))
                     )
                 };
-                audit.count("shape", "of a kind that is not read, left out", example);
+                audit.count("shape", "of an unsupported type, left out", example);
                 continue;
             }
         };

@@ -91,7 +91,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
         if task.completions().count() > 1 {
             files.audit.count(
                 "task",
-                "with several annotations, of which one is taken",
+                "with several annotations, of which one is used",
                 || quote_truncated(name),
             );
         }
@@ -154,7 +154,7 @@ pub fn parse_regions(
                 shapes: Vec::from_iter(shapes),
                 is_crowd: false,
             }),
-            None => audit.count("shape", "of a kind that is not read, left out", || {
+            None => audit.count("shape", "of an unsupported type, left out", || {
                 quote_truncated(label)
             }),
         }

@@ -55,7 +55,7 @@ pub(crate) fn parse(
             let example = || format!("in {:?}", label_interner.file);
             audit.count(
                 "shape",
-                "of a kind that is not read (points, lines, bitmaps), left out",
+                "of an unsupported type (points, lines, bitmaps), left out",
                 example,
             );
             continue;

@@ -50,7 +50,8 @@ pub use schema::ColumnTypes;
 /// Number of images read into memory at once.
 const IMAGE_BATCH_SIZE: usize = 16;
 
-const UNSUPPORTED_CODEC: &str = "it is compressed with Brotli or LZO, which are not read; write it again with compression=\"zstd\" or \"snappy\"";
+const UNSUPPORTED_CODEC: &str = "it is compressed with Brotli or LZO, which are not supported; \
+     write it again with compression=\"zstd\" or \"snappy\"";
 
 struct Table {
     files: Files,
@@ -164,7 +165,7 @@ fn with_offsets(
     match names.next() {
         Some(name) => Err(unusable(
             name,
-            "other shards hold their images, and this one is only named",
+            "other shards embed their images, but this one has only a file name",
         )),
         None => Ok(listing),
     }

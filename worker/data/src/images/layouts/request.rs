@@ -162,7 +162,8 @@ impl SplitRequest<'_> {
             Some(Field { name, .. }) => Err(unusable(
                 self.path,
                 format!(
-                    "the network takes {name:?}, and read in this way the data give only a class for each image; `convoy new` finds the layout that has it"
+                    "the model needs {name:?}, but this layout provides only one class per image; \
+                     `convoy new` finds the layout that has it"
                 ),
             )),
             None => Ok(()),

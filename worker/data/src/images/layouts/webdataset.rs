@@ -81,7 +81,8 @@ pub(super) fn read_shards(
         .filter(|image| image.has_extra_dots && !request.has_explicit_layout())
     {
         let reason = format!(
-            "the label of {:?} is passed over, because of the dots in its name; set data.layout = \"webdataset\"",
+            "the label of {:?} is ignored because of the dots in its name; set data.layout = \
+             \"webdataset\"",
             image.name
         );
         files.audit.reject_if_strict(unusable(&first(), reason))?;

@@ -71,7 +71,8 @@ impl Annotation {
                 [label] => Cell::Class(label),
                 [..] => {
                     return Err(format!(
-                        "it has {} classes; for several, use a network with a target of the kind \"classes\"",
+                        "it has {} classes; for several, use a model with a target of the kind \
+                         \"classes\"",
                         self.tags.len()
                     ));
                 }

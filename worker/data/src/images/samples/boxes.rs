@@ -46,7 +46,9 @@ impl CoordinateUnit {
                 Ok([width / annotated_width, height / annotated_height])
             }
             Self::Pixels([annotated_width, annotated_height]) => Err(format!(
-                "it has {width}x{height} pixels as it is shown, and its boxes are for {annotated_width}x{annotated_height}: it was cropped or turned, perhaps by its EXIF tag"
+                "it has {width}x{height} pixels as it is shown, and its boxes are for \
+                 {annotated_width}x{annotated_height}: it was cropped or rotated, perhaps by its \
+                 EXIF tag"
             )),
         }
     }
@@ -130,7 +132,11 @@ pub(crate) fn validate(objects: Vec<BoundingBox>) -> Result<Vec<BoundingBox>, St
             && bounding_box.edges[2].fract() > 0.0
     };
     if !objects.is_empty() && objects.iter().all(seems_normalized) {
-        return Err("its boxes lie within the first pixels: give them in pixels, not as shares of the image, or for a table set data.labels.normalized_boxes = true".to_owned());
+        return Err(
+            "its boxes lie within the first pixels: give them in pixels, not as fractions \
+             of the image size, or for a table set data.labels.normalized_boxes = true"
+                .to_owned(),
+        );
     }
     Ok(objects)
 }

@@ -97,7 +97,8 @@ fn add_missing_background(
         names.len() + 1 == task.classes as usize && !names.iter().any(|name| is_background(name));
     if let Some(first) = names.first().filter(|_| lacks_one) {
         audit.warn(format!(
-            "the list of classes has {} names, and the network {} classes: one name is missing, and {} is taken for class {}",
+            "the list of classes has {} names, but the model has {} classes: one name is missing, \
+             and {} is taken for class {}",
             names.len(),
             task.classes,
             quote_truncated(first),

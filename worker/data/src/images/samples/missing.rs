@@ -198,7 +198,8 @@ fn how_to_list<'a>(spec: &'a LabelsSpec, markers: impl Iterator<Item = &'a str>)
 pub(super) fn unknown_marker_reason(label: &str, classes: &[String]) -> Option<String> {
     may_be_marker(label).then(|| {
         format!(
-            "it has the label {}, which is none of the classes ({}); if it marks a missing label, add it to data.labels.missing_values",
+            "it has the label {}, which is not one of the classes ({}); if it marks a missing \
+             label, add it to data.labels.missing_values",
             quote_truncated(label),
             format_names(classes)
         )
@@ -228,7 +229,9 @@ pub(crate) fn warn_about_no_negatives(list: &SampleList) {
     let names = Vec::from_iter(names.map(|(_, name)| name.to_owned()));
     if !names.is_empty() {
         list.audit.warn(format!(
-            "no training sample has a 0 for {}, and empty cells count as unknown, so the network will predict that for every image; if an empty cell means absent, set data.labels.blank_is_absent = true",
+            "no training sample has a 0 for {}, and empty cells count as unknown, so the model \
+             will predict that for every image; if an empty cell means absent, set \
+             data.labels.blank_is_absent = true",
             format_names(&names)
         ));
     }

@@ -112,7 +112,7 @@ impl Shape {
         match values.as_chunks() {
             (points, []) => Self::polygon(points.to_vec()),
             _ => Err(format!(
-                "a polygon has {} numbers: one lacks its pair",
+                "a polygon has {} numbers, but needs an even count (x, y pairs)",
                 values.len()
             )),
         }

@@ -46,7 +46,12 @@ impl ValueReader<'_> {
             }
             FieldKind::Text { length, alphabet } => {
                 let values = encode(&cell_text(value)?, alphabet.as_deref());
-                let values = values.map_err(|ch| format!("{ch:?} is not in the network's \"alphabet\"; add it, and export the network again"))?;
+                let values = values.map_err(|ch| {
+                    format!(
+                        "{ch:?} is not in the model's \
+                         \"alphabet\"; add it, and export the model again"
+                    )
+                })?;
                 let unit = alphabet.as_ref().map_or("bytes", |_| "characters");
                 check_length(values.len(), *length, unit)?;
                 Cell::Values {
@@ -251,7 +256,8 @@ impl ValueReader<'_> {
 pub(crate) fn check_length(actual: usize, length: usize, unit: &str) -> Result<(), String> {
     match actual > length {
         true => Err(format!(
-            "it has {actual} {unit}, and the network takes {length}; raise its \"length\", and export the network again"
+            "it has {actual} {unit}, but the model takes {length}; raise its \"length\", and \
+             export the model again"
         )),
         false => Ok(()),
     }

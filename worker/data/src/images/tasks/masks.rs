@@ -52,7 +52,7 @@ pub(super) fn decode_values(
     };
     if file.size != image_size {
         return Err(Defect::Size(format!(
-            "it has {}x{} pixels, its image {}x{}",
+            "it has {}x{} pixels, but its image has {}x{}",
             file.size.0, file.size.1, image_size.0, image_size.1
         )));
     }
@@ -130,7 +130,7 @@ fn map_indexes(
         false => "if each class has a grey value of its own, list them in data.masks.levels",
     };
     let reason = format!(
-        "it has pixels of {value}, and the network has the classes 0 to {}; its values are {}",
+        "it has pixels of {value}, but the model has the classes 0 to {}; its values are {}",
         classes - 1,
         format_list(distinct.iter())
     );
@@ -159,7 +159,7 @@ fn map_levels(
         unknown_class(
             unknown.last().copied().unwrap_or_default(),
             format!(
-                "it has values that data.masks.levels lacks: {}",
+                "it has values that are not in data.masks.levels: {}",
                 format_list(unknown.iter())
             ),
             "add them there, or set data.masks.nearest = true if they are blurred edges",
@@ -178,7 +178,7 @@ fn map_colours(file: &MaskFile, spec: &MasksSpec) -> Result<Vec<f32>, Defect> {
         let unknown = format_list(unknown.into_iter().map(Colour::from));
         unknown_class(
             0,
-            format!("it has colours that data.masks.palette lacks: {unknown}"),
+            format!("it has colours that are not in data.masks.palette: {unknown}"),
             "add them there or to data.masks.ignore, or set data.masks.nearest = true if they are blurred edges",
         )
     })
@@ -258,7 +258,8 @@ pub(super) fn check(
         };
         if spec_classes > task.classes as usize {
             let reason = format!(
-                "[data.masks] has {spec_classes} classes, the network {}; {}, or move colours to data.masks.ignore",
+                "[data.masks] has {spec_classes} classes, but the model has {}; {}, or move \
+                 colours to data.masks.ignore",
                 task.classes,
                 task.how_to_set_classes(spec_classes)
             );
@@ -278,7 +279,7 @@ pub(super) fn check(
         if *ignore == Some(WHITE) && is_black_and_white(masks.clone(), spec.alpha) {
             let two_classes = match task.is_built_in {
                 true => "set model.classes = 2 without model.ignore_index",
-                false => "declare \"ignore\": None and export the network with --classes 2",
+                false => "declare \"ignore\": None and export the model with --classes 2",
             };
             let reason = format!(
                 "the masks of {name:?} hold only 0 and 255, which is ignored; for black and white masks set data.masks.levels = [0, 255], or {two_classes}"

@@ -58,7 +58,7 @@ impl Samples {
         if names.len() > task.classes as usize {
             let (data_classes, network_classes) = (names.len(), task.classes);
             let reason = format!(
-                "it has {data_classes} classes ({}), the network {network_classes}; {}",
+                "it has {data_classes} classes ({}), but the model has {network_classes}; {}",
                 format_names(&names),
                 task.how_to_set_classes(data_classes)
             );

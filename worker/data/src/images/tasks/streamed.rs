@@ -122,7 +122,8 @@ impl TaskDataset {
         if !takes_shards || self.can_hold_out_shards(spec)? {
             return Ok(());
         }
-        let reason = "data.lazy_index holds out whole shards, and these seem to be sorted by class; give the test and validation splits shards of their own, or leave that key out";
+        let reason = "data.lazy_index holds out whole shards, and these seem to be sorted by \
+             class; give the test and validation splits shards of their own, or remove that key";
         Err(unusable(&spec.train, reason))
     }
 

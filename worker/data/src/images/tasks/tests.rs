@@ -292,7 +292,7 @@ fn invalid_targets_are_rejected_with_location_and_hint() {
             "labels/a.txt",
             &YOLO.repeat(2),
             boxes_target(),
-            "2 boxes, and the network takes 1",
+            "2 boxes, but the model takes 1",
         ),
         (
             "labels/a.xml",
@@ -310,7 +310,7 @@ fn invalid_targets_are_rejected_with_location_and_hint() {
             "other/a.txt",
             "",
             mask_target(None),
-            "takes \"mask\", and the data have nothing but images",
+            "needs \"mask\", but the data has only images",
         ),
         (
             "metadata.csv",

@@ -106,7 +106,7 @@ fn unusable_archives_are_rejected_with_a_hint() {
     assert_rejected(path("photos.7z"), "unpack this archive");
     let intact = fs::read(path("train-0000.tar")).unwrap();
     fs::write(path("cut.tar"), &intact[..600]).unwrap();
-    assert_rejected(path("cut.tar"), "cut off");
+    assert_rejected(path("cut.tar"), "truncated");
     fs::write(path("text.tar"), "x".repeat(2_000)).unwrap();
     assert_rejected(path("text.tar"), "it is not a tar archive");
     write_tar(&path("bare.tar"), &[("a.png", png(RED))]);

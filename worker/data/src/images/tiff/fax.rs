@@ -58,7 +58,7 @@ impl<'b> FaxDecoder<'b> {
         row_bytes: usize,
         target: &mut [u8],
     ) -> Result<(), String> {
-        const TRUNCATED: &str = "the file is cut off";
+        const TRUNCATED: &str = "the file is truncated";
         let mut encoded = self.chunks.get(index as usize).ok_or(TRUNCATED)?.to_vec();
         if self.is_lsb_first {
             encoded

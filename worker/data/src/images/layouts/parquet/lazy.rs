@@ -23,7 +23,8 @@ pub(super) fn read(
     let is_lacking = |field: &&Field| !provides(&columns, field, request);
     if let Some(field) = request.task.fields().find(is_lacking) {
         let reason = format!(
-            "the network takes {:?}, and data.lazy_index reads only the images and the classes in the column {:?}; leave that key out",
+            "the model needs {:?}, but data.lazy_index reads only the images and the classes in \
+             the column {:?}; remove that key",
             field.name, columns.label
         );
         return Err(unusable(request.path, reason));
@@ -43,7 +44,8 @@ pub(super) fn read(
 }
 
 pub(super) fn mixed_files_error(table: &Path) -> ImagesError {
-    let reason = "data.lazy_index needs the layout \"parquet\", and splits with files of their own, the same columns and class numbers from 0; leave that key out";
+    let reason = "data.lazy_index needs the layout \"parquet\", and splits with files of their \
+         own, the same columns and class numbers from 0; remove that key";
     unusable(table, reason)
 }
 

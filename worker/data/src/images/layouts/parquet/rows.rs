@@ -34,7 +34,7 @@ impl Table {
         let mut add = |raw_name: String, cells: Vec<Value>| {
             if cells.len() != count {
                 return Err(self.error(format!(
-                    "it has {count} rows, and {} in {raw_name:?}: fetch it again",
+                    "it has {count} rows, and {} in {raw_name:?}: download it again",
                     cells.len()
                 )));
             }
@@ -104,7 +104,7 @@ impl Table {
         {
             true => Ok(()),
             false => Err(self.error(format!(
-                "it has {rows} rows, and not as many images: fetch it again"
+                "it has {rows} rows, and not as many images: download it again"
             ))),
         }
     }
@@ -219,7 +219,7 @@ pub(super) fn read_chunk(
         ColumnReader::FloatColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
         ColumnReader::DoubleColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
         ColumnReader::Int96ColumnReader(_) | ColumnReader::FixedLenByteArrayColumnReader(_) => Err(
-            ParquetError::General("labels and names must be texts or numbers".to_owned()),
+            ParquetError::General("labels and names must be strings or numbers".to_owned()),
         ),
     }
 }

@@ -281,7 +281,8 @@ fn verbatim_label(audit: &Audit, row: &Value, column: &str) -> Result<String, St
 fn check_thousands(audit: &Audit, value: &Value) -> Result<(), String> {
     match value.as_str().filter(|text| has_thousands_separators(text)) {
         Some(text) => audit.reject_if_strict(format!(
-            "the comma in {} may group thousands or begin a fraction; set data.labels.decimal_mark to \"point\" or \"comma\"",
+            "the comma in {} could be a thousands separator or a decimal mark; set \
+             data.labels.decimal_mark to \"point\" or \"comma\"",
             quote_truncated(text)
         )),
         None => Ok(()),
@@ -310,7 +311,8 @@ fn parse_one_hot(
         [] => Ok(Cell::Missing),
         [name] => Ok(Cell::Class(reader.labels.add(name))),
         [first, second, ..] => Err(format!(
-            "it marks both {} and {}; for several classes of an image, use a network with a target of the kind \"classes\"",
+            "it marks both {} and {}; for several classes per image, use a model with a target of \
+             the kind \"classes\"",
             quote_truncated(first),
             quote_truncated(second)
         )),

@@ -88,10 +88,12 @@ pub(super) fn find_unusual_space(text: &str) -> Option<String> {
     (1..).zip(text.lines()).find_map(|(number, line)| {
         let (offset, space) = line.char_indices().find(|(_, ch)| is_unusual(*ch))?;
         let before = line[..offset].trim();
-        let needs_space = ["", "-"].contains(&before) || before.strip_suffix(':').is_some_and(is_key);
+        let needs_space =
+            ["", "-"].contains(&before) || before.strip_suffix(':').is_some_and(is_key);
         needs_space.then(|| {
             format!(
-                "line {number} has U+{:04X}, which looks like a plain space but is none in YAML: replace each with a space",
+                "line {number} has U+{:04X}, which looks like a plain space but is not one in \
+                 YAML: replace each with a space",
                 u32::from(space)
             )
         })

@@ -92,7 +92,7 @@ impl MaskFile {
         let number = |value: &f32| match f32::from(*value as u16) == *value {
             true => Ok(*value as u16),
             false => Err(format!(
-                "it has pixels of {value}; a mask holds whole numbers from 0 to 65535"
+                "it has pixels of {value}; a mask holds integers from 0 to 65535"
             )),
         };
         let opaque = |&[red, green, blue]: &[u8; 3]| [red, green, blue, 255];
