@@ -130,11 +130,11 @@ pub fn names(task: &Task, custom: Vec<String>) -> Vec<String> {
     built_in.map(str::to_owned).chain(custom).collect()
 }
 
-/// Formats metrics as `accuracy 87.31 %, loss 0.3491, f1 0.8123`, replacing control characters.
+/// Formats metrics as `accuracy 87.31%, loss 0.3491, f1 0.8123`, replacing control characters.
 pub fn format_metrics<'a>(values: impl IntoIterator<Item = (&'a str, f64)>) -> String {
     let parts = values.into_iter().map(|(name, value)| match name {
         _ if !value.is_finite() => format!("{name} no number"),
-        ACCURACY => format!("{name} {:.2} %", 100.0 * value),
+        ACCURACY => format!("{name} {:.2}%", 100.0 * value),
         _ => format!("{name} {value:.4}"),
     });
     let line = parts.collect::<Vec<_>>().join(", ");
