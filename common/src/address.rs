@@ -122,7 +122,7 @@ fn parse(text: &str) -> Result<CoordinatorAddress, &'static str> {
     let port = match port {
         Some(port) => parse_port(port)?,
         None if is_https => HTTPS_PORT,
-        None => return Err("it names no port"),
+        None => return Err("it has no port"),
     };
     Ok(CoordinatorAddress {
         host: host.to_owned(),
@@ -137,7 +137,7 @@ fn parse_port(port: &str) -> Result<u16, &'static str> {
     let is_number = port.bytes().all(|digit| digit.is_ascii_digit());
     match port.parse::<u16>() {
         Ok(port) if is_number && port > 0 => Ok(port),
-        Ok(_) | Err(_) => Err("it names no port from 1 to 65535"),
+        Ok(_) | Err(_) => Err("it has no port from 1 to 65535"),
     }
 }
 
@@ -154,10 +154,10 @@ fn check_path(path: &str, is_https: bool) -> Result<(), &'static str> {
 
 fn check_host(host: &str) -> Result<(), &'static str> {
     if host.is_empty() {
-        return Err("it names no host");
+        return Err("it has no host");
     }
     if host.len() > MAX_HOST_BYTES {
-        return Err("its host is longer than 253 letters");
+        return Err("its host is longer than 253 characters");
     }
     if let Some(inner) = host.strip_prefix('[') {
         let address = inner.strip_suffix(']').map(Ipv6Addr::from_str);
@@ -259,17 +259,17 @@ mod tests {
     fn invalid_addresses_report_the_reason() {
         check("127.0.0.1:7700", Err("does not start with http://"));
         check("https://host/a?x", Err("its path must be"));
-        check("http://host", Err("names no port"));
-        check("http://host:", Err("names no port"));
-        check("http://host:0", Err("names no port from 1"));
-        check("http://host:+1", Err("names no port from 1"));
-        check("http://host:65536", Err("names no port from 1"));
-        check("http://:7700", Err("names no host"));
+        check("http://host", Err("has no port"));
+        check("http://host:", Err("has no port"));
+        check("http://host:0", Err("has no port from 1"));
+        check("http://host:+1", Err("has no port from 1"));
+        check("http://host:65536", Err("has no port from 1"));
+        check("http://:7700", Err("has no host"));
         check("http://host:7700/jobs", Err("follows the port"));
         check("http://host:7700?x", Err("follows the port"));
         check("http://fd00::1:7700", Err("IPv6 address in brackets"));
         check("http://[fd00::x]:7700", Err("no IPv6 address"));
-        check("http://[::1]7700", Err("names no port"));
+        check("http://[::1]7700", Err("has no port"));
         check("http://a b:7700", Err("not a name or an IP address"));
         check("http://user@host:7700", Err("not a name or an IP address"));
         check("", Err("\"\""));

@@ -16,7 +16,7 @@ pub struct RankingMetric {
 
 /// `training.best_by` names a metric that the network does not have.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("training.best_by: the network has no metric {name:?}; set one of {known:?}")]
+#[error("training.best_by: the model has no metric {name:?}; set one of {known:?}")]
 pub struct UnknownMetric {
     name: String,
     known: Vec<String>,

@@ -250,7 +250,7 @@ impl Ledger {
             let start = self.start_of(generation);
             if start > end {
                 audit.findings.push(format!(
-                    "generation {} begins after {start} steps, and what continues it after {end}: the history has no such order",
+                    "the history is out of order: generation {} begins after {start} steps, but its successor begins after {end}",
                     generation.number
                 ));
             }
@@ -268,14 +268,14 @@ impl Ledger {
             if self.reached > StepIndex(0) {
                 let reached = self.reached;
                 audit.findings.push(format!(
-                    "{reached} steps are done, and no generation is known that did them"
+                    "{reached} steps are done, but no generation is recorded for them"
                 ));
             }
             return;
         };
         if oldest.parent != Generation(0) {
             audit.findings.push(format!(
-                "generation {} continues generation {}, of which nothing is known",
+                "generation {} continues generation {}, which is not in the history",
                 oldest.number, oldest.parent
             ));
         } else if self.start_of(oldest) != self.first_step() {
@@ -297,7 +297,7 @@ impl Ledger {
             && self.reached.0.is_multiple_of(steps_per_epoch);
         if self.is_finished && complete_epochs < u64::from(self.epochs) && !ends_early {
             audit.findings.push(format!(
-                "the job is finished after {} steps, its {} epochs have {}",
+                "the job finished after {} steps, but its {} epochs have {}",
                 self.reached,
                 self.epochs,
                 plan.total_steps()
@@ -349,7 +349,7 @@ fn epoch_finding(end: &LedgerEpoch, plan: &SamplePlan) -> Option<String> {
     let step = StepIndex(plan.epoch_steps(epoch).end);
     if end.step != step {
         return Some(format!(
-            "the end of epoch {epoch} is recorded after {} steps, it lies after {step}",
+            "the end of epoch {epoch} is recorded after {} steps instead of {step}",
             end.step
         ));
     }
@@ -361,13 +361,13 @@ fn epoch_finding(end: &LedgerEpoch, plan: &SamplePlan) -> Option<String> {
             "some were left out"
         };
         return Some(format!(
-            "epoch {epoch} took {samples} samples of {expected_samples}: {explanation}"
+            "epoch {epoch} used {samples} samples instead of {expected_samples}: {explanation}"
         ));
     }
     let expected_hash_sum = plan.epoch_hash_sum(epoch);
     (hash_sum != expected_hash_sum).then(|| {
         format!(
-            "epoch {epoch} took as many samples as there are, but not each once: the sum of their hashes is {hash_sum:016x}, not {expected_hash_sum:016x}"
+            "epoch {epoch} used the right number of samples, but not each exactly once: the sum of their hashes is {hash_sum:016x}, not {expected_hash_sum:016x}"
         )
     })
 }

@@ -29,8 +29,9 @@ pub enum PlanError {
     NoBatch { samples: u64 },
     /// Even a single step with all samples would have undersized shards.
     #[error(
-        "{samples} samples cannot be cut into {data_shards} data shards of at least {MIN_SHARD_SAMPLES} samples, which \
-         BatchNorm needs, whatever the batch: lower training.data_shards to {} or fewer", samples / MIN_SHARD_SAMPLES
+        "{samples} samples cannot be split into {data_shards} data shards of at least \
+         {MIN_SHARD_SAMPLES} samples, which BatchNorm needs, whatever the batch: lower \
+         training.data_shards to {} or fewer", samples / MIN_SHARD_SAMPLES
     )]
     TooFewSamples { samples: u64, data_shards: u32 },
     /// The job takes only full batches, and the samples don't fill one.

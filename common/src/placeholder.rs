@@ -74,7 +74,7 @@ impl fmt::Display for PlaceholderFile {
             Self::HtmlPage { title } if title.is_empty() => f.write_str("this is an HTML page")?,
             Self::HtmlPage { title } => write!(f, "this is an HTML page, {}", quoted(title))?,
             Self::LfsPointer { bytes } => {
-                f.write_str("this is a pointer of Git LFS to the file itself")?;
+                f.write_str("this is a Git LFS pointer to the actual file")?;
                 if !bytes.is_empty() {
                     write!(f, ", which has {} bytes", bytes.escape_debug())?;
                 }
@@ -108,7 +108,7 @@ mod tests {
             ),
             (
                 "version https://git-lfs.github.com/spec/v1\noid sha256:aa\nsize 46807446\n",
-                "this is a pointer of Git LFS to the file itself, which has 46807446 bytes: fetch that with `git lfs pull`"
+                "this is a Git LFS pointer to the actual file, which has 46807446 bytes: fetch that with `git lfs pull`"
                     .to_owned(),
             ),
             (

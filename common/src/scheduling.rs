@@ -86,7 +86,7 @@ pub struct WorkerRange {
 /// Why a worker range is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum InvalidRange {
-    #[error("give a number of workers from 1 on, such as 4, or a range, such as 2:8")]
+    #[error("expected a positive number of workers, such as 4, or a range, such as 2:8")]
     Malformed,
     #[error("the minimum of {min} workers is above the maximum of {max}: swap them")]
     Reversed { min: u32, max: u32 },

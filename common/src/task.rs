@@ -208,7 +208,7 @@ impl Task {
     pub fn how_to_set_classes(&self, classes: usize) -> String {
         match self.is_built_in {
             true => format!("set model.classes = {classes}"),
-            false => format!("export the network again with --classes {classes}"),
+            false => format!("export the model again with --classes {classes}"),
         }
     }
 
@@ -282,7 +282,7 @@ impl Task {
         let count = self.fields().count().max(self.predictions.len());
         if count > MAX_FIELDS {
             return Err(format!(
-                "it has {count} inputs and targets; {MAX_FIELDS} are possible"
+                "it has {count} inputs and targets; the limit is {MAX_FIELDS}"
             ));
         }
         let distinct_names = BTreeSet::from_iter(&self.class_names).len();
@@ -296,7 +296,7 @@ impl Task {
         }
         if !(1..=MAX_CHANNELS).contains(&self.images[0]) {
             return Err(format!(
-                "it takes {} channels; 1 to {MAX_CHANNELS} are possible",
+                "it takes {} channels; 1 to {MAX_CHANNELS} are supported",
                 self.images[0]
             ));
         }
@@ -313,7 +313,7 @@ impl Task {
                 && !(1..=MAX_LENGTH).contains(length)
             {
                 return Err(format!(
-                    "{name:?} has the length {length}; 1 to {MAX_LENGTH} are possible"
+                    "{name:?} has the length {length}; it must be from 1 to {MAX_LENGTH}"
                 ));
             }
         }

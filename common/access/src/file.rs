@@ -30,12 +30,12 @@ pub enum KeyFileError {
     NotRegularFile { path: PathBuf },
     /// The permissions are too wide.
     #[error(
-        "the cluster key {} has permissions {mode:04o}, wider than 0600, so that others may use it: run chmod 600 {0}, or mount its Secret with defaultMode: 0400",
+        "the cluster key {} has permissions {mode:04o}, wider than 0600, so other users may have access to it: run chmod 600 {0}, or mount its Secret with defaultMode: 0400",
         .path.display()
     )]
     Exposed { path: PathBuf, mode: u32 },
     #[error(
-        "the cluster key {} has {bytes} bytes, at most {MAX_FILE_BYTES} are read: is it the right file?",
+        "the cluster key {} has {bytes} bytes, but the limit is {MAX_FILE_BYTES}: is it the right file?",
         .path.display()
     )]
     TooLong { path: PathBuf, bytes: u64 },
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn weak_or_oversized_key_is_rejected_with_a_hint() {
         let short = error_message(&test_secret()[..31], 0o600);
-        assert!(short.contains("31 bytes, at least 32"), "{short}");
+        assert!(short.contains("31 bytes, but needs at least 32"), "{short}");
         assert!(short.contains("head -c 32 /dev/urandom"), "{short}");
         let zeroes = error_message(&[0; 64], 0o600);
         assert!(zeroes.contains("not random"), "{zeroes}");
@@ -236,7 +236,7 @@ mod tests {
             "{zeroes}"
         );
         let long = error_message(&test_secret().repeat(200), 0o600);
-        assert!(long.contains("6400 bytes, at most 4096"), "{long}");
+        assert!(long.contains("6400 bytes, but the limit is 4096"), "{long}");
         assert!(error_message(b"", 0o600).contains("0 bytes"));
     }
 

@@ -38,7 +38,7 @@ pub(crate) struct Subkeys {
 /// Why a secret is too weak for a cluster key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WeakKey {
-    #[error("it holds {bytes} bytes, at least {MIN_SECRET_BYTES} random ones are needed")]
+    #[error("it has {bytes} bytes, but needs at least {MIN_SECRET_BYTES} random bytes")]
     Short { bytes: usize },
     #[error("it is not random: only {distinct} different values among {bytes} bytes")]
     NotRandom {

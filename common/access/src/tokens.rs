@@ -51,7 +51,7 @@ pub enum KeyTokenError {
         "a token is needed: `convoy token` prints one, `convoy dashboard` a link for a browser"
     )]
     Missing,
-    #[error("the token is malformed: copy the whole of what `convoy token` printed")]
+    #[error("the token is malformed: copy the entire output of `convoy token`")]
     Malformed,
     #[error(
         "the token was made with another cluster key: make one with the --cluster-key FILE of this cluster"

@@ -95,7 +95,7 @@ impl FileError {
         let kind = self.source.kind();
         if let Some(free) = self.free_bytes() {
             format!(
-                "; {free} bytes are free on its file system: make room or choose another folder"
+                "; {free} bytes are free on its file system: free up space or choose another folder"
             )
         } else if let Some(folder) = self.missing_folder() {
             format!(
@@ -104,13 +104,13 @@ impl FileError {
             )
         } else if self.operation == CREATE_FOLDER && kind == io::ErrorKind::NotFound {
             // The parent exists, so this is a file system like /proc that allows no new folders.
-            "; no folder can be made there: choose another place".to_owned()
+            "; folders can't be created there: choose another location".to_owned()
         } else if Errno::from_io_error(&self.source) == Some(Errno::NXIO) {
             "; a pipe can be written to once someone reads from it".to_owned()
         } else if kind == io::ErrorKind::ReadOnlyFilesystem {
             "; its file system is read-only: choose another folder".to_owned()
         } else if kind == io::ErrorKind::PermissionDenied {
-            "; this user may not do that: choose another folder or change its permissions"
+            "; this user lacks permission: choose another folder or change its permissions"
                 .to_owned()
         } else {
             String::new()

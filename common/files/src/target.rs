@@ -36,7 +36,7 @@ impl Target {
             Ok(info) if info.file_type().is_socket() => {
                 let source = io::Error::new(
                     io::ErrorKind::Unsupported,
-                    "it is a socket, and those cannot be opened as files: name a file or a pipe",
+                    "it is a socket, which cannot be opened as a file: specify a file or a pipe",
                 );
                 Err(FileError::new("write", path, source))
             }

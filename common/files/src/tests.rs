@@ -243,7 +243,7 @@ fn a_socket_is_refused_before_anything_is_written() {
         assert_eq!(
             error.to_string(),
             format!(
-                "cannot write {}: it is a socket, and those cannot be opened as files: name a file or a pipe",
+                "cannot write {}: it is a socket, which cannot be opened as a file: specify a file or a pipe",
                 socket.display()
             )
         );
@@ -483,8 +483,8 @@ fn uncreatable_folder_error_has_a_hint() {
     let error = probe_writable(Path::new("/proc/checkpoints")).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "cannot create folder /proc/checkpoints: No such file or directory (os error 2); no folder can be made there: \
-         choose another place"
+        "cannot create folder /proc/checkpoints: No such file or directory (os error 2); folders \
+         can't be created there: choose another location"
     );
 }
 
@@ -497,8 +497,8 @@ fn full_disk_error_reports_the_free_bytes() {
     assert_eq!(
         error.to_string(),
         format!(
-            "cannot write {}: No space left on device (os error 28); {free} bytes are free on its file system: \
-             make room or choose another folder",
+            "cannot write {}: No space left on device (os error 28); {free} bytes are free on \
+             its file system: free up space or choose another folder",
             path.display()
         )
     );

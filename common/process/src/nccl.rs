@@ -35,7 +35,7 @@ pub fn raise_locked_memory() -> Result<&'static str, String> {
     let _ = setrlimit(Resource::Memlock, limit);
     if !Path::new("/dev/infiniband").exists() || setting("NCCL_IB_DISABLE").as_deref() == Some("1")
     {
-        return Ok("RDMA is not used, so any limit of locked memory will do");
+        return Ok("RDMA is not used, so the locked memory limit does not matter");
     }
     match getrlimit(Resource::Memlock).current {
         Some(bytes @ ..MIN_LOCKED_BYTES) => Err(format!(

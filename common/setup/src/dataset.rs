@@ -99,7 +99,7 @@ fn fetch_from_any(destination: &Path, sources: &[Source<'_>]) -> Result<()> {
         }
     }
     bail!(
-        "Fashion-MNIST could not be fetched; nothing was left behind, and the same command tries again{reasons}"
+        "Fashion-MNIST could not be fetched; nothing was left behind, so run the same command to retry{reasons}"
     )
 }
 

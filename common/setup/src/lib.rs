@@ -26,7 +26,7 @@ pub fn data_folder() -> anyhow::Result<PathBuf> {
         .filter(|path| path.is_absolute());
     let folder = configured.or_else(|| Some(env::home_dir()?.join(".local/share")));
     let folder = folder.ok_or_else(|| {
-        anyhow::anyhow!("this user has no home folder: name one for downloads in XDG_DATA_HOME")
+        anyhow::anyhow!("this user has no home folder: set XDG_DATA_HOME to a folder for downloads")
     })?;
     Ok(folder.join("convoy"))
 }

@@ -16,7 +16,7 @@ use external::LibtorchInstall;
 pub const VERSION: &str = "2.11.0";
 
 /// Shown when no libtorch is found.
-pub const SETUP_HINT: &str = "run `convoy setup` (544 MB, for processors), or `pip install 'convoy-train[torch]'` (also for GPUs), or name its folder in CONVOY_LIBTORCH";
+pub const SETUP_HINT: &str = "run `convoy setup` (544 MB, CPU only), or `pip install 'convoy-train[torch]'` (also for GPUs), or set CONVOY_LIBTORCH to its folder";
 
 const LIBTORCH_VARIABLE: &str = "CONVOY_LIBTORCH";
 const LIBRARY_PATH_VARIABLE: &str = "LD_LIBRARY_PATH";

@@ -136,7 +136,7 @@ pub fn require_free_space(folder: &Path, needed_bytes: u64, purpose: &str) -> Re
         return Ok(());
     }
     bail!(
-        "{purpose} needs {} MB free at {}, but only {} MB are free: make room, then run the command again",
+        "{purpose} needs {} MB free at {}, but only {} MB are free: free up space, then run the command again",
         needed_bytes / 1_000_000,
         folder.display(),
         free_bytes / 1_000_000

@@ -129,7 +129,7 @@ pub(super) fn check_advertised(
     match advertised {
         Some(address) if address.is_unspecified() => Some(Finding::value(
             path("advertised_address"),
-            format!("nobody can reach {address}"),
+            format!("other hosts cannot connect to {address}"),
         )),
         None if !has_interface && listen.is_some_and(|address| address.is_unspecified()) => Some(
             Finding::value(
@@ -148,7 +148,7 @@ pub(super) fn check_slots(slots: Option<u32>, gpus: bool) -> Option<Finding> {
             path("slots"),
             "is missing: how many workers may run here at once?",
         )
-        .note("say slots = 2, for example, or gpus = true for one worker on each GPU")
+        .note("set slots = 2, for example, or gpus = true for one worker per GPU")
     })
 }
 
@@ -166,7 +166,7 @@ pub(super) fn check_ports(range: Option<[u16; 2]>, slots: u32) -> Option<Finding
     (ports < slots).then(|| {
         Finding::value(
             key_path,
-            format!("{ports} ports cannot serve {slots} slots, whose workers need one each"),
+            format!("{slots} slots need one port each, but the range has only {ports}"),
         )
     })
 }
@@ -229,7 +229,7 @@ pub(super) fn check_clusters(config: &ClientConfig) -> Vec<Finding> {
         .filter(|name| name.is_empty() || !name.bytes().all(is_allowed));
     let mut findings: Vec<Finding> = invalid_names
         .map(|name| {
-            let reason = "the name of a cluster has letters, digits, '-' and '_' only";
+            let reason = "a cluster name may only contain letters, digits, '-' and '_'";
             Finding::key(path("clusters").key(name), reason)
         })
         .collect();
@@ -245,8 +245,12 @@ pub(super) fn check_clusters(config: &ClientConfig) -> Vec<Finding> {
 
 /// Rejects port 0, since peers must know the port in advance.
 pub(super) fn check_fixed_port(listen: SocketAddr) -> Option<Finding> {
-    (listen.port() == 0)
-        .then(|| Finding::value(path("listen"), "others must know the port: it can't be 0"))
+    (listen.port() == 0).then(|| {
+        Finding::value(
+            path("listen"),
+            "the port can't be 0, because other hosts must know it",
+        )
+    })
 }
 
 pub(super) fn check_peers(config: &CoordinatorConfig) -> Vec<Finding> {
@@ -255,11 +259,11 @@ pub(super) fn check_peers(config: &CoordinatorConfig) -> Vec<Finding> {
     for (index, peer) in config.peers.iter().enumerate() {
         let key_path = |key: &str| path("peers").index(index).key(key);
         if !ids.insert(peer.id) {
-            let reason = format!("another peer has the id {} already", peer.id);
+            let reason = format!("another peer already has the id {}", peer.id);
             findings.push(Finding::value(key_path("id"), reason));
         }
         if !addresses.insert(&peer.address) {
-            let reason = format!("another peer has the address {} already", peer.address);
+            let reason = format!("another peer already has the address {}", peer.address);
             findings.push(Finding::value(key_path("address"), reason));
         }
     }
@@ -271,7 +275,7 @@ pub(super) fn check_peers(config: &CoordinatorConfig) -> Vec<Finding> {
         );
         findings.push(
             Finding::value(path("peers"), reason)
-                .note("peers lists all coordinators, this one included"),
+                .note("peers must list all coordinators, including this one"),
         );
     }
     if config.join && count < 2 {

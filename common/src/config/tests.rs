@@ -321,7 +321,7 @@ fn conflicting_settings_are_reported() {
     check_agent(
         "slots = 2",
         "slots = 5",
-        &["5:19 data_port_range: 4 ports cannot serve 5 slots, whose workers need one each"],
+        &["5:19 data_port_range: 5 slots need one port each, but the range has only 4"],
     );
     check_agent(
         "[7800, 7803]",
@@ -368,8 +368,8 @@ fn inconsistent_peers_are_reported() {
         "{ id = 3, address = \"http://10.0.0.3:7700\" }",
         "{ id = 1, address = \"http://10.0.0.2:7700\" }",
         &[
-            "8:12 peers[2].id: another peer has the id 1 already",
-            "8:25 peers[2].address: another peer has the address http://10.0.0.2:7700 already",
+            "8:12 peers[2].id: another peer already has the id 1",
+            "8:25 peers[2].address: another peer already has the address http://10.0.0.2:7700",
         ],
     );
     check_coordinator(
@@ -391,7 +391,7 @@ fn unreachable_coordinator_and_short_timeouts_are_reported() {
     check_coordinator(
         "10.0.0.2:7700\"\ndata",
         "10.0.0.2:0\"\ndata",
-        &["2:10 listen: others must know the port: it can't be 0"],
+        &["2:10 listen: the port can't be 0, because other hosts must know it"],
     );
     check_coordinator(
         "data_dir = \"data\"",
@@ -460,7 +460,7 @@ fn client_errors_are_reported_with_their_location() {
         "[clusters.laptop]",
         "[clusters.\"my laptop\"]",
         &[
-            "7:11 clusters.\"my laptop\": the name of a cluster has letters, digits, '-' and '_' only",
+            "7:11 clusters.\"my laptop\": a cluster name may only contain letters, digits, '-' and '_'",
         ],
     );
     check_client(

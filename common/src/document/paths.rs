@@ -62,7 +62,7 @@ pub fn file_path(path: &Path, (): &()) -> garde::Result {
         return Err(garde::Error::new("must not be empty"));
     }
     if path.as_os_str().as_encoded_bytes().contains(&0) {
-        return Err(garde::Error::new("a path must not hold NUL"));
+        return Err(garde::Error::new("a path must not contain NUL"));
     }
     Ok(())
 }

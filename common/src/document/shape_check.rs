@@ -92,7 +92,7 @@ impl ShapeCheck<'_> {
         } = condition;
         let names: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
         let reason = format!(
-            "goes with {selector} = {}, not with {name:?}",
+            "applies to {selector} = {}, not to {name:?}",
             names.join(" or ")
         );
         let note = format!(
@@ -151,7 +151,8 @@ impl ShapeCheck<'_> {
                 }
             }
             (Shape::Any, value) if !fits_json(value) => {
-                let reason = "must not hold a date, a time, inf, nan or an integer beyond 64 bits";
+                let reason =
+                    "must not contain a date, a time, inf, nan or an integer beyond 64 bits";
                 let finding = Finding::value(path.clone(), reason);
                 self.findings.push(finding.note("write it as a string"));
             }

@@ -135,7 +135,7 @@ fn duplicated_sample_is_detected() {
     ledger.ends[1].sums.hash_sum = ledger.ends[1].sums.hash_sum.wrapping_add(sample_hash(7));
     assert_eq!(
         findings(&ledger),
-        "epoch 1 took 101 samples of 100: some were counted more than once"
+        "epoch 1 used 101 samples instead of 100: some were counted more than once"
     );
 }
 
@@ -145,7 +145,7 @@ fn missing_sample_is_detected() {
     ledger.ends[0].sums.samples -= 1;
     assert_eq!(
         findings(&ledger),
-        "epoch 0 took 99 samples of 100: some were left out"
+        "epoch 0 used 99 samples instead of 100: some were left out"
     );
 }
 
@@ -156,7 +156,7 @@ fn substituted_sample_is_detected() {
     ledger.ends[0].sums.hash_sum = ledger.ends[0].sums.hash_sum.wrapping_add(swapped);
     assert!(
         findings(&ledger)
-            .starts_with("epoch 0 took as many samples as there are, but not each once")
+            .starts_with("epoch 0 used the right number of samples, but not each exactly once")
     );
 }
 
@@ -182,7 +182,7 @@ fn history_that_misses_the_first_step_is_detected() {
     ledger.generations.remove(0);
     assert_eq!(
         findings(&ledger),
-        "generation 2 continues generation 1, of which nothing is known"
+        "generation 2 continues generation 1, which is not in the history"
     );
     ledger.generations = vec![generation(1, 0, 3)];
     assert!(findings(&ledger).contains("begins with generation 1 after 3 steps"));
@@ -206,7 +206,7 @@ fn missing_steps_are_reported_only_for_a_finished_job() {
     ledger.ends.pop();
     assert_eq!(
         findings(&ledger),
-        "the job is finished after 18 steps, its 2 epochs have 20"
+        "the job finished after 18 steps, but its 2 epochs have 20"
     );
     ledger.is_finished = false;
     assert_eq!(findings(&ledger), "");
@@ -352,5 +352,5 @@ fn job_by_steps_is_proven_by_the_draws_of_each_epoch() {
     assert!(audit.is_clean(), "{:?}", audit.findings);
     assert_eq!(audit.proven_samples, 200);
     by_steps.ends[1] = end(1, 20, 60);
-    assert!(findings(&by_steps).contains("took 60 samples of 70"));
+    assert!(findings(&by_steps).contains("used 60 samples instead of 70"));
 }

@@ -203,7 +203,7 @@ fn validate_crop_area([min, max]: &[f64; 2], (): &()) -> garde::Result {
     if 0.01 <= *min && min <= max && *max <= 1.0 {
         return Ok(());
     }
-    let reason = format!("must be two ascending shares from 0.01 to 1, is [{min}, {max}]");
+    let reason = format!("must be two ascending fractions from 0.01 to 1, is [{min}, {max}]");
     Err(garde::Error::new(reason))
 }
 

@@ -188,8 +188,8 @@ pub enum NetworkSource<'s> {
 /// The dataset's images are too small for the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{model} needs images of at least {min_side}x{min_side} pixels, the dataset has {height}x{width}; \
-     take a dataset with larger images or another model.name"
+    "{model} needs images of at least {min_side}x{min_side} pixels, but the dataset has \
+     {height}x{width}; use a dataset with larger images or another model.name"
 )]
 pub struct ImagesTooSmall {
     pub model: ModelName,

@@ -109,11 +109,13 @@ fn check_only_for<N: Display + PartialEq>(
 fn check_network_source(spec: &JobSpec) -> Option<Finding> {
     let model = &spec.model;
     match (model.name, &model.file) {
-        (None, None) => Some(Finding::key(path("model"), "names no network").note(
-            "set model.name = \"resnet18\", for example, or model.file to a network of your own",
-        )),
+        (None, None) => {
+            Some(Finding::key(path("model"), "no model is specified").note(
+                "set model.name = \"resnet18\", for example, or model.file to a custom model",
+            ))
+        }
         (Some(_), Some(_)) => Some(
-            Finding::value(path("model.file"), "model.name names a network too")
+            Finding::value(path("model.file"), "conflicts with model.name")
                 .or_at(path("model.name"))
                 .note("remove one of them"),
         ),
@@ -127,8 +129,8 @@ fn check_network_source(spec: &JobSpec) -> Option<Finding> {
                 return None;
             };
             Some(
-                Finding::value(path(built_in_key), "is for built-in networks")
-                    .note("remove the key: a network of your own says that itself"),
+                Finding::value(path(built_in_key), "only applies to built-in models")
+                    .note("remove the key: a custom model defines this itself"),
             )
         }
     }
@@ -140,7 +142,7 @@ fn check_stem(spec: &JobSpec) -> Option<Finding> {
             path("model.stem"),
             "model.name small_cnn has no stem to choose",
         )
-        .note("leave model.stem out, or take a ResNet, such as model.name = \"resnet18\"")
+        .note("remove model.stem, or use a ResNet, such as model.name = \"resnet18\"")
     })
 }
 
@@ -162,7 +164,7 @@ fn check_freeze_has_weights(spec: &JobSpec) -> Option<Finding> {
         (Freeze::None, false) => return None,
         (Freeze::None, true) => (
             "model.freeze_batch_norm",
-            "needs model.init: a new network has no statistics to keep",
+            "needs model.init: an untrained model has no statistics to keep",
         ),
         (Freeze::Backbone | Freeze::FirstStage, _) => (
             "model.freeze",
@@ -194,7 +196,7 @@ fn check_class_weights(spec: &JobSpec) -> Option<Finding> {
             path("training.class_weights"),
             format!("{weights} values, but model.classes is {classes}"),
         )
-        .note("give one weight per class, or remove the key to weigh all alike")
+        .note("give one weight per class, or remove the key to weight all classes equally")
     })
 }
 
@@ -212,12 +214,14 @@ fn check_enough_shards(spec: &JobSpec) -> Option<Finding> {
     let (workers, shards) = (spec.elastic.max_workers, spec.data_shards());
     (workers > shards).then(|| {
         let reason = format!(
-            "more workers than data shards: up to {workers} workers cannot share {shards} data shards \
-             (training.data_shards), each needs one of its own"
+            "more workers than data shards: up to {workers} workers cannot share {shards} data \
+             shards (training.data_shards), since each worker needs at least one"
         );
         Finding::value(path("elastic.max_workers"), reason)
             .or_at(path("training.data_shards"))
-            .note(format!("set elastic.max_workers = {shards} or training.data_shards = {workers}"))
+            .note(format!(
+                "set elastic.max_workers = {shards} or training.data_shards = {workers}"
+            ))
     })
 }
 
@@ -235,7 +239,7 @@ fn check_batch_size(spec: &JobSpec) -> Option<Finding> {
         None => "elastic.max_workers, as training.data_shards is not set",
     };
     let reason = format!(
-        "{batch} samples cannot be cut into {shards} data shards ({source}) of at least \
+        "{batch} samples cannot be split into {shards} data shards ({source}) of at least \
          {MIN_SHARD_SAMPLES} samples, which BatchNorm needs"
     );
     let note = match batch / MIN_SHARD_SAMPLES {
@@ -265,7 +269,7 @@ fn check_batch_size(spec: &JobSpec) -> Option<Finding> {
 fn unequal_shards(spec: &JobSpec) -> Finding {
     let batch = u64::from(spec.training.global_batch);
     let shards = u64::from(spec.data_shards());
-    let reason = format!("{batch} samples cannot be cut into {shards} data shards of equal size");
+    let reason = format!("{batch} samples cannot be split into {shards} data shards of equal size");
     let suitable = batch.div_ceil(shards).max(spec.min_shard_samples()) * shards;
     Finding::value(path("training.global_batch"), reason)
         .or_at(path("training.data_shards"))
@@ -293,7 +297,7 @@ fn check_env_variable(name: &str, value: &str) -> Option<Finding> {
     if name.is_empty() || name.contains(['=', '\0']) {
         return Some(Finding::key(
             key_path,
-            "the name of a variable must not be empty nor hold '=' or NUL",
+            "the name of a variable must not be empty or contain '=' or NUL",
         ));
     }
     if name.starts_with("CONVOY_") {
@@ -311,7 +315,7 @@ fn check_env_variable(name: &str, value: &str) -> Option<Finding> {
     if value.contains('\0') {
         return Some(Finding::value(
             key_path,
-            "the value of a variable must not hold NUL",
+            "the value of a variable must not contain NUL",
         ));
     }
     // The limit includes the `=` and the closing NUL.

@@ -266,7 +266,7 @@ fn paths_are_not_empty() {
     );
     check(
         &replaced("\"checkpoints\"", r#""a\u0000b""#),
-        &["38:10 checkpoints.folder: a path must not hold NUL"],
+        &["38:10 checkpoints.folder: a path must not contain NUL"],
     );
 }
 
@@ -316,8 +316,8 @@ fn worker_bounds_are_in_order() {
 
 #[test]
 fn more_workers_than_shards_are_rejected() {
-    let reason = "more workers than data shards: up to 8 workers cannot share 4 data shards (training.data_shards), \
-                  each needs one of its own";
+    let reason = "more workers than data shards: up to 8 workers cannot share 4 data shards \
+                  (training.data_shards), since each worker needs at least one";
     check(
         &replaced("max_workers = 4", "max_workers = 8"),
         &[&format!("35:15 elastic.max_workers: {reason}")],
@@ -348,7 +348,7 @@ fn batch_too_small_for_the_shards_is_rejected_with_a_hint() {
     let errors = parse(&replaced("global_batch = 128", "global_batch = 7")).unwrap_err();
     let problem = &errors.problems()[0];
     assert_eq!(problem.path, "training.global_batch");
-    let reason = "7 samples cannot be cut into 4 data shards (training.data_shards) of at least 2 samples, which BatchNorm needs";
+    let reason = "7 samples cannot be split into 4 data shards (training.data_shards) of at least 2 samples, which BatchNorm needs";
     assert_eq!(problem.reason, reason);
     let note = "raise training.global_batch to 8 or more, or set training.data_shards and elastic.max_workers to 3 or fewer";
     assert_eq!(problem.note.as_deref(), Some(note));
@@ -365,7 +365,7 @@ fn one_wrong_value_is_not_reported_twice() {
 #[test]
 fn invalid_and_reserved_env_variables_are_rejected() {
     let env = |line: &str| problems(&replaced("MALLOC_ARENA_MAX = \"2\"", line));
-    let bad_name = "the name of a variable must not be empty nor hold '=' or NUL";
+    let bad_name = "the name of a variable must not be empty or contain '=' or NUL";
     assert_eq!(env("\"\" = \"x\""), [format!("41:1 env.\"\": {bad_name}")]);
     assert_eq!(
         env("\"A=B\" = \"x\""),
@@ -381,7 +381,7 @@ fn invalid_and_reserved_env_variables_are_rejected() {
     );
     assert_eq!(
         env("A = \"x\\u0000\""),
-        ["41:5 env.A: the value of a variable must not hold NUL"]
+        ["41:5 env.A: the value of a variable must not contain NUL"]
     );
     let long = "x".repeat(MAX_ENV_VARIABLE_BYTES);
     let reason = "131075 bytes with its name; Linux takes at most 131072 in one variable";

@@ -20,18 +20,19 @@ pub struct WorkerBounds {
 pub enum WorkerCountError {
     /// Some worker would own no shard.
     #[error(
-        "more workers than data shards: {workers} workers cannot share {data_shards} data shards, each needs one of its own; \
-         use at most {data_shards} workers or raise training.data_shards and elastic.max_workers"
+        "more workers than data shards: {workers} workers cannot share {data_shards} data \
+         shards, since each worker needs at least one; use at most {data_shards} workers or \
+         raise training.data_shards and elastic.max_workers"
     )]
     MoreThanShards { workers: u32, data_shards: u32 },
     /// Below `elastic.min_workers`.
     #[error(
-        "too few workers: {workers}, and the job waits for elastic.min_workers = {min_workers}"
+        "too few workers: {workers}, but the job waits for elastic.min_workers = {min_workers}"
     )]
     TooFew { workers: u32, min_workers: u32 },
     /// Above `elastic.max_workers`.
     #[error(
-        "too many workers: {workers}, and the job uses at most elastic.max_workers = {max_workers}"
+        "too many workers: {workers}, but the job uses at most elastic.max_workers = {max_workers}"
     )]
     TooMany { workers: u32, max_workers: u32 },
 }

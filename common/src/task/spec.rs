@@ -5,9 +5,7 @@ use crate::spec::{Balance, DataFiles, JobSpec, OnBroken};
 
 /// A spec key that the network's task does not support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{key} does not go with the inputs and targets of this network: {reason}; leave the key out"
-)]
+#[error("{key} can't be used with the inputs and targets of this model: {reason}; remove the key")]
 pub struct MisplacedKey {
     key: &'static str,
     reason: &'static str,
@@ -27,11 +25,11 @@ impl Task {
         let (size_reason, loss_reason) = match self.is_built_in {
             true => (
                 "it gets whole images, at the size in model.input_shape",
-                "model.task says what is minimised",
+                "model.task defines the loss",
             ),
             false => (
                 "it gets whole images, at the size that it was exported for",
-                "its method loss() says what is minimised",
+                "its loss() method defines the loss",
             ),
         };
         // (is violated, key, reason)

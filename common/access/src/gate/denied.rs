@@ -42,7 +42,7 @@ pub enum AccessDenied {
     UnknownToken(TokenKind),
     #[error("the token expired {ago_s} s ago: {}", new_token_hint(*kind))]
     ExpiredToken { kind: TokenKind, ago_s: u64 },
-    #[error("this coordinator has not caught up and knows no users yet; try again")]
+    #[error("this coordinator has not caught up and has no user list yet; try again")]
     NotCaughtUp,
     #[error("user {0} was revoked: ask an admin for a new token")]
     RevokedUser(UserName),
@@ -54,7 +54,7 @@ pub enum AccessDenied {
     ForeignCertificate,
     #[error("the certificate expired {ago_s} s ago: {JOIN_AGAIN}")]
     ExpiredCertificate { ago_s: u64 },
-    #[error("the certificate is not valid yet: set the clocks of the coordinators (NTP)")]
+    #[error("the certificate is not valid yet: synchronize the clocks of the coordinators (NTP)")]
     CertificateNotYetValid,
     #[error("{principal} may not do this: it needs {rule}")]
     Forbidden {

@@ -129,7 +129,7 @@ async fn caller_with_another_key_is_refused() {
     let status = call_with_keys(Some(1), Some(2)).await.unwrap_err();
     assert_eq!(status.code(), Code::Unauthenticated);
     assert!(
-        status.message().contains("not the one of this cluster"),
+        status.message().contains("does not match this cluster's"),
         "{}",
         status.message()
     );

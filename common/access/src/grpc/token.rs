@@ -26,11 +26,11 @@ pub(super) enum KeyProofError {
     )]
     Malformed,
     #[error(
-        "the cluster key of the caller is not the one of this cluster: give both ends the same --cluster-key FILE"
+        "the caller's cluster key does not match this cluster's: give both ends the same --cluster-key FILE"
     )]
     WrongKey,
     #[error(
-        "the caller's clock is {skew_s} s {direction} this one's, at most {} s are allowed: set the clocks of both hosts (NTP)",
+        "the caller's clock is {skew_s} s {direction} this host's, but the limit is {} s: synchronize the clocks of both hosts (NTP)",
         MAX_CLOCK_SKEW.as_secs()
     )]
     ClockSkew {
@@ -198,9 +198,9 @@ mod tests {
         assert_eq!(check(&token(), NOW + 300), Ok(()));
         assert_eq!(check(&token(), NOW - 300), Ok(()));
         let behind = check(&token(), NOW + 301).unwrap_err().to_string();
-        assert!(behind.contains("301 s behind this one's"), "{behind}");
+        assert!(behind.contains("301 s behind this host's"), "{behind}");
         let ahead = check(&token(), NOW - 301).unwrap_err().to_string();
-        assert!(ahead.contains("301 s ahead of this one's"), "{ahead}");
+        assert!(ahead.contains("301 s ahead of this host's"), "{ahead}");
     }
 
     #[test]

@@ -46,7 +46,7 @@ fn check_cluster(scenario: &Scenario) -> Vec<Finding> {
     }
     let slots = size.nodes.saturating_mul(size.slots);
     if workers > slots {
-        let reason = format!("{workers} workers, and the cluster has {slots} slots for them");
+        let reason = format!("more workers ({workers}) than the cluster has slots ({slots})");
         findings.push(
             Finding::value(path("job.workers"), reason)
                 .or_at(path("cluster.nodes"))
@@ -88,7 +88,7 @@ fn check_one_trigger(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding>
         ),
         _ => Some(Finding::value(
             fault_path.clone(),
-            "only one of at_s, at_step, at_epoch and at_start can say when this happens",
+            "only one of at_s, at_step, at_epoch and at_start may be set",
         )),
     }
 }
@@ -102,7 +102,7 @@ fn check_no_trigger(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding> 
     ];
     let (key, _) = is_set.into_iter().find(|(_, is_set)| *is_set)?;
     let reason = "a random fault can't have a start time";
-    Some(Finding::key(fault_path.key(key), reason).note("a [[fault]] has a time of its own"))
+    Some(Finding::key(fault_path.key(key), reason).note("use a [[fault]] to set a start time"))
 }
 
 /// Checks that a fault's action, target and other keys are compatible.
@@ -113,7 +113,7 @@ fn check_fault(fault: &FaultSpec, scenario: &Scenario, fault_path: &KeyPath) -> 
         findings.extend(check_coordinator_fault(fault, scenario, fault_path));
     }
     if fault.action == Action::Pause && fault.target.is_node() {
-        let reason = "pause happens to workers and coordinators";
+        let reason = "pause only applies to workers and coordinators";
         findings.push(
             Finding::value(fault_path.key("target"), reason)
                 .note("set action = \"partition\" to make a node unreachable"),
@@ -144,14 +144,16 @@ fn check_duration(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding> {
         | Action::Slow
         | Action::FillDisk
         | Action::UrgentJob
-        | Action::Drain => {
-            fault.for_s.is_none().then(|| {
-                Finding::value(fault_path.clone(), format!("{action} needs an end"))
-                    .note("set for_s, in seconds: nobody may be there to end it, and the job may wait for that")
-            })
-        }
-        Action::Kill | Action::Resume | Action::DamageCheckpoint | Action::Add | Action::ReplaceDisk => {
-            let key = || Finding::key(fault_path.key("for_s"), format!("{action} does not last"));
+        | Action::Drain => fault.for_s.is_none().then(|| {
+            Finding::value(fault_path.clone(), format!("{action} needs a duration"))
+                .note("set for_s, in seconds: otherwise the job may wait forever")
+        }),
+        Action::Kill
+        | Action::Resume
+        | Action::DamageCheckpoint
+        | Action::Add
+        | Action::ReplaceDisk => {
+            let key = || Finding::key(fault_path.key("for_s"), format!("{action} has no duration"));
             fault.for_s.is_some().then(key)
         }
     }
@@ -211,7 +213,10 @@ fn check_conditional_keys(fault: &FaultSpec, fault_path: &KeyPath) -> Vec<Findin
         .filter(|(_, is_set, is_allowed, _)| *is_set && !is_allowed);
     misplaced
         .map(|(key, _, _, requirement)| {
-            Finding::key(fault_path.key(key), format!("only goes with {requirement}"))
+            Finding::key(
+                fault_path.key(key),
+                format!("only applies to {requirement}"),
+            )
         })
         .collect()
 }
@@ -246,12 +251,12 @@ fn check_coordinator_fault(
         | Action::UrgentJob
         | Action::ReplaceDisk
         | Action::Add => {
-            let reason = format!("{} happens to nodes, not to coordinators", fault.action);
+            let reason = format!("{} applies to nodes, not to coordinators", fault.action);
             return Some(Finding::value(fault_path.key("target"), reason));
         }
     }
     if fault.action == Action::Partition && fault.links != Links::All {
-        let reason = "only goes with nodes: a coordinator is cut off from all others";
+        let reason = "only applies to nodes: a coordinator is cut off from all others";
         return Some(Finding::key(fault_path.key("links"), reason));
     }
     let has_one_coordinator = scenario.cluster.is_some_and(|size| size.coordinators == 1);

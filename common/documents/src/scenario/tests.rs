@@ -108,9 +108,7 @@ fn scheduled_faults_need_one_trigger_and_random_faults_none() {
     check(
         "at_s = 5\n",
         "at_s = 5\nat_step = 7\n",
-        &[
-            "10:1 fault[0]: only one of at_s, at_step, at_epoch and at_start can say when this happens",
-        ],
+        &["10:1 fault[0]: only one of at_s, at_step, at_epoch and at_start may be set"],
     );
     check(
         "{ action = \"kill\" }",
@@ -121,7 +119,7 @@ fn scheduled_faults_need_one_trigger_and_random_faults_none() {
 
 #[test]
 fn keys_of_a_fault_must_fit_its_action_and_target() {
-    check("for_s = 3\n", "", &["15:1 fault[1]: slow needs an end"]);
+    check("for_s = 3\n", "", &["15:1 fault[1]: slow needs a duration"]);
     check(
         "delay_ms = 50\n",
         "",
@@ -131,14 +129,14 @@ fn keys_of_a_fault_must_fit_its_action_and_target() {
         "rank = 1\n",
         "leave_mib = 1\nfor_s = 1\n",
         &[
-            "13:1 fault[0].leave_mib: only goes with action = \"fill_disk\"",
-            "14:1 fault[0].for_s: kill does not last",
+            "13:1 fault[0].leave_mib: only applies to action = \"fill_disk\"",
+            "14:1 fault[0].for_s: kill has no duration",
         ],
     );
     check(
         "target = \"node\"",
         "target = \"leader\"",
-        &["18:10 fault[1].target: slow happens to nodes, not to coordinators"],
+        &["18:10 fault[1].target: slow applies to nodes, not to coordinators"],
     );
 }
 
@@ -148,17 +146,17 @@ fn unsupported_faults_are_rejected_at_parse_time() {
     check(
         "action = \"kill\"\nrank = 1",
         &leader("action = \"resume\""),
-        &["12:10 fault[0].target: resume happens to nodes, not to coordinators"],
+        &["12:10 fault[0].target: resume applies to nodes, not to coordinators"],
     );
     check(
         "action = \"kill\"\nrank = 1",
         &leader("action = \"partition\"\nfor_s = 1\nlinks = \"workers\""),
-        &["15:1 fault[0].links: only goes with nodes: a coordinator is cut off from all others"],
+        &["15:1 fault[0].links: only applies to nodes: a coordinator is cut off from all others"],
     );
     check(
         "action = \"kill\"\nrank = 1",
         "action = \"drain\"",
-        &["10:1 fault[0]: drain needs an end"],
+        &["10:1 fault[0]: drain needs a duration"],
     );
     check(
         "for_s = 3\n",
@@ -172,7 +170,7 @@ fn cluster_needs_enough_slots_and_an_odd_coordinator_count() {
     check(
         "nodes = 4",
         "nodes = 3",
-        &["8:11 job.workers: 4 workers, and the cluster has 3 slots for them"],
+        &["8:11 job.workers: more workers (4) than the cluster has slots (3)"],
     );
     check(
         "nodes = 4",

@@ -71,7 +71,7 @@ pub fn identity() -> String {
 pub fn fetch(destination: &Path) -> Result<()> {
     if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
         bail!(
-            "libtorch is pinned for x86-64 Linux only; elsewhere name a torch {} by --libtorch",
+            "libtorch is pinned for x86-64 Linux only; on other platforms, pass the folder of torch {} with --libtorch",
             super::VERSION
         );
     }
@@ -125,13 +125,14 @@ fn download(staging: &Staging, wheels: &Path) -> Result<()> {
     .current_dir(&download_folder)
     .env("TMPDIR", &download_folder);
     progress::while_downloading(staging.folder(), DOWNLOAD_BYTES, || {
-        commands::capture(&mut pip, "downloading libtorch by pip")
+        commands::capture(&mut pip, "downloading libtorch with pip")
     })
     .map(drop)
     .context(
-        "libtorch could not be fetched; nothing was left behind, and the same command tries again. \
-         It needs Python 3 with pip, and the package index that pip is set up for; \
-         where a torch 2.11.0 is installed, name it in CONVOY_LIBTORCH, or for a build by --libtorch",
+        "libtorch could not be fetched; nothing was left behind, so run the same command to \
+         retry. It needs Python 3 with pip, and the package index that pip is set up for; if \
+         torch 2.11.0 is already installed, set CONVOY_LIBTORCH to its folder, or pass \
+         --libtorch when building",
     )
 }
 

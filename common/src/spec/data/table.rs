@@ -192,7 +192,7 @@ pub(super) enum DataKeyError {
         key: &'static str,
         format: DataFormat,
     },
-    #[error("data.{key} does not go with format {:?}", format.name())]
+    #[error("data.{key} can't be used with format {:?}", format.name())]
     Misplaced {
         key: &'static str,
         format: DataFormat,

@@ -105,7 +105,7 @@ fn images_need_only_train_and_have_default_sizes() {
 fn conflicting_image_keys_are_reported() {
     check(
         &format!("{IMAGES}\ntest = \"a\"\ntest_share = 0.2"),
-        &["9:14 data.test_share: data.test names the test split already"],
+        &["9:14 data.test_share: data.test already defines the test split"],
     );
     check(
         &format!("{IMAGES}\nresize = 200"),
@@ -118,7 +118,7 @@ fn conflicting_image_keys_are_reported() {
     check(
         &format!("{IMAGES}\naugment = {{ random_resized_crop = [0.5, 0.1] }}"),
         &[
-            "8:35 data.augment.random_resized_crop: must be two ascending shares from 0.01 to 1, is [0.5, 0.1]",
+            "8:35 data.augment.random_resized_crop: must be two ascending fractions from 0.01 to 1, is [0.5, 0.1]",
         ],
     );
 }
@@ -153,7 +153,10 @@ fn invalid_pixel_and_mask_settings_are_rejected() {
         ),
         ("masks = { palette = [\"#ff0000\", \"#FF0000\"] }", "twice"),
         ("masks = { palette = [\"red\"] }", "data.masks.palette[0]"),
-        ("masks = { levels = [0, 9], threshold = 5 }", "does not go"),
+        (
+            "masks = { levels = [0, 9], threshold = 5 }",
+            "can't be used",
+        ),
         ("masks = { nearest = true }", "needs data.masks.palette"),
     ];
     for (keys, reason) in cases {
@@ -181,11 +184,11 @@ fn required_keys_depend_on_the_format() {
 fn misplaced_key_error_names_the_formats_that_allow_it() {
     check(
         &format!("{CIFAR10}\ntrain_images = \"a\""),
-        &["10:1 data.train_images: goes with format = \"idx\" or \"images\", not with \"cifar10\""],
+        &["10:1 data.train_images: applies to format = \"idx\" or \"images\", not to \"cifar10\""],
     );
     let errors =
         JobSpec::parse(&source(&format!("{IDX}\nfolder = \"a\"")), "job.toml").unwrap_err();
-    let expected = r#"job.toml:13:1: data.folder: goes with format = "cifar10" or "cifar100", not with "idx"
+    let expected = r#"job.toml:13:1: data.folder: applies to format = "cifar10" or "cifar100", not to "idx"
 13 | folder = "a"
    | ^^^^^^
    = valid keys with format = "idx": augment, format, mean, std, test_images, test_labels, train_images, train_labels"#;
@@ -198,10 +201,10 @@ fn wrong_format_reports_every_mismatched_key() {
         &IDX.replace("\"idx\"", "\"cifar10\""),
         &[
             "5:1 data.folder: this key is missing",
-            "7:1 data.train_images: goes with format = \"idx\" or \"images\", not with \"cifar10\"",
-            "8:1 data.train_labels: goes with format = \"idx\" or \"images\", not with \"cifar10\"",
-            "9:1 data.test_images: goes with format = \"idx\" or \"images\", not with \"cifar10\"",
-            "10:1 data.test_labels: goes with format = \"idx\" or \"images\", not with \"cifar10\"",
+            "7:1 data.train_images: applies to format = \"idx\" or \"images\", not to \"cifar10\"",
+            "8:1 data.train_labels: applies to format = \"idx\" or \"images\", not to \"cifar10\"",
+            "9:1 data.test_images: applies to format = \"idx\" or \"images\", not to \"cifar10\"",
+            "10:1 data.test_labels: applies to format = \"idx\" or \"images\", not to \"cifar10\"",
         ],
     );
 }
@@ -303,7 +306,7 @@ fn json_with_the_keys_of_another_format_is_refused() {
     );
     let misplaced = json(&|data| drop(data.insert("test_labels".to_owned(), "d".into())));
     assert!(
-        misplaced.contains("data.test_labels does not go with format \"cifar10\""),
+        misplaced.contains("data.test_labels can't be used with format \"cifar10\""),
         "{misplaced}"
     );
     let empty = json(&|data| drop(data.insert("folder".to_owned(), "".into())));

@@ -63,15 +63,15 @@ fn model_file_is_an_alternative_to_model_name() {
             "name = \"small_cnn\"",
             "file = \"net.graph\"\ndropout = 0.5",
         ),
-        &["5:11 model.dropout: is for built-in networks"],
+        &["5:11 model.dropout: only applies to built-in models"],
     );
     check(
         &replaced("classes = 10", "classes = 10\nfile = \"net.graph\""),
-        &["6:8 model.file: model.name names a network too"],
+        &["6:8 model.file: conflicts with model.name"],
     );
     check(
         &replaced("name = \"small_cnn\"\n", ""),
-        &["3:2 model: names no network"],
+        &["3:2 model: no model is specified"],
     );
 }
 
@@ -130,7 +130,7 @@ fn images_that_small_cnn_cannot_halve_twice_are_refused() {
     assert_eq!(small.check_images(4, 4), Ok(()));
     assert_eq!(
         small.check_images(8, 3).unwrap_err().to_string(),
-        "small_cnn needs images of at least 4x4 pixels, the dataset has 8x3; take a dataset with larger images or another \
+        "small_cnn needs images of at least 4x4 pixels, but the dataset has 8x3; use a dataset with larger images or another \
          model.name"
     );
     let deep = ModelSpec::new(ModelName::Resnet18, 10);
@@ -163,15 +163,15 @@ fn keys_incompatible_with_the_task_are_rejected() {
         ("classes = 1", "at least 2"),
         (
             "task = 'segmentation', classes = 2, max_boxes = 5",
-            "does not go with",
+            "can't be used with",
         ),
         (
             "task = 'detection', classes = 2, ignore_index = 5",
-            "does not go with",
+            "can't be used with",
         ),
         (
             "task = 'detection', classes = 2, dropout = 0.1",
-            "does not go with",
+            "can't be used with",
         ),
         (
             "task = 'detection', classes = 2, freeze = 'backbone'",
@@ -181,7 +181,7 @@ fn keys_incompatible_with_the_task_are_rejected() {
             "task = 'detection', classes = 2, input_shape = [3, 8, 64]",
             "from 32 to 4096",
         ),
-        ("input_shape = [3, 64, 64]", "does not go with"),
+        ("input_shape = [3, 64, 64]", "can't be used with"),
         ("freeze = 'first_stage', freeze_epochs = 1", "to the end"),
     ] {
         let actual = resnet(keys).unwrap_or_default();

@@ -44,15 +44,15 @@ pub(super) fn check_streaming(spec: &JobSpec) -> Option<Finding> {
 
 fn check_test_split(images: &ImagesSpec) -> Option<Finding> {
     (images.test.is_some() && images.test_share.is_some()).then(|| {
-        let reason = "data.test names the test split already";
-        Finding::value(path("data.test_share"), reason).note("leave one of them out")
+        let reason = "data.test already defines the test split";
+        Finding::value(path("data.test_share"), reason).note("remove one of them")
     })
 }
 
 fn check_validation_split(images: &ImagesSpec) -> Option<Finding> {
     (images.validation.is_some() && images.validation_share.is_some()).then(|| {
-        let reason = "data.validation names the validation split already";
-        Finding::value(path("data.validation_share"), reason).note("leave one of them out")
+        let reason = "data.validation already defines the validation split";
+        Finding::value(path("data.validation_share"), reason).note("remove one of them")
     })
 }
 
@@ -93,7 +93,7 @@ fn check_no_url_under_root(images: &ImagesSpec) -> Option<Finding> {
         .iter()
         .any(|location| is_remote(location));
     (images.root.is_some() && has_url).then(|| {
-        let reason = "the other paths of [data] start from data.root, and one is an address";
+        let reason = "the other paths in [data] are relative to data.root, and one is an address";
         Finding::value(path("data.root"), reason).note("put the address into data.root")
     })
 }
@@ -101,7 +101,7 @@ fn check_no_url_under_root(images: &ImagesSpec) -> Option<Finding> {
 fn check_crop_conflict(augment: &AugmentSpec) -> Option<Finding> {
     (augment.random_resized_crop.is_some() && augment.has_random_placement()).then(|| {
         let reason =
-            "random_resized_crop, which presets set too, does not go with scale_jitter or mosaic";
-        Finding::key(path("data.augment"), reason).note("leave one of them out")
+            "random_resized_crop, which presets set too, can't be used with scale_jitter or mosaic";
+        Finding::key(path("data.augment"), reason).note("remove one of them")
     })
 }

@@ -49,7 +49,7 @@ fn check_momentum(spec: &OptimizerSpec) -> Option<Finding> {
     };
     (spec.momentum > 0.0 && !supports_momentum).then(|| {
         Finding::value(path("optimizer.momentum"), "\"adamw\" has no momentum")
-            .note("remove the key; what adamw keeps of earlier gradients is optimizer.betas")
+            .note("remove the key; adamw uses optimizer.betas instead")
     })
 }
 

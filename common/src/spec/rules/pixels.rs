@@ -47,11 +47,11 @@ fn check_masks(masks: &MasksSpec) -> Option<Finding> {
     let (has_palette, has_levels) = (!masks.palette.is_empty(), !masks.levels.is_empty());
     let is_in_palette = |colour| masks.palette.contains(colour);
     let (key, reason) = match () {
-        () if has_palette && has_levels => ("levels", "does not go with data.masks.palette"),
-        () if has_palette && masks.alpha => ("alpha", "does not go with data.masks.palette"),
+        () if has_palette && has_levels => ("levels", "can't be used with data.masks.palette"),
+        () if has_palette && masks.alpha => ("alpha", "can't be used with data.masks.palette"),
         () if masks.threshold.is_some() && (has_palette || has_levels) => (
             "threshold",
-            "does not go with data.masks.palette or data.masks.levels",
+            "can't be used with data.masks.palette or data.masks.levels",
         ),
         () if masks.nearest && !has_palette && !has_levels => {
             ("nearest", "needs data.masks.palette or data.masks.levels")

@@ -31,8 +31,8 @@ fn check_warmup(spec: &JobSpec) -> Option<Finding> {
     }
     match spec.schedule.name {
         ScheduleName::OneCycle => (warmup > 0.0).then(|| {
-            Finding::value(key_path, "\"one_cycle\" begins with a rise of its own")
-                .note("remove the key: the learning rate rises for 0.3 of the job")
+            Finding::value(key_path, "\"one_cycle\" has its own warm-up")
+                .note("remove the key: the learning rate rises during the first 30% of the job")
         }),
         ScheduleName::Cosine | ScheduleName::Step | ScheduleName::Constant => None,
     }
@@ -53,7 +53,10 @@ fn check_milestones(spec: &JobSpec) -> Option<Finding> {
         );
     };
     if let Some(pair) = milestones.windows(2).find(|pair| pair[0] >= pair[1]) {
-        let reason = format!("{} follows {}; they must ascend", pair[1], pair[0]);
+        let reason = format!(
+            "{} follows {}; they must be in ascending order",
+            pair[1], pair[0]
+        );
         return Some(Finding::value(key_path(), reason));
     }
     let epochs = spec.training.epochs;

@@ -16,8 +16,8 @@ fn check_prerequisites(JobSpec { model, data, .. }: &JobSpec) -> Option<Finding>
     let (reason, hint) = match () {
         () if model.task == TaskName::Classification => return None,
         () if model.file.is_some() => (
-            "is for built-in networks",
-            "remove the key: a network of your own declares its targets",
+            "only applies to built-in models",
+            "remove the key: a custom model declares its targets",
         ),
         () if model.name == Some(ModelName::SmallCnn) => (
             "needs a ResNet",
@@ -25,7 +25,7 @@ fn check_prerequisites(JobSpec { model, data, .. }: &JobSpec) -> Option<Finding>
         ),
         () if !matches!(data.as_ref()?.files, DataFiles::Images(_)) => (
             "needs data.format = \"images\"",
-            "remove the key: these data have one class for each image",
+            "remove the key: this data has one class per image",
         ),
         () if model.classes.is_none() => (
             "needs model.classes",
@@ -41,7 +41,7 @@ fn check_class_count(model: &ModelSpec) -> Option<Finding> {
         [TaskName::Classification, TaskName::Segmentation].contains(&model.task);
     (has_exclusive_classes && model.classes == Some(1)).then(|| {
         let hint = match model.file {
-            Some(_) => "leave the key out: a network of your own says it",
+            Some(_) => "remove the key: a custom model defines this itself",
             None => "count the background as a class",
         };
         Finding::value(path("model.classes"), "must be at least 2, is 1").note(hint)
@@ -52,10 +52,10 @@ fn check_freeze(model: &ModelSpec) -> Option<Finding> {
     let is_resnet = model.name.is_some_and(|name| name != ModelName::SmallCnn);
     let (reason, alternative) = match model.freeze {
         Freeze::Backbone if model.task.is_dense() => (
-            "is for networks that end in one linear layer",
+            "only applies to models that end in one linear layer",
             "first_stage",
         ),
-        Freeze::FirstStage if !is_resnet => ("is for built-in ResNets", "backbone"),
+        Freeze::FirstStage if !is_resnet => ("only applies to built-in ResNets", "backbone"),
         Freeze::None | Freeze::Backbone | Freeze::FirstStage => return None,
     };
     let hint = format!("set model.freeze = \"{alternative}\", or remove the key");
@@ -82,8 +82,8 @@ fn check_task_specific_keys(model: &ModelSpec) -> Vec<Finding> {
     ];
     let finding = |(key, _)| {
         let reason = match model.file {
-            Some(_) => "is for built-in networks".to_owned(),
-            None => format!("does not go with model.task = \"{task}\""),
+            Some(_) => "only applies to built-in models".to_owned(),
+            None => format!("can't be used with model.task = \"{task}\""),
         };
         Finding::value(path("model").key(key), reason).note("remove the key")
     };

@@ -41,7 +41,7 @@ fn check_evaluation_interval(spec: &TrainingSpec) -> Option<Finding> {
     let key_path = path("training.evaluate_every_steps");
     let Some(steps) = spec.steps else {
         let note = "set training.steps, or remove the key to evaluate after each epoch";
-        return Some(Finding::key(key_path, "is for jobs that train by steps").note(note));
+        return Some(Finding::key(key_path, "only applies to jobs that train by steps").note(note));
     };
     let min_interval = steps.div_ceil(MAX_EPOCHS);
     (1..min_interval).contains(&interval).then(|| {
@@ -55,7 +55,7 @@ fn check_best_is(spec: &TrainingSpec) -> Option<Finding> {
     (spec.best_is == BestIs::Lowest && name == ACCURACY).then(|| {
         let reason = "the highest accuracy is the best";
         Finding::value(path("training.best_is"), reason)
-            .note("leave the key out, or name a metric of the network in training.best_by")
+            .note("remove the key, or name one of the model's metrics in training.best_by")
     })
 }
 
@@ -64,7 +64,7 @@ fn check_adversarial_training(job: &JobSpec) -> Option<Finding> {
         || {
             let reason = "no gradient reaches the images through a frozen backbone";
             Finding::value(path("training.adversarial_epsilon"), reason)
-                .note("leave this key out, or model.freeze")
+                .note("remove this key or model.freeze")
         },
     )
 }
@@ -82,8 +82,8 @@ fn check_precision(job: &JobSpec) -> Option<Finding> {
 fn check_class_balancing(spec: &TrainingSpec) -> Option<Finding> {
     let has_conflict = spec.balance_classes == Balance::Weights && !spec.class_weights.is_empty();
     has_conflict.then(|| {
-        let reason = "training.class_weights says already how much each class counts";
-        Finding::value(path("training.balance_classes"), reason).note("leave one of them out")
+        let reason = "training.class_weights already sets the weight of each class";
+        Finding::value(path("training.balance_classes"), reason).note("remove one of them")
     })
 }
 
@@ -95,7 +95,7 @@ fn check_only_for(
     required: LossName,
 ) -> Option<Finding> {
     (is_set && spec.loss != required).then(|| {
-        let reason = format!("goes with training.loss = \"{required}\" only");
-        Finding::value(path("training").key(key), reason).note("leave the key out, or set the loss")
+        let reason = format!("only applies to training.loss = \"{required}\"");
+        Finding::value(path("training").key(key), reason).note("remove the key, or set the loss")
     })
 }

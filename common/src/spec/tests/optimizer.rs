@@ -177,7 +177,7 @@ fn milestones_ascend_within_the_job_and_after_the_warm_up() {
     );
     assert_eq!(
         schedule_problems("name = \"step\"\nmilestones = [3, 2]"),
-        ["29:14 schedule.milestones: 2 follows 3; they must ascend"]
+        ["29:14 schedule.milestones: 2 follows 3; they must be in ascending order"]
     );
     assert_eq!(
         schedule_problems("name = \"step\"\nmilestones = [3, 5]"),
@@ -206,7 +206,7 @@ fn keys_of_another_schedule_are_refused() {
     );
     assert_eq!(
         schedule_problems("name = \"one_cycle\"\nwarmup_epochs = 1"),
-        ["29:17 schedule.warmup_epochs: \"one_cycle\" begins with a rise of its own"]
+        ["29:17 schedule.warmup_epochs: \"one_cycle\" has its own warm-up"]
     );
 }
 

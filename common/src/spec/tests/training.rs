@@ -10,7 +10,7 @@ fn class_weights_conflict_with_automatic_weights() {
     check(
         &replaced("epochs = 5", both),
         &[
-            "19:19 training.balance_classes: training.class_weights says already how much each class counts",
+            "19:19 training.balance_classes: training.class_weights already sets the weight of each class",
         ],
     );
 }
@@ -60,7 +60,7 @@ fn steps_replace_epochs_and_are_evaluated_ten_times_by_default() {
 fn evaluation_interval_needs_steps() {
     check(
         &replaced("epochs = 5", "epochs = 5\nevaluate_every_steps = 3"),
-        &["19:1 training.evaluate_every_steps: is for jobs that train by steps"],
+        &["19:1 training.evaluate_every_steps: only applies to jobs that train by steps"],
     );
 }
 
