@@ -29,7 +29,7 @@ pub(crate) struct DashboardArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct TokenArguments {
-    /// Hours until the token expires. It also ends when your own token does or your user is
+    /// Hours until the token expires. It also expires when your own token does or your user is
     /// revoked; one issued with a cluster key can be revoked only by replacing that key.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=MAX_HOURS))]
     pub(crate) hours: u32,
@@ -72,7 +72,8 @@ pub(crate) enum UserCommand {
         /// User name. A revoked user can be added again, and keeps their jobs.
         #[arg(value_parser = user_name)]
         name: UserName,
-        /// A viewer reads, a member also manages their own jobs, an admin everything.
+        /// Viewers have read access, members also manage their own jobs, and admins manage
+        /// everything.
         #[arg(long, default_value = "member", value_parser = one_of::<Role>(&["viewer", "member", "admin"]))]
         role: Role,
         /// Days until their token expires; by default it never does.

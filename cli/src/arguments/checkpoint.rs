@@ -21,7 +21,7 @@ pub(crate) enum CheckpointCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArguments {
-    /// A job, the folder of its checkpoints, the folder of one of them, or its manifest.json.
+    /// A job, its checkpoints folder, or a single checkpoint's folder or manifest.json.
     pub(crate) checkpoint: PathBuf,
     #[command(flatten)]
     pub(crate) choice: CheckpointChoice,
@@ -40,7 +40,7 @@ pub(crate) struct ExportArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArguments {
-    /// A job, the folder of its checkpoints, the folder of one of them, or its manifest.json.
+    /// A job, its checkpoints folder, or a single checkpoint's folder or manifest.json.
     pub(crate) checkpoint: PathBuf,
     #[command(flatten)]
     pub(crate) choice: CheckpointChoice,

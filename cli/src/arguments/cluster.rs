@@ -29,10 +29,10 @@ pub(crate) enum ClusterCommand {
     /// Make this host the first coordinator of a new cluster, and print the join commands for other
     /// hosts.
     Init(InitArguments),
-    /// Replace the certificate authority while jobs train, so that its old key is worthless.
+    /// Replace the certificate authority while jobs train, so that its old key stops working.
     ///
     /// Continues a rotation that was interrupted. Users stay logged in; join tokens and the tokens
-    /// of `convoy token` and `convoy dashboard` end.
+    /// of `convoy token` and `convoy dashboard` are revoked.
     RotateAuthority(RotateArguments),
     #[command(flatten)]
     Running(ClusterRequest),
@@ -43,7 +43,7 @@ pub(crate) struct RotateArguments {
     /// Don't wait for nodes that are lost. They are locked out until they join again.
     #[arg(long)]
     pub(crate) skip_absent_nodes: bool,
-    /// Give up if a step takes longer than this many seconds. The cluster works in every step.
+    /// Give up if a step takes longer than this many seconds. The cluster stays available.
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     pub(crate) timeout: u32,
 }

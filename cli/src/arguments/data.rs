@@ -14,7 +14,7 @@ pub(crate) enum DataCommand {
     Index(IndexArguments),
     /// Pack images into tar shards (WebDataset), which file servers and other loaders read faster.
     Pack(PackArguments),
-    /// Render a spec's samples as the network receives them, with their classes, masks and boxes.
+    /// Render a spec's samples as the model receives them, with their classes, masks and boxes.
     Show(ShowDataArguments),
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct CheckArguments {
 pub(crate) struct IndexArguments {
     /// A folder of tar shards on this machine, or a folder or pattern in a bucket.
     pub(crate) shards: PathBuf,
-    /// Also index the shards that have an index, as after an edit that kept their size.
+    /// Rebuild existing indexes too, for example after an edit that kept a shard's size.
     #[arg(long)]
     pub(crate) force: bool,
 }

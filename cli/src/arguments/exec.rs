@@ -18,7 +18,7 @@ pub(crate) struct ExecArguments {
     pub(crate) workers: u32,
     #[command(flatten)]
     pub(crate) flags: CommandFlags,
-    /// The program and its arguments. No shell reads them.
+    /// The program and its arguments. They are not interpreted by a shell.
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
     pub(crate) command: Vec<String>,
 }
@@ -34,8 +34,8 @@ pub(crate) struct CommandFlags {
     /// Set a variable for the command. A name alone passes your own value. May be repeated.
     #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = variable)]
     pub(crate) env: Vec<(String, String)>,
-    /// Run it with the packages in this file: a uv.lock, requirements.txt, pyproject.toml or
-    /// pylock.toml, or a script with inline metadata. Default: those of the node's Python.
+    /// Run the command with the packages in this file: a uv.lock, requirements.txt, pyproject.toml
+    /// or pylock.toml, or a script with inline metadata. Default: those of the node's Python.
     #[arg(long, value_name = "FILE")]
     pub(crate) packages: Option<PathBuf>,
     /// The Python for --packages, such as 3.12. Default: that of .python-version, or else yours.
@@ -44,16 +44,16 @@ pub(crate) struct CommandFlags {
     /// Optional dependencies of the project in --packages. May be repeated.
     #[arg(long, value_name = "NAME", requires = "packages")]
     pub(crate) extra: Vec<String>,
-    /// Run it in this Python environment, which an admin has installed on the nodes.
+    /// Run the command in this Python environment, which an admin has installed on the nodes.
     #[arg(long, value_name = "NAME", conflicts_with = "packages")]
     pub(crate) environment: Option<String>,
-    /// How often all processes are started again after one has failed.
+    /// Maximum number of times to restart all processes after one fails.
     #[arg(long, alias = "max_restarts", value_name = "N", default_value_t = 0)]
     pub(crate) max_restarts: u32,
     /// The command continues from its own checkpoint, so it may be paused and preempted.
     #[arg(long)]
     pub(crate) resumable: bool,
-    /// An argument to add at every start but the first. May be repeated.
+    /// An argument to add on every restart. May be repeated.
     #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
     pub(crate) restart_arg: Vec<String>,
     /// Where nodes keep the job's copy of this folder. Name a shared folder if all nodes must see

@@ -58,7 +58,7 @@ pub(crate) struct JoinArguments {
     /// Name of the node; by default the host name.
     #[arg(long, value_parser = node_id)]
     pub(crate) name: Option<NodeId>,
-    /// Workers that a node runs at once; by default one for each GPU, or else for each CPU.
+    /// Workers that a node runs at once; by default one per GPU, or one per CPU without GPUs.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
     pub(crate) slots: Option<u32>,
     /// Train on CPUs even if this host has GPUs.

@@ -34,10 +34,10 @@ pub(crate) struct SubmitArguments {
     /// finished or is open in this cluster.
     #[arg(long)]
     pub(crate) resume_or_start: bool,
-    /// Send the job to this tracker, by `convoy track` in the background.
+    /// Send the job to this tracker, by running `convoy track` in the background.
     #[arg(long, value_name = "TRACKER")]
     pub(crate) track: Option<Tracker>,
-    /// Follow the job to its end, with the exit codes of `convoy run`; Ctrl-C cancels it.
+    /// Follow the job until it ends, with the exit codes of `convoy run`; Ctrl-C cancels it.
     #[arg(long)]
     pub(crate) wait: bool,
     /// Print plain lines instead of a live display.

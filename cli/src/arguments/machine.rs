@@ -33,14 +33,14 @@ pub(crate) struct DoctorArguments {
     /// folder.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Test this machine's GPUs instead: train a network and a script, kill a worker, compare the
-    /// weights, try the sandbox, and time a step beside DDP.
+    /// Test this machine's GPUs instead: train a model and a script, kill a worker, compare the
+    /// weights, try the sandbox, and time a step against DDP.
     #[arg(long, group = "trial", conflicts_with_all = NOT_WITH_TRIAL)]
     pub(crate) gpus: bool,
     /// The same test on CPUs.
     #[arg(long, group = "trial", conflicts_with_all = NOT_WITH_TRIAL)]
     pub(crate) train: bool,
-    /// Where --gpus and --train write their report, to be attached to a bug.
+    /// Where --gpus and --train write their report, which you can attach to a bug report.
     #[arg(
         long,
         value_name = "FILE",

@@ -41,7 +41,7 @@ pub(crate) struct NewArguments {
     /// machine.
     #[arg(long)]
     pub(crate) stream: bool,
-    /// Download the data at a URL, whatever their size.
+    /// Download the data at a URL, regardless of its size.
     #[arg(long, conflicts_with = "stream")]
     pub(crate) no_stream: bool,
     /// Choose data shards, batch and learning rate for this many workers, or for a range; the job
@@ -131,7 +131,7 @@ pub(crate) struct PredictArguments {
     /// Leave out boxes with a lower score.
     #[arg(long, value_name = "SCORE", default_value_t = 0.3)]
     pub(crate) min_score: f32,
-    /// Compute on the first GPU that CUDA_VISIBLE_DEVICES shows.
+    /// Run on the first GPU in CUDA_VISIBLE_DEVICES.
     #[arg(long)]
     pub(crate) gpu: bool,
     /// Output format.
@@ -147,11 +147,11 @@ pub(crate) struct EvaluateArguments {
     /// used.
     #[arg(long, value_name = "FOLDER|FILE")]
     pub(crate) data: PathBuf,
-    /// Also write a page with the confusion matrix, precision and recall by class, and the worst
-    /// mistakes.
+    /// Also write an HTML page with the confusion matrix, precision and recall by class, and the
+    /// worst mistakes.
     #[arg(long, value_name = "FILE.html")]
     pub(crate) report: Option<PathBuf>,
-    /// Compute on the first GPU that CUDA_VISIBLE_DEVICES shows.
+    /// Run on the first GPU in CUDA_VISIBLE_DEVICES.
     #[arg(long)]
     pub(crate) gpu: bool,
     /// Output format; csv has one row per image for a classifier, otherwise one per metric.

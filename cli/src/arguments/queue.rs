@@ -108,10 +108,10 @@ pub(crate) enum LimitCommand {
     /// Change the limits of one user, or the defaults for all.
     #[command(group = clap::ArgGroup::new("limits").required(true).multiple(true))]
     Set {
-        /// The user, as `convoy user ls` prints them. Leave it out to change the defaults.
+        /// The user, as `convoy user ls` prints them. Omit it to change the defaults.
         #[arg(value_parser = user_name)]
         user: Option<UserName>,
-        /// The slots that all jobs of a user may hold together; 0 means no limit.
+        /// Maximum number of slots across all of a user's jobs; 0 means no limit.
         #[arg(long, value_name = "SLOTS", group = "limits")]
         max_slots: Option<u32>,
         /// The highest priority that a member may ask for.
@@ -121,9 +121,9 @@ pub(crate) enum LimitCommand {
         #[arg(long, value_name = "DURATION", value_parser = seconds, group = "limits")]
         command_time_limit: Option<u64>,
     },
-    /// Return one user to the defaults, or remove the defaults.
+    /// Reset one user to the defaults, or remove the defaults.
     Reset {
-        /// The user. Leave it out to remove the defaults.
+        /// The user. Omit it to remove the defaults.
         #[arg(value_parser = user_name)]
         user: Option<UserName>,
     },
@@ -140,7 +140,7 @@ pub(crate) struct UsageArguments {
     /// How far to look back. The period begins at midnight UTC of that day.
     #[arg(long, value_name = "DURATION", value_parser = seconds, default_value = "30d")]
     pub(crate) since: u64,
-    /// What each row stands for. JSON has both lists.
+    /// How to group the rows. JSON has both lists.
     #[arg(long, value_enum, default_value_t = UsageGrouping::User)]
     pub(crate) by: UsageGrouping,
     /// Output format.

@@ -16,7 +16,7 @@ pub(crate) struct RmArguments {
     /// In a bucket, also delete checkpoints that another job needs, or that may be the best.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Delete the files and images that the jobs' scripts wrote too.
+    /// Also delete the files and images written by the jobs' scripts.
     #[arg(long)]
     pub(crate) files: bool,
     #[command(flatten)]

@@ -19,7 +19,7 @@ pub(crate) struct ReplayArguments {
     /// of the loss. With --pdb, a step that raised an exception comes first.
     #[arg(long)]
     pub(crate) step: Option<u64>,
-    /// Also write a page with the step's images, their losses and the sizes of all layers.
+    /// Also write an HTML page with the step's images, their losses and the sizes of all layers.
     #[arg(long, value_name = "FILE.html")]
     pub(crate) report: Option<PathBuf>,
     /// For a script: stop in its code with Python's debugger, and again after an exception.
@@ -52,11 +52,11 @@ pub(crate) struct VerifyArguments {
     /// Verify all intervals, from the start of the job to its newest checkpoint.
     #[arg(long, conflicts_with = "step")]
     pub(crate) all: bool,
-    /// Check whether the edited script in this folder, or another --python, trains to the job's
-    /// bits.
+    /// Check whether the edited script in this folder, or another --python, reproduces the job's
+    /// results bit for bit.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) code: Option<PathBuf>,
-    /// With --code, the steps to train from the job's start and from its last checkpoint but one,
+    /// With --code, the steps to train from the job's start and from its second-to-last checkpoint,
     /// or from the checkpoint before --step.
     #[arg(long, value_name = "N", default_value_t = 50, requires = "code", conflicts_with = "all", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) steps: u64,

@@ -25,7 +25,7 @@ pub(crate) struct RunArguments {
     pub(crate) spec: SpecSource,
     #[command(flatten)]
     pub(crate) trust: TrustFlag,
-    /// Send the job to this tracker, by `convoy track` in the background.
+    /// Send the job to this tracker, by running `convoy track` in the background.
     #[arg(long, value_name = "TRACKER")]
     pub(crate) track: Option<Tracker>,
     #[command(flatten)]
@@ -44,7 +44,7 @@ pub(crate) struct RunsArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct ForkArguments {
-    /// A cluster job or a local run; the fork trains on the same cluster or machine. That of
+    /// A cluster job or a local run; the fork trains on the same cluster or machine. A fork of
     /// s3://BUCKET/FOLDER/JOB trains here, unless a cluster is named.
     pub(crate) job: JobSource,
     #[command(flatten)]
@@ -54,7 +54,7 @@ pub(crate) struct ForkArguments {
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub(crate) settings: Vec<Setting>,
     /// Continue with the edited script in this folder. By default a cluster's job keeps its code,
-    /// and a run of this machine takes its folder as it is now.
+    /// and a local run uses the current contents of its folder.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) code: Option<PathBuf>,
     /// Number of workers, or in a cluster a range; defaults to the original job's.
@@ -62,7 +62,7 @@ pub(crate) struct ForkArguments {
     pub(crate) workers: Option<WorkerRange>,
     #[command(flatten)]
     pub(crate) spares: SparesFlag,
-    /// On this machine, use one GPU for each worker.
+    /// On this machine, use one GPU per worker.
     #[arg(long)]
     pub(crate) gpus: bool,
     /// On this machine, the Python for a script; by default CONVOY_PYTHON, or else the active one.
@@ -71,7 +71,7 @@ pub(crate) struct ForkArguments {
     /// On this machine, resume the newest or the named fork that the same command started.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, value_parser = job_id)]
     pub(crate) resume: Option<Option<JobId>>,
-    /// In a cluster, follow the fork to its end; Ctrl-C cancels it.
+    /// In a cluster, follow the fork until it ends; Ctrl-C cancels it.
     #[arg(long)]
     pub(crate) wait: bool,
     /// In a cluster, fork another user's job even though it will run with your admin rights.

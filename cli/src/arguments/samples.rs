@@ -22,7 +22,7 @@ pub(crate) struct SamplesArguments {
     /// List all samples.
     #[arg(long, conflicts_with = "top")]
     pub(crate) all: bool,
-    /// Also write a page with the pictures of the listed samples, at most 500.
+    /// Also write an HTML page with the images of the listed samples, at most 500.
     #[arg(long, value_name = "FILE.html")]
     pub(crate) report: Option<PathBuf>,
     /// Output format.

@@ -37,7 +37,7 @@ pub(crate) struct SweepArguments {
     /// Trials that run at the same time on this machine.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) parallel: u32,
-    /// Use one GPU for each worker.
+    /// Use one GPU per worker.
     #[arg(long, conflicts_with = "parallel")]
     pub(crate) gpus: bool,
     /// The Python for a job with a script; by default CONVOY_PYTHON, or else the active one.

@@ -35,7 +35,7 @@ const REPLACED_OPTIONS: [(&str, &str); 18] = [
 #[derive(Debug, Args)]
 #[command(infer_long_args = true, args_override_self = true)]
 pub(crate) struct TorchrunArguments {
-    /// Groups of processes, each on one node. Of a range, the minimum is used.
+    /// Groups of processes, each on one node. For a range, the minimum is used.
     #[arg(
         long,
         value_name = "N|MIN:MAX",
@@ -58,7 +58,7 @@ pub(crate) struct TorchrunArguments {
     /// Run SCRIPT as a module, like `python -m`.
     #[arg(short, long, conflicts_with = "no_python")]
     pub(crate) module: bool,
-    /// Run SCRIPT as a program of its own.
+    /// Run SCRIPT directly, without Python.
     #[arg(long, alias = "no_python")]
     pub(crate) no_python: bool,
     #[arg(long, alias = "virtual_local_rank", hide = true)]

@@ -51,7 +51,7 @@ pub(crate) enum Tracker {
 }
 
 impl Tracker {
-    /// On the command line, and of its Python package.
+    /// The name of the tracker on the command line, and of its Python package.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Mlflow => "mlflow",
