@@ -83,7 +83,7 @@ impl Checkpoint {
             return Ok((Self { manifest, stored }, Author::from_path(&path)?));
         };
         read_job(&JobSource::Id(job.clone())).with_context(|| {
-            format!("there is no file or folder {job}, and no model of a job of that name came from a cluster or a run")
+            format!("there is no file or folder {job}, and no model could be loaded from a job or run with that name")
         })
     }
 
@@ -132,7 +132,7 @@ pub(crate) fn select_manifest(
     let display_path = folder.display();
     ensure!(
         folder.exists(),
-        "there is no file or folder {display_path}: name a job, the folder of its checkpoints, or one of them"
+        "there is no file or folder {display_path}: specify a job, a checkpoint, or a folder of checkpoints"
     );
     let newest = find_manifest(folder)?;
     if choice.step.is_none() && !choice.best {
@@ -176,7 +176,7 @@ pub(crate) fn select_manifest(
 
 fn single_model_error(source: &Path) -> UsageError {
     UsageError(format!(
-        "{} holds one model, so --best and --step have nothing to choose from: name its job instead",
+        "{} holds one model, so --best and --step do not apply: specify its job instead",
         source.display()
     ))
 }

@@ -178,7 +178,7 @@ impl LossReader {
         };
         if self.absent_nodes.insert(node.clone()) {
             eprint_line(format_args!(
-                "warning: the losses that only node {node} has are left out while it is away: {}",
+                "warning: losses stored only on node {node} are missing while it is offline: {}",
                 one_line(message)
             ));
         }
@@ -245,7 +245,7 @@ impl Decoder {
     fn give_up(&mut self, reason: &str) {
         let name = one_line(&self.name);
         eprint_line(format_args!(
-            "warning: the rest of {name} is left out: {reason}"
+            "warning: the rest of {name} was skipped: {reason}"
         ));
         self.is_damaged = true;
     }

@@ -153,13 +153,13 @@ fn grid(axes: &[Axis]) -> Result<Vec<Vec<Setting>>, UsageError> {
     for axis in axes {
         let Values::List(values) = &axis.values else {
             return Err(UsageError(format!(
-                "--over {} is a range: say how many to draw with --trials N",
+                "--over {} is a range: set the number of trials with --trials N",
                 axis.key
             )));
         };
         if trials.len() * values.len() > MAX_TRIALS as usize {
             return Err(UsageError(format!(
-                "the grid has more than {MAX_TRIALS} trials: draw some of them with --trials N"
+                "the grid has more than {MAX_TRIALS} trials: sample some of them with --trials N"
             )));
         }
         let extend = |trial: Vec<Setting>| {

@@ -239,7 +239,7 @@ pub(crate) fn loss_note(spec: &JobSpec, workers: u32) -> Option<String> {
     let speed = spec.worker_bounds().relative_speed(workers - 1, workers);
     (speed < 1.0).then(|| {
         format!(
-            "if 1 of {workers} workers is lost, the job drops to {} speed until it is replaced; --spares 1 keeps a worker ready to take over",
+            "if 1 of {workers} workers is lost, the job drops to {} capacity until it is replaced; --spares 1 keeps a worker ready to take over",
             whole_percent(speed)
         )
     })

@@ -56,7 +56,7 @@ pub(super) async fn download(
             bar.finish_and_clear();
             let (job, step) = (&manifest.job, manifest.step);
             bail!(
-                "no node shows the checkpoint of job {job} after step {step}:\n  {}",
+                "no node can provide the checkpoint of job {job} after step {step}:\n  {}",
                 errors.join("\n  ")
             );
         }

@@ -141,7 +141,7 @@ fn select_checkpoint(
     if choice.best {
         let best = checkpoints.clone().find(|checkpoint| checkpoint.best);
         return best.with_context(|| {
-            format!("none of the checkpoints of job {job} was evaluated yet; leave out --best for the newest")
+            format!("none of the checkpoints of job {job} has been evaluated yet; omit --best for the newest")
         });
     }
     let Some(step) = choice.step else {
@@ -176,7 +176,7 @@ fn check_not_lost(view: &v1::JobView, choice: CheckpointChoice) -> anyhow::Resul
         format!("; --step {step} takes the newest one that is left")
     });
     bail!(
-        "job {}: {}. It is found again if a node of that name returns with its files{hint}",
+        "job {}: {}. It becomes available again if a node with that name returns with its files{hint}",
         view.job_id,
         one_line(lost)
     )
@@ -239,7 +239,7 @@ mod tests {
         assert_eq!(selection(&view, None), "2000");
         assert_eq!(selection(&view, Some(10)), "10");
         let best = select_checkpoint(&view, BEST).unwrap_err().to_string();
-        assert!(best.contains("was evaluated yet"), "{best}");
+        assert!(best.contains("has been evaluated yet"), "{best}");
         view.checkpoints[0].best = true;
         assert_eq!(select_checkpoint(&view, BEST).unwrap().step, 10);
         let not_retained = "job tiny-1 keeps no checkpoint after step 7, only after 10; 2,000";

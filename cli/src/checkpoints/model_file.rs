@@ -46,7 +46,7 @@ impl ModelFile {
             && let Some(script) = file.metadata(SCRIPT_KEY)
         {
             bail!(
-                "this model was trained by {}, so Convoy has its weights but no graph to run or export. Get them with `convoy fetch JOB --out model.safetensors`, and go on in Python: \
+                "this model was trained by {}, so Convoy has its weights but no graph to run or export. Get them with `convoy fetch JOB --out model.safetensors`, and continue in Python: \
                  build the script's model(), and call load_state_dict(safetensors.torch.load_file(\"model.safetensors\")) on it",
                 printable(script)
             );
@@ -156,7 +156,7 @@ pub(crate) fn resolve_init(
     ));
     if !checkpoint.manifest.is_final {
         eprint_line(
-            "warning: that job may train on; to resume this one or its sweep after that, put this file into model.init",
+            "warning: that job may continue training; to resume this job or its sweep later, set model.init to this file",
         );
     }
     Ok(())

@@ -96,7 +96,7 @@ async fn serve_runs(work_dir: &Path) -> anyhow::Result<ExitCode> {
     let mut interrupts = Interrupts::listen()?;
     let archive = Archive::open(work_dir).await?;
     eprint_line(format_args!(
-        "showing the ended runs in {} until Ctrl-C",
+        "showing past runs in {} until Ctrl-C",
         work_dir.display()
     ));
     print_line(archive.dashboard_url(unix_seconds() + u64::from(DASHBOARD_TOKEN_HOURS) * 3_600));

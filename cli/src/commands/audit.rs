@@ -122,7 +122,7 @@ fn format_history(ledger: &Ledger, contributions: &[Contribution]) -> String {
 
 fn format_rework(audit: &Audit) -> String {
     if audit.restores == 0 {
-        return "none but steps in flight when members changed".to_owned();
+        return "only steps in flight when members changed".to_owned();
     }
     format!(
         "{} in {} to a checkpoint, besides steps in flight when members changed",
@@ -142,7 +142,7 @@ fn format_skipped(ledger: &Ledger) -> String {
         .map(|index| index.0.saturating_add(1).to_string())
         .collect();
     format!(
-        "{} whose gradients were not finite: their samples count, their updates were left out; the first: {}",
+        "{} whose gradients were not finite: their samples count, but their updates were skipped; the first: {}",
         count(ledger.skipped, "step"),
         first.join(", ")
     )

@@ -25,7 +25,7 @@ pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow:
     convoy_files::replace_private(file, |output| output.write_all(&bytes))?;
     if backup.authority.is_some() {
         eprint_line(
-            "it holds the key of the certificate authority: whoever reads it controls the cluster",
+            "the backup contains the key of the certificate authority: anyone who can read it controls the cluster",
         );
     }
     print_line(format_args!(

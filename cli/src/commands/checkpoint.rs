@@ -119,7 +119,7 @@ pub(super) fn warn_about_extension(file: &Path) {
         .any(|other| extension.eq_ignore_ascii_case(other))
     {
         eprint_line(format_args!(
-            "warning: {} is a safetensors file, whatever its name says; `convoy export` writes .onnx and .pt2 files",
+            "warning: {} is a safetensors file, despite its extension; `convoy export` writes .onnx and .pt2 files",
             file.display()
         ));
     }
@@ -153,7 +153,7 @@ pub(crate) fn show(arguments: &ShowArguments) -> anyhow::Result<ExitCode> {
         print_line(table(&rows(&path, &manifest)));
         verify(path.parent().unwrap_or(Path::new(".")), &manifest)?;
     }
-    print_line("every slice is there and has the length and BLAKE3 that the manifest says");
+    print_line("every slice is present and matches the length and BLAKE3 in the manifest");
     Ok(ExitCode::SUCCESS)
 }
 

@@ -55,13 +55,13 @@ async fn run_request(caller: &Caller, command: &ClusterRequest) -> anyhow::Resul
         ClusterRequest::Add { id, address } => {
             client.add(*id, address).await?;
             print_line(format_args!(
-                "coordinator {id} is added; it votes as soon as it has caught up"
+                "added coordinator {id}; it will vote once it has caught up"
             ));
         }
         ClusterRequest::Remove { id } => {
             client.remove(*id).await?;
             print_line(format_args!(
-                "coordinator {id} is removed; stop it, and do not reuse its id"
+                "removed coordinator {id}; stop it, and do not reuse its id"
             ));
         }
         ClusterRequest::Replace {
@@ -72,7 +72,9 @@ async fn run_request(caller: &Caller, command: &ClusterRequest) -> anyhow::Resul
         } => {
             let timeout = Duration::from_secs(*timeout_s);
             replace(client, *old, *new, address, timeout).await?;
-            print_line(format_args!("coordinator {new} has taken {old}'s place"));
+            print_line(format_args!(
+                "coordinator {new} has replaced coordinator {old}"
+            ));
         }
         ClusterRequest::TransferLeader { to } => {
             let leader = client.transfer_leader(*to).await?;
@@ -88,7 +90,7 @@ async fn test_webhooks(client: &CoordinatorsClient) -> anyhow::Result<()> {
     let v1::TestWebhooksReply { leader, results } = client.test_webhooks().await?;
     ensure!(
         !results.is_empty(),
-        "coordinator {leader} leads and has no webhooks: add [[webhooks]] to the configuration of every coordinator, and restart them"
+        "coordinator {leader} is the leader and has no webhooks: add [[webhooks]] to the configuration of every coordinator, and restart them"
     );
     for v1::WebhookResult { name, error } in &results {
         let outcome = error.as_ref().map(|error| format!("failed: {error}"));
@@ -121,7 +123,7 @@ async fn replace(
         }
         if started.elapsed() > timeout {
             bail!(
-                "after {} s the replacement still waits for {waiting_for}; run this command again to continue it",
+                "after {} s the replacement is still waiting for {waiting_for}; run this command again to continue it",
                 timeout.as_secs()
             );
         }

@@ -52,7 +52,7 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
         (true, _) => format!("node {node} accepts workers again"),
         (false, true) => format!("node {node} is drained: it can be switched off"),
         (false, false) => format!(
-            "node {node} drains: its workers leave as soon as their jobs go on without them"
+            "node {node} is draining: its workers will leave as soon as their jobs can continue without them"
         ),
     });
     Ok(ExitCode::SUCCESS)
@@ -81,7 +81,7 @@ async fn wait_until_drained(caller: Caller, id: &NodeId) -> anyhow::Result<()> {
             return Ok(());
         }
         if view.drains.is_none() {
-            bail!("node {id} accepts workers again: somebody ended the drain");
+            bail!("node {id} accepts workers again: the drain was cancelled");
         }
         view.warnings.clear();
         let reason = one_line(&Node::from(view).reason);

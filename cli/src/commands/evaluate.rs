@@ -121,7 +121,7 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
             results.training_samples = (overlap_count > 0).then_some(overlap_count)
         }
         Err(error) => results.warnings.push(format!(
-            "note: not checked for training images, which would make the result too good: {error}"
+            "note: not checked for training images, which would inflate the result: {error}"
         )),
     }
     if let Some(file) = &arguments.report {
@@ -131,7 +131,7 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
             redacted_path(&arguments.data).display()
         );
         result_file::write_text(file, &report::render_page(&title, &results)?)?;
-        eprint_line(format_args!("the report is {}", file.display()));
+        eprint_line(format_args!("wrote the report to {}", file.display()));
     }
     let code = results.exit_code();
     match results.is_classifier {
@@ -147,7 +147,7 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
 
 fn overlap_warning(results: &PredictionResults) -> Option<String> {
     Some(format!(
-        "warning: the job's training split has {} of these {}, so the result is too good: name new images in --data, or the job's spec for its test split",
+        "warning: the job's training split has {} of these {}, so the result is inflated: set --data to unseen images, or to the job's spec to use its test split",
         grouped(results.training_samples?),
         count(results.samples.len() as u64, "sample")
     ))

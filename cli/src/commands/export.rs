@@ -38,7 +38,7 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
     let (out, extension) = (&arguments.out, output_extension(arguments)?);
     ensure!(
         arguments.force || !out.exists(),
-        "{} exists already: name another file, or overwrite it with --force",
+        "{} already exists: choose another file, or overwrite it with --force",
         out.display()
     );
     result_file::check("--out", out)?;
@@ -125,7 +125,7 @@ fn output_extension(arguments: &ExportModelArguments) -> Result<String, UsageErr
         "pt2" | SAFETENSORS if arguments.int8 => "--int8 needs a file that ends in .onnx",
         SAFETENSORS if arguments.nms => "--nms needs a file that ends in .onnx or .pt2",
         ONNX | "pt2" | SAFETENSORS => return Ok(extension),
-        _ => "its ending chooses the format: .onnx, .pt2 or .safetensors",
+        _ => "the file extension determines the format: .onnx, .pt2 or .safetensors",
     };
     Err(UsageError(format!(
         "--out {}: {problem}",
@@ -147,9 +147,7 @@ fn export_plan(
         .iter()
         .any(|prediction| matches!(task.kind_of(prediction), Some(FieldKind::Boxes { .. })));
     if arguments.nms && !has_boxes {
-        return Err(
-            UsageError("this network predicts no boxes: leave --nms out".to_owned()).into(),
-        );
+        return Err(UsageError("this model predicts no boxes: omit --nms".to_owned()).into());
     }
     let data = match (&arguments.data, arguments.int8) {
         (None, true) => Some(write_run_spec(
@@ -241,7 +239,8 @@ fn write_run_spec(
 ) -> anyhow::Result<PathBuf> {
     let missing_data = || {
         UsageError(
-            "--int8 needs the images of the job: name them, or its spec, with --data".to_owned(),
+            "--int8 needs the images of the job: pass the dataset or the job's spec with --data"
+                .to_owned(),
         )
     };
     let spec = local_run_spec(&arguments.model.locator, model)?

@@ -21,7 +21,7 @@ use crate::job_locator::{JobSource, LocatedJob};
 
 pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
     if arguments.files {
-        let hint = "a bucket has no files of scripts: name the job by its id, or leave out --files";
+        let hint = "a script's output files are not stored in the bucket: specify the job by its id, or omit --files";
         ensure!(
             matches!(arguments.job, JobSource::Id(_)),
             UsageError(hint.to_owned())

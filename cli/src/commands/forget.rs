@@ -42,7 +42,7 @@ async fn forget_node(caller: &Caller, node: &NodeId, force: bool) -> anyhow::Res
     let removed = nodes.remove(node, force).await;
     explain_node_error(&JobsClient::new(caller.clone()), node, removed).await?;
     super::print_warnings(&view.map(|view| view.warnings).unwrap_or_default());
-    print_line(format_args!("node {node} is forgotten"));
+    print_line(format_args!("removed node {node} from the cluster"));
     Ok(())
 }
 

@@ -63,7 +63,7 @@ async fn start(arguments: &ForkArguments, parent: &LocatedJob) -> anyhow::Result
                 let identity = AccountsClient::new(caller.clone()).identify().await?;
                 ensure!(
                     identity.role != Some(Role::Admin),
-                    "the spec in {address} would run with your rights as an admin: add --as-admin if you trust all who can write there"
+                    "the spec in {address} would run with your rights as an admin: add --as-admin if you trust everyone who can write there"
                 );
             }
             JobsClient::new(caller)
@@ -142,7 +142,7 @@ async fn submit(
     let id = &parent.id;
     if arguments.gpus || arguments.resume.is_some() || arguments.python.is_some() {
         let message = format!(
-            "job {id} belongs to a cluster, and --gpus, --python and --resume are for runs of this machine"
+            "job {id} belongs to a cluster, and --gpus, --python and --resume are for local runs"
         );
         return Err(UsageError(message).into());
     }
@@ -151,7 +151,7 @@ async fn submit(
     let masked_spec = submitted.is_masked.then_some(&spec);
     check_permission(&parent.jobs, id, masked_spec, arguments.as_admin)
         .await
-        .with_context(|| format!("job {id} can be forked by those who can resubmit it"))?;
+        .with_context(|| format!("job {id} can only be forked by users who can resubmit it"))?;
     if let JobSource::Bucket(_) = arguments.job {
         // This cluster lacks the parent's uploads, so inputs are looked for from here.
         let outputs = (spec.checkpoints.clone(), spec.logging.clone());

@@ -88,7 +88,7 @@ impl Host {
                 let file = Path::new(SYSTEM_CONFIG).join(format!("{service}.toml"));
                 ensure!(
                     Path::new(SYSTEM_CONFIG).is_dir(),
-                    "there is no {SYSTEM_CONFIG}: install the .deb, or leave --systemd out"
+                    "there is no {SYSTEM_CONFIG}: install the .deb, or omit --systemd"
                 );
                 (
                     ServiceStart::Systemd,
@@ -165,14 +165,14 @@ impl Host {
                 execute(Command::new("systemctl").args(["enable", "--quiet", program]))?;
                 execute(Command::new("systemctl").args(["restart", program]))?;
                 eprint_line(format_args!(
-                    "{program} runs with {}; `journalctl -u {program}` has its log",
+                    "{program} is running with {}; see its log with `journalctl -u {program}`",
                     file.display()
                 ));
             }
             ServiceStart::Foreground => {
                 let binary = convoy_process::sibling_binary(program)?;
                 eprint_line(format_args!(
-                    "{program} runs with {} until Ctrl-C; this command starts it again",
+                    "{program} is running with {} until Ctrl-C; rerun this command to restart it",
                     file.display()
                 ));
                 let error = Command::new(&binary).arg("--config").arg(file).exec();
@@ -199,7 +199,7 @@ fn check_unused(config: &ConfigFile, start_mode: ServiceStart) -> Result<(), Usa
     let file = config.file().display();
     match start_mode {
         ServiceStart::External => Err(UsageError(format!(
-            "{file} names no cluster_key, so there is nothing to move: leave --config out"
+            "{file} has no cluster_key, so there is nothing to migrate: omit --config"
         ))),
         ServiceStart::Systemd | ServiceStart::Foreground if config.has("insecure") => {
             Err(UsageError(format!(

@@ -21,7 +21,7 @@ pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
     let (address, token) = (&arguments.address, read_token(arguments.token.as_deref())?);
     if let TokenKind::Join(_) = token.kind() {
         bail!(UsageError(
-            "this token is for `convoy join`: an admin makes one for you with `convoy user add`"
+            "this token is for `convoy join`: ask an admin to create a login token with `convoy user add`"
                 .to_owned()
         ));
     }

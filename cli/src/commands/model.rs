@@ -19,7 +19,7 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
     let out = &arguments.out;
     anyhow::ensure!(
         arguments.force || !out.exists(),
-        "{} exists already: name another file, or overwrite it with --force",
+        "{} already exists: choose another file, or overwrite it with --force",
         out.display()
     );
     let folder = out.parent().filter(|folder| !folder.as_os_str().is_empty());
@@ -44,7 +44,7 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
     })?;
     let out = out.display();
     print_line(format_args!(
-        "{out}: {}; a training step gives the bits of PyTorch",
+        "{out}: {}; a training step is bit-identical to PyTorch's",
         printable(&file.summary())
     ));
     print_line(format_args!("next: convoy new FOLDER --network {out}"));
@@ -84,7 +84,7 @@ pub(super) fn exporter_command(python: Option<&Path>, folder: &Path) -> anyhow::
 
 pub(super) fn missing_python_message(command: &Command) -> String {
     format!(
-        "cannot start {}: name a Python with PyTorch with --python",
+        "cannot start {}: set --python to a Python that has PyTorch",
         command.get_program().display()
     )
 }
@@ -93,7 +93,7 @@ fn write_python(name: ModelName, out: &Path) -> anyhow::Result<ExitCode> {
     let path = out.display();
     anyhow::ensure!(
         out.extension().is_some_and(|extension| extension == "py"),
-        "{name} is built in, so that model.name = \"{name}\" trains it; to change it, write its Python with -o {name}.py"
+        "{name} is built in, so model.name = \"{name}\" trains it; to change it, export its Python source with -o {name}.py"
     );
     let text = python_source(name);
     convoy_files::replace(out, |writer| writer.write_all(text.as_bytes()))?;
@@ -106,7 +106,7 @@ fn write_python(name: ModelName, out: &Path) -> anyhow::Result<ExitCode> {
         | ModelName::Resnet152 => "",
     };
     print_line(format_args!(
-        "{path} is {name}; when it is as you want it: convoy model export {path} -o net.graph --classes N{image_flags}"
+        "{path} is {name}; after editing it, run: convoy model export {path} -o net.graph --classes N{image_flags}"
     ));
     Ok(ExitCode::SUCCESS)
 }

@@ -74,7 +74,7 @@ pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> 
     }
     anyhow::ensure!(
         (0.0..=1.0).contains(&arguments.min_score),
-        "--min-score is from 0 to 1: 0.5 for 50 %"
+        "--min-score must be between 0 and 1, such as 0.5 for 50%"
     );
     let default_folder = arguments.explain.then_some(Path::new("explained"));
     let folder = arguments.draw.as_deref().or(default_folder);

@@ -64,7 +64,7 @@ pub(crate) fn rm(arguments: &RmArguments) -> anyhow::Result<ExitCode> {
     );
     ensure!(
         !arguments.files,
-        UsageError("a bucket has no files of scripts: leave out --files".to_owned())
+        UsageError("a script's output files are not stored in the bucket: omit --files".to_owned())
     );
     bucket::remove(&addresses, arguments)?;
     Ok(ExitCode::SUCCESS)

@@ -29,7 +29,7 @@ pub(super) async fn rotate_authority(
     ensure!(
         token.is_none_or(|token| token.kind() != TokenKind::Signed),
         UsageError(
-            "a token from `convoy token` would end halfway: use an admin's login".to_owned()
+            "a token from `convoy token` would become invalid during the rotation: use an admin's login".to_owned()
         )
     );
     let mut request = v1::RotateAuthorityRequest {
@@ -62,7 +62,7 @@ pub(super) async fn rotate_authority(
         let waits_for = summarize(&reply.waits_for, reply.waiting_count, "\n  ");
         if step_began.elapsed().as_secs() >= u64::from(arguments.timeout) {
             bail!(
-                "the rotation is not finished, and the old key may still work; the same command continues it. It waits for:\n  {waits_for}"
+                "the rotation is not finished, and the old key may still work; rerun the command to continue. Still waiting for:\n  {waits_for}"
             );
         }
         if step_began.elapsed() >= QUIET_PERIOD && printed.insert(waits_for.clone()) {

@@ -45,7 +45,7 @@ pub(crate) fn samples(arguments: &SamplesArguments) -> anyhow::Result<ExitCode> 
     )?;
     if let Some(file) = &arguments.report {
         result_file::write_text(file, &list.render_page())?;
-        eprint_line(format_args!("the report is {}", file.display()));
+        eprint_line(format_args!("wrote the report to {}", file.display()));
     }
     list.print(arguments.output)?;
     if list.recorded_share < MIN_QUIET_SHARE {
@@ -66,11 +66,14 @@ async fn find_suspects(
         JobSpec::from_masked_json(&ledger.spec_json).context("the job's spec can't be read")?;
     ensure!(
         spec.logging.records_sample_losses(),
-        "job {id} records no losses of samples: remove `logging.sample_losses = false` from its spec, and train again"
+        "job {id} does not record per-sample losses: remove `logging.sample_losses = false` from its spec, and train again"
     );
     let first_step = spec.fork.as_ref().map_or(0, |fork| fork.step);
     let (last_step, train_samples) = (ledger.reached_step, ledger.train_samples);
-    ensure!(last_step > first_step, "job {id} has completed no step");
+    ensure!(
+        last_step > first_step,
+        "job {id} has not completed any steps"
+    );
     if ledger.skipped > 0 {
         let steps = count(ledger.skipped, "step");
         eprint_line(format_args!(
@@ -135,7 +138,7 @@ async fn read_histories(
     let id = &job.id;
     ensure!(
         has_steps,
-        "no losses of job {id} were found in its checkpoint folder: they were deleted, their nodes are away, or an older version of Convoy trained it"
+        "no losses of job {id} were found in its checkpoint folder: they were deleted, their nodes are offline, or an older version of Convoy trained it"
     );
     if !has_samples {
         let function = match spec.python {
@@ -143,7 +146,7 @@ async fn read_histories(
             None => "the network's `loss`",
         };
         bail!(
-            "the loss of job {id} has no value for each sample. Let {function} return a tensor of shape [batch], as `cross_entropy(outputs, labels, reduction=\"none\")` does, and train again; Convoy takes the mean"
+            "the loss of job {id} has no per-sample values. Make {function} return a tensor of shape [batch], as `cross_entropy(outputs, labels, reduction=\"none\")` does, and train again; Convoy takes the mean"
         );
     }
     // With a sampler, the job knows only its number of draws, and the dataset may be larger.
@@ -154,7 +157,7 @@ async fn read_histories(
     };
     let (mut histories, length) = (Vec::new(), usize::try_from(train_samples)?);
     let reserved = histories.try_reserve_exact(length);
-    reserved.with_context(|| format!("too little memory for {train_samples} samples"))?;
+    reserved.with_context(|| format!("not enough memory for {train_samples} samples"))?;
     histories.resize(length, SampleHistory::default());
     let sorted = added.and_then(|()| {
         sorter.for_each_sample(|visit| {
@@ -163,7 +166,8 @@ async fn read_histories(
             }
         })
     });
-    sorted.context("cannot sort the losses in temporary files; TMPDIR names another folder")?;
+    sorted
+        .context("cannot sort the losses in temporary files; set TMPDIR to use another folder")?;
     Ok(histories)
 }
 

@@ -23,7 +23,7 @@ pub(crate) fn setup(arguments: &SetupArguments) -> anyhow::Result<ExitCode> {
     let folder = if arguments.system {
         ensure!(
             geteuid().is_root(),
-            "only root may write to {SYSTEM_FOLDER}: use sudo, or leave --system out"
+            "only root may write to {SYSTEM_FOLDER}: use sudo, or omit --system"
         );
         // The services must be able to read the files.
         umask(Mode::from_raw_mode(0o022));
@@ -33,8 +33,9 @@ pub(crate) fn setup(arguments: &SetupArguments) -> anyhow::Result<ExitCode> {
     } else {
         fetch_libtorch(&data_folder()?)?
     };
-    try_worker()
-        .context("libtorch is there, but workers can't start; `convoy doctor` says more")?;
+    try_worker().context(
+        "libtorch is installed, but workers can't start; run `convoy doctor` for details",
+    )?;
     print_line(format_args!(
         "libtorch {VERSION} is in {}",
         folder.display()

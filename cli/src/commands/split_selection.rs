@@ -37,7 +37,7 @@ pub(super) fn write_split(
     let overrides_masks = ![&MasksSpec::default(), &trained.images.masks].contains(&&*spec.masks);
     if !task.is_classifier && overrides_masks {
         eprint_line(
-            "note: masks are read by [data.masks] of this spec, which is not that of the model's training",
+            "note: masks are read with [data.masks] of this spec, which differs from the one used in training",
         );
     }
     let warnings = match spec.stream {
@@ -96,7 +96,7 @@ fn select_split(
         && ![&model.images.masks, &MasksSpec::default()].contains(&&*dataset.images.masks)
     {
         eprint_line(
-            "warning: these masks look unlike those of training, and are read as those were; a job spec in --data can have its own [data.masks]",
+            "warning: these masks look different from the training masks, but are read the same way; a job spec in --data can have its own [data.masks]",
         );
     }
     if !has_label_map {

@@ -53,7 +53,7 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
         .is_some_and(|requested| variants.len() < requested as usize)
     {
         eprint_line(format_args!(
-            "warning: these values give only {}; a range between whole numbers has no fractions, and 0.0..1.0 has",
+            "warning: these values give only {}; a range of integers yields only integers; write 0.0..1.0 to include fractions",
             count(variants.len() as u64, "trial")
         ));
     }
@@ -70,8 +70,8 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
             tokio::select! {
                 result = &mut training => result?,
                 interrupt = interrupts.next() => {
-                    let effect = if arguments.submit { "submitted trials train on" } else { "saving the trials" };
-                    eprint_line(format_args!("{}: {effect}; the same command continues the sweep", interrupt.reason()));
+                    let effect = if arguments.submit { "submitted trials keep training" } else { "saving the trials" };
+                    eprint_line(format_args!("{}: {effect}; rerun the command to continue the sweep", interrupt.reason()));
                     stop_sender.send_replace(true);
                     training.await?;
                     return Ok(interrupt.exit_code().into());

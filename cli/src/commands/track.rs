@@ -83,7 +83,7 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
                         return Ok(false);
                     }
                     eprint_line(format_args!(
-                        "warning: the run ends without its model: {error:#}"
+                        "warning: the model was not sent to the tracker: {error:#}"
                     ));
                 }
             }

@@ -106,7 +106,7 @@ pub(super) async fn print_join_token(
     )
     .await?;
     eprint_line(format_args!(
-        "within {hours} h, this makes any host a {role}:"
+        "run this on a host within {hours} h to add it as a {role}:"
     ));
     print_line(join_line(&shareable_address(caller).await, &token));
     Ok(())

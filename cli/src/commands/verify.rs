@@ -75,7 +75,7 @@ async fn verify_job(job: &LocatedJob, arguments: &VerifyArguments) -> anyhow::Re
         };
         if checked > 0 && bounds.is_err() && was_pruned(job, interval).await? {
             eprint_line(format_args!(
-                "note: {steps} and later ones are left out, since the job has meanwhile replaced their checkpoints with newer ones"
+                "note: {steps} and later ones were skipped, because the job has since replaced their checkpoints with newer ones"
             ));
             break;
         }
@@ -183,7 +183,9 @@ fn check_interval(
         _ if is_equal => (Outcome::Equal, format!("equal, with SHA-256 {recorded}")),
         Some(reason) => (
             Outcome::Close,
-            format!("not equal, and at best only close, as {reason}: {difference}"),
+            format!(
+                "not equal, and only an approximate match is possible, as {reason}: {difference}"
+            ),
         ),
         None => {
             let (number, names) = (count(tensors.len() as u64, "tensor"), short_list(&tensors));
@@ -217,9 +219,11 @@ fn verdict(job: &LocatedJob, history: &JobHistory, intervals: &[Interval]) -> St
             None => "its start".to_owned(),
         };
         let steps = format_steps(from_step, to_step);
-        format!("job {id} is verified: {steps} give the same bits, from {origin}")
+        format!("job {id} is verified: {steps} replayed bit-identically, from {origin}")
     } else if unequal.iter().all(|one| one.result == Outcome::Close) {
-        format!("job {id} is not verified: this replay can only be close, which shows no fault")
+        format!(
+            "job {id} is not verified: this replay can only be approximate, which does not indicate a fault"
+        )
     } else {
         format!(
             "job {id} is not verified: {} of {total} failed",

@@ -195,7 +195,7 @@ impl Stager<'_> {
         }
         ensure!(
             !files.list().has_files_in_place(),
-            "they are not as the job pinned them: {}. Put the old files back, or name the folder of their spec with --spec-folder",
+            "they have changed since the job pinned them: {}. Put the old files back, or name the folder of their spec with --spec-folder",
             files.mismatches(missing.indexes())
         );
         Ok(Err(reason))
@@ -242,7 +242,7 @@ impl Stager<'_> {
             let path = claim.store().object_path(&content.digest);
             ensure!(
                 path.is_file(),
-                "its copy was damaged, and is deleted now: try again"
+                "its copy was damaged, and has been deleted: try again"
             );
             Ok(path)
         };
@@ -296,7 +296,7 @@ impl Stager<'_> {
                 let is_pinned = pinned.network_sha256().map(|sha256| sha256 == found);
                 ensure!(
                     is_pinned != Some(false),
-                    "{} is another network",
+                    "{} is a different model",
                     path.display()
                 );
                 spec.model.file = Some(path);

@@ -183,7 +183,7 @@ fn checkpoint_is_shown_with_its_slices() {
     }
     assert!(
         output.stdout.ends_with(
-            "every slice is there and has the length and BLAKE3 that the manifest says\n"
+            "every slice is present and matches the length and BLAKE3 in the manifest\n"
         )
     );
 }

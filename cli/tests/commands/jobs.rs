@@ -191,7 +191,7 @@ fn node_is_drained_with_a_reason_and_takes_workers_again() {
     let cluster = TestCluster::start();
     let _agent = cluster.connect_agent("n1", 3);
     let message = cluster.run_ok(&["drain", "n1", "--reason", "new disks"]);
-    assert!(message.starts_with("node n1 drains"), "{message}");
+    assert!(message.starts_with("node n1 is draining"), "{message}");
     let message = cluster.run_ok(&["drain", "n1", "--reason", "new disks", "--wait"]);
     assert_eq!(message, "node n1 is drained: it can be switched off\n");
     let json = cluster.json(&["nodes", "-o", "json"]);
@@ -199,7 +199,7 @@ fn node_is_drained_with_a_reason_and_takes_workers_again() {
     assert_eq!(json["nodes"][0]["reason"], "new disks");
     cluster.submit("2");
     let list = cluster.run_ok(&["ps"]);
-    assert!(list.contains("node n1 drains: new disks"), "{list}");
+    assert!(list.contains("node n1 is draining: new disks"), "{list}");
     cluster.run_ok(&["drain", "n1", "--undo"]);
     let json = cluster.json(&["nodes", "-o", "json"]);
     assert_eq!(json["nodes"][0]["state"], "alive");

@@ -62,7 +62,7 @@ fn agent_too_old_for_cleanup_is_reported() {
     cluster.submit_many(1);
     cluster.run_ok(&["cancel", "shapes-1"]);
     let _agent = cluster.connect_agent("old", 1);
-    let expected = "node old keeps whatever it has of shapes-1: its agent is too old";
+    let expected = "node old may still have files of shapes-1: its agent is too old";
     assert_fails(&cluster.convoy(&["rm", "shapes-1"]), 1, expected);
 }
 

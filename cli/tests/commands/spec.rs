@@ -448,7 +448,7 @@ fn large_job_without_spares_is_told_what_a_loss_costs() {
         );
         dir.convoy(&Vec::from_iter(line.split_whitespace()))
     };
-    let note = "if 1 of 32 workers is lost, the job drops to 50% speed";
+    let note = "if 1 of 32 workers is lost, the job drops to 50% capacity";
     for flags in ["", "--spares 0 --set elastic.spares=2"] {
         assert!(validate(flags).stdout.contains(note), "{flags}");
     }

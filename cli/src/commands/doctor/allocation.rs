@@ -58,7 +58,13 @@ pub(super) fn check(
     }
     let hint = "a first load from a network disk can take minutes: run this again, or `convoy doctor --gpus`, which waits longer";
     let on_libraries_timeout = |_| {
-        vec![Finding::new("libtorch", "it and the GPUs could not be checked in time").problem(hint)]
+        vec![
+            Finding::new(
+                "libtorch",
+                "libtorch and the GPUs could not be checked in time",
+            )
+            .problem(hint),
+        ]
     };
     let libraries = libraries.recv_timeout(remaining(LIBRARIES_TIMEOUT));
     findings.extend(libraries.unwrap_or_else(on_libraries_timeout));

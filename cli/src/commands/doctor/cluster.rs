@@ -22,7 +22,7 @@ pub(super) async fn check(report: &mut DoctorReport, endpoints: Endpoints) {
     let jobs = JobsClient::new(Caller::new(endpoints.clone().with_fail_fast()));
     let nodes = match jobs.list_nodes().await {
         Ok(nodes) => nodes,
-        Err(_) if convoy_cli::clusters::is_default(&endpoints) => return report.note("cluster", "none answers on this machine", "to check one, name it with --coordinator"),
+        Err(_) if convoy_cli::clusters::is_default(&endpoints) => return report.note("cluster", "none answers on this machine", "to check a cluster, specify it with --coordinator"),
         Err(error) => return report.problem("cluster", &error.to_string(), "start a majority of its coordinators, and check their addresses, your credentials and this machine's clock"),
     };
     report.ok(
@@ -63,7 +63,7 @@ pub(super) async fn check(report: &mut DoctorReport, endpoints: Endpoints) {
                 Ok((_, message)) => report.note(
                     "link",
                     &message,
-                    "steps will wait for it: set interface to the fastest network of both nodes",
+                    "this will slow down training: set interface to the fastest network of both nodes",
                 ),
                 Err(reason) => report.problem("link", &format!("{link}: {reason}"), FIREWALL_HINT),
             }
@@ -180,7 +180,7 @@ fn check_sandbox(report: &DoctorReport, node: &v1::NodeView) {
         .as_ref()
         .and_then(|load| load.sandbox_error.as_ref())
     {
-        let message = format!("{name} has no sandbox, so it runs no scripts of members: {error}");
+        let message = format!("{name} has no sandbox, so it cannot run members' scripts: {error}");
         report.note("sandbox", &message, convoy_sandbox::REQUIREMENTS);
     }
 }

@@ -59,7 +59,7 @@ pub(super) fn check(file: &Path, on_gpus: bool) -> anyhow::Result<ExitCode> {
             Ok(())
         })
         .unwrap_or_else(|error| {
-            let hint = "name a writable folder in TMPDIR";
+            let hint = "set TMPDIR to a writable folder";
             report.problem("training", &format!("{error:#}"), hint);
         }),
         None => report.problem(
@@ -103,7 +103,10 @@ fn verify_run(output: TrialOutput) -> anyhow::Result<(String, String)> {
         output.elapsed.as_secs_f64(),
         percent(accuracy)
     );
-    anyhow::ensure!(accuracy >= MIN_ACCURACY, "{message}: it did not learn");
+    anyhow::ensure!(
+        accuracy >= MIN_ACCURACY,
+        "{message}: the model did not learn"
+    );
     let weights = summary.weights_sha256.context("the job left no weights")?;
     Ok((message, weights))
 }
@@ -147,7 +150,7 @@ async fn check_worker_group(report: &mut DoctorReport, trial: &mut Trial, weight
     match check("weights") {
         (true, _) => report.ok(
             "bits",
-            &format!("the weights of 1 worker: SHA-256 {weights}"),
+            &format!("same weights as with 1 worker: SHA-256 {weights}"),
         ),
         (false, message) => report.problem(
             "bits",

@@ -100,7 +100,7 @@ fn check_ports(report: &DoctorReport, key: &str, program: &str, [first, last]: [
                 "ports",
                 &format!("{port} is in use ({key})"),
                 &format!(
-                    "fine if {program} runs here; else change {key}, or end what `ss -ltnp` shows"
+                    "fine if {program} runs here; otherwise change {key}, or stop the process that uses the port (see `ss -ltnp`)"
                 ),
             );
         }
@@ -128,8 +128,7 @@ fn check_sandbox(report: &DoctorReport) {
 }
 
 fn check_clock(report: &DoctorReport) {
-    let hint =
-        "clocks of a cluster must agree to 300 s: run chrony or systemd-timesyncd on each host";
+    let hint = "clocks in a cluster must agree to within 300 s: run chrony or systemd-timesyncd on each host";
     let output = commands::capture(
         Command::new("timedatectl").args(["show", "--value", "--property=NTPSynchronized"]),
         "timedatectl",
@@ -154,7 +153,7 @@ fn check_disk(report: &mut DoctorReport, folder: &Path) {
             return report.note(
                 "disk",
                 &format!("{path} was not measured: {error}"),
-                "name a folder on that disk that you can write to with --data-dir",
+                "set --data-dir to a writable folder on that disk",
             );
         }
     };
@@ -166,7 +165,7 @@ fn check_disk(report: &mut DoctorReport, folder: &Path) {
         false => report.note(
             "disk",
             &message,
-            "recoveries wait for it: put the coordinator's data_dir on a local SSD",
+            "this slows down recovery: put the coordinator's data_dir on a local SSD",
         ),
     }
 }

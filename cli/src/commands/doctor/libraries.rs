@@ -18,7 +18,7 @@ use tempfile::tempfile;
 
 use super::DoctorReport;
 
-const CUDA_HINT: &str = "if CUDA or NCCL is missing, `pip install 'convoy-train[torch]'` brings them; or name a torch for CUDA in CONVOY_LIBTORCH";
+const CUDA_HINT: &str = "if CUDA or NCCL is missing, `pip install 'convoy-train[torch]'` installs them; or point CONVOY_LIBTORCH to a CUDA build of torch";
 
 /// What NVML reports.
 struct DriverInfo {
@@ -68,7 +68,7 @@ fn query_driver(
         Ok(Ok(driver)) => return Some(driver),
         Ok(Err(NvmlError::LibloadingError(_))) => report.note(
             "GPUs",
-            "no NVIDIA driver: jobs train on processors, without NCCL",
+            "no NVIDIA driver: jobs train on CPUs, without NCCL",
             &format!("for GPUs, {INSTALL_HINT}"),
         ),
         Ok(Err(error)) => report.problem("driver", &error.to_string(), INSTALL_HINT),
@@ -133,7 +133,7 @@ impl DriverInfo {
         if let (Some(visible), None) = (visible, convoy_launch::allocation::SlurmStep::from_env()) {
             report.note(
                 "GPUs",
-                &format!("only those of CUDA_VISIBLE_DEVICES={visible:?} are tried"),
+                &format!("only the GPUs in CUDA_VISIBLE_DEVICES={visible:?} are tried"),
                 "unset it to try all",
             );
         }

@@ -30,7 +30,7 @@ pub(super) fn count_training_samples(
     let spec = job_spec(arguments, &file)?.context("the model's job was not found")?;
     ensure!(
         matches!(spec.data_files(), Some(DataFiles::Images(_))),
-        "the job's data are no image files"
+        "the job's data does not consist of image files"
     );
     let evaluated = results
         .samples

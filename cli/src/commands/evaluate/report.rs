@@ -68,7 +68,9 @@ pub(super) fn render_page(title: &str, results: &PredictionResults) -> anyhow::R
             write_confusion_matrix(&mut html, review, &totals, &results.class_names)?;
             write_mistakes(&mut html, review)?;
         }
-        None => html += "<p>This network predicts no classes, so it has no confusion matrix.</p>",
+        None => {
+            html += "<p>This model does not predict classes, so it has no confusion matrix.</p>"
+        }
     }
     Ok(page(title, &html))
 }
@@ -95,7 +97,7 @@ fn write_class_table(
     if unit == ReviewUnit::Boxes {
         write!(
             html,
-            "<p>Of boxes with a score of {} or more, at an IoU of 0.5.</p>",
+            "<p>For boxes with a score of {} or more, at an IoU of 0.5.</p>",
             convoy_metrics::MIN_SCORE
         )?;
     }
@@ -209,8 +211,8 @@ fn write_confusion_matrix(
 fn write_mistakes(html: &mut String, review: &Review) -> anyhow::Result<()> {
     let introduction = match review.worst.first().map(|first| first.images.len()) {
         None => "There are none.",
-        Some(1) => "As the network saw them, the worst first.",
-        Some(_) => "As the network saw them, the worst first: the truth, then the prediction.",
+        Some(1) => "As the model saw them, worst first.",
+        Some(_) => "As the model saw them, worst first: ground truth, then the prediction.",
     };
     write!(
         html,

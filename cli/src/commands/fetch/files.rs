@@ -92,7 +92,7 @@ fn check_nothing_is_replaced<'a>(
     let mut paths = paths.map(|path| out.join(path));
     if let Some(existing) = paths.find(|path| path.symlink_metadata().is_ok()) {
         bail!(
-            "{existing:?} exists already: add --force to replace it, or name another folder with --out"
+            "{existing:?} already exists: add --force to replace it, or choose another folder with --out"
         );
     }
     Ok(())
@@ -172,7 +172,7 @@ impl Destination {
                 self.moved_files += 1;
                 if self.moved_files <= MAX_MESSAGES {
                     eprint_line(format_args!(
-                        "note: another file has the path {path:?}, so that of node {origin} is {written:?}"
+                        "note: another file has the path {path:?}, so the file from node {origin} is saved as {written:?}"
                     ));
                 }
             }
@@ -229,7 +229,7 @@ impl Destination {
         }
         for node in &listing.absent_nodes {
             eprint_line(format_args!(
-                "warning: node {node} is away, so the files that only it has are missing"
+                "warning: node {node} is offline, so files stored only on that node are missing"
             ));
         }
         ensure!(
@@ -239,7 +239,7 @@ impl Destination {
         );
         ensure!(
             listing.has_response || listing.absent_nodes.is_empty(),
-            "{folder} has none of the script's files, since all nodes of the job are away: run the command again with --force when one is back"
+            "{folder} has none of the script's files, since all nodes of the job are offline: run the command again with --force when one is back"
         );
         Ok(())
     }

@@ -62,14 +62,14 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         .map(|((key, _), _)| key);
     let change = match (immutable_key, toggled_key) {
         (Some("model.freeze"), _) => {
-            "change model.freeze (model.freeze_epochs thaws a backbone)".to_owned()
+            "change model.freeze (model.freeze_epochs unfreezes a backbone)".to_owned()
         }
         (Some(key), _) => format!("change {key}"),
         (None, Some(key)) => format!("switch {key} on or off"),
         (None, None) => return Ok(()),
     };
     let hint = match parent.python {
-        Some(_) => "load the file of `convoy fetch` in the script's model()",
+        Some(_) => "load the file from `convoy fetch` in the script's model()",
         None => "add --set model.init=JOB to `convoy run` or `convoy submit`",
     };
     Err(UsageError(format!(
@@ -121,8 +121,8 @@ pub(super) fn check_freeze_epochs(
         return Ok(());
     }
     Err(UsageError(match old_epoch < started_epochs {
-        true => "a fork can't change model.freeze_epochs after the thaw: fork an earlier checkpoint with --step".to_owned(),
-        false => format!("a fork can't thaw before its own start: set model.freeze_epochs to {started_epochs} or more"),
+        true => "a fork can't change model.freeze_epochs after the backbone was unfrozen: fork an earlier checkpoint with --step".to_owned(),
+        false => format!("a fork can't unfreeze the backbone before its first step: set model.freeze_epochs to {started_epochs} or more"),
     }))
 }
 

@@ -50,7 +50,7 @@ pub(crate) fn init(arguments: &InitArguments, cluster: &ClusterFlags) -> anyhow:
     }
     if host.existing == ExistingSetup::Credentials {
         eprint_line(
-            "this host is a coordinator already; `convoy cluster token node` prints a line for other hosts",
+            "this host is already a coordinator; `convoy cluster token node` prints the join command for other hosts",
         );
         return host.run();
     }
@@ -100,13 +100,13 @@ fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()>
         ensure!(
             *name == cluster || cluster.starts_with(&format!("{name}-recovered-")),
             UsageError(format!(
-                "--name {name}: this host coordinates the cluster {cluster}, which can't be renamed; leave the flag out, or make another cluster with --dir"
+                "--name {name}: this host coordinates the cluster {cluster}, which can't be renamed; omit the flag, or create another cluster with --dir"
             ))
         );
     }
     if let (Some(admin), ExistingSetup::Credentials) = (&arguments.admin, host.existing) {
         let hint = format!(
-            "--admin {admin} adds no user to a cluster that exists: leave it out, and run `convoy user add {admin} --role admin`"
+            "--admin {admin} cannot add a user to an existing cluster: omit it, and run `convoy user add {admin} --role admin`"
         );
         match fs::read_to_string(host.credentials.join(FIRST_ADMIN_FILE)) {
             Ok(first) => ensure!(first == admin.as_str(), UsageError(hint)),
@@ -153,10 +153,10 @@ async fn migrate_cluster(
     let users = accounts
         .users()
         .await
-        .context("the cluster must run, with this version on all coordinators")?;
+        .context("the cluster must be running, with this version on all coordinators")?;
     ensure!(
         users.iter().all(|user| user.is_revoked),
-        "the cluster has a certificate authority already: run `convoy join` here, with a token from `convoy cluster token coordinator`"
+        "the cluster already has a certificate authority: run `convoy join` here, with a token from `convoy cluster token coordinator`"
     );
     create_initial_tokens(&accounts, fingerprint, arguments).await
 }

@@ -60,7 +60,7 @@ fn check_flags(arguments: &JoinArguments, role: HostRole) -> Result<(), UsageErr
         .find(|(_, owner, is_set)| *is_set && *owner != role)
     {
         Some((flag, owner, _)) => Err(UsageError(format!(
-            "{flag} is for a {owner}, and this token makes a {role}: leave the flag out, or use the line of `convoy cluster token {owner}`"
+            "{flag} is for a {owner}, and this token is for a {role}: omit the flag, or use the command printed by `convoy cluster token {owner}`"
         ))),
         None => Ok(()),
     }

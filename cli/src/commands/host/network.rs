@@ -18,7 +18,7 @@ use crate::arguments::{DEFAULT_PORT, HostOptions};
 pub(super) fn check_advertised(options: &HostOptions) -> Result<(), UsageError> {
     match options.advertise.filter(IpAddr::is_unspecified) {
         Some(address) => Err(UsageError(format!(
-            "--advertise {address}: name an address that other hosts reach"
+            "--advertise {address}: use an address that other hosts can reach"
         ))),
         None => Ok(()),
     }
@@ -83,7 +83,7 @@ impl Host {
         ensure!(
             self.existing == ExistingSetup::Credentials,
             UsageError(format!(
-                "coordinator {id} stays at {old} while it gets a certificate: leave --advertise and --listen out, or edit {file}"
+                "coordinator {id} stays at {old} while it gets a certificate: omit --advertise and --listen, or edit {file}"
             ))
         );
         // Under systemd the coordinator is still running and holds its port.
@@ -168,7 +168,7 @@ fn updated_addresses(
 /// Tests the bind early, so that a coordinator that can't start is not added to the cluster.
 fn check_listen(listen: SocketAddr) -> anyhow::Result<()> {
     TcpListener::bind(listen).map(drop).with_context(|| {
-        format!("cannot listen on {listen}: stop what runs there, or name another address or port with --listen")
+        format!("cannot listen on {listen}: stop the process that uses it, or choose another address or port with --listen")
     })
 }
 

@@ -255,7 +255,7 @@ async fn join(
     let id = AccountsClient::new(caller).reserve_coordinator().await?;
     add_coordinator(&coordinators, id, &pod.address).await?;
     peers.insert(id, pod.address.clone());
-    eprint_line(format_args!("joins the cluster as coordinator {id}"));
+    eprint_line(format_args!("joining the cluster as coordinator {id}"));
     Ok(Membership {
         id,
         peers,

@@ -85,7 +85,7 @@ impl PredictionResults {
             }
         }
         // The worker has printed its error to the inherited standard error.
-        bail!("the worker that computes ended: {}", child.wait().message)
+        bail!("the inference worker exited: {}", child.wait().message)
     }
 
     /// Prints the unreadable samples and returns a failure code if there are any.
@@ -94,7 +94,7 @@ impl PredictionResults {
         for sample in &self.samples {
             if let Some(reason) = &sample.error {
                 let (file, reason) = (printable(&sample.file_name), printable(reason));
-                eprint_line(format_args!("{file} is left out: {reason}"));
+                eprint_line(format_args!("{file} was skipped: {reason}"));
                 code = ExitCode::FAILURE;
             }
         }

@@ -31,11 +31,11 @@ pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Res
             let step = needed.step;
             let Some(successor) = needed.successor else {
                 bail!(
-                    "nothing was removed: another job continues {address} after step {step}, and no other folder would have that step or a later one; wait until that job has uploaded a checkpoint, or add --force if it was given up"
+                    "nothing was removed: another job continues {address} after step {step}, and no other folder would have that step or a later one; wait until that job has uploaded a checkpoint, or add --force if it was abandoned"
                 );
             };
             bail!(
-                "nothing was removed: {successor} has inherited the checkpoint of {address} after step {step}, and has not uploaded it; wait for that, or add --force to give up that checkpoint"
+                "nothing was removed: {successor} has inherited the checkpoint of {address} after step {step}, and has not uploaded it; wait for that, or add --force to discard that checkpoint"
             );
         }
     }
@@ -70,7 +70,7 @@ fn checkpoints_to_keep(
     };
     ensure!(
         options.unfinished || record.as_ref().is_some_and(|record| record.is_finished),
-        "nothing was removed: {address} is unfinished, and may still be running; add --unfinished to give it up"
+        "nothing was removed: {address} is unfinished, and may still be running; add --unfinished to remove it anyway"
     );
     let keep = if options.models {
         KeepCheckpoints::Nothing

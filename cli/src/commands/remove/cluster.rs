@@ -52,7 +52,7 @@ pub(super) async fn remove(
     if selected.len() > MAX_CLEANED_JOBS {
         let job_count = count(selected.len() as u64, "job");
         let node_count = count(nodes.len() as u64, "node");
-        eprint_line(format_args!("going through {job_count} on {node_count}"));
+        eprint_line(format_args!("checking {job_count} on {node_count}"));
     }
     if !options.dry_run {
         for id in selected.iter().filter(|id| known_jobs.contains_key(*id)) {
@@ -138,7 +138,7 @@ fn check_removable(
         {
             Some(state) => ensure!(
                 state.has_ended(),
-                "job {job} is {state}, so nothing was removed: wait for its end, or end it with `convoy cancel {job}`"
+                "job {job} is {state}, so nothing was removed: wait for it to finish, or stop it with `convoy cancel {job}`"
             ),
             None if forgotten => {}
             None => {
@@ -264,7 +264,7 @@ impl NodeCleanup<'_> {
             total => count(total as u64, "job"),
         };
         let node = &self.node;
-        format!("node {node} keeps whatever it has of {jobs}: {reason}")
+        format!("node {node} may still have files of {jobs}: {reason}")
     }
 }
 

@@ -107,7 +107,7 @@ impl RemovalReport {
         if self.retained_bytes > 0 {
             let retained_size = size(self.retained_bytes);
             print_line(format_args!(
-                "{retained_size} of final models stay; --models deletes them"
+                "{retained_size} of final models kept; --models deletes them"
             ));
         }
         ensure!(

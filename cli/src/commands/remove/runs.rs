@@ -127,10 +127,10 @@ fn check_removable(folder: &WorkFolder, allow_unfinished: bool) -> Result<Remova
     Ok(match lock.as_ref().map_or(Ok(()), File::try_lock) {
         Ok(()) if allow_unfinished => Removability::Removable(lock),
         Ok(()) => Removability::Blocked(format!(
-            "job {job} is unfinished: continue it with `convoy run --resume={job}`, or add --unfinished to give it up"
+            "job {job} is unfinished: continue it with `convoy run --resume={job}`, or add --unfinished to remove it anyway"
         )),
         Err(TryLockError::WouldBlock) => Removability::Blocked(format!(
-            "job {job} is running: wait for its end, or stop it"
+            "job {job} is running: wait for it to finish, or stop it"
         )),
         Err(TryLockError::Error(error)) => return Err(FileError::new("lock", &path, error)),
     })

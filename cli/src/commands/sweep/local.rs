@@ -72,7 +72,7 @@ pub(super) async fn advance(
     }
     if let Some(job) = convoy_launch::run::find_running(&trial.spec.name, &arguments.work_dir)? {
         anyhow::bail!(
-            "the trial {job} is running already: wait for its end, and run the sweep again"
+            "the trial {job} is already running: wait for it to finish, and run the sweep again"
         );
     }
     let folder = tempfile::tempdir().context("cannot make a temporary folder")?;

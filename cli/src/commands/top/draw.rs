@@ -19,17 +19,17 @@ use crate::commands::describe::format_progress;
 use theme::Theme;
 
 const KEY_HINTS: &str =
-    " q quit   \u{2191}\u{2193} move   tab next list   enter look at   c cancel job   ? help";
+    " q quit   \u{2191}\u{2193} move   tab next list   enter details   c cancel job   ? help";
 
 const HELP: &str = "\
 \u{2191} \u{2193}, page up, page down  move in a list
-tab, shift-tab           next list, or the one before
-enter                    a job: look at its workers; others: all of a line
-c                        cancel the job, after a question
-q, escape                leave
+tab, shift-tab           next list, or previous list
+enter                    show a job's workers, or the full line
+c                        cancel the job, after confirmation
+q, escape                quit
 
-STEP MS is what a step takes of a worker itself, WAITING MS what it then waits for others. \
-Who takes much longer for a data shard than the others is marked as SLOW.";
+STEP MS is a worker's own time per step; WAITING MS is time spent waiting for others. A \
+worker that takes much longer per data shard than the others is marked as SLOW.";
 
 /// Draws one frame. `top` is mutable because the lists store their scroll offsets.
 pub(super) fn draw(top: &mut TopState, frame: &mut Frame<'_>) {
@@ -127,7 +127,7 @@ fn not_finite_warning(top: &TopState, screen: Rect) -> (Paragraph<'static>, u16)
 /// The status line of the watched job.
 fn job_line(top: &TopState) -> String {
     let Some(job) = &top.job else {
-        return " no job is looked at".to_owned();
+        return " no job selected".to_owned();
     };
     let (id, state) = (&job.job, job.state);
     let text = match job.progress.as_ref().filter(|_| !state.has_ended()) {
@@ -146,7 +146,7 @@ fn draw_dialog(dialog: &Dialog, frame: &mut Frame<'_>) {
         Dialog::Help => (" help ", HELP.to_owned()),
         Dialog::Cancel(job) => {
             let prompt = format!(
-                "Cancel job {job}? It can't be taken back.\n\ny: cancel it   any other key: leave it as it is"
+                "Cancel job {job}? This can't be undone.\n\ny: cancel it   any other key: go back"
             );
             (" cancel ", prompt)
         }

@@ -124,7 +124,7 @@ impl Exporter {
             std::thread::sleep(Duration::from_millis(50));
         }
         eprint_line(match child.try_wait() {
-            Ok(Some(status)) if status.success() => format!("all is sent to {name}"),
+            Ok(Some(status)) if status.success() => format!("finished sending to {name}"),
             Ok(None) => format!("note: sending to {name} continues in the background: {hint}"),
             Ok(Some(_)) | Err(_) => format!("warning: sending to {name} failed: {hint}"),
         });

@@ -101,7 +101,7 @@ impl ImageMerger {
             },
         };
         let absent = listing.absent_nodes.iter();
-        let absent = absent.map(|node| format!("node {node} is away"));
+        let absent = absent.map(|node| format!("node {node} is offline"));
         let Some(reason) = absent.chain(listing.errors.iter().cloned()).next() else {
             self.incomplete_lists.clear();
             return Ok(Some(listing));
@@ -111,7 +111,7 @@ impl ImageMerger {
         *attempts = attempts.saturating_add(1);
         if *attempts == MAX_ATTEMPTS {
             let reason = one_line(&reason);
-            eprint_line(format_args!("warning: images may be left out: {reason}"));
+            eprint_line(format_args!("warning: images may be missing: {reason}"));
         }
         Ok((*attempts >= MAX_ATTEMPTS).then_some(listing))
     }
@@ -154,7 +154,7 @@ async fn download(
         Err(error) => {
             let reason = one_line(&node_failure(error)?);
             eprint_line(format_args!(
-                "warning: image {name:?} of step {step} is left out: {reason}"
+                "warning: image {name:?} of step {step} was skipped: {reason}"
             ));
             Ok(None)
         }

@@ -74,14 +74,14 @@ impl JobResults {
         // Nothing but the job's results can show that other versions are harmless.
         ensure!(
             is_repeatable || changed_versions.is_empty(),
-            "other versions ({}) can't be checked against job {id}, whose own bits can't be repeated: use its Python, with --python",
+            "other versions ({}) can't be checked against job {id}, whose own results can't be reproduced exactly: use its Python, with --python",
             printable(&short_list(&changed_versions))
         );
         let may_skip = !is_repeatable || (has_other_hardware && changed_versions.is_empty());
         let skip_reason = original.inexact_reason.clone().filter(|_| may_skip);
         ensure!(
             skip_reason.is_none() || original.has_pinned_code(),
-            "there is nothing to compare with: the code of job {id} is not available, and this machine can't repeat its bits"
+            "there is nothing to compare with: the code of job {id} is not available, and this machine can't reproduce its results exactly"
         );
         Ok(Self {
             losses,
@@ -103,7 +103,10 @@ impl JobResults {
             checkpoints: &self.history.checkpoints,
         };
         let id = &job.id;
-        ensure!(trained.end > trained.start, "job {id} has no step yet");
+        ensure!(
+            trained.end > trained.start,
+            "job {id} has not completed a step yet"
+        );
         let mut ranges = match arguments.step {
             Some(step) => {
                 let steps = format_steps(trained.start, trained.end);
@@ -168,7 +171,9 @@ impl JobResults {
             }
             None => "they match its recorded losses".to_owned(),
         };
-        format!("the bits are the same as with the code of job {id}, in {steps}; {evidence}")
+        format!(
+            "the results are bit-identical to those from the code of job {id}, in {steps}; {evidence}"
+        )
     }
 
     pub(super) fn describe(
@@ -186,7 +191,7 @@ impl JobResults {
                 format!("the edited code differs from that of job {id} in step {step}: {tensors}")
             }
             Reference::Record => format!(
-                "the bits differ from the record of job {id} in step {step}: {tensors}. The job's own code differs here in the same way. {}",
+                "the results differ from the record of job {id} in step {step}: {tensors}. The job's own code differs here in the same way. {}",
                 match (&edited.inexact_reason, &self.changed_versions[..]) {
                     (_, [_, ..]) =>
                         format!("This Python has {}", short_list(&self.changed_versions)),

@@ -20,7 +20,8 @@ const STEPS: u32 = 60;
 /// A step is reported as slow if it takes this much longer than with DDP.
 const MAX_SLOWDOWN: f64 = 1.25;
 
-const PYTHON_HINT: &str = "to check scripts, install PyTorch, or name its Python in CONVOY_PYTHON";
+const PYTHON_HINT: &str =
+    "to check scripts, install PyTorch, or set CONVOY_PYTHON to a Python that has it";
 
 /// The size of the script's network and data.
 #[derive(Clone, Copy)]
@@ -99,7 +100,7 @@ async fn compare_speed(report: &mut DoctorReport, trial: &mut Trial, python: &Pa
     let ddp_ms = match train_with_ddp(trial, python).await {
         Ok(ddp_ms) => ddp_ms,
         Err(error) => {
-            let message = format!("{message}; DDP gave no time: {error:#}");
+            let message = format!("{message}; DDP could not be timed: {error:#}");
             return report.note("speed", &message, SEE_LOGS);
         }
     };
@@ -157,7 +158,11 @@ async fn check_sandbox(report: &mut DoctorReport, trial: &mut Trial, weights: &s
         Ok(found) if found == weights => report.ok("sandbox", "the same weights in a sandbox"),
         Ok(found) => report.problem("sandbox", &format!("other weights: {found}"), hint),
         Err(error) => match missing_sandbox(trial) {
-            Some(reason) => report.note("sandbox", reason, "only the scripts of members need one"),
+            Some(reason) => report.note(
+                "sandbox",
+                reason,
+                "a sandbox is only needed for members' scripts",
+            ),
             None => report.problem("sandbox", &format!("{error:#}"), hint),
         },
     }

@@ -160,5 +160,5 @@ fn coordinator_caller(arguments: &JoinArguments, authority: Authority) -> anyhow
 async fn add_self(config: &CoordinatorConfig, caller: Caller) -> anyhow::Result<()> {
     let address = config.advertised(config.listen);
     let result = add_coordinator(&CoordinatorsClient::new(caller), config.id, &address).await;
-    result.context("this coordinator was not added; the same command tries again")
+    result.context("this coordinator was not added; rerun the command to try again")
 }

@@ -41,7 +41,7 @@ pub(super) async fn join(
         Ok(reply) => Some(reply),
         Err(error) if has_certificate => {
             eprint_line(format_args!(
-                "node {name} keeps the certificate that it has: {error}"
+                "node {name} keeps its current certificate: {error}"
             ));
             None
         }
@@ -70,7 +70,7 @@ pub(super) async fn join(
             )),
             // A node with a full or read-only disk must still start, to serve its checkpoints.
             Err(_) if has_certificate => eprint_line(format_args!(
-                "node {name} keeps the certificate that it has, as {} can't be written to",
+                "node {name} keeps its current certificate, as {} can't be written to",
                 host.credentials.display()
             )),
             Err(error) => return Err(error.into()),

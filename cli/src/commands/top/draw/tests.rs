@@ -150,7 +150,7 @@ fn cancel_dialog_is_drawn_on_top() {
     top.dialog = Some(Dialog::Cancel("tiny-1".to_owned()));
     let text = lines(&render(&mut top, 80, 24)).join("\n");
     assert!(
-        text.contains("Cancel job tiny-1? It can't be taken back."),
+        text.contains("Cancel job tiny-1? This can't be undone."),
         "{text}"
     );
     assert!(text.contains("y: cancel it"), "{text}");
