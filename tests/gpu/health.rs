@@ -210,7 +210,7 @@ fn long_gpu_of_another_program_is_skipped_until_it_is_free_and_jobs_show_their_o
     let pid = std::process::id();
     cluster.stand_in.set_processes(0, &[(pid, 9_000)]);
     cluster.stand_in.set_processes(1, &[(pid, 400)]);
-    cluster.wait_for_node("1 slot can't be used: GPU 0 is taken by gpu-");
+    cluster.wait_for_node("1 slot can't be used: GPU 0 is in use by gpu-");
     cluster.wait_for_node(&format!("(pid {pid}, user "));
 
     let job = cluster.submit(100_000, 1);

@@ -102,7 +102,7 @@ fn unwritable_checkpoint_folder_is_rejected_before_start() {
     assert_run_failed(
         &bench,
         &bench.run(&spec, 2, &[]).wait(),
-        &["/proc/checkpoints", "choose another place"],
+        &["/proc/checkpoints", "choose another location"],
     );
 }
 

@@ -36,7 +36,7 @@ fn classifier_exports_to_onnx_and_incompatible_flags_are_rejected() {
         0,
         COMPARISON_MESSAGE,
     );
-    bench.expect("export tiny-1 -o a.onnx", 1, "exists already");
+    bench.expect("export tiny-1 -o a.onnx", 1, "already exists");
 }
 
 #[test]

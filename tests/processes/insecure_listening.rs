@@ -15,7 +15,7 @@ const ADDRESS: &str = "192.0.2.1";
 /// The expected error when the address comes from a command-line flag.
 const FLAG_ERROR: &str = "192.0.2.1 can be reached from other machines, and whoever reaches it could run jobs here: set the \
                     cluster up with `convoy cluster init`, or give every \
-                    process of it the same --cluster-key FILE, or say --insecure to let everyone in, or listen on \
+                    process of it the same --cluster-key FILE, or pass --insecure to allow access without authentication, or listen on \
                     127.0.0.1 or [::1]";
 
 const SPEC: &str = r#"{

@@ -106,7 +106,7 @@ fn full_disk_is_reported_and_job_finishes_once_space_is_freed() {
     for expected in [
         "is not written yet: cannot write",
         "No space left on device",
-        "make room or choose another folder",
+        "free up space or choose another folder",
     ] {
         assert!(warning.contains(expected), "{warning}");
     }

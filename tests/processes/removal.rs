@@ -119,7 +119,7 @@ fn rm_frees_all_nodes_keeps_the_model_and_reports_a_node_that_is_down() {
 
     let output = run_cli(Some(&cluster), root, "rm tiny-1", 1);
     assert!(
-        output.contains("node n2 keeps whatever it has of tiny-1: it is down"),
+        output.contains("node n2 may still have files of tiny-1: it is down"),
         "{output}"
     );
     assert_eq!(nodes.remaining_files("n1"), MODEL_ONLY);

@@ -130,7 +130,11 @@ fn long_forks_and_fine_tuned_jobs_are_verified_and_fast_ones_are_only_close() {
     bench.expect(&format!("run tiny.toml --workers 2 {fast}"), 0, "finished");
     let outcome = bench.start("verify tiny-4").wait();
     assert_eq!(outcome.code, Some(1), "{}", outcome.text);
-    assert!(outcome.text.contains("only close"), "{}", outcome.text);
+    assert!(
+        outcome.text.contains("approximate match"),
+        "{}",
+        outcome.text
+    );
     assert!(!outcome.text.contains("miscalculated"), "{}", outcome.text);
 }
 

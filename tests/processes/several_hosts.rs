@@ -144,7 +144,7 @@ fn job_continues_without_a_partitioned_node_and_uses_it_again_when_it_returns() 
     cluster.network().cut(AGENT);
     cluster.eventually("the job goes on with who is left", |cluster| {
         let job = cluster.job(BYSTANDER, &first);
-        reason(&job).contains("training with 1 of 2 workers, at 50% speed: ")
+        reason(&job).contains("training with 1 of 2 workers, at 50% capacity: ")
     });
     wait_for_progress(&cluster, &first);
     cluster.eventually("the node is lost", |cluster| {

@@ -100,7 +100,7 @@ fn assert_promised_results(clone: &Path, output: &str) {
     let (_, history) = output.rsplit_once("history").unwrap();
     assert!(history.matches("generation").count() >= 2, "{output}");
     assert_eq!(output.matches("worker 0 started").count(), 1, "{output}");
-    for phrase in ["8 of 8 proven", "none but steps in flight"] {
+    for phrase in ["8 of 8 proven", "only steps in flight"] {
         assert!(PAGE.contains(phrase), "the page lacks {phrase:?}");
         assert!(output.contains(phrase), "{phrase:?} is not in:\n{output}");
     }

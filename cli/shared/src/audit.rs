@@ -187,6 +187,6 @@ mod tests {
             );
         }
         let text = verdict_for(SAMPLES, correct_sum ^ 1);
-        assert!(text.contains("but not each once"), "{text}");
+        assert!(text.contains("but not each exactly once"), "{text}");
     }
 }

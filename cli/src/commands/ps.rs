@@ -309,7 +309,7 @@ mod tests {
         let expected = [
             "2/5",
             "0.412",
-            "accuracy 91.34 %, loss 0.2500",
+            "accuracy 91.34%, loss 0.2500",
             "59 min",
             "30 s",
         ];

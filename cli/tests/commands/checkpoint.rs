@@ -112,7 +112,7 @@ fn model_is_exported_with_a_report() {
             "model.safetensors",
         ],
         1,
-        "error: model.safetensors is already there: name another file or say --force",
+        "error: model.safetensors already exists: choose another file or pass --force",
     );
     let forced = dir.convoy(&[
         "checkpoint",

@@ -145,7 +145,7 @@ fn more_workers_than_shards_are_rejected_with_both_numbers() {
     TestDir::new().assert_fails(
         &["validate", "job.toml", "--workers", "3"],
         2,
-        "error: more workers than data shards: 3 workers cannot share 2 data shards, each needs one of its own; \
+        "error: more workers than data shards: 3 workers cannot share 2 data shards, since each worker needs at least one; \
          use at most 2 workers or raise training.data_shards and elastic.max_workers",
     );
 }
@@ -246,8 +246,8 @@ fn truncated_cifar_file_is_named_with_both_lengths() {
         &["validate", "specs/job.toml"],
         1,
         &format!(
-            "error: {file:?}, of data.folder: truncated: 196672 bytes would be 64 records of 3073 bytes, 196572 are \
-             there; fetch it again"
+            "error: {file:?}, of data.folder: truncated: 196672 bytes would be 64 records of 3073 bytes, but the \
+             file has 196572; download it again"
         ),
     );
 }
@@ -276,7 +276,7 @@ fn truncated_images_are_rejected() {
         &["validate", "job.toml"],
         1,
         &format!(
-            "error: data.test_images = {file:?}: truncated: the header announces 5776 bytes, 5676 are there; fetch it again"
+            "error: data.test_images = {file:?}: truncated: the header declares 5776 bytes, but the file has 5676; download it again"
         ),
     );
 }
@@ -302,8 +302,8 @@ fn crop_padding_as_large_as_the_image_is_rejected() {
         .assert_fails(
             &["validate", "job.toml"],
             1,
-            "error: data.augment.crop_padding = 12 is not smaller than the sides of the images (1 x 12 x 12): a crop could hold \
-             nothing of the image; lower it",
+            "error: data.augment.crop_padding = 12 is not smaller than the sides of the images (1 x 12 x 12): a crop could miss \
+             the image entirely; lower it",
         );
 }
 
@@ -314,7 +314,7 @@ fn images_too_small_for_the_network_are_rejected() {
     dir.assert_fails(
         &["validate", "job.toml"],
         1,
-        "error: small_cnn needs images of at least 4x4 pixels, the dataset has 3x3; take a dataset with larger images or \
+        "error: small_cnn needs images of at least 4x4 pixels, but the dataset has 3x3; use a dataset with larger images or \
          another model.name",
     );
 }

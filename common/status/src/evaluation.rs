@@ -62,7 +62,7 @@ impl Evaluation {
         Some(self.correct? as f64 / self.samples.max(1) as f64)
     }
 
-    /// Formats the first `count` test metrics: `accuracy 87.31 %, loss 0.3491`; `-` without any.
+    /// Formats the first `count` test metrics: `accuracy 87.31%, loss 0.3491`; `-` without any.
     #[must_use]
     pub fn test_text(&self, count: usize) -> String {
         self.text(count, |metric| metric.test)

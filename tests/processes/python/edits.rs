@@ -169,7 +169,8 @@ def loss(model, batch, progress):
 plain_evaluate = evaluate
 def evaluate(model, batch):
     return plain_evaluate(model, batch) | {'loss': 1.0}";
-    let same = "the bits are the same as with the code of job train-1, in steps 1 to 20";
+    let same =
+        "the results are bit-identical to those from the code of job train-1, in steps 1 to 20";
     fs::create_dir(job.path("edit")).unwrap();
     for (code, exit_code, phrase) in [
         (renamed, 0, same),

@@ -196,7 +196,7 @@ fn long_late_switch_is_blamed_when_the_job_resumes() {
     job.train(&format!("{flags} --pause-after-epoch 2"));
     assert!(
         job.logs()
-            .contains("model.gain changed, but is in no checkpoint")
+            .contains("model.gain changed, but is not saved in checkpoints")
     );
     assert_script_is_blamed(
         &job,

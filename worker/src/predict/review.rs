@@ -119,7 +119,7 @@ impl Reviewer {
             return Some((
                 share,
                 format!(
-                    "{:.1} % of pixels wrong, most often {top_confusion}",
+                    "{:.1}% of pixels wrong, most often {top_confusion}",
                     100.0 * share
                 ),
             ));

@@ -246,7 +246,7 @@ fn label_map_orders_the_colours_and_unlisted_colours_are_ignored() {
     images_mut(&mut fixture.data).masks.ignore.clear();
     let reason = fixture.first_rows().unwrap_err();
     assert!(
-        reason.contains("data.masks.palette lacks: \"#3df53d\""),
+        reason.contains("not in data.masks.palette: \"#3df53d\""),
         "{reason}"
     );
 }

@@ -122,7 +122,7 @@ fn outcome(outcome: Outcome) -> &'static str {
     }
 }
 
-/// `accuracy 87.31 %, loss 0.3491, f1 0.8123`
+/// `accuracy 87.31%, loss 0.3491, f1 0.8123`
 fn metrics(summary: &RunSummary) -> Option<String> {
     let standard = [(ACCURACY, summary.test_accuracy), (LOSS, summary.test_loss)];
     let standard = standard
@@ -229,7 +229,7 @@ mod tests {
 │ epochs        ┆ 1                                            │
 │ steps         ┆ 1,404                                        │
 │ skipped steps ┆ 1,000: 401, 402, 403, 404, 405, ...          │
-│ test metrics  ┆ accuracy 87.31 %, loss 0.2500, f1 0.8123     │
+│ test metrics  ┆ accuracy 87.31%, loss 0.2500, f1 0.8123      │
 │ wall time     ┆ 1 min 05 s                                   │
 │ speed         ┆ 5,120 images/s                               │
 │ goodput       ┆ 97.5% of 1 min 00 s: steps 97.5%             │

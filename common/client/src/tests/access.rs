@@ -35,7 +35,7 @@ async fn authenticated_redirect_is_followed() {
 #[tokio::test]
 async fn wrong_or_missing_key_on_either_side_fails_immediately() {
     let cases = [
-        (Some(1), Some(2), "not the one of this cluster"),
+        (Some(1), Some(2), "does not match this cluster's"),
         (Some(1), None, "no proof of the cluster key came"),
         (None, Some(1), "answered without a proof of the cluster key"),
     ];

@@ -216,6 +216,7 @@ fn format_results(metrics: &[(String, u64)], counts: Option<(u64, u64)>) -> Opti
     if metrics.is_empty() {
         let (correct, samples) = counts?;
         let percent = 100.0 * correct as f64 / samples.max(1) as f64;
+        // Cluster version 3 stores this text, so the space before the percent sign must stay.
         return Some(format!("test accuracy {percent:.2} %"));
     }
     let values = metrics

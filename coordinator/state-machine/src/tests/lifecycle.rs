@@ -89,7 +89,7 @@ fn job_runs_from_submission_to_completion() {
     ));
     assert_eq!(
         describe_outcome(scenario.job()),
-        "trained 3 epochs in 30 steps; test accuracy 91.00 %, loss 0.4000; final checkpoint in /c/digits-1/step-00000030"
+        "trained 3 epochs in 30 steps; test accuracy 91.00%, loss 0.4000; final checkpoint in /c/digits-1/step-00000030"
     );
     assert!(desired_workers(&scenario.cluster, &node("a"), |_| false).is_empty());
     assert_eq!(

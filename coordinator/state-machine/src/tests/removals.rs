@@ -137,7 +137,7 @@ fn final_model_is_removed_only_on_request_and_the_ledger_never() {
     assert_eq!(scenario.apply_ok(remove(false)), Outcome::Unchanged);
     assert_eq!((steps(&scenario), record(&scenario)), (vec![], before));
     assert!(
-        status_message(&scenario.cluster, &scenario.id).ends_with("80.00 %, loss 0.4000; removed")
+        status_message(&scenario.cluster, &scenario.id).ends_with("80.00%, loss 0.4000; removed")
     );
 }
 

@@ -45,7 +45,7 @@ fn long_attributes_of_a_lightning_module_survive_a_kill() {
         job.expect("validate train.toml", 0, &[]);
         job.assert_kill_changes_nothing(7, 0, "");
         let logs = job.logs();
-        assert!(!logs.contains("is in no checkpoint"), "{logs}");
+        assert!(!logs.contains("is not saved in checkpoints"), "{logs}");
     }
 }
 

@@ -115,7 +115,7 @@ fn other_file_formats_are_identified_in_the_error() {
     );
     assert_rejected(
         b"version https://git-lfs.github.com/spec/v1\noid sha256:aa\nsize 9\n",
-        "this is a pointer of Git LFS to the file itself, which has 9 bytes: fetch that with `git lfs pull`",
+        "this is a Git LFS pointer to the actual file, which has 9 bytes: fetch that with `git lfs pull`",
     );
 }
 

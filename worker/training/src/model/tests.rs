@@ -107,7 +107,7 @@ fn small_cnn_rejects_images_smaller_than_4x4() {
         .unwrap();
     assert_eq!(
         error.to_string(),
-        "small_cnn needs images of at least 4x4 pixels, the dataset has 3x8; take a dataset with larger images or another \
+        "small_cnn needs images of at least 4x4 pixels, but the dataset has 3x8; use a dataset with larger images or another \
          model.name"
     );
 }

@@ -308,7 +308,7 @@ fn shards_with_different_class_lists_and_a_split_column_are_matched_by_name() {
         assert!(
             test_dataset
                 .assert_read(Target::Class, &LayoutChoices::default())
-                .contains("another list of classes")
+                .contains("a different class list")
         );
         let result = test_dataset.read_spec(
             ImagesSpec::new(test_dataset.root.into(), None),

@@ -92,8 +92,8 @@ fn truncated_tar_archive_is_reported() {
         .unwrap()
         .raw_header_position() as usize;
     for (bytes, expected) in [
-        (intact[..last].to_vec(), "probably cut off"),
-        (intact[..last + 100].to_vec(), "cut off or damaged"),
+        (intact[..last].to_vec(), "probably truncated"),
+        (intact[..last + 100].to_vec(), "truncated or damaged"),
         ([&intact[..last], &[0; 20_000]].concat(), "ends early"),
         (intact.repeat(2), "ends early"),
     ] {

@@ -319,14 +319,14 @@ fn training_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> String 
     }
 }
 
-/// " and 1 spare, at 50% speed"; empty at full speed without spares.
+/// " and 1 spare, at 50% capacity"; empty at full speed without spares.
 fn capacity_suffix(capacity: Capacity) -> String {
     let spares = match capacity.spares_ready {
         0 => String::new(),
         ready => format!(" and {}", pluralize(ready, "spare")),
     };
     match capacity.speed < 1.0 {
-        true => format!("{spares}, at {:.0}% speed", 100.0 * capacity.speed),
+        true => format!("{spares}, at {:.0}% capacity", 100.0 * capacity.speed),
         false => spares,
     }
 }
