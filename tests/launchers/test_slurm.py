@@ -197,7 +197,7 @@ class Slurm(unittest.TestCase):
         if len(os.sched_getaffinity(0)) > 1:
             self.assertNotIn("1 CPU for", report)
         report = run("srun -N3 convoy doctor", cwd=self.path)
-        self.assertIn("1 CPU for each worker [n1, n2, n3]", report)
+        self.assertIn("1 CPU per worker [n1, n2, n3]", report)
 
     def test_doctor_names_the_flag_if_nodes_do_not_share_the_work_folder(self):
         ended = attempt("srun -N3 sh -c 'convoy doctor --work-dir $SLURMD_NODENAME'", cwd=self.path)

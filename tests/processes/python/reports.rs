@@ -36,7 +36,7 @@ fn assert_report_changes_nothing(job: &ScriptJob) {
         assert_eq!(image("train-2", name), image("train-3", name));
     }
     assert_eq!(image("train-2", "huge"), None);
-    assert!(job.logs().contains("higher than 4096 pixels"));
+    assert!(job.logs().contains("taller than 4096 pixels"));
 }
 
 #[test]
