@@ -1,6 +1,5 @@
 //! The benchmarks for Convoy's developers, which compare it with other systems on this machine, and
-//! a model of a cluster for the scheduler. They are a program of their own, so that users need not
-//! compile them; `convoy bench` executes it.
+//! a model of a cluster for the scheduler.
 //!
 //! Their arguments, and what they share with the benchmarks for operators, are in
 //! [`convoy_testbed::bench`].
@@ -20,12 +19,19 @@ mod train;
 mod training_group;
 mod watchers;
 
+use std::process::ExitCode;
+
 use convoy_testbed::bench::arguments::developer::DeveloperBenchmark;
+use convoy_testbed::bench::run_until_interrupted;
 
 pub use model_cluster::{ModelCluster, ModelJob};
 
 /// Runs a benchmark, prints its results and writes its JSON report.
-pub async fn run(benchmark: &DeveloperBenchmark) -> anyhow::Result<()> {
+pub fn run(benchmark: &DeveloperBenchmark) -> anyhow::Result<ExitCode> {
+    run_until_interrupted(measure(benchmark))
+}
+
+async fn measure(benchmark: &DeveloperBenchmark) -> anyhow::Result<()> {
     match benchmark {
         DeveloperBenchmark::Coordinator(arguments) => coordinator::run(arguments).await,
         DeveloperBenchmark::Data(arguments) => data::run(arguments).await,

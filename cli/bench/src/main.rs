@@ -1,22 +1,22 @@
-//! The program `convoy-bench`: `convoy bench X ...` executes it as `convoy-bench X ...`.
+//! The program `convoy-bench`, an alias of `convoy bench`.
 
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 
-use clap::Parser;
-use convoy_cli::failure;
-use convoy_testbed::bench::arguments::developer::DeveloperBenchmark;
-use convoy_testbed::bench::run_until_interrupted;
-
-/// Benchmarks for the developers of Convoy, usually started as `convoy bench`.
-#[derive(Debug, Parser)]
-#[command(version)]
-struct Arguments {
-    #[command(subcommand)]
-    benchmark: DeveloperBenchmark,
-}
+use convoy_output::eprint_line;
+use convoy_process::sibling_binary;
 
 fn main() -> ExitCode {
-    let Arguments { benchmark } = Arguments::parse();
-    let result = run_until_interrupted(convoy_bench::run(&benchmark));
-    result.unwrap_or_else(|error| failure::report(&error))
+    match sibling_binary("convoy") {
+        Ok(convoy) => {
+            let arguments = std::env::args_os().skip(1);
+            let error = Command::new(&convoy).arg("bench").args(arguments).exec();
+            eprint_line(format_args!(
+                "error: cannot start {}: {error}",
+                convoy.display()
+            ));
+        }
+        Err(error) => eprint_line(format_args!("error: {error}")),
+    }
+    ExitCode::FAILURE
 }

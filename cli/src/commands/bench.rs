@@ -23,7 +23,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
 
 pub(crate) fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
     let Some(cluster) = command.cluster() else {
-        return convoy_testbed::bench(command);
+        return convoy_testbed::bench(command, convoy_bench::run);
     };
     let flags = LaunchFlags {
         rendezvous: &cluster.rendezvous,

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use convoy_cli::Interrupts;
-use convoy_cli::display::{OutputStyle};
+use convoy_cli::display::OutputStyle;
 use convoy_cli::formatting::one_line;
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;

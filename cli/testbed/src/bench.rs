@@ -1,5 +1,5 @@
-//! `convoy bench`: runs the benchmarks for operators, and hands those for developers to the program
-//! `convoy-bench`.
+//! `convoy bench`: the benchmarks for operators, and what those in the crate `convoy-bench` share
+//! with them.
 //!
 //! The competitors of a benchmark take turns, so that noise on the machine affects them equally. In
 //! comparisons with PyTorch, each competitor is a [`group`] of processes that run either a hidden
@@ -14,44 +14,29 @@ pub mod python;
 pub mod report;
 mod scaling;
 
-use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::path::Path;
+use std::process::ExitCode;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use convoy_cli::{Interrupts, block_on};
 use convoy_client::Caller;
 use convoy_output::eprint_line;
-use convoy_process::{SiblingError, sibling_binary};
 
+use self::arguments::developer::DeveloperBenchmark;
 use self::arguments::{BenchCommand, ClusterArguments};
 use crate::child_process;
 
-/// Runs a benchmark on this machine.
-pub fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
+/// Runs a benchmark on this machine. The crate of `run_for_developers` depends on this one.
+pub fn bench(
+    command: &BenchCommand,
+    run_for_developers: fn(&DeveloperBenchmark) -> anyhow::Result<ExitCode>,
+) -> anyhow::Result<ExitCode> {
     match command {
         BenchCommand::Allreduce(arguments) => run_until_interrupted(allreduce::run(arguments)),
         BenchCommand::Scaling(_) => bail!("this benchmark needs a cluster"),
-        BenchCommand::Developer(_) => {
-            let program = find_bench_program()?;
-            // Replace this process, so that signals and the exit code need no forwarding.
-            let after_convoy_bench = std::env::args_os().skip(2);
-            let error = Command::new(&program).args(after_convoy_bench).exec();
-            Err(error).with_context(|| format!("can't start {}", program.display()))
-        }
+        BenchCommand::Developer(benchmark) => run_for_developers(benchmark),
         BenchCommand::Member(arguments) => Err(child_process::exec_child(&arguments.command)),
     }
-}
-
-fn find_bench_program() -> anyhow::Result<PathBuf> {
-    sibling_binary("convoy-bench").map_err(|error| match error {
-        SiblingError::NotFound { path, .. } => anyhow!(
-            "this benchmark needs {}, which does not exist or can't be executed: install Convoy \
-             again, or in a source tree run `cargo xtask build`",
-            path.display()
-        ),
-        SiblingError::UnknownCurrentExe { .. } => error.into(),
-    })
 }
 
 /// Runs `measure` until it completes or a signal interrupts it. Leaves no processes behind.
@@ -123,18 +108,5 @@ impl BenchCommand {
             return None;
         };
         Some(&arguments.spec)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn missing_bench_program_is_reported_with_the_command_that_builds_it() {
-        // No program is installed beside a test binary.
-        let error = find_bench_program().unwrap_err().to_string();
-        let hint = "`cargo xtask build`";
-        assert!(error.contains(hint), "{error}");
     }
 }

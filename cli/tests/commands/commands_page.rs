@@ -12,7 +12,7 @@ This page is generated from `--help`. [Command line](command-line.md) explains h
 cluster, and lists the variables that they read. Every command accepts `--help` and `--version`.
 ";
 
-/// Its subcommands are left out, because most are passed on to a separate program for developers.
+/// Its subcommands are left out, because most are for developers.
 const BENCH_COMMAND: &str = "bench";
 
 /// A flag that at least this many commands describe in the same words is printed only once.

@@ -367,6 +367,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
         "convoy",
         &[
             "convoy-access",
+            "convoy-bench",
             "convoy-bucket",
             "convoy-checkpoint",
             "convoy-cleanup",

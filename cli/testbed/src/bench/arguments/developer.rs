@@ -1,5 +1,4 @@
-//! The arguments of the benchmarks that `convoy-bench` runs. `convoy` parses them too, so that its
-//! help and shell completions cover them even where that program is not installed.
+//! The arguments of the benchmarks in the crate `convoy-bench`.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
