@@ -29,14 +29,10 @@ REGISTRY_VARIABLE = re.compile(
     re.IGNORECASE,
 )
 
-# The build from Git tests the build backend on a clean clone. Optimising it fully would take up to
-# an hour, and the wheel covers that. The weights stay the same: Rust never reorders floating-point
+# The build from Git tests the build backend on a clean clone. Optimising it would take much
+# longer, and the wheel covers that. The weights stay the same: Rust never reorders floating-point
 # arithmetic, and worker/torch/build.rs sets the optimisation of our C++ itself.
-QUICK_BUILD = {
-    "CARGO_PROFILE_PACKAGED_OPT_LEVEL": "0",
-    "CARGO_PROFILE_PACKAGED_LTO": "off",
-    "CARGO_PROFILE_PACKAGED_CODEGEN_UNITS": "16",
-}
+QUICK_BUILD = {"CARGO_PROFILE_RELEASE_OPT_LEVEL": "0"}
 
 SCRIPT_SPEC = """name = "script"
 [python]

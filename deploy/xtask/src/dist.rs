@@ -17,7 +17,7 @@ use convoy_setup::staging::Staging;
 use convoy_setup::{commands, libtorch};
 
 use crate::steps::{StepOutcome, Steps};
-use crate::workspace::{PROGRAMS, Workspace, binaries};
+use crate::workspace::{Workspace, binaries};
 use crate::{python, quickstart, setup};
 
 pub(crate) use image::{Image, Variant};
@@ -60,8 +60,8 @@ pub(crate) struct DistArguments {
     )]
     images: Vec<Variant>,
     /// Use the libtorch that Convoy would find in this Python's environment, if the source tree has
-    /// none yet.
-    #[arg(long, value_name = "FILE")]
+    /// none yet, and the profile `release`, which builds faster. pip passes this.
+    #[arg(long, value_name = "FILE", requires = "wheel_only")]
     for_python: Option<PathBuf>,
 }
 
@@ -69,6 +69,19 @@ impl DistArguments {
     /// What `cargo xtask dist` builds without options.
     pub(crate) fn all_packages() -> Self {
         Self::parse_from(["dist"])
+    }
+
+    /// Someone waits for the wheel that pip builds, and it is never downloaded.
+    fn is_for_pip(&self) -> bool {
+        self.for_python.is_some()
+    }
+
+    fn profile(&self) -> &'static str {
+        if self.is_for_pip() {
+            "release"
+        } else {
+            PROFILE
+        }
     }
 
     pub(crate) fn out_folder(&self, workspace: &Workspace) -> PathBuf {
@@ -95,23 +108,28 @@ pub(crate) fn run(
     setup::install_build_dependencies(workspace, libtorch_dir.or(detected.as_deref()), steps)?;
     let tool = python::WHEEL.ensure(workspace, steps)?;
     build_programs(workspace, arguments, steps)?;
+    let programs = workspace.target.join(arguments.profile());
     let out = arguments.out_folder(workspace);
     steps.run("packages", &workspace.display_path(&out), || {
         // Packaged files must be readable by all users.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let staging = Staging::new(&out.join(NAME))?;
         let packed = staging.subfolder("packed")?;
-        wheel::pack(workspace, &staging.subfolder("wheel")?, &tool, &packed)?;
+        wheel::pack(
+            workspace,
+            &programs,
+            &staging.subfolder("wheel")?,
+            &tool,
+            &packed,
+        )?;
         if !arguments.wheel_only {
-            deb::pack(workspace, &staging.subfolder("deb")?, &packed)?;
+            deb::pack(workspace, &programs, &staging.subfolder("deb")?, &packed)?;
         }
-        // A wheel that pip builds for itself is never downloaded, so its size does not matter.
-        let is_for_pip = arguments.for_python.is_some();
         for file in fs::read_dir(&packed)? {
             let file = file?;
             let (bytes, destination) = (file.metadata()?.len(), out.join(file.file_name()));
             ensure!(
-                bytes <= MAX_PACKAGE_BYTES || is_for_pip,
+                bytes <= MAX_PACKAGE_BYTES || arguments.is_for_pip(),
                 "{} has {bytes} bytes, more than the {MAX_PACKAGE_BYTES} that it may have",
                 destination.display()
             );
@@ -137,7 +155,8 @@ fn build_programs(
     arguments: &DistArguments,
     steps: &mut Steps,
 ) -> Result<()> {
-    let mut build = build_command(workspace);
+    let programs = workspace.target.join(arguments.profile());
+    let mut build = build_command(workspace, arguments.profile());
     if !arguments.system_compiler {
         steps.run(
             "toolchain",
@@ -148,14 +167,14 @@ fn build_programs(
             },
         )?;
     }
-    steps.run("build", "the programs, fully optimised", || {
+    steps.run("build", "the programs", || {
         commands::run(&mut build, "the build")?;
         if !arguments.system_compiler {
             for program in binaries() {
-                manylinux::check(&workspace.target.join(PROFILE).join(program))?;
+                manylinux::check(&programs.join(program))?;
             }
             // Check that the worker still loads libtorch when built with this toolchain.
-            let mut worker = Command::new(workspace.target.join(PROFILE).join("convoy-worker"));
+            let mut worker = Command::new(programs.join("convoy-worker"));
             worker.env("LD_LIBRARY_PATH", workspace.libtorch_link().join("lib"));
             commands::capture(worker.arg("--version"), "starting the worker")?;
         }
@@ -191,8 +210,14 @@ fn pack_image(
     })
 }
 
-fn build_command(workspace: &Workspace) -> Command {
-    let mut build = quickstart::build_command(workspace, PROFILE, &PROGRAMS);
+fn build_command(workspace: &Workspace, profile: &str) -> Command {
+    let mut build = quickstart::build_command(workspace, profile);
+    if profile == PROFILE {
+        build.env(
+            "RUSTC_WRAPPER",
+            workspace.root.join("deploy/xtask/compile-packages.sh"),
+        );
+    }
     build.env("CONVOY_DIST", "1");
     build
 }
@@ -203,13 +228,10 @@ const JPEG_CREDIT: &str =
 
 /// Installs binaries, completions, examples and licences. Returns the minimum glibc 2.x minor
 /// version that the binaries need.
-fn install_files(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32> {
+fn install_files(workspace: &Workspace, programs: &Path, bin: &Path, share: &Path) -> Result<u32> {
     fs::create_dir_all(bin)?;
     for program in binaries() {
-        strip(
-            &workspace.target.join(PROFILE).join(program),
-            &bin.join(program),
-        )?;
+        strip(&programs.join(program), &bin.join(program))?;
     }
     for (shell, file) in COMPLETIONS {
         write(
@@ -272,8 +294,8 @@ mod tests {
 
     /// Uses cargo's unit graph, so nothing is compiled.
     #[test]
-    fn every_crate_in_the_packages_is_fully_optimised() {
-        let mut plan = build_command(&Workspace::locate().unwrap());
+    fn every_crate_in_the_packages_is_optimised_for_speed_or_size() {
+        let mut plan = build_command(&Workspace::locate().unwrap(), PROFILE);
         plan.args(["-Zunstable-options", "--unit-graph"])
             .env("RUSTC_BOOTSTRAP", "1");
         let plan = commands::capture(&mut plan, "the plan of the build").unwrap();
@@ -290,7 +312,8 @@ mod tests {
             if is_tool || !seen.insert(index) {
                 continue;
             }
-            assert_eq!(unit["profile"]["opt_level"], "3", "{}", unit["pkg_id"]);
+            let level = unit["profile"]["opt_level"].as_str().unwrap();
+            assert!(["2", "3", "s", "z"].contains(&level), "{}", unit["pkg_id"]);
             assert_eq!(unit["profile"]["debug_assertions"], false);
             let dependencies = unit["dependencies"].as_array().unwrap();
             pending.extend(dependencies.iter().map(|dependency| &dependency["index"]));

@@ -14,7 +14,7 @@ use signal_hook::iterator::Signals;
 
 use crate::setup;
 use crate::steps::{StepOutcome, Steps};
-use crate::workspace::{BENCH_PROGRAM, EXTENSION_PACKAGE, PROGRAMS, Workspace};
+use crate::workspace::{EXTENSION_PACKAGE, PROGRAMS, Workspace};
 
 /// The exit codes of `convoy run` after SIGHUP, SIGINT and SIGTERM.
 const INTERRUPTED_EXIT_CODES: [u8; 3] = [129, 130, 143];
@@ -29,9 +29,7 @@ pub(crate) fn run(
     steps: &mut Steps,
 ) -> Result<()> {
     setup::install_all(workspace, custom_libtorch, steps)?;
-    let mut programs = PROGRAMS.to_vec();
-    programs.retain(|program| *program != BENCH_PROGRAM);
-    let mut build = build_command(workspace, "release", &programs);
+    let mut build = build_command(workspace, "release");
     build.args(["--config", PROFILE_OVERRIDES]);
     run_build(&mut build, steps)?;
     let mut convoy = Command::new(workspace.target.join("release/convoy"));
@@ -55,7 +53,7 @@ pub(crate) fn build_all(
     steps: &mut Steps,
 ) -> Result<()> {
     setup::install_build_dependencies(workspace, custom_libtorch, steps)?;
-    run_build(&mut build_command(workspace, "release", &PROGRAMS), steps)
+    run_build(&mut build_command(workspace, "release"), steps)
 }
 
 fn run_build(build: &mut Command, steps: &mut Steps) -> Result<()> {
@@ -66,19 +64,15 @@ fn run_build(build: &mut Command, steps: &mut Steps) -> Result<()> {
     )
 }
 
-/// Builds only `programs` and the Python extension: a workspace build would enable test-only
+/// Builds only the programs and the Python extension: a workspace build would enable test-only
 /// features in them.
-pub(crate) fn build_command(workspace: &Workspace, profile: &str, programs: &[&str]) -> Command {
-    cargo_for_programs(
-        workspace,
-        &["build", "--locked", "--profile", profile],
-        programs,
-    )
+pub(crate) fn build_command(workspace: &Workspace, profile: &str) -> Command {
+    cargo_for_programs(workspace, &["build", "--locked", "--profile", profile])
 }
 
-fn cargo_for_programs(workspace: &Workspace, arguments: &[&str], programs: &[&str]) -> Command {
+fn cargo_for_programs(workspace: &Workspace, arguments: &[&str]) -> Command {
     let mut command = workspace.cargo(arguments);
-    for program in programs.iter().chain(&[EXTENSION_PACKAGE]) {
+    for program in PROGRAMS.iter().chain(&[EXTENSION_PACKAGE]) {
         command.args(["--package", program]);
     }
     command
@@ -152,7 +146,7 @@ mod tests {
     fn programs_are_built_without_the_simulation_feature() {
         let workspace = Workspace::locate().unwrap();
         let features = ["tree", "--locked", "--edges", "normal,build,features"];
-        let mut tree = cargo_for_programs(&workspace, &features, &PROGRAMS);
+        let mut tree = cargo_for_programs(&workspace, &features);
         let output = commands::capture(&mut tree, "the features of the programs").unwrap();
         assert!(
             output.contains("convoy-journal feature \"default\""),

@@ -15,7 +15,7 @@ use convoy_setup::commands;
 pub(crate) const PROGRAMS: [&str; 5] = [
     "convoy",
     "convoy-agent",
-    BENCH_PROGRAM,
+    "convoy-bench",
     "convoy-coordinator",
     "convoy-worker",
 ];
@@ -32,9 +32,6 @@ pub(crate) fn binaries() -> impl Iterator<Item = &'static str> {
 pub(crate) fn cores() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get)
 }
-
-/// Runs the benchmarks for developers, which a first job does not need.
-pub(crate) const BENCH_PROGRAM: &str = "convoy-bench";
 
 /// The Cargo profile of everything that `cargo xtask test` runs.
 pub(crate) const TEST_PROFILE: &str = "ci";

@@ -14,8 +14,13 @@ use crate::workspace::Workspace;
 const SERVICES: [&str; 2] = ["agent", "coordinator"];
 
 /// Stages the package in `tree` and writes the .deb to the folder `out`.
-pub(super) fn pack(workspace: &Workspace, tree: &Path, out: &Path) -> Result<()> {
-    let glibc = install_files(workspace, &tree.join("usr/bin"), &tree.join("usr/share"))?;
+pub(super) fn pack(workspace: &Workspace, programs: &Path, tree: &Path, out: &Path) -> Result<()> {
+    let glibc = install_files(
+        workspace,
+        programs,
+        &tree.join("usr/bin"),
+        &tree.join("usr/share"),
+    )?;
     let source = |name: &str| read(workspace, &format!("deploy/debian/{name}"));
     let mut conffiles = String::new();
     for service in SERVICES {

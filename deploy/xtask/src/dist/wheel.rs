@@ -27,9 +27,20 @@ Requires-Python: >=3.6
 
 /// Stages the wheel in `tree` and packs it into `out`, using the `wheel` package installed in
 /// `tool`.
-pub(super) fn pack(workspace: &Workspace, tree: &Path, tool: &Path, out: &Path) -> Result<()> {
+pub(super) fn pack(
+    workspace: &Workspace,
+    programs: &Path,
+    tree: &Path,
+    tool: &Path,
+    out: &Path,
+) -> Result<()> {
     let data = tree.join(folder_name("data"));
-    let glibc = install_files(workspace, &data.join("scripts"), &data.join("data/share"))?;
+    let glibc = install_files(
+        workspace,
+        programs,
+        &data.join("scripts"),
+        &data.join("data/share"),
+    )?;
     pack_with_package(workspace, tree, glibc, tool, out)
 }
 
