@@ -147,7 +147,7 @@ class Slurm(unittest.TestCase):
         write_job(self.path, 1)
         script = 'srun convoy run job.toml --local-addr eth0; [ -n "$SLURM_RESTART_COUNT" ] || { scontrol requeue $SLURM_JOB_ID; sleep infinity; }'
         job = run(f"sbatch -N2 --requeue --open-mode=append --parsable --wrap '{script}'", cwd=self.path)
-        wait_for(self.path / f"slurm-{job}.out", "job-1 finished before")
+        wait_for(self.path / f"slurm-{job}.out", "job-1 has already finished")
 
     def test_tasks_with_a_number_of_workers_stay_separate_jobs_and_say_so(self):
         write_job(self.path, 1)
@@ -195,7 +195,7 @@ class Slurm(unittest.TestCase):
         for subject in ("CPUs", "memory", "network", "locks", "space", "Hub", "libtorch", "tasks"):
             self.assertEqual(report.count(f"ok      {subject} "), 1, report)
         if len(os.sched_getaffinity(0)) > 1:
-            self.assertNotIn("1 CPU for", report)
+            self.assertNotIn("1 CPU per", report)
         report = run("srun -N3 convoy doctor", cwd=self.path)
         self.assertIn("1 CPU per worker [n1, n2, n3]", report)
 

@@ -82,7 +82,7 @@ fn new_machine_continues_in_mid_epoch_from_the_bucket_alone() {
     expect(&second, "audit tiny-2", 0, "3 of 3 proven");
 
     let third = machine();
-    expect(&third, RUN, 0, "tiny-2 finished before");
+    expect(&third, RUN, 0, "tiny-2 has already finished");
     expect(&third, "describe s3://b/runs/tiny-2", 0, "finished");
     let successor = "this training is in s3://b/runs/tiny-2.";
     expect(&third, "describe s3://b/runs/tiny-1", 0, successor);

@@ -72,7 +72,7 @@ fn entries(help: &str) -> Vec<String> {
     for line in help.lines().map(str::trim_end) {
         let indent = line.len() - line.trim_start().len();
         if indent > MAX_FLAG_INDENT {
-            *entries.last_mut().unwrap() += &format!("\n{line}");
+            *entries.last_mut().expect("a flag precedes its description") += &format!("\n{line}");
         } else if indent == 0 && follows_empty_line {
             entries.push(format!("\n{line}"));
         } else if !line.is_empty() {
