@@ -149,17 +149,22 @@ pub enum AccountChange {
 /// Why a change was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum AccountError {
-    #[error("user {name} exists: for a new token or role, run `convoy user revoke {name}` first")]
+    #[error(
+        "user {name} already exists: to issue a new token or change the role, run `convoy user \
+         revoke {name}` first"
+    )]
     UserExists { name: UserName },
-    #[error("there is no user {name}: `convoy user ls` lists them")]
+    #[error("there is no user {name}: `convoy user ls` lists the users")]
     UnknownUser { name: UserName },
-    #[error("the cluster has {MAX_USERS} users, which is the limit: add a revoked name again")]
+    #[error(
+        "the cluster has reached its limit of {MAX_USERS} users: reuse the name of a revoked user"
+    )]
     TooManyUsers,
-    #[error("{MAX_REVOKED_NODES} nodes are revoked, which is the limit")]
+    #[error("the cluster has reached its limit of {MAX_REVOKED_NODES} revoked nodes")]
     TooManyRevokedNodes,
     #[error("coordinator id {id} is taken")]
     IdTaken { id: ReplicaId },
-    #[error("another command has advanced the rotation of the authority: run this one again")]
+    #[error("another command is also rotating the certificate authority: run this command again")]
     RotationChanged,
 }
 

@@ -137,14 +137,14 @@ fn parse_port(port: &str) -> Result<u16, &'static str> {
     let is_number = port.bytes().all(|digit| digit.is_ascii_digit());
     match port.parse::<u16>() {
         Ok(port) if is_number && port > 0 => Ok(port),
-        Ok(_) | Err(_) => Err("it has no port from 1 to 65535"),
+        Ok(_) | Err(_) => Err("the port must be from 1 to 65535"),
     }
 }
 
 fn check_path(path: &str, is_https: bool) -> Result<(), &'static str> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte);
     if !is_https && !path.is_empty() {
-        return Err("something follows the port");
+        return Err("unexpected text after the port");
     }
     if path.len() > MAX_PATH_BYTES || path.ends_with('/') || !path.bytes().all(is_allowed) {
         return Err("its path must be at most 256 letters, digits, '/', '-', '.', '_' or '~'");
@@ -260,13 +260,13 @@ mod tests {
         check("127.0.0.1:7700", Err("does not start with http://"));
         check("https://host/a?x", Err("its path must be"));
         check("http://host", Err("has no port"));
-        check("http://host:", Err("has no port"));
-        check("http://host:0", Err("has no port from 1"));
-        check("http://host:+1", Err("has no port from 1"));
-        check("http://host:65536", Err("has no port from 1"));
+        check("http://host:", Err("port must be from 1"));
+        check("http://host:0", Err("port must be from 1"));
+        check("http://host:+1", Err("port must be from 1"));
+        check("http://host:65536", Err("port must be from 1"));
         check("http://:7700", Err("has no host"));
-        check("http://host:7700/jobs", Err("follows the port"));
-        check("http://host:7700?x", Err("follows the port"));
+        check("http://host:7700/jobs", Err("after the port"));
+        check("http://host:7700?x", Err("after the port"));
         check("http://fd00::1:7700", Err("IPv6 address in brackets"));
         check("http://[fd00::x]:7700", Err("no IPv6 address"));
         check("http://[::1]7700", Err("has no port"));

@@ -36,7 +36,7 @@ pub fn is_reserved(name: &str) -> bool {
 pub fn direction_warning(spec: &TrainingSpec, metric: &str, names: &[String]) -> String {
     let names = [names, &[metric.to_owned()]].concat();
     let default = match RankingMetric::from_spec(spec, &names) {
-        Ok(ranking) if ranking.direction == BestIs::Highest => ", and its highest value counts",
+        Ok(ranking) if ranking.direction == BestIs::Highest => " (assuming that higher is better)",
         // The default for names such as `mae` depends on the other metrics.
         Ok(_) | Err(_) => "",
     };
@@ -45,7 +45,8 @@ pub fn direction_warning(spec: &TrainingSpec, metric: &str, names: &[String]) ->
         None => "training.best_by to its name, and ",
     };
     format!(
-        "the script's metric {metric} chooses the best epoch{default}: set {best_by}training.best_is to \"lowest\" or \"highest\""
+        "the best epoch is chosen by the script's metric {metric}{default}: set \
+         {best_by}training.best_is to \"lowest\" or \"highest\""
     )
 }
 

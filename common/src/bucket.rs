@@ -44,7 +44,8 @@ pub(crate) fn bucket_address(address: &str, (): &()) -> garde::Result {
     match is_bucket(address) && parts.peek().is_some() && parts.all(is_plain) {
         true => Ok(()),
         false => Err(garde::Error::new(
-            "an address for checkpoints is s3://BUCKET/FOLDER or gs://BUCKET/FOLDER, without ?, %, // or ..",
+            "a checkpoint URL must be s3://BUCKET/FOLDER or gs://BUCKET/FOLDER, without ?, %, // \
+             or ..",
         )),
     }
 }

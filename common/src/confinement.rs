@@ -96,12 +96,15 @@ pub enum MemberSpecError {
     EmptyValue { name: String },
     /// A region becomes part of the names of hosts that receive credentials.
     #[error(
-        "members may set {name} in [env] only to a region, since it becomes part of a host name. Write one as \"eu-west-1\", or have an admin submit the job"
+        "members may set {name} in [env] only to a region, since it becomes part of a host name. \
+         Use a name such as \"eu-west-1\", or have an admin submit the job"
     )]
     Region { name: String },
     /// See [`SCRIPT_CACHE_VARIABLES`].
     #[error(
-        "members may not set {name} in [env] if model.init or [data] is an address, since the node would use it for those downloads too. Set it in the script instead, with os.environ[\"{name}\"] = ... above its imports"
+        "members may not set {name} in [env] if model.init or [data] is a URL, since the node \
+         would use it for those downloads too. Set it in the script instead, with \
+         os.environ[\"{name}\"] = ... above its imports"
     )]
     CacheOfDownloads { name: String },
 }

@@ -75,7 +75,7 @@ pub fn parse<D: Document>(
     if source.len() > MAX_SPEC_BYTES {
         // The size is not known, since callers stop reading just after the limit.
         let reason = format!(
-            "it has more than {MAX_SPEC_BYTES} bytes, the limit for a {}",
+            "the file exceeds {MAX_SPEC_BYTES} bytes, the limit for a {}",
             D::KIND
         );
         return Err(DocumentErrors::whole_file(file_name, reason));

@@ -60,7 +60,7 @@ pub type Pins = BTreeMap<InputKind, Digest>;
 
 /// Text or bytes that are not a valid [`Digest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a digest has 32 bytes, written as 64 hexadecimal digits")]
+#[error("a digest must be 32 bytes (64 hexadecimal digits)")]
 pub struct InvalidDigest;
 
 impl Digest {

@@ -188,7 +188,7 @@ impl Ledger {
             .filter(|fork| fork.samples != self.samples)
         {
             audit.findings.push(format!(
-                "its epochs have {} samples, and those of job {} had {}",
+                "this job has {} samples per epoch, but its parent job {} had {}",
                 self.samples, fork.job, fork.samples
             ));
         }
@@ -268,7 +268,7 @@ impl Ledger {
             if self.reached > StepIndex(0) {
                 let reached = self.reached;
                 audit.findings.push(format!(
-                    "{reached} steps are done, but no generation is recorded for them"
+                    "the job reached step {reached}, but no generation is recorded for its steps"
                 ));
             }
             return;
@@ -297,7 +297,7 @@ impl Ledger {
             && self.reached.0.is_multiple_of(steps_per_epoch);
         if self.is_finished && complete_epochs < u64::from(self.epochs) && !ends_early {
             audit.findings.push(format!(
-                "the job finished after {} steps, but its {} epochs have {}",
+                "the job finished after {} steps, but its {} epochs require {}",
                 self.reached,
                 self.epochs,
                 plan.total_steps()

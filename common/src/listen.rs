@@ -17,10 +17,10 @@ pub enum ListenPolicy {
 /// A listener would be reachable from other machines without authentication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{address} can be reached from other machines, and whoever reaches it could run jobs here: \
-     set the cluster up with `convoy cluster init`, or give every process of it the same \
-     --cluster-key FILE, or pass --insecure to allow access without authentication, or listen on \
-     127.0.0.1 or [::1]"
+    "{address} can be reached from other machines, so anyone on the network could run jobs here. \
+     Set up authentication with `convoy cluster init`, give every process the same --cluster-key \
+     FILE, or listen on 127.0.0.1 or [::1]. To allow access without authentication, pass \
+     --insecure"
 )]
 pub struct ExposedListenerError {
     pub address: IpAddr,

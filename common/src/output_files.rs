@@ -86,7 +86,7 @@ pub fn is_plain_path(path: &Path) -> bool {
 pub enum InvalidImage {
     #[error("it is not a PNG file")]
     NotPng,
-    #[error("it has {width} x {height} pixels, and the limit is {MAX_IMAGE_SIDE} on each side")]
+    #[error("the image is {width} x {height} pixels, but the limit is {MAX_IMAGE_SIDE} per side")]
     TooLarge { width: u32, height: u32 },
 }
 

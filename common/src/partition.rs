@@ -24,19 +24,21 @@ pub struct EpochPlan {
 pub enum PlanError {
     /// The training split has fewer than two samples.
     #[error(
-        "the training split has {samples} samples, fewer than the {MIN_SHARD_SAMPLES} that BatchNorm needs"
+        "the training split is too small: BatchNorm needs at least {MIN_SHARD_SAMPLES} samples \
+         (got {samples})"
     )]
     NoBatch { samples: u64 },
     /// Even a single step with all samples would have undersized shards.
     #[error(
         "{samples} samples cannot be split into {data_shards} data shards of at least \
-         {MIN_SHARD_SAMPLES} samples, which BatchNorm needs, whatever the batch: lower \
+         {MIN_SHARD_SAMPLES} samples, which BatchNorm needs at any batch size: lower \
          training.data_shards to {} or fewer", samples / MIN_SHARD_SAMPLES
     )]
     TooFewSamples { samples: u64, data_shards: u32 },
     /// The job takes only full batches, and the samples don't fill one.
     #[error(
-        "this job takes only full batches, but has {samples} training samples: lower training.global_batch from {global_batch}"
+        "this job drops incomplete batches, and its training set ({samples} samples) is smaller \
+         than one batch: lower training.global_batch from {global_batch}"
     )]
     NoFullBatch { samples: u64, global_batch: u64 },
 }

@@ -78,11 +78,11 @@ impl fmt::Display for PlaceholderFile {
                 if !bytes.is_empty() {
                     write!(f, ", which has {} bytes", bytes.escape_debug())?;
                 }
-                return f.write_str(": fetch that with `git lfs pull`");
+                return f.write_str(": fetch it with `git lfs pull`");
             }
-            Self::Text { line } => write!(f, "this is text that begins {}", quoted(line))?,
+            Self::Text { line } => write!(f, "this is text that begins with {}", quoted(line))?,
         }
-        f.write_str(", not the file itself: fetch it again, with a login if it needs one")
+        f.write_str(", not the file itself: download the file again, logging in first if required")
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn html_lfs_pointers_and_text_are_reported_with_a_hint() {
-        let hint = "not the file itself: fetch it again, with a login if it needs one";
+        let hint = "not the file itself: download the file again, logging in first if required";
         for (prefix, expected) in [
             (
                 "<!DOCTYPE html>\n<html><head><TITLE lang=en>403\n Forbidden</title>",
@@ -108,12 +108,12 @@ mod tests {
             ),
             (
                 "version https://git-lfs.github.com/spec/v1\noid sha256:aa\nsize 46807446\n",
-                "this is a Git LFS pointer to the actual file, which has 46807446 bytes: fetch that with `git lfs pull`"
+                "this is a Git LFS pointer to the actual file, which has 46807446 bytes: fetch it with `git lfs pull`"
                     .to_owned(),
             ),
             (
                 "Entry not found\n",
-                format!("this is text that begins \"Entry not found\", {hint}"),
+                format!("this is text that begins with \"Entry not found\", {hint}"),
             ),
         ] {
             assert_eq!(message(prefix.as_bytes()), Some(expected));

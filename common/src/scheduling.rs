@@ -54,7 +54,7 @@ pub enum Priority {
 
 /// A string that is not a valid priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a priority is high, normal or low")]
+#[error("the priority must be high, normal or low")]
 pub struct InvalidPriority;
 
 impl Priority {

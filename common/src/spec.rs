@@ -177,7 +177,8 @@ pub struct JobSpec {
 /// The number of class weights differs from the number of classes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "training.class_weights has {weights} values, but the data has {classes} classes: give one for each, or remove the key to weight all classes equally"
+    "training.class_weights has {weights} values, but the data has {classes} classes: give one \
+     weight per class, or remove the key to weight all classes equally"
 )]
 pub struct ClassWeightsMismatch {
     pub weights: usize,

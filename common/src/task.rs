@@ -291,7 +291,8 @@ impl Task {
             distinct_names == classes as usize && self.class_names.len() == distinct_names;
         if !self.class_names.is_empty() && !has_one_name_per_class {
             return Err(format!(
-                "it has {distinct_names} different names for {classes} classes"
+                "the number of distinct class names ({distinct_names}) does not match the number \
+                 of classes ({classes})"
             ));
         }
         if !(1..=MAX_CHANNELS).contains(&self.images[0]) {
@@ -304,7 +305,8 @@ impl Task {
         for Field { name, kind } in self.fields() {
             if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !names.insert(name) {
                 return Err(format!(
-                    "it has an input or target {name:?}: names differ from each other and from {EMBEDDING:?}, and have 1 to {MAX_NAME_BYTES} bytes"
+                    "the input or target name {name:?} is invalid: names must be unique, 1 to \
+                     {MAX_NAME_BYTES} bytes long, and not {EMBEDDING:?}"
                 ));
             }
             if let FieldKind::Boxes { length, .. }
@@ -313,7 +315,7 @@ impl Task {
                 && !(1..=MAX_LENGTH).contains(length)
             {
                 return Err(format!(
-                    "{name:?} has the length {length}; it must be from 1 to {MAX_LENGTH}"
+                    "the length of {name:?} must be from 1 to {MAX_LENGTH} (got {length})"
                 ));
             }
         }
@@ -323,7 +325,7 @@ impl Task {
             .find(|prediction| !self.matches_target(prediction))
         {
             Some(Prediction { name, values }) => Err(format!(
-                "it predicts {values} values as {name:?}, which fits no target"
+                "its prediction {name:?} (size {values}) does not match any target"
             )),
             None => Ok(()),
         }

@@ -91,7 +91,7 @@ impl TrainedModel {
         let ImageInput { pixels, masks, .. } = &self.images;
         let model = self.model_spec(Path::new("model.safetensors"));
         if self.task.is_some() && self.network.is_none_or(|name| name == ModelName::SmallCnn) {
-            return Err("it has a task, and no ResNet".to_owned());
+            return Err("it sets a task, which requires a ResNet model".to_owned());
         }
         let result = pixels
             .validate()

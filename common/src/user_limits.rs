@@ -60,7 +60,11 @@ impl fmt::Display for UserLimits {
         }
         write!(f, ", priority up to {}, ", self.highest_priority())?;
         match self.command_time_limit() {
-            Some(limit) => write!(f, "commands run for {} by default", units::duration(limit)),
+            Some(limit) => write!(
+                f,
+                "default time limit of {} for commands",
+                units::duration(limit)
+            ),
             None => f.write_str("no default time limit"),
         }
     }

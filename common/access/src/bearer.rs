@@ -78,7 +78,7 @@ pub struct Token {
 
 /// A malformed token. The message omits the input, which may contain a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the token is malformed: copy all of it, from \"{VERSION}.\" to the end of the word")]
+#[error("the token is malformed: copy the whole token, including the prefix \"{VERSION}.\"")]
 pub struct InvalidToken;
 
 impl Token {

@@ -232,7 +232,7 @@ mod tests {
         assert!(zeroes.contains("not random"), "{zeroes}");
         let zeroes = error_message(&[b'0'; 64], 0o600);
         assert!(
-            zeroes.contains("1 different values among 32 bytes"),
+            zeroes.contains("distinct byte values: 1 in 32 bytes"),
             "{zeroes}"
         );
         let long = error_message(&test_secret().repeat(200), 0o600);

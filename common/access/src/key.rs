@@ -40,7 +40,7 @@ pub(crate) struct Subkeys {
 pub enum WeakKey {
     #[error("it has {bytes} bytes, but needs at least {MIN_SECRET_BYTES} random bytes")]
     Short { bytes: usize },
-    #[error("it is not random: only {distinct} different values among {bytes} bytes")]
+    #[error("it is not random (distinct byte values: {distinct} in {bytes} bytes)")]
     NotRandom {
         /// The number of distinct byte values.
         distinct: usize,

@@ -67,7 +67,9 @@ pub fn probe_owner_lookup() -> io::Result<()> {
     let addresses = SocketAddresses::new(client.local_addr()?, client.peer_addr()?);
     let uid = socket_uid(addresses)?;
     if uid != geteuid().as_raw() {
-        return Err(io::Error::other(format!("its own socket has uid {uid}")));
+        return Err(io::Error::other(format!(
+            "the kernel reports the wrong owner (uid {uid}) for this process's own socket"
+        )));
     }
     Ok(())
 }

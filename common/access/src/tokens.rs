@@ -48,7 +48,8 @@ impl fmt::Display for Scope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyTokenError {
     #[error(
-        "a token is needed: `convoy token` prints one, `convoy dashboard` a link for a browser"
+        "a token is needed: `convoy token` prints one, and `convoy dashboard` prints a link for a \
+         browser"
     )]
     Missing,
     #[error("the token is malformed: copy the entire output of `convoy token`")]

@@ -19,7 +19,7 @@ use crate::random::random_u64;
 /// Allows for a leader change. A node responds within milliseconds, unless it has to fill a disk.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-const COORDINATOR_OPERATION: &str = "disturb itself";
+const COORDINATOR_OPERATION: &str = "inject the fault";
 
 /// Injects faults into agents and coordinators that were started with `allow_chaos`.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ impl ChaosClient {
         };
         let inject =
             |connection| async { Stub::new(connection).disturb_node(request.clone()).await };
-        let operation = Operation::command("disturb the node");
+        let operation = Operation::command("inject the fault on the node");
         let (_, reply) = self.caller.call(operation, CALL_TIMEOUT, inject).await?;
         Ok(reply.done)
     }

@@ -142,7 +142,7 @@ impl RemoteStore {
         match actual_node == source.node.as_str() {
             true => Ok(store),
             false => Err(TransferError::Unreachable(format!(
-                "node {actual_node:?} answers at {}",
+                "a different node, {actual_node:?}, answers at {}",
                 source.address
             ))),
         }

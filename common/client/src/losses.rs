@@ -32,7 +32,9 @@ impl JobsClient {
             };
             let parse = |bytes: Vec<u8>| match v1::LossFiles::decode(bytes.as_slice()) {
                 Ok(page) if files.len() < MAX_LOSS_FILES => Ok(page.files),
-                Ok(_) | Err(_) => Err(Status::data_loss("the node's list is malformed")),
+                Ok(_) | Err(_) => Err(Status::data_loss(
+                    "the node sent a malformed list of loss files",
+                )),
             };
             let page = self.read_losses(job, node, part, parse).await?;
             if page.is_empty() {

@@ -34,14 +34,16 @@ pub enum NetworkTransferError {
     #[error(transparent)]
     Coordinators(#[from] crate::ClientError),
     /// Fewer than a majority of the coordinators stored the file.
-    #[error("only {stored} of {total} coordinators stored the network, but a majority must: {}", failures.join("; "))]
+    #[error("the model was uploaded to only {stored} of {total} coordinators, but a majority is \
+         required: {}", failures.join("; "))]
     NoQuorum {
         stored: usize,
         total: usize,
         /// The errors of the other coordinators.
         failures: Vec<String>,
     },
-    #[error("no coordinator has the network that the job was submitted with: submit the job again; {}", failures.join("; "))]
+    #[error("no coordinator has the model file that the job was submitted with: submit the job again; \
+         {}", failures.join("; "))]
     Missing {
         /// The error of each coordinator.
         failures: Vec<String>,
@@ -154,7 +156,7 @@ async fn next_part(
 ) -> io::Result<Option<v1::NetworkPart>> {
     let part = timeout(PART_TIMEOUT, parts.message()).await;
     let part =
-        part.map_err(|_| io::Error::other("timed out waiting for the next part of the network"))?;
+        part.map_err(|_| io::Error::other("timed out waiting for the next part of the model"))?;
     part.map_err(|status| io::Error::other(status.message().to_owned()))
 }
 

@@ -161,7 +161,7 @@ impl<S: Side> Session<S> {
             .map(|message| {
                 S::unwrap(message).ok_or_else(|| ClientError::Malformed {
                     address: self.address.clone(),
-                    description: "a directive of unknown kind".to_owned(),
+                    description: "unknown message type".to_owned(),
                 })
             })
             .transpose()
@@ -284,8 +284,9 @@ fn check_epoch<T>(
         .err()
         .map(|status| format!(" ({})", status.message()));
     let message = format!(
-        "its cluster has epoch {remote_epoch}, but this node has already joined a recovered cluster with epoch {local_epoch}{}; \
-         to move the node to another cluster, stop its agent and remove coordinators-NODE.json from its work_dir",
+        "its cluster has epoch {remote_epoch}, but this node has already joined a recovered \
+         cluster with epoch {local_epoch}{}. To move the node to another cluster, stop its agent \
+         and remove coordinators-NODE.json from its work_dir",
         detail.unwrap_or_default()
     );
     match response {

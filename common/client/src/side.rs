@@ -51,7 +51,7 @@ impl Side for AgentSide {
     type Directive = v1::agent_directive::Directive;
     type ReportMessage = v1::AgentReport;
     type DirectiveMessage = v1::AgentDirective;
-    const OPERATION: &'static str = "hold an agent session";
+    const OPERATION: &'static str = "keep the agent connected";
 
     fn hello(hello: Self::Hello) -> Self::Report {
         v1::agent_report::Report::Hello(hello)
@@ -101,7 +101,7 @@ impl Side for WorkerSide {
     type Directive = v1::worker_directive::Directive;
     type ReportMessage = v1::WorkerReport;
     type DirectiveMessage = v1::WorkerDirective;
-    const OPERATION: &'static str = "hold a worker session";
+    const OPERATION: &'static str = "keep the worker connected";
 
     fn hello(hello: Self::Hello) -> Self::Report {
         v1::worker_report::Report::Hello(hello)

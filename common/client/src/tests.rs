@@ -149,7 +149,7 @@ async fn rejection_stops_retries_and_reports_the_reason() {
     assert_eq!(
         error.to_string(),
         format!(
-            "the coordinator at {endpoints} refused to hold an agent session: protocol version 1 is spoken here, not 9"
+            "the coordinator at {endpoints} refused to keep the agent connected: protocol version 1 is spoken here, not 9"
         )
     );
 }

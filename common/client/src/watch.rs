@@ -163,7 +163,7 @@ impl Watcher {
             };
             let view = match message {
                 Ok(Some(view)) => view,
-                Ok(None) => return lost("it ended the watch"),
+                Ok(None) => return lost("it closed the stream of status updates"),
                 Err(status) => {
                     let error = ClientError::from_status(address, OPERATION, &status);
                     return match error.is_connection_loss() {

@@ -123,7 +123,7 @@ mod tests {
         let error = read::<ClientConfig>(Path::new("/nowhere/x.toml")).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "cannot read the configuration of the command line /nowhere/x.toml"
+            "cannot read the CLI configuration /nowhere/x.toml"
         );
     }
 }

@@ -106,7 +106,7 @@ impl FileError {
             // The parent exists, so this is a file system like /proc that allows no new folders.
             "; folders can't be created there: choose another location".to_owned()
         } else if Errno::from_io_error(&self.source) == Some(Errno::NXIO) {
-            "; a pipe can be written to once someone reads from it".to_owned()
+            "; if this is a named pipe, start its reader first".to_owned()
         } else if kind == io::ErrorKind::ReadOnlyFilesystem {
             "; its file system is read-only: choose another folder".to_owned()
         } else if kind == io::ErrorKind::PermissionDenied {

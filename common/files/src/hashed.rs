@@ -48,7 +48,7 @@ pub fn create_with_sha256(
         if actual == sha256 {
             return Ok(());
         }
-        let reason = format!("its SHA-256 is {actual} instead of {sha256}");
+        let reason = format!("SHA-256 mismatch: expected {sha256}, got {actual}");
         Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     })
 }
@@ -94,7 +94,7 @@ mod tests {
             create_with_sha256(&path, ABC_SHA256, |file| file.write_all(text))
         };
         let error = create(b"abd").unwrap_err().to_string();
-        assert!(error.contains("instead of ba7816bf"), "{error}");
+        assert!(error.contains("expected ba7816bf"), "{error}");
         assert!(!path.exists());
         assert_eq!(create(b"abc").unwrap(), CreateOutcome::New);
         assert_eq!(sha256_of(&path).unwrap(), ABC_SHA256);

@@ -213,7 +213,7 @@ fn a_pipe_is_written_to_and_stays_a_pipe() {
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, mode, 0).unwrap();
     let error = replace(&pipe, |w| w.write_all(b"unheard")).unwrap_err();
     assert!(
-        error.to_string().contains("once someone reads from it"),
+        error.to_string().contains("start its reader first"),
         "{error}"
     );
     // Open read-write, so that `open` does not block waiting for a writer.

@@ -77,7 +77,10 @@ fn copy_verified(
     let reason = if bytes != metadata.bytes {
         format!("received {bytes} bytes instead of {}", metadata.bytes)
     } else if sha256 != metadata.sha256 {
-        format!("its SHA-256 is {sha256} instead of {}", metadata.sha256)
+        format!(
+            "SHA-256 mismatch: expected {}, got {sha256}",
+            metadata.sha256
+        )
     } else {
         return Ok(());
     };

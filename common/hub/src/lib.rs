@@ -170,7 +170,7 @@ impl Hub {
         match (bytes, commit_header(headers)) {
             (Some(bytes), _) if bytes > MAX_MODEL_BYTES => Err(self.invalid_response(
                 file,
-                &format!("its {bytes} bytes exceed the limit of {MAX_MODEL_BYTES}"),
+                &format!("the file is too large ({bytes} bytes; the limit is {MAX_MODEL_BYTES})"),
             )),
             (Some(bytes), Some(commit)) if is_hexadecimal(&sha256, SHA256_DIGITS) => {
                 Ok(FileMetadata {

@@ -216,7 +216,7 @@ fn cached_file_is_used_without_a_network() {
 fn damaged_and_short_files_leave_nothing() {
     let fixture = Fixture::new();
     for (sha256, bytes, reason) in [
-        (SHA256.replace('9', "8"), 7, "its SHA-256 is"),
+        (SHA256.replace('9', "8"), 7, "SHA-256 mismatch"),
         (SHA256.to_owned(), 8, "received 7 bytes instead of 8"),
         (SHA256.to_owned(), 3, "received 7 bytes instead of 3"),
         (

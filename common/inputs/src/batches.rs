@@ -174,7 +174,7 @@ impl ObjectWriter<'_> {
             let mut data = batch.data.as_slice();
             for span in batch.spans {
                 let bytes = data.split_off(..span.bytes as usize);
-                let bytes = bytes.ok_or(InputError::Malformed("a span exceeds its batch"))?;
+                let bytes = bytes.ok_or(InputError::Malformed("a received chunk is truncated"))?;
                 // Skip files that are not missing: another transfer may have delivered them.
                 if missing_files.0.contains_key(&span.index)
                     && let Some(content) = content(list, span.index)
@@ -210,7 +210,9 @@ impl ObjectWriter<'_> {
             return Ok(true);
         }
         if span.offset + bytes.len() as u64 > content.bytes {
-            return Err(InputError::Malformed("a span exceeds its file"));
+            return Err(InputError::Malformed(
+                "a received chunk extends past the end of its file",
+            ));
         }
         object.append(bytes)?;
         if object.written_bytes() < content.bytes {

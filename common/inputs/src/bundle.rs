@@ -102,7 +102,9 @@ impl Read for BundleReader {
             let digest = object.content.digest;
             if *object.hasher.finalize().as_bytes() != digest.0 {
                 self.store.discard(&digest);
-                return Err(io::Error::other("a file in the input store was damaged"));
+                return Err(io::Error::other(
+                    "a cached input file is damaged (checksum mismatch)",
+                ));
             }
             self.current = None;
         }

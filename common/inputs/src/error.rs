@@ -15,8 +15,8 @@ pub enum InputError {
     Malformed(&'static str),
     /// The file list exceeds its limit on entries or bytes.
     #[error(
-        "an input is limited to {} files and a file list of {}; pack the images into archives \
-         with `convoy data pack`",
+        "too many files: the limit is {} files, and {} for the list of their names; pack the \
+         images into archives with `convoy data pack`",
         crate::MAX_FILES,
         size(crate::MAX_LIST_BYTES)
     )]
@@ -35,8 +35,8 @@ pub enum InputError {
         largest: String,
     },
     #[error(
-        "the script is in {}, which is not below python.project, {}; set that key to a folder \
-         that contains the script, relative to the spec file",
+        "the script is in {}, which is outside python.project ({}); set python.project to a \
+         folder that contains the script, relative to the spec file",
         script_folder.display(), project.display()
     )]
     ScriptOutsideProject {
@@ -45,10 +45,10 @@ pub enum InputError {
     },
     /// The input does not fit within the store's size limit.
     #[error(
-        "{} don't fit into the input store {}: its limit is {}, of which {} are in use; \
-         raise `input_limit_mb` of the agent (elsewhere CONVOY_CACHE_MB){}",
+        "{} don't fit into the input store {}: its limit is {}, with {} in use; raise the \
+         agent's `input_limit_mb` (without an agent, CONVOY_CACHE_MB){}",
         size(*needed_bytes), folder.display(), size(*limit_bytes), size(*in_use_bytes),
-        if needed_bytes > limit_bytes { "" } else { ", or cancel jobs that keep their inputs" }
+        if needed_bytes > limit_bytes { "" } else { ", or cancel jobs whose files are cached there" }
     )]
     OverLimit {
         folder: PathBuf,
@@ -61,8 +61,8 @@ pub enum InputError {
     /// The input does not fit on the disk.
     #[error(
         "{} don't fit on the disk of the input store {}: {} can be made available, of which {} \
-         must stay free; free up space, or put `input_dir` of the agent (elsewhere CONVOY_CACHE) \
-         on a larger disk",
+         must stay free. Free up space, or move the agent's `input_dir` (without an agent, \
+         CONVOY_CACHE) to a larger disk",
         size(*needed_bytes), folder.display(), size(*free_bytes), size(*spare_bytes)
     )]
     DiskFull {

@@ -149,7 +149,7 @@ impl FileList {
         let mut bytes = MAGIC.to_vec();
         put_name(&mut bytes, origin.base.as_os_str().as_bytes())?;
         let roots = u8::try_from(origin.roots.len());
-        bytes.push(roots.map_err(|_| InputError::Malformed("too many roots"))?);
+        bytes.push(roots.map_err(|_| InputError::Malformed("too many top-level paths"))?);
         for root in &origin.roots {
             bytes.push(root.is_relative.into());
             put_name(&mut bytes, root.path.as_os_str().as_bytes())?;
@@ -187,7 +187,7 @@ impl FileList {
         if bytes.len() as u64 > MAX_LIST_BYTES {
             return Err(InputError::TooManyFiles);
         }
-        let malformed = || InputError::Malformed("not a file list of version 1");
+        let malformed = || InputError::Malformed("unsupported file list format");
         let mut rest = Cursor(bytes.strip_prefix(MAGIC).ok_or_else(malformed)?);
         let origin = rest.origin().ok_or_else(malformed)?;
         let mut offsets = Vec::new();
@@ -323,7 +323,7 @@ fn folder_prefix(folder: &Path) -> Vec<u8> {
 
 fn put_name(bytes: &mut Vec<u8>, name: &[u8]) -> Result<(), InputError> {
     let length = u16::try_from(name.len());
-    let length = length.map_err(|_| InputError::Malformed("a name has over 65,535 bytes"))?;
+    let length = length.map_err(|_| InputError::Malformed("a path is longer than 65,535 bytes"))?;
     bytes.extend(length.to_le_bytes());
     bytes.extend(name);
     Ok(())

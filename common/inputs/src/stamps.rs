@@ -217,7 +217,7 @@ impl Stamps {
         copy(&mut file, before.len(), &mut hasher, progress)?;
         let stamp = Stamp::from_metadata(path, &before);
         if stamp != Stamp::from_metadata(path, &file.metadata()?) {
-            let reason = "it changed while it was read; try again when nothing writes to it";
+            let reason = "it changed while being read; try again once writing has finished";
             return Err(io::Error::other(reason));
         }
         let content = ContentId {

@@ -17,7 +17,7 @@ pub enum PackagesError {
     NoFile(PathBuf),
     #[error("{} has no line that is exactly `# /// script`: check for trailing spaces, add its packages with `uv add --script`, or name a requirements.txt", .0.display())]
     NoMetadata(PathBuf),
-    #[error("{} can't be read by uv: export its packages to a requirements.txt", .0.display())]
+    #[error("uv does not support the format of {}: export its packages to a requirements.txt", .0.display())]
     UnsupportedFormat(PathBuf),
     #[error(
         "cannot choose a Python version; set packages.python_version, or --python-version for a command: {0}"
@@ -31,7 +31,8 @@ pub enum PackagesError {
     },
     #[error("the package at {} is not part of the job's code: submit from a folder that contains it (for a script, set python.project), and check that .gitignore does not exclude it", .0.display())]
     OutsideCode(PathBuf),
-    #[error("{} was built with a Python that this machine does not have: install that here, or delete the folder to build it again", .0.display())]
+    #[error("{} was built with a Python that this machine does not have: install that Python version, \
+         or delete the folder to build it again", .0.display())]
     InterpreterGone(PathBuf),
     #[error("the lock file is invalid: {0}")]
     InvalidLock(String),

@@ -117,7 +117,9 @@ impl Layer {
                     .components()
                     .all(|part| matches!(part, Component::Normal(_)))
                 {
-                    return Err(io::Error::other("code is outside its folder"));
+                    return Err(io::Error::other(
+                        "a file path points outside the code folder",
+                    ));
                 }
                 let bytes = code.read(entry.name, MAX_CODE_BYTES)?;
                 write_code_file(&folder.join(entry.name), &bytes)?;

@@ -52,7 +52,7 @@ impl Lock {
             return Err(invalid("it has no lock-version"));
         }
         if !is_python_version(&python_version) {
-            return Err(invalid("it names no Python version"));
+            return Err(invalid("it does not specify a Python version"));
         }
         header.remove("tool");
         let entries = match header.remove("packages") {

@@ -79,10 +79,15 @@ pub fn pin(
     code.add_generated(LOCK_FILE, lock.to_toml().into_bytes());
     if lock.package_count() == 0 {
         return Ok(Some(format!(
-            "warning: uv found no packages in {name:?}, so the job gets none"
+            "warning: uv found no packages in {name:?}, so none will be installed"
         )));
     }
-    Ok(lock.address_with_query().map(|address| format!("warning: {address} is pinned with its query string, which other users can read: revoke any token in it")))
+    Ok(lock.address_with_query().map(|address| {
+        format!(
+            "warning: {address} is saved in the job's lock file with its query string, which other \
+         users can read: revoke any token in that URL"
+        )
+    }))
 }
 
 /// The file in `folder` that most likely lists the packages of `script`, relative to `folder`.

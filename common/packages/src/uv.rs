@@ -63,7 +63,7 @@ pub(crate) fn capture(mut command: Command, progress: &Progress) -> Result<Strin
             // It may have ended meanwhile.
             let _ = signal_process(pid, Signal::KILL);
             return Err(format!(
-                "uv was stopped after {} s",
+                "uv timed out after {} s",
                 started.elapsed().as_secs()
             ));
         }

@@ -6,9 +6,7 @@ use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 #[derive(Debug, thiserror::Error)]
 pub enum ParentDeathError {
     /// The parent exited before the child could request the signal.
-    #[error(
-        "the process that started this one (pid {expected}) is gone; the parent is now pid {actual}"
-    )]
+    #[error("the parent process (pid {expected}) has exited; the parent is now pid {actual}")]
     ParentGone {
         /// The pid that started this process.
         expected: u32,
@@ -16,7 +14,7 @@ pub enum ParentDeathError {
         actual: i32,
     },
     /// `prctl` failed, which is not expected on Linux.
-    #[error("cannot ask the kernel for signal {signal} on the death of the parent: {source}")]
+    #[error("cannot set the parent-death signal to {signal}: {source}")]
     Prctl { signal: i32, source: std::io::Error },
 }
 

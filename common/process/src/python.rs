@@ -35,7 +35,8 @@ const BOOTSTRAP: &str = "import sys; \
 /// The Python that was asked for does not exist.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "Python was not found: there is no program {}. Name a Python that has PyTorch with --python or {PYTHON_VARIABLE}",
+    "Python was not found: there is no program {}. Use --python or {PYTHON_VARIABLE} to select a \
+     Python that has PyTorch",
     name.display()
 )]
 pub struct PythonNotFound {

@@ -13,7 +13,8 @@ pub enum SiblingError {
     },
     /// The file is missing or not executable.
     #[error(
-        "{path} does not exist or can't be executed; it belongs beside {current_exe}: install Convoy again, or build both with `cargo xtask quickstart`"
+        "{path} does not exist or can't be executed; it must be in the same folder as \
+         {current_exe}. Reinstall Convoy, or build both with `cargo xtask quickstart`"
     )]
     NotFound { path: PathBuf, current_exe: PathBuf },
 }

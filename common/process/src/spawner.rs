@@ -61,7 +61,7 @@ impl Spawner {
                 serve(&receiver);
             })
             .map_err(|source| SpawnError::Thread {
-                purpose: "starts children",
+                purpose: "starts child processes",
                 source,
             })?;
         Ok(Self { requests })
@@ -102,7 +102,9 @@ impl Spawner {
         };
         let spawner_gone = || SpawnError::Program {
             program,
-            source: io::Error::other("the thread that starts children is gone"),
+            source: io::Error::other(
+                "internal error: the thread that starts child processes has exited",
+            ),
         };
         if self.requests.send(request).is_err() {
             return Err(spawner_gone());
@@ -136,7 +138,7 @@ fn start(mut command: Command, on_exit: OnExit) -> Result<Child, SpawnError> {
             }
         })
         .map_err(|source| SpawnError::Thread {
-            purpose: "waits for a child",
+            purpose: "waits for a child process",
             source,
         })?;
     let process = command.spawn().map_err(|source| SpawnError::Program {

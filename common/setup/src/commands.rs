@@ -50,7 +50,7 @@ pub fn check_status(status: ExitStatus, command: &Command, subject: &str) -> Res
         return Ok(());
     }
     bail!(
-        "{subject} failed ({}); to repeat only this:\n  {}",
+        "{subject} failed ({}); to rerun only this command:\n  {}",
         describe_status(status),
         command_line(command)
     )

@@ -133,8 +133,12 @@ fn from_debian(staging: &Staging) -> Result<PathBuf> {
         }
     })?;
     let package = fs::read_dir(&download_folder)?.flatten().next();
-    let package = package
-        .with_context(|| format!("apt-get left no {PACKAGE} in {}", download_folder.display()))?;
+    let package = package.with_context(|| {
+        format!(
+            "apt-get did not download {PACKAGE} to {}",
+            download_folder.display()
+        )
+    })?;
     let unpacked = staging.subfolder("unpacked")?;
     let mut unpack = Command::new("dpkg-deb");
     unpack.arg("--extract").arg(package.path()).arg(&unpacked);
@@ -195,7 +199,8 @@ fn verify_file(folder: &Path, dataset_file: &DatasetFile) -> Result<()> {
         .collect();
     if bytes != dataset_file.bytes || sha256 != dataset_file.sha256 {
         bail!(
-            "{} decompresses to {bytes} bytes with SHA-256 {sha256}, but {} bytes with {} are expected",
+            "checksum mismatch: {} decompresses to {bytes} bytes with SHA-256 {sha256}; expected \
+             {} bytes with SHA-256 {}",
             dataset_file.name,
             dataset_file.bytes,
             dataset_file.sha256

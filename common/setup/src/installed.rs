@@ -24,7 +24,7 @@ pub fn write_manifest(folder: &Path, identity: &str) -> Result<()> {
 /// because this runs on every command and the content was verified at installation.
 pub fn find_mismatch(folder: &Path, identity: &str) -> Option<String> {
     let Ok(text) = fs::read_to_string(folder.join(MANIFEST_FILE)) else {
-        return Some("not there yet".to_owned());
+        return Some("not installed yet".to_owned());
     };
     let Ok(manifest) = serde_json::from_str::<Value>(&text) else {
         return Some(format!("{MANIFEST_FILE} is not valid JSON"));
@@ -105,7 +105,7 @@ mod tests {
         fs::remove_file(folder.path().join(MANIFEST_FILE)).unwrap();
         assert_eq!(
             find_mismatch(folder.path(), "one").unwrap(),
-            "not there yet"
+            "not installed yet"
         );
     }
 }

@@ -23,7 +23,7 @@ pub fn lock(folder: &Path) -> Result<Lock> {
     let file = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
     if file.try_lock().is_err() {
         eprint_line(format_args!(
-            "    waiting for another download to finish with {}",
+            "    waiting for another download into {} to finish",
             folder.display()
         ));
         file.lock()

@@ -20,11 +20,11 @@ pub struct Rotation {
 /// The steps of a rotation, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
 pub enum RotationStep {
-    #[strum(to_string = "step 1 of 3: trusting the new authority")]
+    #[strum(to_string = "step 1 of 3: trusting the new certificate authority")]
     Trust,
-    #[strum(to_string = "step 2 of 3: replacing certificates and the tokens of workers")]
+    #[strum(to_string = "step 2 of 3: replacing certificates and worker tokens")]
     Sign,
-    #[strum(to_string = "step 3 of 3: retiring the old authority")]
+    #[strum(to_string = "step 3 of 3: retiring the old certificate authority")]
     Retire,
 }
 

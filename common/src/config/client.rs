@@ -44,7 +44,7 @@ pub struct ClusterConfig {
 }
 
 impl Document for ClientConfig {
-    const KIND: &'static str = "configuration of the command line";
+    const KIND: &'static str = "CLI configuration";
 
     fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
         let clusters = self.clusters.values_mut();

@@ -80,9 +80,16 @@ pub(super) fn check_listener(
     Some(
         Finding::value(
             path(key),
-            format!("{} can be reached from other machines without authentication", error.address),
+            format!(
+                "{} can be reached from other machines without authentication",
+                error.address
+            ),
         )
-        .note("set the host up with `convoy cluster init` or `convoy join`, or set cluster_key = \"FILE\", the same file on every node, or insecure = true to allow access without a key"),
+        .note(
+            "set the host up with `convoy cluster init` or `convoy join`, or set cluster_key = \
+             \"FILE\" (the same file on every node). To allow access without a key, set insecure \
+             = true",
+        ),
     )
 }
 
@@ -108,7 +115,9 @@ pub(super) fn check_interface(interface: Option<&str>, listen: Option<IpAddr>) -
         |character: char| !character.is_whitespace() && !character.is_control() && character != '/';
     if name.is_empty() || name.len() > MAX_INTERFACE_BYTES || !name.chars().all(is_allowed) {
         let reason = format!("{} is not a valid network interface name", quoted(name));
-        return Some(Finding::value(path("interface"), reason).note("`ip address` lists them"));
+        return Some(
+            Finding::value(path("interface"), reason).note("`ip address` lists the interfaces"),
+        );
     }
     let listen = listen?;
     Some(
@@ -146,7 +155,7 @@ pub(super) fn check_slots(slots: Option<u32>, gpus: bool) -> Option<Finding> {
     (slots.is_none() && !gpus).then(|| {
         Finding::value(
             path("slots"),
-            "is missing: how many workers may run here at once?",
+            "is missing: it sets how many workers may run on this node at once",
         )
         .note("set slots = 2, for example, or gpus = true for one worker per GPU")
     })
@@ -156,7 +165,10 @@ pub(super) fn check_ports(range: Option<[u16; 2]>, slots: u32) -> Option<Finding
     let [first, last] = range?;
     let key_path = path("data_port_range");
     if first == 0 {
-        return Some(Finding::value(key_path.index(0), "ports begin at 1"));
+        return Some(Finding::value(
+            key_path.index(0),
+            "port numbers must be at least 1",
+        ));
     }
     if first > last {
         let reason = format!("the first port, {first}, is above the last, {last}");
@@ -174,7 +186,10 @@ pub(super) fn check_ports(range: Option<[u16; 2]>, slots: u32) -> Option<Finding
 pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Vec<Finding> {
     let mut findings = Vec::new();
     if labels.len() > MAX_LABELS {
-        let reason = format!("{} labels, at most {MAX_LABELS} are allowed", labels.len());
+        let reason = format!(
+            "too many labels: {} (the limit is {MAX_LABELS})",
+            labels.len()
+        );
         findings.push(Finding::value(path("labels"), reason));
     }
     for (name, value) in labels.iter().take(MAX_LABELS) {
@@ -183,12 +198,13 @@ pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Vec<Finding> {
             |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b'/');
         if name.is_empty() || name.len() > MAX_LABEL_BYTES || !name.bytes().all(is_allowed) {
             let reason = format!(
-                "a label's name has 1 to {MAX_LABEL_BYTES} letters, digits, '.', '_', '-' or '/'"
+                "a label name must be 1 to {MAX_LABEL_BYTES} letters, digits, '.', '_', '-' or '/'"
             );
             findings.push(Finding::key(key_path, reason));
         } else if value.len() > MAX_LABEL_BYTES || value.chars().any(char::is_control) {
             let reason = format!(
-                "a label's value has at most {MAX_LABEL_BYTES} bytes and no control characters"
+                "a label value must be at most {MAX_LABEL_BYTES} bytes long, without control \
+                 characters"
             );
             findings.push(Finding::value(key_path, reason));
         }
@@ -281,7 +297,7 @@ pub(super) fn check_peers(config: &CoordinatorConfig) -> Vec<Finding> {
     if config.join && count < 2 {
         findings.push(Finding::value(
             path("join"),
-            "to join a cluster, peers must name a coordinator of it besides this one",
+            "to join a cluster, peers must list at least one of the cluster's existing coordinators",
         ));
     }
     // An even count is normal during a membership change, but pointless for a new cluster.
@@ -321,7 +337,8 @@ pub(super) fn check_election_timeout(timings: &TimingsConfig) -> Option<Finding>
         .saturating_mul(MIN_HEARTBEATS_PER_ELECTION);
     (timings.election_ticks < min_ticks).then(|| {
         let reason = format!(
-            "{} ticks are less than {MIN_HEARTBEATS_PER_ELECTION} heartbeats of {} ticks each: a healthy leader would be deposed",
+            "the election timeout ({} ticks) must be at least {MIN_HEARTBEATS_PER_ELECTION} times \
+             the heartbeat interval ({} ticks), or a healthy leader could be replaced",
             timings.election_ticks, timings.heartbeat_ticks
         );
         Finding::value(path("timings.election_ticks"), reason)
@@ -338,10 +355,13 @@ pub(super) fn check_silence_timeout(timings: &TimingsConfig) -> Option<Finding> 
     let is_in_range = timings.silence_ms >= MIN_SILENCE_MS;
     (is_in_range && waited_ms < needed_ms).then(|| {
         let reason = format!(
-            "a new leader waits twice as long, {waited_ms} ms, for agents and workers, which need up to {needed_ms} ms to notice \
-             that the old one's host vanished and to find it: healthy ones would be considered lost"
+            "is too short: healthy agents and workers would be considered lost after a failover. \
+             They need up to {needed_ms} ms to find the new leader, which waits only {waited_ms} \
+             ms (twice this value)"
         );
-        Finding::value(path("timings.silence_ms"), reason)
-            .note(format!("set timings.silence_ms to {} or more", needed_ms / 2))
+        Finding::value(path("timings.silence_ms"), reason).note(format!(
+            "set timings.silence_ms to {} or more",
+            needed_ms / 2
+        ))
     })
 }

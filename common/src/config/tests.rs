@@ -193,32 +193,32 @@ fn malformed_strings_are_reported_with_their_location() {
         "\"http://b.example:7700\"",
         "\"b.example:7700\"",
         &[
-            "2:41 coordinators[1]: must be an address such as \"http://10.0.0.5:7700\", is \"b.example:7700\": \
-             it does not start with http:// or https://",
+            "2:41 coordinators[1]: must be an address such as \"http://10.0.0.5:7700\" (got \
+             \"b.example:7700\"): it does not start with http:// or https://",
         ],
     );
     check_agent(
         "\"gpu-01\"",
         "\"gpu 01\"",
         &[
-            "1:11 node_id: must be a name such as \"gpu-01\", is \"gpu 01\": node id \"gpu 01\" must be 1 to 128 letters, \
-             digits, '-', '_' or '.', starting with a letter or digit",
+            "1:11 node_id: must be a name such as \"gpu-01\" (got \"gpu 01\"): node id \"gpu 01\" \
+             must be 1 to 128 letters, digits, '-', '_' or '.', starting with a letter or digit",
         ],
     );
     check_agent(
         "interface = \"eth1\"",
         "listen = \"10.0.0.300\"",
         &[
-            "4:10 listen: must be an IP address such as \"10.0.0.5\" or \"fd00::5\", is \"10.0.0.300\": \
-             invalid IP address syntax",
+            "4:10 listen: must be an IP address such as \"10.0.0.5\" or \"fd00::5\" (got \
+             \"10.0.0.300\"): invalid IP address syntax",
         ],
     );
     check_coordinator(
         "\"10.0.0.2:7700\"",
         "\"10.0.0.2\"",
         &[
-            "2:10 listen: must be an IP address with a port, such as \"10.0.0.5:7700\", is \"10.0.0.2\": \
-             invalid socket address syntax",
+            "2:10 listen: must be an IP address with a port, such as \"10.0.0.5:7700\" (got \
+             \"10.0.0.2\"): invalid socket address syntax",
         ],
     );
 }
@@ -228,34 +228,34 @@ fn type_and_range_errors_are_reported_with_their_location() {
     check_agent(
         "slots = 2",
         "slots = 0",
-        &["3:9 slots: must be from 1 to 256, is 0"],
+        &["3:9 slots: must be from 1 to 256 (got 0)"],
     );
     check_agent(
         "[7800, 7803]",
         "[7800]",
-        &["5:19 data_port_range: must have 2 values, has 1"],
+        &["5:19 data_port_range: must have 2 values (got 1)"],
     );
     check_agent(
         "[7800, 7803]",
         "[7800, 70000]",
-        &["5:26 data_port_range[1]: must be from 0 to 65535, is 70000"],
+        &["5:26 data_port_range[1]: must be from 0 to 65535 (got 70000)"],
     );
     check_agent(
         "coordinators = [\"http://10.0.0.1:7700\", \"http://b.example:7700\"]",
         "coordinators = []",
-        &["2:16 coordinators: must have 1 to 16 values, has 0"],
+        &["2:16 coordinators: must have 1 to 16 values (got 0)"],
     );
     check_agent(
         "rack = \"r1\"",
         "rack = 1",
-        &["10:8 labels.rack: must be a string, is a whole number"],
+        &["10:8 labels.rack: must be a string (got a whole number)"],
     );
     check_coordinator("id = 2\nlisten", "listen", &["1:1 id: this key is missing"]);
     check_coordinator(
         "data_dir = \"data\"",
         "data_dir = \"data\"\ntimings = { silence_ms = 10, elction_ticks = 9 }",
         &[
-            "4:26 timings.silence_ms: must be from 1000 to 3600000, is 10",
+            "4:26 timings.silence_ms: must be from 1000 to 3600000 (got 10)",
             "4:30 timings.elction_ticks: unknown key; did you mean `election_ticks`?",
         ],
     );
@@ -342,7 +342,7 @@ fn conflicting_settings_are_reported() {
         "rack = \"r1\"",
         "\"rack 1\" = \"r1\"",
         &[
-            "10:1 labels.\"rack 1\": a label's name has 1 to 128 letters, digits, '.', '_', '-' or '/'",
+            "10:1 labels.\"rack 1\": a label name must be 1 to 128 letters, digits, '.', '_', '-' or '/'",
         ],
     );
 }
@@ -397,15 +397,16 @@ fn unreachable_coordinator_and_short_timeouts_are_reported() {
         "data_dir = \"data\"",
         "data_dir = \"data\"\ntimings = { election_ticks = 5, heartbeat_ticks = 2 }",
         &[
-            "4:30 timings.election_ticks: 5 ticks are less than 3 heartbeats of 2 ticks each: a healthy leader would be deposed",
+            "4:30 timings.election_ticks: the election timeout (5 ticks) must be at least 3 times the heartbeat interval (2 ticks), or a healthy leader could be replaced",
         ],
     );
     check_coordinator(
         "data_dir = \"data\"",
         "data_dir = \"data\"\ntimings = { silence_ms = 2499 }",
         &[
-            "4:26 timings.silence_ms: a new leader waits twice as long, 4998 ms, for agents and workers, which need up to 5000 ms \
-             to notice that the old one's host vanished and to find it: healthy ones would be considered lost",
+            "4:26 timings.silence_ms: is too short: healthy agents and workers would be \
+             considered lost after a failover. They need up to 5000 ms to find the new leader, \
+             which waits only 4998 ms (twice this value)",
         ],
     );
     let standalone = "id = 1\nlisten = \"0.0.0.0:7700\"\ndata_dir = \"data\"\ninsecure = true\n";
@@ -472,7 +473,7 @@ fn client_errors_are_reported_with_their_location() {
         "coordinators = [\"http://127.0.0.1:7700\"]",
         "coordinators = [\"127.0.0.1:7700\"]",
         &[
-            "8:17 clusters.laptop.coordinators[0]: must be an address such as \"http://10.0.0.5:7700\", is \"127.0.0.1:7700\": it does not start with http:// or https://",
+            "8:17 clusters.laptop.coordinators[0]: must be an address such as \"http://10.0.0.5:7700\" (got \"127.0.0.1:7700\"): it does not start with http:// or https://",
         ],
     );
 }
@@ -482,7 +483,7 @@ fn slots_are_required_without_gpus() {
     check_agent(
         "slots = 2\n",
         "",
-        &["1:1 slots: is missing: how many workers may run here at once?"],
+        &["1:1 slots: is missing: it sets how many workers may run on this node at once"],
     );
     let gpus = AgentConfig::parse(
         &replace_once(AGENT, "slots = 2", "gpus = true"),

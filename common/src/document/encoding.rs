@@ -73,7 +73,7 @@ fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String
     let invalid = |before: String| EncodingError {
         before,
         after: char::REPLACEMENT_CHARACTER.to_string(),
-        reason: "this is damaged UTF-16".to_owned(),
+        reason: "the file is not valid UTF-16".to_owned(),
     };
     for character in char::decode_utf16(pairs.iter().copied().map(to_code_unit)) {
         match character {

@@ -34,8 +34,8 @@ pub fn expand_home(
         let (Some(home), Ok(rest)) = (home, rest) else {
             let (quoted_path, first) = (quoted(&path.to_string_lossy()), first.to_string_lossy());
             let reason = format!(
-                "{quoted_path} begins with a home folder that is not known here: write the whole path, or \"./{first}\" for a folder \
-                 of this name"
+                "cannot expand the home folder in {quoted_path}: write the full path, or \
+                 \"./{first}\" if a folder really has this name"
             );
             return Err(DocumentErrors::whole_file(file_name, reason));
         };

@@ -136,7 +136,7 @@ impl fmt::Display for DocumentErrors {
         }
         match self.omitted {
             0 => Ok(()),
-            omitted => write!(f, "\n{}: {omitted} more problems not shown", self.file_name),
+            omitted => write!(f, "\n{}: {omitted} more not shown", self.file_name),
         }
     }
 }

@@ -143,7 +143,7 @@ impl ShapeCheck<'_> {
                     } else {
                         format!("{min} to {max}")
                     };
-                    let reason = format!("must have {expected} values, has {}", values.len());
+                    let reason = format!("must have {expected} values (got {})", values.len());
                     self.findings.push(Finding::value(path.clone(), reason));
                 }
                 for (index, value) in values.iter().enumerate() {
@@ -243,11 +243,11 @@ fn check_scalar(shape: &Shape, value: &DeValue<'_>) -> Result<(), (String, Optio
         (Shape::Enum(names), DeValue::String(text)) => check_enum_value(names, text),
         (Shape::Formatted(format), DeValue::String(text)) => format.check(text).map_err(|reason| {
             let (expected, actual) = (format.description(), quoted(text));
-            (format!("must be {expected}, is {actual}: {reason}"), None)
+            (format!("must be {expected} (got {actual}): {reason}"), None)
         }),
         (Shape::Integer(min, max), DeValue::Integer(integer)) => match parse_integer(integer) {
             Some(number) if (*min..=*max).contains(&number) => Ok(()),
-            Some(_) | None => Err((format!("must be from {min} to {max}, is {integer}"), None)),
+            Some(_) | None => Err((format!("must be from {min} to {max} (got {integer})"), None)),
         },
         (Shape::Number(min, max), DeValue::Integer(integer)) => check_number(
             *min,
@@ -262,13 +262,13 @@ fn check_scalar(shape: &Shape, value: &DeValue<'_>) -> Result<(), (String, Optio
             if parses_as(shape, text) =>
         {
             Err((
-                format!("must be {}, is a string", describe_shape(shape)),
-                Some("leave out the quotes".to_owned()),
+                format!("must be {} (got a string)", describe_shape(shape)),
+                Some("remove the quotes".to_owned()),
             ))
         }
         (shape, value) => Err((
             format!(
-                "must be {}, is {}",
+                "must be {} (got {})",
                 describe_shape(shape),
                 describe_value(value)
             ),
@@ -310,7 +310,7 @@ fn check_number(
         return Ok(());
     }
     Err((
-        format!("must be from {min:?} to {max:?}, is {literal}"),
+        format!("must be from {min:?} to {max:?} (got {literal})"),
         None,
     ))
 }
@@ -344,7 +344,9 @@ fn describe_shape(shape: &Shape) -> String {
         Shape::Enum(names) => format!("a string, one of {}", names.join(", ")),
         Shape::Integer(..) => "a whole number".to_owned(),
         Shape::Number(..) => "a number".to_owned(),
-        Shape::List(element, ..) => format!("a list in which each is {}", describe_shape(element)),
+        Shape::List(element, ..) => {
+            format!("a list in which each item is {}", describe_shape(element))
+        }
         Shape::Map(_) | Shape::Table(_) => "a table".to_owned(),
         Shape::Any | Shape::Unsupported => "something else".to_owned(),
     }
@@ -354,7 +356,7 @@ fn describe_value(value: &DeValue<'_>) -> &'static str {
     match value {
         DeValue::String(_) => "a string",
         DeValue::Integer(_) => "a whole number",
-        DeValue::Float(_) => "a number with a fraction",
+        DeValue::Float(_) => "a floating-point number",
         DeValue::Boolean(_) => "true or false",
         DeValue::Datetime(_) => "a date or time",
         DeValue::Array(_) => "a list",

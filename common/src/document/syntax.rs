@@ -74,7 +74,7 @@ fn detect_carriage_return(source: &str) -> Option<Problem> {
         &source[..offset],
         offset..offset,
         "lines end with a carriage return (CR) alone",
-        "save the file with LF or CRLF line ends".to_owned(),
+        "save the file with LF or CRLF line endings".to_owned(),
     ))
 }
 
@@ -180,7 +180,8 @@ fn confusable_character_hint(line: &str) -> Option<String> {
         .chars()
         .find_map(|character| Some((character, looks_like(character)?)))?;
     Some(format!(
-        "this line has U+{:04X}, which looks like a plain {kind}: type it again",
+        "this line contains the Unicode character U+{:04X}, which looks like a plain {kind}: \
+         retype it",
         u32::from(character)
     ))
 }

@@ -77,7 +77,7 @@ fn finishing_early_requires_early_stopping_and_a_complete_epoch() {
     };
     for ledger in [within_an_epoch, without_early_stopping] {
         let messages = findings(&ledger);
-        assert!(messages.contains("its 5 epochs have 50"), "{messages}");
+        assert!(messages.contains("its 5 epochs require 50"), "{messages}");
     }
 }
 
@@ -206,7 +206,7 @@ fn missing_steps_are_reported_only_for_a_finished_job() {
     ledger.ends.pop();
     assert_eq!(
         findings(&ledger),
-        "the job finished after 18 steps, but its 2 epochs have 20"
+        "the job finished after 18 steps, but its 2 epochs require 20"
     );
     ledger.is_finished = false;
     assert_eq!(findings(&ledger), "");

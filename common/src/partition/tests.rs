@@ -121,10 +121,10 @@ fn plan_errors_include_the_numbers_and_a_hint() {
     assert_eq!(
         message(15, 16, 8),
         "15 samples cannot be split into 8 data shards of at least 2 samples, which BatchNorm \
-         needs, whatever the batch: lower training.data_shards to 7 or fewer"
+         needs at any batch size: lower training.data_shards to 7 or fewer"
     );
     assert_eq!(
         message(0, 16, 8),
-        "the training split has 0 samples, fewer than the 2 that BatchNorm needs"
+        "the training split is too small: BatchNorm needs at least 2 samples (got 0)"
     );
 }

@@ -203,7 +203,7 @@ fn validate_crop_area([min, max]: &[f64; 2], (): &()) -> garde::Result {
     if 0.01 <= *min && min <= max && *max <= 1.0 {
         return Ok(());
     }
-    let reason = format!("must be two ascending fractions from 0.01 to 1, is [{min}, {max}]");
+    let reason = format!("must be [min, max] with 0.01 <= min <= max <= 1 (got [{min}, {max}])");
     Err(garde::Error::new(reason))
 }
 
@@ -216,7 +216,7 @@ fn validate_scale_jitter([min, max]: &[f64; 2], (): &()) -> garde::Result {
         return Ok(());
     }
     Err(garde::Error::new(format!(
-        "must be two ascending factors from {MIN_SCALE} to {MAX_SCALE}, is [{min}, {max}]"
+        "must be [min, max] with {MIN_SCALE} <= min <= max <= {MAX_SCALE} (got [{min}, {max}])"
     )))
 }
 
@@ -230,7 +230,8 @@ fn validate_rand_augment([count, magnitude]: &[u32; 2], (): &()) -> garde::Resul
         return Ok(());
     }
     let reason = format!(
-        "must be from 1 to {MAX_OPERATIONS} changes and a magnitude from 0 to {MAX_MAGNITUDE}, is [{count}, {magnitude}]"
+        "must be [operations, magnitude], with 1 to {MAX_OPERATIONS} operations and a magnitude \
+         from 0 to {MAX_MAGNITUDE} (got [{count}, {magnitude}])"
     );
     Err(garde::Error::new(reason))
 }
@@ -240,7 +241,7 @@ fn validate_color_jitter(values: &[f64; 4], (): &()) -> garde::Result {
     if values.iter().all(|value| (0.0..=1.0).contains(value)) && *hue <= 0.5 {
         return Ok(());
     }
-    let reason = "must be four numbers from 0 to 1, of which the last, hue, is at most 0.5";
+    let reason = "must be four numbers from 0 to 1, and the last (hue) must be at most 0.5";
     Err(garde::Error::new(reason))
 }
 
@@ -251,6 +252,6 @@ fn validate_mix_alpha(value: &f64, (): &()) -> garde::Result {
     if *value == 0.0 || (MIN_MIX_ALPHA..=1.0).contains(value) {
         return Ok(());
     }
-    let reason = format!("must be 0 or from {MIN_MIX_ALPHA} to 1, is {value}");
+    let reason = format!("must be 0 or from {MIN_MIX_ALPHA} to 1 (got {value})");
     Err(garde::Error::new(reason))
 }

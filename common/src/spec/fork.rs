@@ -82,7 +82,9 @@ impl JobSpec {
         };
         if (samples, steps_per_epoch) != (fork.samples, fork.steps_per_epoch) {
             return Err(fork.mismatch(format!(
-                "an epoch has {samples} samples in {steps_per_epoch} steps, and had {} in {}; for other data or batches, start a new job with model.init",
+                "an epoch has {samples} samples in {steps_per_epoch} steps, but the original job \
+                 had {} samples in {} steps. To change the data or batch size, start a new job \
+                 with model.init",
                 fork.samples, fork.steps_per_epoch
             )));
         }
@@ -97,7 +99,8 @@ impl JobSpec {
         let started_epochs = fork.step.div_ceil(steps_per_epoch);
         if started_epochs > self.training.epochs.into() {
             let reason = format!(
-                "step {} is in epoch {started_epochs}: set training.epochs to at least that",
+                "step {} is in epoch {started_epochs}: set training.epochs to at least \
+                 {started_epochs}",
                 fork.step
             );
             return Err(fork.mismatch(reason));

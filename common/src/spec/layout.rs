@@ -198,7 +198,7 @@ fn name_pattern(pattern: &str, (): &()) -> garde::Result {
     match pattern.matches('*').count() == 1 && !pattern.contains('/') {
         true => Ok(()),
         false => Err(garde::Error::new(
-            "must be a name with one *, such as \"*_mask\"",
+            "must be a pattern with exactly one *, such as \"*_mask\"",
         )),
     }
 }

@@ -6,9 +6,9 @@ use crate::limits::{MAX_ASSIGNMENT_BYTES, MAX_MESSAGE_BYTES};
 /// The spec is too large for the requested number of workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the job spec is too long for {workers} workers: it has {bytes} bytes as JSON, and an agent \
-     receives one copy per worker in a single message of at most {MAX_MESSAGE_BYTES} bytes; \
-     {}shorten it: check env and training.class_weights", self.fewer_workers_hint()
+    "the job spec is too long for {workers} workers ({bytes} bytes as JSON). One copy per worker \
+     must fit in a message of {MAX_MESSAGE_BYTES} bytes; {}shorten it: check env and \
+     training.class_weights", self.fewer_workers_hint()
 )]
 pub struct SpecTooLong {
     /// Workers requested on one agent.
@@ -59,9 +59,9 @@ mod tests {
         let error = check_message_size(&spec, 4).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "the job spec is too long for 4 workers: it has 1048576 bytes as JSON, and an agent \
-             receives one copy per worker in a single message of at most 4194304 bytes; start at \
-             most 3 workers, or shorten it: check env and training.class_weights"
+            "the job spec is too long for 4 workers (1048576 bytes as JSON). One copy per worker \
+             must fit in a message of 4194304 bytes; start at most 3 workers, or shorten it: \
+             check env and training.class_weights"
         );
     }
 

@@ -65,6 +65,6 @@ fn minor_version(text: &str, (): &()) -> garde::Result {
         return Ok(());
     }
     Err(garde::Error::new(
-        "must be a version with two numbers, such as \"3.12\"",
+        "must be a MAJOR.MINOR version, such as \"3.12\"",
     ))
 }

@@ -143,16 +143,18 @@ fn ascending([low, high]: &[f64; 2], (): &()) -> garde::Result {
     if -MAX_VALUE <= *low && low < high && *high <= MAX_VALUE {
         return Ok(());
     }
-    let reason =
-        format!("must be two ascending numbers within ±{MAX_VALUE:e}, is [{low:?}, {high:?}]");
+    let reason = format!(
+        "must be [low, high] in ascending order, within ±{MAX_VALUE:e} (got [{low:?}, \
+             {high:?}])"
+    );
     Err(garde::Error::new(reason))
 }
 
 fn distinct<T: Ord + fmt::Display>(entries: &[T], (): &()) -> garde::Result {
     let (mut seen, count) = (BTreeSet::new(), entries.len());
     let reason = match entries.iter().find(|entry| !seen.insert(*entry)) {
-        _ if count > MAX_ENTRIES => format!("must have at most {MAX_ENTRIES} values, has {count}"),
-        Some(entry) => format!("has {entry} twice"),
+        _ if count > MAX_ENTRIES => format!("must have at most {MAX_ENTRIES} values (got {count})"),
+        Some(entry) => format!("contains {entry} twice"),
         None => return Ok(()),
     };
     Err(garde::Error::new(reason))

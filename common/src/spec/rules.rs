@@ -25,7 +25,7 @@ const RESERVED: [(&str, &str); 3] = [
     ("MKL_NUM_THREADS", "set training.threads_per_worker instead"),
     (
         "OMP_WAIT_POLICY",
-        "workers always wait passively, since several share a machine",
+        "Convoy always uses the passive wait policy, because workers share a machine",
     ),
 ];
 
@@ -98,7 +98,7 @@ fn check_only_for<N: Display + PartialEq>(
     required: N,
 ) -> Option<Finding> {
     (is_set && name != required).then(|| {
-        let reason = format!("is for \"{required}\", but {table}.name is \"{name}\"");
+        let reason = format!("only applies to \"{required}\", but {table}.name is \"{name}\"");
         let note = format!("remove the key, or use \"{required}\"");
         Finding::value(path(table).key(key), reason).note(note)
     })
@@ -140,7 +140,7 @@ fn check_stem(spec: &JobSpec) -> Option<Finding> {
     (spec.model.name? == ModelName::SmallCnn && spec.model.stem == Stem::Cifar).then(|| {
         Finding::value(
             path("model.stem"),
-            "model.name small_cnn has no stem to choose",
+            "does not apply to model.name = \"small_cnn\"",
         )
         .note("remove model.stem, or use a ResNet, such as model.name = \"resnet18\"")
     })
@@ -148,8 +148,8 @@ fn check_stem(spec: &JobSpec) -> Option<Finding> {
 
 fn check_freeze_epochs(spec: &JobSpec) -> Option<Finding> {
     let reason = match spec.model.freeze {
-        Freeze::None => "nothing is frozen",
-        Freeze::FirstStage => "the first stage stays frozen to the end",
+        Freeze::None => "has no effect, because no layers are frozen",
+        Freeze::FirstStage => "has no effect, because the first stage is never unfrozen",
         Freeze::Backbone => return None,
     };
     spec.model.freeze_epochs.map(|_| {
@@ -164,11 +164,11 @@ fn check_freeze_has_weights(spec: &JobSpec) -> Option<Finding> {
         (Freeze::None, false) => return None,
         (Freeze::None, true) => (
             "model.freeze_batch_norm",
-            "needs model.init: an untrained model has no statistics to keep",
+            "needs model.init: an untrained model has no BatchNorm statistics to keep",
         ),
         (Freeze::Backbone | Freeze::FirstStage, _) => (
             "model.freeze",
-            "needs model.init: random weights would never be trained",
+            "needs model.init: the frozen layers would keep their random weights",
         ),
     };
     has_random_weights.then(|| {
@@ -183,7 +183,7 @@ fn check_channels(data: &DataSpec) -> Option<Finding> {
     (means != stds && means.min(stds) > 0).then(|| {
         Finding::value(
             path("data.std"),
-            format!("{stds} values, but data.mean has {means}"),
+            format!("has length {stds}, but data.mean has length {means}"),
         )
         .note("both need one value per image channel")
     })
@@ -194,7 +194,7 @@ fn check_class_weights(spec: &JobSpec) -> Option<Finding> {
     (weights > 0 && weights != classes as usize).then(|| {
         Finding::value(
             path("training.class_weights"),
-            format!("{weights} values, but model.classes is {classes}"),
+            format!("has length {weights}, but model.classes is {classes}"),
         )
         .note("give one weight per class, or remove the key to weight all classes equally")
     })
@@ -205,7 +205,7 @@ fn check_worker_bounds(spec: &JobSpec) -> Option<Finding> {
     (min > max).then(|| {
         Finding::value(
             path("elastic.min_workers"),
-            format!("{min} is more than elastic.max_workers, {max}"),
+            format!("must not exceed elastic.max_workers = {max} (got {min})"),
         )
     })
 }
@@ -281,9 +281,8 @@ fn check_keep_every(spec: &JobSpec) -> Option<Finding> {
     // The range check already reports an interval of 0.
     let is_aligned = every == 0 || keep.is_multiple_of(every);
     (!is_aligned).then(|| {
-        let reason = format!(
-            "there is no checkpoint after {keep} epochs: checkpoints.every_epochs is {every}"
-        );
+        let reason =
+            format!("{keep} is not a multiple of checkpoints.every_epochs, which is {every}");
         Finding::value(path("checkpoints.keep_every"), reason)
             .or_at(path("checkpoints.every_epochs"))
             .note(format!(
@@ -321,7 +320,10 @@ fn check_env_variable(name: &str, value: &str) -> Option<Finding> {
     // The limit includes the `=` and the closing NUL.
     let bytes = name.len() + value.len() + 2;
     (bytes > MAX_ENV_VARIABLE_BYTES).then(|| {
-        let reason = format!("{bytes} bytes with its name; Linux takes at most {MAX_ENV_VARIABLE_BYTES} in one variable");
+        let reason = format!(
+            "the variable is too long: {bytes} bytes including its name, but Linux allows at most \
+             {MAX_ENV_VARIABLE_BYTES}"
+        );
         Finding::value(key_path, reason)
     })
 }

@@ -126,8 +126,8 @@ fn all_problems_are_reported_in_the_order_of_the_file() {
         &source,
         &[
             "1:1 checkpoints: this table is missing",
-            "5:11 model.classes: must be a whole number, is a string",
-            "18:10 training.epochs: must be from 1 to 1000000, is 0",
+            "5:11 model.classes: must be a whole number (got a string)",
+            "18:10 training.epochs: must be from 1 to 1000000 (got 0)",
             "25:8 optimizer.name: unknown name \"sdg\"; did you mean \"sgd\"?",
         ],
     );
@@ -166,27 +166,29 @@ fn unknown_model_lists_the_valid_names() {
 fn type_errors_name_the_expected_type() {
     check(
         &replaced("classes = 10", "classes = 10.0"),
-        &["5:11 model.classes: must be a whole number, is a number with a fraction"],
+        &["5:11 model.classes: must be a whole number (got a floating-point number)"],
     );
     check(
         &replaced("mean = [0.2860]", "mean = 0.2860"),
-        &["13:8 data.mean: must be a list in which each is a number, is a number with a fraction"],
+        &[
+            "13:8 data.mean: must be a list in which each item is a number (got a floating-point number)",
+        ],
     );
     check(
         &replaced("mean = [0.2860]", "mean = [\"a\"]"),
-        &["13:9 data.mean[0]: must be a number, is a string"],
+        &["13:9 data.mean[0]: must be a number (got a string)"],
     );
     check(
         &replaced("flip = true", "flip = 1"),
-        &["15:38 data.augment.flip: must be true or false, is a whole number"],
+        &["15:38 data.augment.flip: must be true or false (got a whole number)"],
     );
     check(
         &replaced("MAX = \"2\"", "MAX = 2"),
-        &["41:20 env.MALLOC_ARENA_MAX: must be a string, is a whole number"],
+        &["41:20 env.MALLOC_ARENA_MAX: must be a string (got a whole number)"],
     );
     check(
         &replaced("\"sgd\"", "7"),
-        &["25:8 optimizer.name: must be a string, one of sgd, adamw, lars, is a whole number"],
+        &["25:8 optimizer.name: must be a string, one of sgd, adamw, lars (got a whole number)"],
     );
 }
 
@@ -195,7 +197,7 @@ fn range_errors_state_the_valid_range() {
     let rate = |text: &str| replaced("learning_rate = 0.1", &format!("learning_rate = {text}"));
     let expected = |text: &str| {
         vec![format!(
-            "26:17 optimizer.learning_rate: must be from 1e-9 to 1000.0, is {text}"
+            "26:17 optimizer.learning_rate: must be from 1e-9 to 1000.0 (got {text})"
         )]
     };
     for text in ["0", "-1.0", "1e4", "nan", "inf", "-inf"] {
@@ -207,15 +209,15 @@ fn range_errors_state_the_valid_range() {
     );
     check(
         &replaced("data_shards = 4", "data_shards = 0"),
-        &["20:15 training.data_shards: must be from 1 to 4096, is 0"],
+        &["20:15 training.data_shards: must be from 1 to 4096 (got 0)"],
     );
     check(
         &replaced("seed = 42", "seed = -1"),
-        &["21:8 training.seed: must be from 0 to 18446744073709551615, is -1"],
+        &["21:8 training.seed: must be from 0 to 18446744073709551615 (got -1)"],
     );
     check(
         &replaced("std = [0.3530]", "std = []"),
-        &["14:7 data.std: must have 1 to 16 values, has 0"],
+        &["14:7 data.std: must have 1 to 16 values (got 0)"],
     );
 }
 
@@ -284,7 +286,7 @@ fn reproducibility_is_bitwise_or_fast() {
 fn nesterov_needs_momentum() {
     check(
         &replaced("momentum = 0.9\n", ""),
-        &["27:12 optimizer.nesterov: needs optimizer.momentum above 0, is 0"],
+        &["27:12 optimizer.nesterov: needs optimizer.momentum above 0 (got 0)"],
     );
 }
 
@@ -292,7 +294,7 @@ fn nesterov_needs_momentum() {
 fn mean_and_std_have_one_value_per_channel() {
     check(
         &replaced("std = [0.3530]", "std = [0.3, 0.3, 0.3]"),
-        &["14:7 data.std: 3 values, but data.mean has 1"],
+        &["14:7 data.std: has length 3, but data.mean has length 1"],
     );
 }
 
@@ -300,9 +302,7 @@ fn mean_and_std_have_one_value_per_channel() {
 fn warm_up_ends_within_the_job() {
     check(
         &replaced("warmup_epochs = 0.5", "warmup_epochs = 5"),
-        &[
-            "32:17 schedule.warmup_epochs: a warm-up of 5 epochs does not end within the 5 epochs of training.epochs",
-        ],
+        &["32:17 schedule.warmup_epochs: the warm-up (5) must be shorter than training.epochs (5)"],
     );
 }
 
@@ -310,7 +310,7 @@ fn warm_up_ends_within_the_job() {
 fn worker_bounds_are_in_order() {
     check(
         &replaced("max_workers = 4", "max_workers = 2\nmin_workers = 3"),
-        &["36:15 elastic.min_workers: 3 is more than elastic.max_workers, 2"],
+        &["36:15 elastic.min_workers: must not exceed elastic.max_workers = 2 (got 3)"],
     );
 }
 
@@ -358,7 +358,7 @@ fn batch_too_small_for_the_shards_is_rejected_with_a_hint() {
 fn one_wrong_value_is_not_reported_twice() {
     check(
         &replaced("data_shards = 4", "data_shards = 5000"),
-        &["20:15 training.data_shards: must be from 1 to 4096, is 5000"],
+        &["20:15 training.data_shards: must be from 1 to 4096 (got 5000)"],
     );
 }
 
@@ -384,7 +384,7 @@ fn invalid_and_reserved_env_variables_are_rejected() {
         ["41:5 env.A: the value of a variable must not contain NUL"]
     );
     let long = "x".repeat(MAX_ENV_VARIABLE_BYTES);
-    let reason = "131075 bytes with its name; Linux takes at most 131072 in one variable";
+    let reason = "the variable is too long: 131075 bytes including its name, but Linux allows at most 131072";
     assert_eq!(
         env(&format!("A = \"{long}\"")),
         [format!("41:5 env.A: {reason}")]
@@ -396,7 +396,7 @@ fn a_file_too_large_to_be_a_spec_is_not_read() {
     let errors = parse(&" ".repeat(MAX_SPEC_BYTES + 1)).unwrap_err();
     assert_eq!(
         errors.to_string(),
-        "job.toml: it has more than 1048576 bytes, the limit for a job spec"
+        "job.toml: the file exceeds 1048576 bytes, the limit for a job spec"
     );
 }
 
@@ -407,11 +407,7 @@ fn problems_beyond_the_limit_are_only_counted() {
         .collect();
     let errors = parse(&replaced("[model]", &format!("{lines}\n[model]"))).unwrap_err();
     assert_eq!(errors.problems().len(), MAX_SPEC_PROBLEMS);
-    assert!(
-        errors
-            .to_string()
-            .ends_with("job.toml: 60 more problems not shown")
-    );
+    assert!(errors.to_string().ends_with("job.toml: 60 more not shown"));
 }
 
 #[test]

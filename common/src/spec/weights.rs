@@ -85,7 +85,8 @@ impl HubAddress {
             let example = "hf://timm/resnet18.a1_in1k";
             let input = quoted(&redacted(&self.0));
             format!(
-                "{input} names no model: write hf://OWNER/NAME, as {example}, followed by @REVISION or /FILE if needed"
+                "{input} is not a valid model address: write hf://OWNER/NAME (for example, \
+                 {example}), optionally followed by @REVISION or /FILE"
             )
         };
         let rest = self.0.strip_prefix(SCHEME).ok_or_else(invalid)?;

@@ -27,7 +27,7 @@ pub enum WorkerCountError {
     MoreThanShards { workers: u32, data_shards: u32 },
     /// Below `elastic.min_workers`.
     #[error(
-        "too few workers: {workers}, but the job waits for elastic.min_workers = {min_workers}"
+        "too few workers: {workers}, but the job needs at least elastic.min_workers = {min_workers}"
     )]
     TooFew { workers: u32, min_workers: u32 },
     /// Above `elastic.max_workers`.

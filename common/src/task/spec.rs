@@ -24,11 +24,11 @@ impl Task {
         let has_target = |kind: FieldKind| self.targets.iter().any(|target| target.kind == kind);
         let (size_reason, loss_reason) = match self.is_built_in {
             true => (
-                "it gets whole images, at the size in model.input_shape",
+                "it takes whole images, resized to model.input_shape",
                 "model.task defines the loss",
             ),
             false => (
-                "it gets whole images, at the size that it was exported for",
+                "it takes whole images, at the size used for export",
                 "its loss() method defines the loss",
             ),
         };
@@ -46,7 +46,7 @@ impl Task {
                 images.on_broken == OnBroken::Skip
                     && (has_target(FieldKind::Image) || has_target(FieldKind::View)),
                 "data.on_broken",
-                "an image as a target can't be missing",
+                "broken images can't be skipped when a target is an image",
             ),
             (
                 augment.mixup > 0.0 || augment.cutmix > 0.0,
@@ -56,7 +56,7 @@ impl Task {
             (
                 training.balance_classes == Balance::Sampling && !has_target(FieldKind::Class),
                 "training.balance_classes",
-                "no target is of the kind class",
+                "it has no class label among its targets",
             ),
             (
                 training.adversarial_epsilon.is_some() && self.without_image,
@@ -71,7 +71,7 @@ impl Task {
             (
                 augment.mosaic > 0.0 && !self.supports_mosaic(),
                 "data.augment.mosaic",
-                "only boxes and masks can be joined",
+                "mosaic only supports box and mask targets",
             ),
         ];
         let misplaced = keys.into_iter().find(|(is_violated, ..)| *is_violated);

@@ -174,12 +174,14 @@ impl Bucket {
                 return Ok(files.into_values().collect());
             }
             if page.next == token {
-                return Err(invalid_listing("its listing repeats a page".to_owned()));
+                return Err(invalid_listing(
+                    "the server returned the same listing page twice".to_owned(),
+                ));
             }
             token = page.next;
         }
         Err(invalid_listing(format!(
-            "its listing has more than {MAX_PAGES} pages; name a folder with fewer files"
+            "its listing has more than {MAX_PAGES} pages; choose a folder with fewer files"
         )))
     }
 
@@ -306,7 +308,9 @@ impl Bucket {
             }
             let code = error.code.as_deref();
             if let Some(code @ ("ConditionalRequestConflict" | "RequestTimeout")) = code {
-                return Err(AttemptError::transient(format!("the response is {code}")));
+                return Err(AttemptError::transient(format!(
+                    "the server returned {code}"
+                )));
             }
             if code == Some(google::NO_BILLING_PROJECT) {
                 return Err(google::billing_project_error());
@@ -335,17 +339,17 @@ impl Bucket {
         let answer = code.unwrap_or(status.as_str());
         if CREDENTIAL_ERRORS.contains(&answer) {
             return AttemptError::TemporaryDenial(format!(
-                "the response is {answer}; renew the keys: new ones in a credentials file are \
-                 used at once, and those in variables after a restart"
+                "the server returned {answer}; renew the credentials. Changes to a credentials \
+                 file apply immediately; environment variables need a restart"
             ));
         }
         if answer == CLOCK_ERROR {
             return AttemptError::TemporaryDenial(format!(
-                "the response is {answer}; this machine's clock differs from the store's: \
-                 synchronize it"
+                "the server returned {answer}; this machine's clock differs from the server's: \
+                 synchronize it (NTP)"
             ));
         }
-        let reason = format!("the response is {answer}; {hint}");
+        let reason = format!("the server returned {answer}; {hint}");
         // A denial without a code is not the bucket's own, but that of a CDN or a proxy.
         let is_temporary = code.is_none_or(|code| STALE_SIGNATURE_ERRORS.contains(&code));
         if is_temporary || status == StatusCode::UNAUTHORIZED {

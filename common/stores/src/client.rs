@@ -194,7 +194,8 @@ fn root_certificates(
         };
         let invalid = |reason: &str| {
             AttemptError::Settings(format!(
-                "{setting} names {path:?}: {reason}; name a PEM file of certificates, or unset it"
+                "{setting} points to {path:?}, which can't be used: {reason}; set it to a PEM \
+                 file of certificates, or unset it"
             ))
         };
         let pem = fs::read(&path).map_err(|error| invalid(&error.to_string()))?;
@@ -234,9 +235,9 @@ fn permanent_failure(error: &ureq::Error) -> Option<AttemptError> {
             true => {
                 "the server's certificate is marked as a CA certificate, so no bundle can make it \
                  valid: reissue it with `-addext basicConstraints=critical,CA:FALSE` and a \
-                 subjectAltName, and name that certificate"
+                 subjectAltName, and specify that certificate"
             }
-            false => "name the server's certificate authority",
+            false => "specify the server's CA certificate",
         };
         // Trust is a setting of this machine, so another node may succeed.
         return Some(AttemptError::Settings(format!(
@@ -289,7 +290,7 @@ pub(crate) fn status_failure(response: &Response<Body>, code: Option<&str>) -> A
     let is_not_implemented =
         status == StatusCode::NOT_IMPLEMENTED || code == Some("NotImplemented");
     let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
-    let reason = format!("the response is {status}{code}");
+    let reason = format!("the server returned {status}{code}");
     match status.as_u16() {
         _ if is_not_implemented => AttemptError::NotImplemented(reason),
         404 | 410 => AttemptError::Missing,

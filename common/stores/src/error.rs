@@ -10,11 +10,12 @@ pub enum StoreError {
     #[error("{address} is not a valid bucket or web address: {reason}")]
     Address { address: String, reason: String },
     /// A variable or a configuration file of this machine is wrong.
-    #[error("{address} can't be read with the settings of this machine: {reason}")]
+    #[error("{address} can't be read with this machine's settings: {reason}")]
     Settings { address: String, reason: String },
     /// Web servers have no listings.
     #[error(
-        "{address}: a web server does not list its files; give a manifest, or a shard pattern such as train-{{0000..0127}}.tar"
+        "{address}: files on a web server can't be listed; give a manifest, or a shard pattern \
+         such as train-{{0000..0127}}.tar"
     )]
     NotListable { address: String },
     /// The file or the bucket does not exist.

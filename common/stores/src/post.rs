@@ -15,7 +15,7 @@ use crate::retry::requested_wait;
 pub enum PostError {
     #[error("{0}")]
     NoResponse(String),
-    #[error("the response is HTTP status {status}")]
+    #[error("the server returned HTTP status {status}")]
     Status {
         status: u16,
         /// The delay that the server asks for.

@@ -135,7 +135,7 @@ impl Remote {
     /// If the folder is not in a bucket.
     pub fn writer(&self) -> Result<BucketWriter, StoreError> {
         let Folder::Bucket(bucket) = &self.folder else {
-            let reason = "only s3:// and gs:// can be written".to_owned();
+            let reason = "uploads need an s3:// or gs:// address".to_owned();
             return Err(AttemptError::Settings(reason).into_error(&self.address, 0));
         };
         Ok(BucketWriter::new(Arc::clone(bucket)))

@@ -103,7 +103,8 @@ impl MetadataService {
         self.poll().map_err(|error| {
             let (cloud, error) = (self.cloud, error.into_error(&self.url, 1));
             format!(
-                "cannot watch for a spot notice, and keeps trying: {error}; check that this machine is in {cloud}, and that its metadata service may be reached from here"
+                "cannot check for spot interruption notices (will retry): {error}. Check that \
+                 this machine runs in {cloud} and can reach the metadata service"
             )
         })
     }
@@ -158,7 +159,9 @@ impl MetadataService {
             request = request.header(name, value);
         }
         let request = request.method(&method).body(()).map_err(|_| {
-            AttemptError::Settings(format!("{URL_VARIABLE} must be like {DEFAULT_URL}"))
+            AttemptError::Settings(format!(
+                "{URL_VARIABLE} must be a URL such as {DEFAULT_URL}"
+            ))
         })?;
         let mut response = if method == Method::GET {
             self.client.send(request)?
@@ -176,7 +179,7 @@ impl MetadataService {
 impl Answer {
     fn into_body(self) -> Result<String, AttemptError> {
         if self.status != StatusCode::OK {
-            let reason = format!("the response is {}", self.status);
+            let reason = format!("the server returned {}", self.status);
             return Err(AttemptError::InvalidResponse(reason));
         }
         Ok(self.body)

@@ -74,7 +74,10 @@ impl<R> MeasuredReader<'_, R> {
         let lowered = self.minimum.bytes.get() / 2;
         self.minimum.bytes.set(lowered.max(LOWEST_MIN_BYTES));
         let seconds = self.waited.as_secs();
-        let reason = format!("a connection delivered {} bytes in {seconds} s", self.bytes);
+        let reason = format!(
+            "the connection is too slow: {} bytes in {seconds} s",
+            self.bytes
+        );
         Err(io::Error::new(io::ErrorKind::TimedOut, reason))
     }
 }

@@ -73,13 +73,13 @@ impl ResponseHead {
             StatusCode::RANGE_NOT_SATISFIABLE => (None, total.and_then(number)),
             StatusCode::PARTIAL_CONTENT => {
                 let start = span.and_then(|span| number(span.split_once('-')?.0));
-                let missing_offset = || "a partial response has no offset".to_owned();
+                let missing_offset = || "a partial response has no valid Content-Range".to_owned();
                 (
                     Some(start.ok_or_else(missing_offset)?),
                     total.and_then(number),
                 )
             }
-            _ => return Err(format!("the response is {status}")),
+            _ => return Err(format!("the server returned {status}")),
         };
         let versions = [
             text("etag").map(normalize_etag),
@@ -202,7 +202,8 @@ pub(crate) fn append_range(
     }
     if !(from.saturating_sub(MAX_SKIPPED_BYTES)..=from).contains(&start) {
         return Err(invalid(&format!(
-            "its server ignores ranges: the response starts at byte {start} instead of {from}"
+            "the server ignores range requests: the response starts at byte {start} instead of \
+             {from}"
         )));
     }
     let mut body = minimum.measure(response.body_mut().as_reader());
@@ -306,7 +307,10 @@ impl Transfer {
         }
         self.bytes = self.bytes.or(head.bytes);
         if let Some(bytes) = self.bytes.filter(|bytes| *bytes < self.next_offset) {
-            let difference = format!("it has {bytes} bytes, and {} were read", self.next_offset);
+            let difference = format!(
+                "it now has {bytes} bytes, but {} were already read",
+                self.next_offset
+            );
             return Err(AttemptError::Changed(difference));
         }
         self.version = self.version.take().or(head.versions.first().cloned());

@@ -71,7 +71,7 @@ impl WebClient {
             }
             if is_access_denied(status) {
                 let hint = self.denial_hint(&url, original_url, &response);
-                let reason = format!("the response is {status}; {hint}");
+                let reason = format!("the server returned {status}; {hint}");
                 if self.is_final_denial(&url, original_url, &mut response) {
                     return Err(AttemptError::Forbidden(reason));
                 }
@@ -82,7 +82,7 @@ impl WebClient {
                 None => return Err(status_failure(&response, None)),
             }
         }
-        let reason = format!("it is redirected more than {MAX_REDIRECTS} times");
+        let reason = format!("too many redirects (more than {MAX_REDIRECTS})");
         Err(AttemptError::InvalidResponse(reason))
     }
 
@@ -110,7 +110,8 @@ impl WebClient {
             (Some(_), _) => "if the address is presigned, it may have expired: sign it again",
             (None, Some(_)) => "check the user and the password in the address",
             (None, None) => {
-                "check the address; a private file needs a presigned one, s3:// or gs://"
+                "check the address; a private file needs a presigned URL, or an s3:// or gs:// \
+                 address"
             }
         };
         hint.to_owned()
@@ -121,7 +122,9 @@ pub(crate) fn redirect_target(from: &Url, location: &str) -> Result<Url, Attempt
     let is_safe = |to: &Url| to.scheme() == "https" || to.scheme() == from.scheme();
     let to = from.join(location).ok().filter(is_safe);
     to.ok_or_else(|| {
-        AttemptError::InvalidResponse("it is redirected to an address without https".to_owned())
+        AttemptError::InvalidResponse(
+            "the server redirected to an insecure (non-HTTPS) address".to_owned(),
+        )
     })
 }
 

@@ -89,7 +89,7 @@ pub fn parse_fault_time(for_ms: u64) -> Result<Duration, MalformedMessage> {
         return Ok(Duration::from_millis(for_ms));
     }
     Err(MalformedMessage {
-        description: format!("a fault lasts for 1 to {MAX_FAULT_MS} ms, not {for_ms}"),
+        description: format!("a fault must last 1 to {MAX_FAULT_MS} ms (got {for_ms})"),
     })
 }
 

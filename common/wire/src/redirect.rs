@@ -35,10 +35,12 @@ impl Redirect {
                 if let Ok(value) = leader.to_string().parse() {
                     metadata.insert(LEADER, value);
                 }
-                format!("this coordinator is a follower; {leader} leads")
+                format!("this coordinator is a follower; the leader is {leader}")
             }
-            None => "this coordinator is a follower and knows no leader: an election is under way"
-                .to_owned(),
+            None => {
+                "this coordinator is a follower with no known leader: an election is in progress"
+                    .to_owned()
+            }
         };
         Status::with_metadata(Code::Unavailable, message, metadata)
     }

@@ -15,7 +15,9 @@ const JOIN_AGAIN: &str = "run `convoy join` again, with a token from `convoy clu
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessDenied {
     #[error(
-        "this cluster needs a token: run `convoy login ADDRESS` with one from your admin; then `convoy dashboard` prints a link for a browser, and `convoy token` a token for scripts"
+        "this cluster needs a token: get one from your admin and run `convoy login ADDRESS`. \
+         After that, `convoy dashboard` prints a link for a browser, and `convoy token` prints a \
+         token for scripts"
     )]
     Missing,
     #[error(
@@ -31,7 +33,8 @@ pub enum AccessDenied {
     #[error("the token was sent without TLS, so others may have read it: use https://")]
     Plaintext,
     #[error(
-        "the token belongs to another cluster, or is incomplete: ask the admin of this one for a token. If its authority was rotated, `convoy token` prints a new one"
+        "the token belongs to another cluster, or is incomplete: ask this cluster's admin for a \
+         token. If the certificate authority was rotated, `convoy token` prints a new one"
     )]
     ForeignToken,
     #[error(
@@ -49,7 +52,8 @@ pub enum AccessDenied {
     #[error("node {0} was revoked: {JOIN_AGAIN}")]
     RevokedNode(NodeId),
     #[error(
-        "the certificate was not signed by this cluster, or its authority was rotated since: {JOIN_AGAIN}"
+        "the certificate was not signed by this cluster, or the cluster's certificate authority \
+         has since been rotated: {JOIN_AGAIN}"
     )]
     ForeignCertificate,
     #[error("the certificate expired {ago_s} s ago: {JOIN_AGAIN}")]

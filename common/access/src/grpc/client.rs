@@ -146,7 +146,9 @@ fn announced_authority<R>(response: &Response<R>) -> Option<Fingerprint> {
 
 fn attach_proof<B>(key: &ClusterKey, request: &mut Request<B>) -> Result<CallProof, Status> {
     let internal_error = |cause: &dyn std::fmt::Display| {
-        Status::internal(format!("cannot prove the cluster key: {cause}"))
+        Status::internal(format!(
+            "cannot sign the request with the cluster key: {cause}"
+        ))
     };
     let nonce = Nonce::fresh().map_err(|error| internal_error(&error))?;
     let (token, proof) = token::sign_call(key, request.uri().path(), unix_seconds(), nonce);
@@ -177,7 +179,7 @@ fn verify_response<R: Default>(
         return response;
     }
     Status::unauthenticated(
-        "the other end answered without a proof of the cluster key: it runs without --cluster-key, \
+        "the server answered without a proof of the cluster key: it runs without --cluster-key, \
          or is not part of this cluster",
     )
     .into_http()

@@ -182,7 +182,7 @@ async fn admit(
         Some(method) => method.rule.check(&principal)?,
         // Let the service report the unknown method.
         None if principal == Principal::Unrestricted => {}
-        None => return Err(Status::unimplemented(format!("no call {path}"))),
+        None => return Err(Status::unimplemented(format!("unknown gRPC method {path}"))),
     }
     Ok((principal, response_proof))
 }

@@ -18,7 +18,8 @@ const PROOF_BYTES: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum KeyProofError {
     #[error(
-        "no proof of the cluster key came with the call: start the caller with the --cluster-key FILE of this cluster"
+        "the request has no proof of the cluster key: run the command with the --cluster-key FILE \
+         of this cluster"
     )]
     Missing,
     #[error(

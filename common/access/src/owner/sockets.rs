@@ -54,7 +54,7 @@ impl SocketEntry {
     /// it reports in place of a connection that is gone.
     pub(super) fn owner(&self) -> io::Result<u32> {
         if self.inode == 0 || !CONNECTED_STATES.contains(&self.state) {
-            return Err(io::Error::other("its other end is closed"));
+            return Err(io::Error::other("the client's socket is closed"));
         }
         Ok(self.uid)
     }
@@ -143,5 +143,5 @@ fn decode_reply(reply: &[u8]) -> Option<SocketEntry> {
 }
 
 fn not_found() -> io::Error {
-    io::Error::other("the kernel does not list its other end")
+    io::Error::other("the kernel does not list the client's socket")
 }

@@ -32,7 +32,7 @@ const MAX_FILE_BYTES: u64 = 64 << 10;
 pub enum CredentialsError {
     #[error("cannot read {}: {reason}", path.display())]
     Read { path: PathBuf, reason: io::Error },
-    #[error("there is no {}: set this host up with `convoy join`", path.display())]
+    #[error("{} does not exist: set this host up with `convoy join`", path.display())]
     Missing { path: PathBuf },
     #[error("{} can't be used: {reason}", path.display())]
     Invalid { path: PathBuf, reason: String },
@@ -40,7 +40,7 @@ pub enum CredentialsError {
     Folder { path: PathBuf, reason: io::Error },
     #[error(transparent)]
     Write(#[from] convoy_files::FileError),
-    #[error("cannot make a certificate: {0}")]
+    #[error("cannot create a certificate: {0}")]
     Certificate(#[from] rcgen::Error),
 }
 

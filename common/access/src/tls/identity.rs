@@ -127,10 +127,7 @@ impl Identity {
                 .collect(),
         };
         if roots.is_empty() {
-            return Err(invalid(
-                path,
-                "it lacks the authority's certificate".to_owned(),
-            ));
+            return Err(invalid(path, "the CA certificate is missing".to_owned()));
         }
         let renewal = pem
             .lines()

@@ -71,7 +71,8 @@ impl ServerVerifier {
     fn explain_untrusted(&self, system_error: Option<Error>) -> String {
         let message = match self.trust.as_ref().map(TrustSource::fingerprint) {
             Some(Fingerprint(digest)) => format!(
-                "it belongs to another cluster, not the one of these credentials (authority {}): check the address, or ask its admin for a token",
+                "it belongs to another cluster (your credentials are for certificate authority \
+                 {}): check the address, or ask its admin for a token",
                 digest.short()
             ),
             None => "its certificate is not trusted: run `convoy login ADDRESS`".to_owned(),

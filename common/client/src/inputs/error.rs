@@ -37,7 +37,7 @@ impl From<Status> for TransferError {
         } else if code == Code::ResourceExhausted {
             Self::NoSpace(message)
         } else if code == Code::Unimplemented {
-            Self::Rejected("its agent has no input store: upgrade it".to_owned())
+            Self::Rejected("its agent is too old to receive files: upgrade it".to_owned())
         } else if [
             Code::FailedPrecondition,
             Code::InvalidArgument,

@@ -148,8 +148,8 @@ async fn disk_full_rejection_warns_that_an_earlier_attempt_may_have_run() {
     let message = error.to_string();
     assert!(
         message.ends_with(
-            "refused to submit the job: nothing is written down at the moment. An earlier try may have been carried out all the \
-             same"
+            "refused to submit the job: nothing is written down at the moment. An earlier attempt \
+             may still have taken effect"
         ),
         "{message}"
     );
@@ -244,7 +244,7 @@ async fn timeout_error_lists_the_failures_of_each_coordinator() {
     let list = list.to_string().replace(',', ", ");
     assert!(
         text.starts_with(&format!(
-            "no leader could be found at {list} to hold an agent session (tried for 300 ms): {}: ",
+            "no leader could be found at {list} to keep the agent connected (tried for 300 ms): {}: ",
             first.address
         )),
         "{text}"

@@ -68,7 +68,7 @@ fn check_worker_range(scenario: &Scenario) -> Option<Finding> {
 
 fn check_has_faults(scenario: &Scenario) -> Option<Finding> {
     (scenario.fault.is_empty() && scenario.random.is_none()).then(|| {
-        Finding::value(path("fault"), "nothing happens in this scenario")
+        Finding::value(path("fault"), "the scenario has no faults")
             .note("add a [[fault]], or [random]")
     })
 }
@@ -127,7 +127,7 @@ fn check_fault(fault: &FaultSpec, scenario: &Scenario, fault_path: &KeyPath) -> 
         findings.push(
             Finding::value(
                 fault_path.clone(),
-                "slow needs a delay or a bandwidth limit",
+                "action = \"slow\" needs a delay or a bandwidth limit",
             )
             .note("set delay_ms, bytes_per_s or both"),
         );
@@ -153,7 +153,12 @@ fn check_duration(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding> {
         | Action::DamageCheckpoint
         | Action::Add
         | Action::ReplaceDisk => {
-            let key = || Finding::key(fault_path.key("for_s"), format!("{action} has no duration"));
+            let key = || {
+                Finding::key(
+                    fault_path.key("for_s"),
+                    format!("{action} does not take a duration"),
+                )
+            };
             fault.for_s.is_some().then(key)
         }
     }
@@ -227,11 +232,14 @@ fn check_disk_replacement(
     fault_path: &KeyPath,
 ) -> Option<Finding> {
     if fault.target == Target::AllWorkers {
-        let finding = Finding::value(fault_path.key("target"), "disks are replaced one at a time");
+        let finding = Finding::value(
+            fault_path.key("target"),
+            "replace_disk can only target one node at a time",
+        );
         return Some(finding.note("write one fault for each node"));
     }
     scenario.fills_disk().then(|| {
-        let reason = "replace_disk needs a disk for each node, and with fill_disk they share one";
+        let reason = "replace_disk can't be used with fill_disk, which makes nodes share a disk";
         Finding::value(fault_path.key("action"), reason).note("use two scenarios")
     })
 }
@@ -256,7 +264,7 @@ fn check_coordinator_fault(
         }
     }
     if fault.action == Action::Partition && fault.links != Links::All {
-        let reason = "only applies to nodes: a coordinator is cut off from all others";
+        let reason = "only applies to nodes: a partitioned coordinator always loses all links";
         return Some(Finding::key(fault_path.key("links"), reason));
     }
     let has_one_coordinator = scenario.cluster.is_some_and(|size| size.coordinators == 1);

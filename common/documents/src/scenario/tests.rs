@@ -130,7 +130,7 @@ fn keys_of_a_fault_must_fit_its_action_and_target() {
         "leave_mib = 1\nfor_s = 1\n",
         &[
             "13:1 fault[0].leave_mib: only applies to action = \"fill_disk\"",
-            "14:1 fault[0].for_s: kill has no duration",
+            "14:1 fault[0].for_s: kill does not take a duration",
         ],
     );
     check(
@@ -151,7 +151,9 @@ fn unsupported_faults_are_rejected_at_parse_time() {
     check(
         "action = \"kill\"\nrank = 1",
         &leader("action = \"partition\"\nfor_s = 1\nlinks = \"workers\""),
-        &["15:1 fault[0].links: only applies to nodes: a coordinator is cut off from all others"],
+        &[
+            "15:1 fault[0].links: only applies to nodes: a partitioned coordinator always loses all links",
+        ],
     );
     check(
         "action = \"kill\"\nrank = 1",
@@ -161,7 +163,7 @@ fn unsupported_faults_are_rejected_at_parse_time() {
     check(
         "for_s = 3\n",
         "for_s = 3601\n",
-        &["19:9 fault[1].for_s: must be from 0.1 to 3600.0, is 3601"],
+        &["19:9 fault[1].for_s: must be from 0.1 to 3600.0 (got 3601)"],
     );
 }
 
@@ -184,7 +186,7 @@ fn cluster_needs_enough_slots_and_an_odd_coordinator_count() {
 #[test]
 fn scenario_without_faults_is_refused() {
     let error = Scenario::parse("name = \"calm\"", "chaos.toml").unwrap_err();
-    assert!(error.to_string().contains("nothing happens"), "{error}");
+    assert!(error.to_string().contains("has no faults"), "{error}");
 }
 
 #[test]
@@ -197,8 +199,8 @@ fn disks_are_neither_replaced_all_at_once_nor_when_they_are_shared() {
     let replace = "name = 'x'\n[[fault]]\nat_s = 1\naction = 'replace_disk'\n";
     let fill = "[[fault]]\nat_s = 1\naction = 'fill_disk'\nfor_s = 1";
     for (extra, reason) in [
-        ("target = 'all_workers'", "one at a time"),
-        (fill, "share one"),
+        ("target = 'all_workers'", "one node at a time"),
+        (fill, "share a disk"),
     ] {
         let error = Scenario::parse(&format!("{replace}{extra}"), "chaos.toml").unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");

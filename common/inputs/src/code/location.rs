@@ -20,7 +20,7 @@ pub(super) fn locate_code(spec: &JobSpec) -> Result<(PathBuf, Option<Script>), I
     if let Some(command) = &spec.command {
         return Ok((real_path(&command.folder.join("."))?, None));
     }
-    let no_script = InputError::Malformed("the spec names no script");
+    let no_script = InputError::Malformed("the spec does not set python.script");
     let python = spec.python.as_ref().ok_or(no_script)?;
     let metadata = regular_file_metadata(&python.script);
     let metadata = metadata.map_err(|source| FileError::new("read", &python.script, source))?;

@@ -86,7 +86,9 @@ impl Claim {
         let names = Vec::from_iter(files.list().entries().map(|(_, entry)| entry.name));
         let is_plain = |part| matches!(part, Component::Normal(_));
         if !names.iter().all(|name| name.components().all(is_plain)) {
-            return Err(InputError::Malformed("code is outside its folder"));
+            return Err(InputError::Malformed(
+                "a file path points outside the job's code folder",
+            ));
         }
         let script_in_subfolder = script_in_subfolder(files.list(), &names)?;
         let subfolders =

@@ -372,7 +372,7 @@ fn project_that_does_not_hold_the_script_is_rejected() {
     let mut spec = project.spec();
     spec.python.as_mut().unwrap().project = Some(project.path("tools"));
     let error = CodeFiles::find(&spec, &[]).unwrap_err().to_string();
-    assert!(error.contains("not below python.project"), "{error}");
+    assert!(error.contains("outside python.project"), "{error}");
 }
 
 #[test]

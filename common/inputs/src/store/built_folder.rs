@@ -115,7 +115,7 @@ impl FolderBuild {
     pub fn finish(&self) -> Result<(), InputError> {
         let folder = self.claim.built_folder();
         if !self.lease.is_held() {
-            let cause = io::Error::other("another process has taken over; try again");
+            let cause = io::Error::other("another process has taken over the build; try again");
             return Err(FileError::new("build", &folder, cause).into());
         }
         let temporary = folder.join(Self::TEMPORARY_FOLDER);

@@ -79,7 +79,7 @@ impl Store {
             file.and_then(|mut file| copy(&mut file, content.bytes, &mut object, progress))
                 .map_err(|source| FileError::new("copy", path, source))?;
             if !writer.accept(object, content)? {
-                let changed = io::Error::other("it changed meanwhile");
+                let changed = io::Error::other("the file changed while it was being copied");
                 return Err(FileError::new("copy", path, changed).into());
             }
             writer.finish()?;

@@ -24,16 +24,17 @@ pub(super) fn locate(path: &Path) -> Result<LibtorchInstall> {
         .find(|folder| folder.join("lib/libtorch_cpu.so").is_file())
     else {
         bail!(
-            "no libtorch at {}: lib/libtorch_cpu.so is neither there nor in torch/ or libtorch/ below it; name the \
-             folder that `python3 -c 'import torch; print(torch.__path__[0])'` prints",
+            "no libtorch at {}: lib/libtorch_cpu.so was not found in that folder or its torch/ \
+             and libtorch/ subfolders. Use the folder that `python3 -c 'import torch; \
+             print(torch.__path__[0])'` prints",
             path.display()
         );
     };
     let version = read_version(folder)?;
     if !is_supported(&version) {
         bail!(
-            "libtorch at {} is version {version}, but Convoy needs exactly {VERSION} (tch 0.24 works with no other): \
-             name a folder of torch {VERSION}, or none to have it fetched",
+            "libtorch at {} is version {version}, but Convoy needs exactly {VERSION}: specify the \
+             folder of torch {VERSION}, or omit the folder to download that version",
             folder.display()
         );
     }
@@ -71,7 +72,11 @@ fn read_version(folder: &Path) -> Result<String> {
         });
     }
     let text = fs::read_to_string(folder.join("build-version")).with_context(|| {
-        format!("cannot tell the version of libtorch at {}: neither version.py nor build-version can be read", folder.display())
+        format!(
+            "cannot determine the version of libtorch at {}: neither version.py nor build-version \
+             can be read",
+            folder.display()
+        )
     })?;
     Ok(text.trim().to_owned())
 }
@@ -151,7 +156,7 @@ mod tests {
                 text.contains(other) && text.contains("exactly 2.11.0"),
                 "{text}"
             );
-            assert!(text.contains("or none to have it fetched"), "{text}");
+            assert!(text.contains("omit the folder to download"), "{text}");
         }
     }
 

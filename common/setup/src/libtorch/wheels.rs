@@ -71,7 +71,8 @@ pub fn identity() -> String {
 pub fn fetch(destination: &Path) -> Result<()> {
     if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
         bail!(
-            "libtorch is pinned for x86-64 Linux only; on other platforms, pass the folder of torch {} with --libtorch",
+            "libtorch can only be downloaded for x86-64 Linux; on other platforms, pass the \
+             folder of torch {} with --libtorch",
             super::VERSION
         );
     }
@@ -130,9 +131,9 @@ fn download(staging: &Staging, wheels: &Path) -> Result<()> {
     .map(drop)
     .context(
         "libtorch could not be fetched; nothing was left behind, so run the same command to \
-         retry. It needs Python 3 with pip, and the package index that pip is set up for; if \
-         torch 2.11.0 is already installed, set CONVOY_LIBTORCH to its folder, or pass \
-         --libtorch when building",
+         retry. The download needs Python 3, pip and access to pip's package index. If torch \
+         2.11.0 is already installed, set CONVOY_LIBTORCH to its folder, or pass --libtorch when \
+         building",
     )
 }
 
@@ -157,7 +158,7 @@ fn find(wheels: &Path, wheel: &Wheel) -> Result<PathBuf> {
         .flatten()
         .find(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
         .map(|entry| entry.path())
-        .with_context(|| format!("pip left no {prefix}*.whl in {}", wheels.display()))
+        .with_context(|| format!("pip did not download {prefix}*.whl to {}", wheels.display()))
 }
 
 #[cfg(test)]

@@ -187,7 +187,7 @@ pub(super) struct DataTable {
 /// it with a source location.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DataKeyError {
-    #[error("data.{key} is missing, which format {:?} needs", format.name())]
+    #[error("data.{key} is missing; format {:?} requires it", format.name())]
     Missing {
         key: &'static str,
         format: DataFormat,

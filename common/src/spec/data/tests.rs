@@ -118,7 +118,7 @@ fn conflicting_image_keys_are_reported() {
     check(
         &format!("{IMAGES}\naugment = {{ random_resized_crop = [0.5, 0.1] }}"),
         &[
-            "8:35 data.augment.random_resized_crop: must be two ascending fractions from 0.01 to 1, is [0.5, 0.1]",
+            "8:35 data.augment.random_resized_crop: must be [min, max] with 0.01 <= min <= max <= 1 (got [0.5, 0.1])",
         ],
     );
 }
@@ -144,12 +144,12 @@ fn mean_and_std_default_independently() {
 #[test]
 fn invalid_pixel_and_mask_settings_are_rejected() {
     let cases = [
-        ("pixels = { value_range = [9, 1] }", "two ascending numbers"),
+        ("pixels = { value_range = [9, 1] }", "in ascending order"),
         ("pixels = { bands = [0] }", "data.pixels.bands[0]"),
         ("pixels = { background = \"white\" }", "six hexadecimal"),
         (
             "pixels = { bands = [1] }\naugment = { preset = \"scratch\" }",
-            "trivial_augment_wide can only change 8-bit colours",
+            "trivial_augment_wide only works on 8-bit colours",
         ),
         ("masks = { palette = [\"#ff0000\", \"#FF0000\"] }", "twice"),
         ("masks = { palette = [\"red\"] }", "data.masks.palette[0]"),
@@ -234,7 +234,7 @@ fn invalid_format_suppresses_format_specific_errors() {
     check(
         &CIFAR10.replace("\"cifar10\"", "10"),
         &[
-            "6:10 data.format: must be a string, one of idx, cifar10, cifar100, images, is a whole number",
+            "6:10 data.format: must be a string, one of idx, cifar10, cifar100, images (got a whole number)",
         ],
     );
 }
@@ -247,7 +247,7 @@ fn paths_and_ranges_are_checked_in_every_format() {
     );
     check(
         &CIFAR10.replace("0.4914", "1.5"),
-        &["8:9 data.mean[0]: must be from 0.0 to 1.0, is 1.5"],
+        &["8:9 data.mean[0]: must be from 0.0 to 1.0 (got 1.5)"],
     );
 }
 
@@ -301,7 +301,7 @@ fn json_with_the_keys_of_another_format_is_refused() {
     };
     let missing = json(&|data| drop(data.remove("folder")));
     assert!(
-        missing.contains("data.folder is missing, which format \"cifar10\" needs"),
+        missing.contains("data.folder is missing; format \"cifar10\" requires it"),
         "{missing}"
     );
     let misplaced = json(&|data| drop(data.insert("test_labels".to_owned(), "d".into())));

@@ -77,7 +77,7 @@ impl FromStr for TaskName {
     fn from_str(text: &str) -> Result<Self, String> {
         let name = text.replace('-', "_");
         let matched = Self::ALL.into_iter().find(|task| task.as_str() == name);
-        matched.ok_or_else(|| format!("the tasks are {}", Self::ALL.map(Self::as_str).join(", ")))
+        matched.ok_or_else(|| format!("expected one of {}", Self::ALL.map(Self::as_str).join(", ")))
     }
 }
 
@@ -111,6 +111,7 @@ pub(super) fn input_shape(shape: &[u32; 3], (): &()) -> garde::Result {
         return Ok(());
     }
     Err(garde::Error::new(format!(
-        "must be 1 to {MAX_CHANNELS} channels, then a height and a width from {MIN_INPUT_SIDE_PX} to {MAX_IMAGE_SIZE_PX}, is {shape:?}"
+        "must be [channels, height, width], with 1 to {MAX_CHANNELS} channels and a height and \
+         width from {MIN_INPUT_SIDE_PX} to {MAX_IMAGE_SIZE_PX} (got {shape:?})"
     )))
 }

@@ -45,7 +45,7 @@ fn stem_and_starting_weights_are_read() {
 fn small_cnn_rejects_a_stem() {
     check(
         &replaced("classes = 10", "classes = 10\nstem = \"cifar\""),
-        &["6:8 model.stem: model.name small_cnn has no stem to choose"],
+        &["6:8 model.stem: does not apply to model.name = \"small_cnn\""],
     );
 }
 
@@ -102,8 +102,9 @@ fn hub_address_is_validated_and_not_resolved_as_a_path() {
     check(
         &replaced("classes = 10", "classes = 10\ninit = \"hf://resnet18\""),
         &[
-            "6:8 model.init: \"hf://resnet18\" names no model: write hf://OWNER/NAME, as hf://timm/resnet18.a1_in1k, followed by \
-             @REVISION or /FILE if needed",
+            "6:8 model.init: \"hf://resnet18\" is not a valid model address: write \
+             hf://OWNER/NAME (for example, hf://timm/resnet18.a1_in1k), optionally followed by \
+             @REVISION or /FILE",
         ],
     );
 }
@@ -112,7 +113,7 @@ fn hub_address_is_validated_and_not_resolved_as_a_path() {
 fn freezing_requires_starting_weights() {
     check(
         &replaced("classes = 10", "classes = 10\nfreeze = \"backbone\""),
-        &["6:10 model.freeze: needs model.init: random weights would never be trained"],
+        &["6:10 model.freeze: needs model.init: the frozen layers would keep their random weights"],
     );
 }
 
@@ -182,14 +183,14 @@ fn keys_incompatible_with_the_task_are_rejected() {
             "from 32 to 4096",
         ),
         ("input_shape = [3, 64, 64]", "can't be used with"),
-        ("freeze = 'first_stage', freeze_epochs = 1", "to the end"),
+        ("freeze = 'first_stage', freeze_epochs = 1", "unfrozen"),
     ] {
         let actual = resnet(keys).unwrap_or_default();
         assert!(actual.contains(expected), "{keys}: {actual}");
     }
     let without_init = problems("name = 'resnet18', freeze_batch_norm = true").unwrap();
     assert!(
-        without_init.contains("no statistics to keep"),
+        without_init.contains("no BatchNorm statistics to keep"),
         "{without_init}"
     );
     for network in ["name = 'small_cnn'", "file = 'net.graph'"] {

@@ -32,8 +32,8 @@ pub(super) fn check(spec: &JobSpec, command: &CommandSpec) -> Vec<Finding> {
         }
     }
     if spec.checkpoints.bucket.is_some() {
-        let reason = "a command's files are not uploaded to a bucket";
-        findings.push(Finding::value(path("checkpoints.folder"), reason).note("name a folder"));
+        let reason = "can't be a bucket in a job with [command]";
+        findings.push(Finding::value(path("checkpoints.folder"), reason).note("use a local path"));
     }
     findings
 }

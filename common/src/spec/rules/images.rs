@@ -31,13 +31,14 @@ pub(super) fn check_streaming(spec: &JobSpec) -> Option<Finding> {
         .iter()
         .find(|location| !is_remote(location))
     {
-        let reason = format!("only addresses can be streamed, and {local:?} is a path");
-        let cure = "upload it to a bucket, or leave data.stream out: files on a shared disk are read in place";
+        let reason = format!("only remote data can be streamed, but {local:?} is a local path");
+        let cure = "upload it to a bucket, or remove data.stream: files on a shared disk are read in place";
         return Some(Finding::value(path("data.stream"), reason).note(cure));
     }
     (spec.training.balance_classes == Balance::Sampling).then(|| {
         let reason =
-            "balanced sampling draws from all the data at once, which data.stream can't do";
+            "balanced sampling needs random access to all the data, so it can't be used with \
+             data.stream";
         Finding::value(path("training.balance_classes"), reason).note("set it to \"weights\"")
     })
 }
@@ -64,12 +65,14 @@ fn check_held_out_share(images: &ImagesSpec) -> Option<Finding> {
     };
     let held_out = share(Some(images.test_split())) + share(images.validation_split());
     (held_out > MAX_HELD_OUT).then(|| {
-        let reason =
-            format!("test and validation split together would take {held_out} of the images");
+        let reason = format!(
+            "the test and validation shares add up to {held_out}, which leaves too few \
+                 training images"
+        );
         Finding::value(path("data.validation_share"), reason)
             .or_at(path("data.test_share"))
             .note(format!(
-                "lower one of them: together at most {MAX_HELD_OUT}"
+                "lower one of them, so that their sum is at most {MAX_HELD_OUT}"
             ))
     })
 }
@@ -93,15 +96,16 @@ fn check_no_url_under_root(images: &ImagesSpec) -> Option<Finding> {
         .iter()
         .any(|location| is_remote(location));
     (images.root.is_some() && has_url).then(|| {
-        let reason = "the other paths in [data] are relative to data.root, and one is an address";
-        Finding::value(path("data.root"), reason).note("put the address into data.root")
+        let reason = "the other paths in [data] must be relative to data.root, but one is a URL";
+        Finding::value(path("data.root"), reason).note("move the URL to data.root")
     })
 }
 
 fn check_crop_conflict(augment: &AugmentSpec) -> Option<Finding> {
     (augment.random_resized_crop.is_some() && augment.has_random_placement()).then(|| {
         let reason =
-            "random_resized_crop, which presets set too, can't be used with scale_jitter or mosaic";
+            "random_resized_crop (set directly or by a preset) can't be used with scale_jitter or \
+             mosaic";
         Finding::key(path("data.augment"), reason).note("remove one of them")
     })
 }

@@ -35,7 +35,7 @@ fn check_betas(spec: &OptimizerSpec) -> Option<Finding> {
         .flatten()
         .enumerate()
         .find(is_out_of_range)?;
-    let reason = format!("must be from 0 to {MAX_BETA}, is {beta}");
+    let reason = format!("must be from 0 to {MAX_BETA} (got {beta})");
     Some(Finding::value(
         path(&format!("optimizer.betas[{index}]")),
         reason,
@@ -55,11 +55,13 @@ fn check_momentum(spec: &OptimizerSpec) -> Option<Finding> {
 
 fn check_nesterov(spec: &OptimizerSpec) -> Option<Finding> {
     (spec.nesterov && spec.momentum <= 0.0).then(|| {
-        let reason = format!("needs optimizer.momentum above 0, is {}", spec.momentum);
+        let reason = format!("needs optimizer.momentum above 0 (got {})", spec.momentum);
         let note = match spec.name {
-            OptimizerName::Sgd => "set optimizer.momentum, 0.9 for example, or nesterov = false",
+            OptimizerName::Sgd => {
+                "set optimizer.momentum (for example, to 0.9), or set nesterov = false"
+            }
             OptimizerName::AdamW | OptimizerName::Lars => {
-                "remove the key: it is for \"sgd\" with momentum"
+                "remove the key: it only applies to \"sgd\" with momentum"
             }
         };
         Finding::value(path("optimizer.nesterov"), reason).note(note)

@@ -5,25 +5,34 @@ use super::{Finding, JobSpec, path};
 pub(super) fn check(spec: &JobSpec) -> Option<Finding> {
     let packages = spec.packages.as_ref()?;
     if !spec.has_code() {
-        let finding = Finding::key(path("packages"), "is for a job with [python] or [command]");
+        let finding = Finding::key(
+            path("packages"),
+            "only applies to jobs with [python] or [command]",
+        );
         return Some(finding.note("remove the table: other jobs need no Python"));
     }
     if packages.environment.is_some() {
         let has_other_keys = packages.file.is_some()
             || packages.python_version.is_some()
             || !packages.extras.is_empty();
-        let finding = Finding::value(path("packages.environment"), "is used as it is installed");
+        let finding = Finding::value(
+            path("packages.environment"),
+            "selects a preinstalled environment, which other keys can't change",
+        );
         return has_other_keys
             .then(|| finding.note("remove this key, or the other keys of [packages]"));
     }
     let Some(file) = &packages.file else {
-        let finding = Finding::key(path("packages"), "needs file or environment");
+        let finding = Finding::key(path("packages"), "must set either `file` or `environment`");
         return Some(
             finding.note("set file = \"requirements.txt\", for example, or remove the table"),
         );
     };
     let is_project = file.ends_with("uv.lock") || file.ends_with("pyproject.toml");
-    let finding = Finding::value(path("packages.extras"), "needs a uv.lock or pyproject.toml");
+    let finding = Finding::value(
+        path("packages.extras"),
+        "needs a uv.lock or pyproject.toml in packages.file",
+    );
     (!is_project && !packages.extras.is_empty())
-        .then(|| finding.note("remove the extras, or name such a file"))
+        .then(|| finding.note("remove the extras, or change packages.file"))
 }

@@ -34,11 +34,13 @@ fn check_no_colour_augmentation(augment: &AugmentSpec) -> Option<Finding> {
     let enabled = Vec::from_iter(enabled.map(|(key, _)| *key));
     (!enabled.is_empty()).then(|| {
         let reason = format!(
-            "{} can only change 8-bit colours, and data.pixels.value_range or data.pixels.bands is set",
+            "{} only works on 8-bit colours, so it can't be used with data.pixels.value_range or \
+             data.pixels.bands",
             enabled.join(", ")
         );
         Finding::key(path("data.augment"), reason).note(
-            "use no preset, and only random_resized_crop, scale_jitter, mosaic, crop_padding, flip, vertical_flip, rotation, erase, mixup and cutmix",
+            "remove any preset, and use only random_resized_crop, scale_jitter, mosaic, \
+             crop_padding, flip, vertical_flip, rotation, erase, mixup and cutmix",
         )
     })
 }
@@ -57,9 +59,10 @@ fn check_masks(masks: &MasksSpec) -> Option<Finding> {
             ("nearest", "needs data.masks.palette or data.masks.levels")
         }
         () if !masks.ignore.is_empty() && !has_palette => ("ignore", "needs data.masks.palette"),
-        () if masks.ignore.iter().any(is_in_palette) => {
-            ("ignore", "has a colour that data.masks.palette has too")
-        }
+        () if masks.ignore.iter().any(is_in_palette) => (
+            "ignore",
+            "contains a colour that is also in data.masks.palette",
+        ),
         () => return None,
     };
     Some(Finding::value(path(&format!("data.masks.{key}")), reason))

@@ -4,7 +4,7 @@ use super::path;
 use crate::document::Finding;
 use crate::spec::{JobSpec, Precision, ScriptForm, is_default};
 
-const IN_MODEL: &str = "remove it: the script's model() builds the network";
+const IN_MODEL: &str = "remove it: the script's model() builds the model";
 const IN_LOSS: &str = "remove it, and do this in the script's loss()";
 const IN_OPTIMIZER: &str = "remove it: the script's optimizer() returns the optimizer and its \
      scheduler, and takes arguments from python.parameters; to clip gradients, set python.clip_norm";
@@ -51,16 +51,22 @@ fn check_step_form(spec: &JobSpec) -> Vec<Finding> {
 
 fn check_sampler(spec: &JobSpec) -> Option<Finding> {
     (spec.has_sampler() && spec.data.is_some()).then(|| {
-        Finding::key(path("python.sampler"), "needs the script's own dataset()")
-            .note("remove this key, or the table [data]")
+        Finding::key(
+            path("python.sampler"),
+            "only applies to data from the script's own dataset()",
+        )
+        .note("remove this key, or the table [data]")
     })
 }
 
 fn check_main(spec: &JobSpec) -> Option<Finding> {
     let is_main = spec.python.as_ref().is_some_and(|python| python.main);
     (is_main && spec.data.is_some()).then(|| {
-        Finding::key(path("python.main"), "uses the data of the script's Trainer")
-            .note("remove this key, or the table [data]")
+        Finding::key(
+            path("python.main"),
+            "can't be used with [data], because the script's Trainer loads its own data",
+        )
+        .note("remove this key, or the table [data]")
     })
 }
 
@@ -111,7 +117,7 @@ fn training_keys(spec: &JobSpec) -> Vec<IgnoredKey> {
 }
 
 fn data_keys(spec: &JobSpec) -> Vec<IgnoredKey> {
-    let needs_data = "remove it, or add a [data] table: it is for Convoy's readers";
+    let needs_data = "remove it, or add a [data] table: it only applies to Convoy's data loader";
     // Removing the key is not enough if a preset sets it.
     let on_batches = "set it to 0, and apply it to the batch in the script's loss()";
     let has_cache = spec.training.image_cache_mb.is_some();

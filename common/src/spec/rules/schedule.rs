@@ -24,9 +24,8 @@ fn check_warmup(spec: &JobSpec) -> Option<Finding> {
     let (warmup, epochs) = (spec.schedule.warmup_epochs, spec.training.epochs);
     let key_path = path("schedule.warmup_epochs");
     if warmup >= f64::from(epochs) {
-        let reason = format!(
-            "a warm-up of {warmup} epochs does not end within the {epochs} epochs of training.epochs"
-        );
+        let reason =
+            format!("the warm-up ({warmup}) must be shorter than training.epochs ({epochs})");
         return Some(Finding::value(key_path, reason).or_at(path("training.epochs")));
     }
     match spec.schedule.name {
@@ -49,25 +48,25 @@ fn check_milestones(spec: &JobSpec) -> Option<Finding> {
         return Some(
             Finding::value(key_path(), "\"step\" needs at least one milestone")
                 .or_at(path("schedule.name"))
-                .note("give the epochs after which the learning rate falls, [30, 60] for example"),
+                .note("list the epochs after which the learning rate drops, such as [30, 60]"),
         );
     };
     if let Some(pair) = milestones.windows(2).find(|pair| pair[0] >= pair[1]) {
         let reason = format!(
-            "{} follows {}; they must be in ascending order",
+            "must be in ascending order, but {} follows {}",
             pair[1], pair[0]
         );
         return Some(Finding::value(key_path(), reason));
     }
     let epochs = spec.training.epochs;
     if *last >= f64::from(epochs) {
-        let reason = format!("{last} does not lie within the {epochs} epochs of training.epochs");
+        let reason = format!("milestone {last} must be less than training.epochs ({epochs})");
         return Some(Finding::value(key_path(), reason).or_at(path("training.epochs")));
     }
     let warmup = spec.schedule.warmup_epochs;
     (*first <= 0.0 || *first < warmup).then(|| {
         let reason = format!(
-            "{first} must be above 0 and not before the end of schedule.warmup_epochs, {warmup}"
+            "milestone {first} must be above 0 and at least schedule.warmup_epochs ({warmup})"
         );
         Finding::value(key_path(), reason)
     })

@@ -29,7 +29,7 @@ fn check_prerequisites(JobSpec { model, data, .. }: &JobSpec) -> Option<Finding>
         ),
         () if model.classes.is_none() => (
             "needs model.classes",
-            "set that to the number of classes, or have `convoy new` count them",
+            "set model.classes to the number of classes, or have `convoy new` count them",
         ),
         () => return None,
     };
@@ -44,7 +44,7 @@ fn check_class_count(model: &ModelSpec) -> Option<Finding> {
             Some(_) => "remove the key: a custom model defines this itself",
             None => "count the background as a class",
         };
-        Finding::value(path("model.classes"), "must be at least 2, is 1").note(hint)
+        Finding::value(path("model.classes"), "must be at least 2 (got 1)").note(hint)
     })
 }
 

@@ -45,7 +45,7 @@ fn check_evaluation_interval(spec: &TrainingSpec) -> Option<Finding> {
     };
     let min_interval = steps.div_ceil(MAX_EPOCHS);
     (1..min_interval).contains(&interval).then(|| {
-        let reason = format!("a job has at most {MAX_EPOCHS} evaluations");
+        let reason = format!("is too small: a job can have at most {MAX_EPOCHS} evaluations");
         Finding::value(key_path, reason).note(format!("set it to {min_interval} or more"))
     })
 }
@@ -53,7 +53,7 @@ fn check_evaluation_interval(spec: &TrainingSpec) -> Option<Finding> {
 fn check_best_is(spec: &TrainingSpec) -> Option<Finding> {
     let name = spec.best_by.as_deref().unwrap_or(ACCURACY);
     (spec.best_is == BestIs::Lowest && name == ACCURACY).then(|| {
-        let reason = "the highest accuracy is the best";
+        let reason = "can't be \"lowest\" when the best epoch is chosen by accuracy";
         Finding::value(path("training.best_is"), reason)
             .note("remove the key, or name one of the model's metrics in training.best_by")
     })
@@ -62,7 +62,7 @@ fn check_best_is(spec: &TrainingSpec) -> Option<Finding> {
 fn check_adversarial_training(job: &JobSpec) -> Option<Finding> {
     (job.training.adversarial_epsilon.is_some() && job.model.freeze == Freeze::Backbone).then(
         || {
-            let reason = "no gradient reaches the images through a frozen backbone";
+            let reason = "needs gradients for the input images, which a frozen backbone blocks";
             Finding::value(path("training.adversarial_epsilon"), reason)
                 .note("remove this key or model.freeze")
         },
@@ -73,7 +73,7 @@ fn check_precision(job: &JobSpec) -> Option<Finding> {
     (job.training.precision == Precision::Pytorch && job.python.is_none()).then(|| {
         Finding::value(
             path("training.precision"),
-            "this value is only for [python]",
+            "this value only applies to jobs with [python]",
         )
         .note("\"tf32\" is the closest to PyTorch's defaults")
     })
@@ -96,6 +96,7 @@ fn check_only_for(
 ) -> Option<Finding> {
     (is_set && spec.loss != required).then(|| {
         let reason = format!("only applies to training.loss = \"{required}\"");
-        Finding::value(path("training").key(key), reason).note("remove the key, or set the loss")
+        Finding::value(path("training").key(key), reason)
+            .note("remove the key, or change training.loss")
     })
 }

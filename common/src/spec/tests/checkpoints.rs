@@ -23,15 +23,15 @@ fn intervals_and_retention_are_parsed_and_validated() {
     check(
         &checkpoints("every_epochs = 2\nkeep_every = 5"),
         &[
-            "40:14 checkpoints.keep_every: there is no checkpoint after 5 epochs: checkpoints.every_epochs is 2",
+            "40:14 checkpoints.keep_every: 5 is not a multiple of checkpoints.every_epochs, which is 2",
         ],
     );
     check(
         &checkpoints("every_steps = 0\nkeep_last = 0\nkeep_best = 17"),
         &[
-            "39:15 checkpoints.every_steps: must be from 1 to 1000000000, is 0",
-            "40:13 checkpoints.keep_last: must be from 1 to 16, is 0",
-            "41:13 checkpoints.keep_best: must be from 1 to 16, is 17",
+            "39:15 checkpoints.every_steps: must be from 1 to 1000000000 (got 0)",
+            "40:13 checkpoints.keep_last: must be from 1 to 16 (got 0)",
+            "41:13 checkpoints.keep_best: must be from 1 to 16 (got 17)",
         ],
     );
 }

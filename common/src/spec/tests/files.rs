@@ -51,7 +51,7 @@ fn other_encodings_are_rejected_with_location_and_hint() {
 
     let mut truncated = utf16("a = 1\nb = 2", u16::to_le_bytes);
     truncated.pop();
-    let reason = "this is damaged UTF-16";
+    let reason = "the file is not valid UTF-16";
     assert_eq!(only_problem(&truncated), (2, 5, reason.to_owned(), hint()));
 }
 
@@ -67,7 +67,7 @@ fn curly_quotes_and_non_breaking_spaces_get_a_hint() {
         let error = parse(&replaced("epochs = 5", line))
             .unwrap_err()
             .to_string();
-        let note = format!("= this line has {description}: type it again");
+        let note = format!("= this line contains the Unicode character {description}: retype it");
         assert!(error.contains(&note), "{error}");
     }
 }
@@ -116,7 +116,7 @@ fn tilde_is_the_home_folder_in_every_path() {
     let error = with_folder("~bob/x").unwrap_err().to_string();
     assert_eq!(
         error,
-        "job.toml: \"~bob/x\" begins with a home folder that is not known here: write the whole path, or \"./~bob\" for a \
-         folder of this name"
+        "job.toml: cannot expand the home folder in \"~bob/x\": write the full path, or \
+         \"./~bob\" if a folder really has this name"
     );
 }

@@ -90,18 +90,18 @@ fn keys_of_another_optimizer_are_refused() {
             "name = \"sgd\"\nbetas = [0.9, 0.99]\neps = 1e-6\ntrust_coefficient = 0.01"
         ),
         [
-            "27:9 optimizer.betas: is for \"adamw\", but optimizer.name is \"sgd\"",
-            "28:7 optimizer.eps: is for \"adamw\", but optimizer.name is \"sgd\"",
-            "29:21 optimizer.trust_coefficient: is for \"lars\", but optimizer.name is \"sgd\"",
+            "27:9 optimizer.betas: only applies to \"adamw\", but optimizer.name is \"sgd\"",
+            "28:7 optimizer.eps: only applies to \"adamw\", but optimizer.name is \"sgd\"",
+            "29:21 optimizer.trust_coefficient: only applies to \"lars\", but optimizer.name is \"sgd\"",
         ]
     );
     assert_eq!(
         optimizer_problems("name = \"lars\"\nmomentum = 0.9\nnesterov = true"),
-        ["28:12 optimizer.nesterov: is for \"sgd\", but optimizer.name is \"lars\""]
+        ["28:12 optimizer.nesterov: only applies to \"sgd\", but optimizer.name is \"lars\""]
     );
     assert_eq!(
         optimizer_problems("name = \"adamw\"\nnesterov = true"),
-        ["27:12 optimizer.nesterov: needs optimizer.momentum above 0, is 0"]
+        ["27:12 optimizer.nesterov: needs optimizer.momentum above 0 (got 0)"]
     );
 }
 
@@ -109,17 +109,17 @@ fn keys_of_another_optimizer_are_refused() {
 fn optimizer_values_are_range_checked() {
     assert_eq!(
         optimizer_problems("name = \"adamw\"\nbetas = [0.9, 1.0]"),
-        ["27:15 optimizer.betas[1]: must be from 0.0 to 0.999999, is 1.0"]
+        ["27:15 optimizer.betas[1]: must be from 0.0 to 0.999999 (got 1.0)"]
     );
     assert_eq!(
         optimizer_problems("name = \"adamw\"\nbetas = [0.9]"),
-        ["27:9 optimizer.betas: must have 2 values, has 1"]
+        ["27:9 optimizer.betas: must have 2 values (got 1)"]
     );
     assert_eq!(
         optimizer_problems("name = \"sgd\"\nclip_norm = 0\nema_decay = 1.0"),
         [
-            "27:13 optimizer.clip_norm: must be from 1e-9 to 1000000000.0, is 0",
-            "28:13 optimizer.ema_decay: must be from 0.0 to 0.9999999, is 1.0",
+            "27:13 optimizer.clip_norm: must be from 1e-9 to 1000000000.0 (got 0)",
+            "28:13 optimizer.ema_decay: must be from 0.0 to 0.9999999 (got 1.0)",
         ]
     );
 }
@@ -177,16 +177,16 @@ fn milestones_ascend_within_the_job_and_after_the_warm_up() {
     );
     assert_eq!(
         schedule_problems("name = \"step\"\nmilestones = [3, 2]"),
-        ["29:14 schedule.milestones: 2 follows 3; they must be in ascending order"]
+        ["29:14 schedule.milestones: must be in ascending order, but 2 follows 3"]
     );
     assert_eq!(
         schedule_problems("name = \"step\"\nmilestones = [3, 5]"),
-        ["29:14 schedule.milestones: 5 does not lie within the 5 epochs of training.epochs"]
+        ["29:14 schedule.milestones: milestone 5 must be less than training.epochs (5)"]
     );
     assert_eq!(
         schedule_problems("name = \"step\"\nmilestones = [0.5, 2]\nwarmup_epochs = 1"),
         [
-            "29:14 schedule.milestones: 0.5 must be above 0 and not before the end of schedule.warmup_epochs, 1"
+            "29:14 schedule.milestones: milestone 0.5 must be above 0 and at least schedule.warmup_epochs (1)"
         ]
     );
 }
@@ -196,13 +196,15 @@ fn keys_of_another_schedule_are_refused() {
     assert_eq!(
         schedule_problems("milestones = [3]\ngamma = 0.5"),
         [
-            "28:14 schedule.milestones: is for \"step\", but schedule.name is \"cosine\"",
-            "29:9 schedule.gamma: is for \"step\", but schedule.name is \"cosine\"",
+            "28:14 schedule.milestones: only applies to \"step\", but schedule.name is \"cosine\"",
+            "29:9 schedule.gamma: only applies to \"step\", but schedule.name is \"cosine\"",
         ]
     );
     assert_eq!(
         schedule_problems("name = \"constant\"\nfinal_factor = 0.1"),
-        ["29:16 schedule.final_factor: is for \"cosine\", but schedule.name is \"constant\""]
+        [
+            "29:16 schedule.final_factor: only applies to \"cosine\", but schedule.name is \"constant\""
+        ]
     );
     assert_eq!(
         schedule_problems("name = \"one_cycle\"\nwarmup_epochs = 1"),
@@ -222,10 +224,10 @@ fn class_weights_are_one_per_class_and_positive() {
     assert_eq!(spec.training.class_weights[9], 2.5);
     check(
         &weights("1, 2"),
-        &["22:17 training.class_weights: 2 values, but model.classes is 10"],
+        &["22:17 training.class_weights: has length 2, but model.classes is 10"],
     );
     check(
         &weights("1, 1, 1, 1, 1, 1, 1, 1, 1, 0"),
-        &["22:45 training.class_weights[9]: must be from 1e-6 to 1000000.0, is 0"],
+        &["22:45 training.class_weights[9]: must be from 1e-6 to 1000000.0 (got 0)"],
     );
 }

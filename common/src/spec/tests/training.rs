@@ -21,7 +21,7 @@ fn ranking_by_lowest_accuracy_is_rejected() {
     parse(&with_keys("best_by = \"loss\"")).unwrap();
     check(
         &with_keys("best_is = \"lowest\""),
-        &["19:11 training.best_is: the highest accuracy is the best"],
+        &["19:11 training.best_is: can't be \"lowest\" when the best epoch is chosen by accuracy"],
     );
 }
 

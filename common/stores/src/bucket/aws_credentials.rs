@@ -154,7 +154,8 @@ impl CredentialChain<'_> {
         };
         let Some(Identity { credential, .. }) = caller_identity else {
             return Err(format!(
-                "{source} has a role_arn, and needs either a source_profile or a credential_source that has credentials"
+                "{source} has a role_arn, but no source_profile or credential_source that \
+                 provides credentials"
             ));
         };
         let mut caller =
@@ -229,7 +230,7 @@ fn static_keys(
         })),
         (None, None) => Ok(None),
         (Some(_), None) | (None, Some(_)) => Err(format!(
-            "{source}: set both the id of the key and its secret, or neither"
+            "{source}: set both the access key ID and the secret access key, or neither"
         )),
     }
 }

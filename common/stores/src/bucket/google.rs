@@ -39,7 +39,7 @@ pub(super) struct Google {
 
 pub(super) fn billing_project_error() -> AttemptError {
     AttemptError::Settings(format!(
-        "requests need a project to bill: log in, and set {BILLING_PROJECT} to the project's id"
+        "a billing project is required: log in, and set {BILLING_PROJECT} to the project's id"
     ))
 }
 

@@ -234,14 +234,14 @@ impl BucketWriter {
                 Some(listed) if listed == bytes && was_accepted => Ok(WriteOutcome::Created),
                 Some(listed) if listed == bytes => Ok(WriteOutcome::AlreadyExists),
                 Some(listed) => Err(AttemptError::NotStored(format!(
-                    "the bucket has {listed} bytes under this name instead of {bytes}"
+                    "the uploaded object has the wrong size: expected {bytes} bytes, got {listed}"
                 ))),
                 // The store may still be joining the parts, or its listings may lag.
                 None if was_accepted => Err(AttemptError::transient(
                     "the write was accepted, but the bucket has no such object in its listings",
                 )),
                 None => Err(AttemptError::NotStored(format!(
-                    "the response is {answer}, but the bucket has no such object"
+                    "the server returned {answer}, but the bucket has no such object"
                 ))),
             }
         })
@@ -253,7 +253,9 @@ impl BucketWriter {
             let response = self.attempt(request)?;
             let status = response.status();
             if !status.is_success() {
-                return Err(AttemptError::NotStored(format!("the response is {status}")));
+                return Err(AttemptError::NotStored(format!(
+                    "the server returned {status}"
+                )));
             }
             Ok(response)
         })
@@ -344,7 +346,9 @@ impl BucketWriter {
         if response.status().is_success()
             && let Some(code) = ErrorBody::parse(&answer).code
         {
-            return Err(AttemptError::transient(format!("the response is {code}")));
+            return Err(AttemptError::transient(format!(
+                "the server returned {code}"
+            )));
         }
         Ok(response.map(|_| answer))
     }

@@ -111,7 +111,7 @@ impl HubFolder {
                 None => return Ok(files.into_values().collect()),
             }
         }
-        let reason = format!("its listing repeats a page, or has more than {MAX_PAGES}");
+        let reason = format!("the file listing repeats a page, or has more than {MAX_PAGES} pages");
         Err(AttemptError::InvalidResponse(reason).into_error(&self.address, 1))
     }
 

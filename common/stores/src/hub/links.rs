@@ -78,7 +78,7 @@ impl HubLinks {
         let exhausted_until = *lock(&self.exhausted_until);
         let wait = exhausted_until.and_then(|end| end.checked_duration_since(Instant::now()));
         if wait.is_some() {
-            let reason = "the Hub's limit on requests is used up".to_owned();
+            let reason = "the Hugging Face rate limit was reached".to_owned();
             return Err(AttemptError::Transient { reason, wait });
         }
         let resolved = client.follow(&Method::HEAD, url, Range::ALL, has_metadata);
@@ -111,7 +111,7 @@ impl Link {
             Err(AttemptError::Forbidden(_) | AttemptError::TemporaryDenial(_))
                 if self.hash.is_some() =>
             {
-                let reason = "the Hub's CDN rejects the link that the Hub gave".to_owned();
+                let reason = "the Hugging Face CDN rejected the download link".to_owned();
                 return Err(AttemptError::TemporaryDenial(reason));
             }
             result => result?,

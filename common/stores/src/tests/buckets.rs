@@ -147,7 +147,7 @@ fn invalid_or_incomplete_listing_is_an_error() {
         ),
         (
             "<ListBucketResult><NextContinuationToken>1</NextContinuationToken></ListBucketResult>",
-            "repeats a page",
+            "same listing page twice",
         ),
     ] {
         let server = Server::new(move |_| Reply::new(200, xml));

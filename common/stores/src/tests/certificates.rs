@@ -59,11 +59,11 @@ fn ca_bundle_from_the_environment_is_trusted() {
         assert_eq!(read(&remote, &file_named("a.tar"), 0).unwrap(), CONTENT);
         assert_contains(
             &remote.stat("plain").unwrap_err(),
-            "to an address without https",
+            "to an insecure (non-HTTPS) address",
         );
     }
     let untrusted = open(&server.address, &[]).stat("a.tar").unwrap_err();
-    assert_contains(&untrusted, "certificate authority in AWS_CA_BUNDLE");
+    assert_contains(&untrusted, "CA certificate in AWS_CA_BUNDLE");
     // Only this node fails, and not a job that streams from the server.
     assert!(matches!(untrusted, crate::StoreError::Settings { .. }));
 }

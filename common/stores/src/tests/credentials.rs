@@ -256,7 +256,7 @@ fn failing_profile_does_not_fall_back_to_the_instance_role() {
         (&format!("{ROLE}\nsource_profile = p"), "forms a cycle"),
         (
             &format!("{ROLE}\nsource_profile = gone"),
-            "needs either a source_profile",
+            "but no source_profile or",
         ),
         (&format!("{ROLE}\nmfa_serial = 1"), "asks for an MFA code"),
         ("[secret", "is malformed near line"),
@@ -267,7 +267,7 @@ fn failing_profile_does_not_fall_back_to_the_instance_role() {
         assert!(
             !error
                 .to_string()
-                .replace("its secret", "")
+                .replace("the secret access key", "")
                 .contains("secret"),
             "{error}"
         );

@@ -142,7 +142,7 @@ fn nothing_is_resolved_while_the_limit_is_used_up_but_known_links_are_read() {
         let read = |name| remote.read_range(&file_named(name), 0..1, &|_| false);
         read("first").unwrap();
         assert_eq!(read("second").is_ok(), status == 302);
-        assert_contains(&read("third").unwrap_err(), "limit on requests is used up");
+        assert_contains(&read("third").unwrap_err(), "rate limit was reached");
         read("first").unwrap();
         assert_eq!(hub.requests().len(), 2);
     }

@@ -91,7 +91,7 @@ fn server_without_ranges_serves_only_small_files() {
     });
     assert_eq!(read(&server, 2..7).unwrap(), b"23456");
     let far = open(&server.address, &[]).read_range(&pinned(1 << 30), 1 << 29..1 << 30, &|_| true);
-    assert_contains(&far.unwrap_err(), "ignores ranges");
+    assert_contains(&far.unwrap_err(), "ignores range requests");
 }
 
 #[test]

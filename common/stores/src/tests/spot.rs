@@ -77,7 +77,10 @@ fn service_of_another_cloud_gives_a_warning_and_no_notice() {
         for status in [200, 404] {
             let server = Server::new(move |_| Reply::new(status, "<html>"));
             let warning = connect(cloud, &server).has_notice().unwrap_err();
-            assert_contains(&warning, &format!("check that this machine is in {cloud}"));
+            assert_contains(
+                &warning,
+                &format!("Check that this machine runs in {cloud}"),
+            );
         }
     }
 }

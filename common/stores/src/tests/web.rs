@@ -187,12 +187,12 @@ fn only_transient_failures_are_retried_up_to_a_limit() {
         (
             503,
             MAX_ATTEMPTS,
-            "can't be reached (9 attempts): the response is 503",
+            "can't be reached (9 attempts): the server returned 503",
         ),
         (404, 1, "photos/a.tar: there is no such file"),
         (403, 1, "access is denied"),
-        (400, 1, "the response is 400"),
-        (204, 1, "the response is 204"),
+        (400, 1, "the server returned 400"),
+        (204, 1, "the server returned 204"),
     ] {
         let (server, remote) = serve(move |_| Reply::new(status, ""));
         assert_contains(

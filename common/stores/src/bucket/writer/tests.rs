@@ -60,7 +60,7 @@ fn source_that_ends_early_leaves_no_object() {
 fn write_that_is_answered_but_not_stored_whole_fails() {
     for (fault, expected) in [
         (WriteFault::StoresNothing, "but the bucket has no such"),
-        (WriteFault::DropsLastByte, "bytes under this name instead"),
+        (WriteFault::DropsLastByte, "object has the wrong size"),
         (WriteFault::FailsPrecondition, "412 Precondition Failed"),
     ] {
         for bytes in SIZES {
@@ -79,7 +79,7 @@ fn existing_object_of_another_size_is_an_error_and_stays() {
     let (mock, writer) = open("s3://b");
     mock.put("a", b"other".into());
     for bytes in SIZES {
-        assert!(create(&writer, bytes).unwrap_err().contains("has 5 bytes"));
+        assert!(create(&writer, bytes).unwrap_err().contains("bytes, got 5"));
     }
     assert_eq!(mock.get("a").unwrap(), b"other");
 }
