@@ -108,7 +108,7 @@ impl CodeFiles {
         };
         let mut others = spec.data_locations();
         others.extend(excluded.iter().map(PathBuf::from));
-        // A command may well read the user's own folder `checkpoints`.
+        // For a command, `checkpoints` may be an input folder, so it is not excluded.
         if spec.command.is_none() {
             others.push(spec.checkpoints.folder.clone());
         }

@@ -133,7 +133,7 @@ impl Layer {
 
     fn uv_command(&self) -> Command {
         let mut command = self.installer.uv.command(&self.source_folder());
-        // This only hides a warning.
+        // Silence uv's warning that pylock support is a preview feature.
         command.env("UV_PREVIEW_FEATURES", "pylock");
         command.envs(&self.variables).env("PYTHONPATH", "");
         if let Some(python) = &self.installer.python {

@@ -93,10 +93,10 @@ impl Lock {
         relocate: impl Fn(&Path) -> Result<PathBuf, PackagesError>,
     ) -> Result<(), PackagesError> {
         for package in &mut self.packages {
-            // It is only informative, and may have a password.
+            // The index URL is not needed to install, and may contain a password.
             package.remove("index");
             for source in sources(package) {
-                // The folder that a package is built from is temporary.
+                // An editable install would break, because the source folder is temporary.
                 source.remove("editable");
                 normalize_url(source);
                 if let Some(Value::String(path)) = source.get_mut("path") {

@@ -97,7 +97,7 @@ pub fn find_packages_file(folder: &Path, script: &Path) -> Option<PathBuf> {
         return Some(script.strip_prefix(folder).ok()?.to_owned());
     }
     let mut names = vec!["uv.lock", "pylock.toml", "requirements.txt"];
-    // Many projects keep only the settings of their tools there.
+    // Skip a pyproject.toml that only has tool settings.
     if read_text(&folder.join("pyproject.toml")).is_some_and(|text| text.contains("[project]")) {
         names.push("pyproject.toml");
     }
@@ -206,7 +206,7 @@ fn minor_version(text: &str) -> Option<String> {
 /// Relative for a part of the code. Any other archive must be on the nodes, at the same path.
 fn path_for_nodes(path: &Path, code: &CodeFiles) -> Result<PathBuf, PackagesError> {
     let real = fs::canonicalize(path).map_err(|source| FileError::new("find", path, source))?;
-    // The code has a copy of what its links lead to.
+    // Symlink targets are copied into the job's code, so also try the unresolved path.
     let name = [path, &real]
         .into_iter()
         .flat_map(|path| path.strip_prefix(code.folder()))

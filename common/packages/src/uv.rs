@@ -60,7 +60,7 @@ pub(crate) fn capture(mut command: Command, progress: &Progress) -> Result<Strin
             break output.map_err(describe)?;
         }
         if progress.advance(0).is_err() || started.elapsed() > RESOLUTION_TIMEOUT {
-            // It may have ended meanwhile.
+            // Ignore errors: uv may have exited already.
             let _ = signal_process(pid, Signal::KILL);
             return Err(format!(
                 "uv timed out after {} s",

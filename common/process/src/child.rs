@@ -224,7 +224,7 @@ impl Drop for PauseGuard {
         let mut pauses = self.0.pauses();
         *pauses -= 1;
         if *pauses == 0 {
-            // It may have been killed meanwhile.
+            // Ignore errors: the child may have been killed while paused.
             let _ = self.0.signal(Signal::CONT);
         }
     }

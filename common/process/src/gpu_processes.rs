@@ -70,7 +70,7 @@ impl fmt::Display for GpuProcess {
 }
 
 fn is_descendant(pid: u32) -> bool {
-    // The bound ends a walk that reused pids have led into a cycle.
+    // Limit the depth, because reused pids could form a cycle.
     const MAX_DEPTH: usize = 64;
     let ancestors = std::iter::successors(parent(pid), |pid| parent(*pid));
     ancestors

@@ -53,7 +53,7 @@ impl KeyedTls {
     fn from_private_key(
         private_key: PrivateKeyDer<'static>,
     ) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
-        // It is valid from 1975 to 4096, so clocks don't matter.
+        // The certificate is valid from 1975 to 4096, so clocks don't matter.
         let certificate = CertificateParams::new([PEER_NAME.to_owned()])?
             .self_signed(&KeyPair::try_from(&private_key)?)?;
         let chain = vec![certificate.der().clone()];
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn listener_rejects_a_dialer_without_the_key() {
-        // It trusts the listener, so that only the listener can end the handshake.
+        // The dialer trusts the listener, so only the listener can reject the handshake.
         let mut client = ClientConfig::clone(&tls(1, "a").client);
         client.client_auth_cert_resolver = tls(2, "a").client.client_auth_cert_resolver.clone();
         let stranger = KeyedTls {

@@ -53,7 +53,7 @@ impl SecretSearch {
 
     /// Whether a file that is not Python has secrets.
     pub(super) fn finds_secret(&self, file: &Path) -> bool {
-        // Such as a notebook with plots: too large to be a spec or a key.
+        // A file this large can't be a spec or a key, so only search it for secret values.
         let metadata = file.metadata();
         if metadata.is_ok_and(|metadata| metadata.len() > MAX_SPEC_BYTES as u64) {
             return self.finds_value(file);

@@ -105,7 +105,7 @@ impl Claim {
             let bytes = bytes.map_err(|source| FileError::new("read", name, source))?;
             write_if_different(&copy, &bytes)?;
             if let Some(original) = original {
-                // A copy that keeps its own time still has the right content.
+                // Best effort: the content is correct even if the timestamp is not copied.
                 let _ = copy_modification_time(&original.join(name), &copy, &bytes);
             }
             progress.advance(bytes.len() as u64)

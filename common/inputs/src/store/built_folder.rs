@@ -123,7 +123,7 @@ impl FolderBuild {
             .map_err(|source| FileError::new("delete", &temporary, source))?;
         let bytes = folder_tree::used_bytes(&folder)
             .ok_or(InputError::Malformed("its folders are nested too deeply"))?;
-        // No object has this digest. The record only makes the bytes count.
+        // No object has this digest. The record counts the folder against the store's limit.
         let digest = self.claim.id();
         self.claim.extend(&[ContentId { digest, bytes }], 0)?;
         let sync = || io::Result::Ok(rustix::fs::syncfs(File::open(&folder)?)?);

@@ -155,7 +155,7 @@ impl BucketWriter {
     /// If the object exists and can't be deleted.
     pub fn delete(&self, name: &str) -> Result<Deletion, StoreError> {
         match self.send(WriteRequest::new(&Method::DELETE, name, "", &[])) {
-            // A version id would not show that: R2 sends one, and keeps no versions.
+            // Check the delete marker, not the version id, which R2 sends without versioning.
             Ok(response) if header_text(response.headers(), DELETE_MARKER) == Some("true") => {
                 Ok(Deletion::KeptAsVersion)
             }
@@ -275,7 +275,7 @@ impl BucketWriter {
             retrier.with_time_limit(RETRY_TIME_LIMIT)
         };
         retrier.run(|| match attempt() {
-            // The message of these errors speaks of a download.
+            // Convert these errors, which would otherwise be reported as failed downloads.
             Err(AttemptError::InvalidResponse(reason) | AttemptError::NotImplemented(reason)) => {
                 Err(AttemptError::NotStored(reason))
             }
