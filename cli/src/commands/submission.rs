@@ -81,7 +81,7 @@ pub(super) async fn warn_if_too_large(jobs: &JobsClient, job: &JobId) {
             .is_some_and(|scheduling| scheduling.never_fits)
     {
         eprint_line(format_args!(
-            "warning: job {job} is {}",
+            "warning: job {job}: {}",
             one_line(&view.reason)
         ));
     }

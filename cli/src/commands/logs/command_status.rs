@@ -25,10 +25,8 @@ impl CommandStatus {
         let is_staging =
             view.staging.is_some() && view.workers.iter().any(|worker| worker.pid == 0);
         if (is_idle || is_staging) && view.reason != self.reason {
-            // While it is staged, the reason begins with a node.
-            let separator = if is_idle { " is " } else { ": " };
             eprint_line(format_args!(
-                "job {}{separator}{}",
+                "job {}: {}",
                 view.job_id,
                 one_line(&view.reason)
             ));
