@@ -46,7 +46,11 @@ const CPU_SIZE: Size = Size {
 
 pub(super) async fn check(report: &mut DoctorReport, trial: &mut Trial) {
     let Some(python) = python_with_torch().await else {
-        return report.note("script", "not tried: no Python with PyTorch", PYTHON_HINT);
+        return report.note(
+            "script",
+            "skipped: no Python with PyTorch was found",
+            PYTHON_HINT,
+        );
     };
     trial.start_script_jobs();
     let workers = count(trial.unshared_workers().into(), "worker");
@@ -54,12 +58,12 @@ pub(super) async fn check(report: &mut DoctorReport, trial: &mut Trial) {
         Ok(weights) => weights,
         Err(error) => return report.problem("script", &format!("{error:#}"), SEE_LOGS),
     };
-    report.ok("script", &format!("{workers} took {STEPS} steps"));
+    report.ok("script", &format!("{workers} completed {STEPS} steps"));
     check_kill(report, trial, &weights).await;
     if trial.interrupt().is_none() {
         check_sandbox(report, trial, &weights).await;
     }
-    // DDP comes last, so that it can't use up the time of the others by hanging.
+    // Run DDP last, so that a hang can't use up the time limit of the other checks.
     if trial.interrupt().is_none() {
         compare_speed(report, trial, &python).await;
     }
@@ -80,7 +84,7 @@ async fn train(trial: &mut Trial, name: &str, variables: &[&str]) -> anyhow::Res
     trial.write("script.toml", &spec(trial, name, 1))?;
     let workers = trial.unshared_workers();
     let arguments = format!(
-        "run script.toml --workers {workers} --listen 127.0.0.1:0 --work-dir {name}-run --summary"
+        "run script.toml --workers {workers} --verbose --listen 127.0.0.1:0 --work-dir {name}-run --summary"
     );
     let mut command = trial.convoy(&arguments, name)?;
     command.envs(variables.iter().map(|variable| (variable, "1")));
@@ -88,7 +92,9 @@ async fn train(trial: &mut Trial, name: &str, variables: &[&str]) -> anyhow::Res
     let TrialOutput { result, .. } = trial.run_convoy(command, &activity, name).await?;
     let summary: RunSummary = serde_json::from_value(result)?;
     anyhow::ensure!(summary.outcome == Outcome::Finished, summary.reason);
-    summary.weights_sha256.context("the job left no weights")
+    summary
+        .weights_sha256
+        .context("the test job saved no weights")
 }
 
 async fn compare_speed(report: &mut DoctorReport, trial: &mut Trial, python: &Path) {
@@ -135,7 +141,10 @@ async fn train_with_ddp(trial: &mut Trial, python: &Path) -> anyhow::Result<f64>
 
 fn step_ms(output_folder: &Path) -> anyhow::Result<f64> {
     let text = std::fs::read_to_string(output_folder.join("step-ms.txt"));
-    Ok(text.context("it did not finish")?.trim().parse()?)
+    Ok(text
+        .context("the test script did not finish")?
+        .trim()
+        .parse()?)
 }
 
 async fn check_kill(report: &mut DoctorReport, trial: &mut Trial, weights: &str) {
@@ -148,15 +157,21 @@ async fn check_kill(report: &mut DoctorReport, trial: &mut Trial, weights: &str)
     let checks = names.map(|name| chaos_check(&chaos_report, name));
     match checks.iter().find(|(passed, _)| !passed) {
         Some((_, message)) => report.problem("script", message, SEE_LOGS),
-        None => report.ok("script", "the same weights although a worker was killed"),
+        None => report.ok("script", "identical weights after a worker was killed"),
     }
 }
 
 async fn check_sandbox(report: &mut DoctorReport, trial: &mut Trial, weights: &str) {
     let hint = "members' jobs would fail on this node: see the logs in the report";
     match train(trial, "sandbox", &[SANDBOX_ALL_VARIABLE]).await {
-        Ok(found) if found == weights => report.ok("sandbox", "the same weights in a sandbox"),
-        Ok(found) => report.problem("sandbox", &format!("other weights: {found}"), hint),
+        Ok(found) if found == weights => {
+            report.ok("sandbox", "identical weights with and without the sandbox")
+        }
+        Ok(found) => report.problem(
+            "sandbox",
+            &format!("training in the sandbox produced different weights: SHA-256 {found}"),
+            hint,
+        ),
         Err(error) => match missing_sandbox(trial) {
             Some(reason) => report.note(
                 "sandbox",

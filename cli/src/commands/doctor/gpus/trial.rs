@@ -66,7 +66,7 @@ impl Trial {
         interrupts: Interrupts,
     ) -> anyhow::Result<Self> {
         let folder = TempDir::with_prefix("convoy-doctor-");
-        let folder = folder.context("cannot make a temporary folder")?;
+        let folder = folder.context("cannot create a temporary folder")?;
         let data = folder.path().join("data");
         let trial = Self {
             folder,
@@ -120,7 +120,8 @@ impl Trial {
     /// Returns the summary of `convoy run`.
     pub(super) async fn run_one_worker(&mut self) -> anyhow::Result<TrialOutput> {
         self.write("alone.toml", &self.spec(1))?;
-        let arguments = "run alone.toml --workers 1 --listen 127.0.0.1:0 --work-dir run --summary";
+        let arguments =
+            "run alone.toml --workers 1 --verbose --listen 127.0.0.1:0 --work-dir run --summary";
         let command = self.convoy(arguments, "run")?;
         self.run_convoy(command, "training with 1 worker", "run")
             .await
@@ -198,7 +199,8 @@ std = [0.25]
 
     /// The command `convoy ARGUMENTS NAME.json`.
     pub(super) fn convoy(&self, arguments: &str, name: &str) -> anyhow::Result<Command> {
-        let mut command = Command::new(env::current_exe().context("this program can't be found")?);
+        let mut command =
+            Command::new(env::current_exe().context("cannot find the convoy executable")?);
         command.args(arguments.split(' '));
         command.arg(self.folder().join(format!("{name}.json")));
         command
@@ -271,7 +273,7 @@ std = [0.25]
                 () = sleep_until(self.deadline.into()) => {
                     let seconds = started.elapsed().as_secs();
                     return Err(anyhow!(
-                        "{activity} was stopped after {seconds} s, at the time limit; if CUDA or NCCL start slowly here, raise {}", convoy_process::STARTUP_TIMEOUT.name
+                        "{activity} timed out after {seconds} s; if CUDA or NCCL start slowly here, raise {}", convoy_process::STARTUP_TIMEOUT.name
                     ));
                 }
                 interrupt = self.interrupts.next() => {
