@@ -242,7 +242,7 @@ fn parse_gigabytes(text: &str) -> Result<u64, String> {
         .ok()
         .filter(|number| (1e-6..=1e6).contains(number));
     let bytes = gigabytes.map(|gigabytes| (gigabytes * 1e9) as u64);
-    bytes.ok_or_else(|| "write a number of gigabytes, such as 24 or 0.5".to_owned())
+    bytes.ok_or_else(|| "expected a number of gigabytes, such as 24 or 0.5".to_owned())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -150,7 +150,7 @@ pub(crate) fn select_manifest(
         .then(|| block_on(locator.with_job(&job, find_best)))
         .transpose();
     let best = best.with_context(|| {
-        format!("only job {job} knows its best checkpoint: name one with --step instead")
+        format!("cannot look up the best checkpoint of job {job}: select a checkpoint with --step instead")
     })?;
     let step = best
         .as_ref()
@@ -168,7 +168,7 @@ pub(crate) fn select_manifest(
     if let Some(best) = best {
         ensure!(
             read_manifest(&path)?.weights_sha256 == best.weights_sha256,
-            "{display_path} belongs to a different job {job} from the one that was found: name its --work-dir or --cluster"
+            "{display_path} belongs to a different job that is also named {job}: select that job with --work-dir or --cluster"
         );
     }
     Ok(path)

@@ -11,7 +11,7 @@ use convoy_proto::v1;
 
 /// Points the script of `spec` into `folder`, which becomes the job's code.
 pub(crate) fn replace(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<()> {
-    let no_script = || UsageError("--code is for a job with a Python script".to_owned());
+    let no_script = || UsageError("--code requires a job with a Python script".to_owned());
     let python = spec.python.as_mut().ok_or_else(no_script)?;
     let shown = folder.display();
     let folder = folder.canonicalize();
@@ -21,7 +21,7 @@ pub(crate) fn replace(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<()> {
     ensure!(
         python.script.is_file(),
         UsageError(printable(&format!(
-            "--code {shown}: name the folder that has the job's script, {script}"
+            "--code {shown}: expected the folder that contains the job's script, {script}"
         )))
     );
     Ok(())

@@ -21,7 +21,11 @@ pub(crate) struct JobHistory {
 impl JobHistory {
     pub(crate) async fn read(job: &LocatedJob) -> anyhow::Result<Self> {
         let reply = job.jobs.ledger(&job.id).await?;
-        anyhow::ensure!(reply.train_samples > 0, "job {} has not trained", job.id);
+        anyhow::ensure!(
+            reply.train_samples > 0,
+            "job {} has not started training",
+            job.id
+        );
         let generations = reply.generations.clone();
         let (ledger, audit) = audit_ledger(reply)?;
         let start = ledger.fork.as_ref().map_or(0, |fork| fork.step);

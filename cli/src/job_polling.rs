@@ -37,7 +37,9 @@ pub(crate) async fn poll_job(
                     break;
                 }
                 Err(_) if std::mem::replace(&mut has_warned, true) => {}
-                Err(error) => eprint_line(format_args!("warning: trying again: {error:#}")),
+                Err(error) => {
+                    eprint_line(format_args!("warning: retrying after an error: {error:#}"))
+                }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

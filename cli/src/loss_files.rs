@@ -238,7 +238,7 @@ impl Decoder {
         let end = self.pending.len() - rest.len();
         self.pending.drain(start..end);
         if self.pending.len() > MAX_RECORD_BYTES {
-            self.give_up("it is damaged");
+            self.give_up("the file is damaged");
         }
     }
 

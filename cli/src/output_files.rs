@@ -138,14 +138,14 @@ async fn list_node(
         let is_stuck = page.has_more && page.files.is_empty();
         ensure!(
             has_plain_paths && !is_stuck,
-            "the list of node {node} is malformed"
+            "node {node} sent a malformed file list"
         );
         files.extend(page.files);
         if !page.has_more {
             return Ok(files);
         }
     }
-    bail!("node {node} has over {MAX_FILES} files of the job: pack or delete some")
+    bail!("node {node} has more than {MAX_FILES} output files for this job: archive or delete some")
 }
 
 /// Describes an error that concerns one node or file. Fails if no other request can work either.
@@ -165,7 +165,7 @@ impl Version {
         spool: &mut File,
         progress: &Progress,
     ) -> anyhow::Result<()> {
-        let mut result = Err(anyhow!("no node has it"));
+        let mut result = Err(anyhow!("no node has the file"));
         for source in &self.sources {
             result = source.download(job, spool, progress).await;
             if result.is_ok() {
@@ -190,7 +190,7 @@ impl Source {
                 return Ok(spool.rewind()?);
             }
         }
-        bail!("it keeps changing; try again when the job is paused or has ended")
+        bail!("the file keeps changing; try again when the job is paused or has ended")
     }
 
     /// Returns whether the file stayed the same from its first part to its last.

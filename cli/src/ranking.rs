@@ -43,7 +43,7 @@ pub(crate) fn print(spec: &JobSpec, text: &str, metrics: &[String]) {
         let source = if ranking.direction == spec.training.best_is {
             "training.best_is"
         } else {
-            "training.best_is does not apply to this name"
+            "training.best_is does not apply to this metric"
         };
         print_line(format_args!(
             "best epoch: the one with the {} {} ({source})",

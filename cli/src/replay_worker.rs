@@ -35,8 +35,7 @@ use process::WorkerProcess;
 pub(crate) use progress::StepProgress;
 
 const BREAKPOINT_VARIABLE: &str = "PYTHONBREAKPOINT";
-const UNEXPECTED_REPLY: &str =
-    "the worker's reply does not fit the request: install all programs of Convoy from one release";
+const UNEXPECTED_REPLY: &str = "unexpected reply from convoy-worker: make sure that all Convoy programs are from the same release";
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ReplayFlags {
@@ -90,7 +89,7 @@ impl ReplayWorker {
         let mut spec = JobSpec::from_masked_json(&submitted.spec_json)?;
         let mut other_causes = Vec::new();
         if submitted.is_masked && !std::mem::take(&mut spec.env).is_empty() {
-            other_causes.push("the job's [env] is hidden from you, and was not set".to_owned());
+            other_causes.push("the job's [env] variables were not set, because you don't have permission to read them".to_owned());
         }
         let author = Author::from_job(job).await?.with_flag(flags.trust);
         author.check_spec(&spec)?;
@@ -107,7 +106,7 @@ impl ReplayWorker {
             other_causes.push("the job's hardware and libraries are not recorded".to_owned());
         }
 
-        let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+        let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
         let was_on_gpu = ledger.numerics.as_ref().is_some_and(|class| class.on_gpu());
         let on_gpu = was_on_gpu && !flags.cpu && has_gpu();
         let mut command = worker_command(&spec, &inputs, folder.path(), on_gpu)?;
@@ -116,8 +115,12 @@ impl ReplayWorker {
         let Reply::Loaded(loaded) = process.receive()? else {
             bail!(UNEXPECTED_REPLY);
         };
-        check_fingerprint(&loaded, &ledger)
-            .with_context(|| format!("these are not the data of job {}", job.id))?;
+        check_fingerprint(&loaded, &ledger).with_context(|| {
+            format!(
+                "this dataset differs from the one that job {} trained on",
+                job.id
+            )
+        })?;
         Ok(Self {
             inexact_reason: inexact_reason(&spec, &loaded, &ledger),
             start_step: spec.fork.as_ref().map_or(0, |fork| fork.step),
@@ -247,9 +250,9 @@ impl ReplayWorker {
     /// What could explain a mismatch although [`Self::inexact_reason`] is `None`.
     pub(crate) fn explain_mismatch(&self, nodes: &[String]) -> String {
         let fault = match nodes {
-            [] => "this machine or a node of the job miscalculated".to_owned(),
+            [] => "a hardware fault on this machine or on one of the job's nodes".to_owned(),
             [..] => format!(
-                "this machine miscalculated, or one of the nodes that trained these steps ({})",
+                "a hardware fault on this machine or on one of the nodes that trained these steps ({})",
                 nodes.join(", ")
             ),
         };
@@ -318,10 +321,10 @@ fn worker_command(
 }
 
 fn check_fingerprint(loaded: &LoadedJob, ledger: &v1::LedgerReply) -> anyhow::Result<()> {
-    let cure = "put the old data back, or name the folder of their spec with --spec-folder";
+    let cure = "restore the original data, or set --spec-folder to the folder of the job's spec";
     ensure!(
         [0, loaded.train_samples].contains(&ledger.train_samples),
-        "they have {} training samples, and the job had {}: {cure}",
+        "it has {} training samples, but the job had {}: {cure}",
         grouped(loaded.train_samples),
         grouped(ledger.train_samples)
     );
@@ -330,7 +333,7 @@ fn check_fingerprint(loaded: &LoadedJob, ledger: &v1::LedgerReply) -> anyhow::Re
     };
     ensure!(
         ledger.dataset.as_ref().is_none_or(is_same),
-        "their files, labels or test samples differ: {cure}"
+        "the files, labels or test samples differ: {cure}"
     );
     Ok(())
 }
@@ -345,6 +348,6 @@ fn inexact_reason(spec: &JobSpec, loaded: &LoadedJob, ledger: &v1::LedgerReply) 
     let class = ledger.numerics.as_ref()?;
     (class.canary_digest != loaded.canary).then(|| {
         let (here, there) = (&loaded.numerics, &class.declared);
-        format!("this machine ({here}) computes other bits than the job's nodes ({there})")
+        format!("this machine ({here}) gives different floating-point results from the job's nodes ({there})")
     })
 }

@@ -32,7 +32,7 @@ pub(crate) fn check_or_choose(
     let script = &spec
         .python
         .as_ref()
-        .context("the spec has no [python]")?
+        .context("the spec has no [python] section")?
         .script;
     let name = script.file_name().unwrap_or_default().display();
     let code = code_files(spec)?;
@@ -114,7 +114,7 @@ fn run(mut command: Command, spec: &JobSpec) -> anyhow::Result<ScriptReport> {
     command.args(["--parent-pid", &std::process::id().to_string()]);
     command.stdin(Stdio::null()).stdout(std::io::stderr());
     let status = command.status().context("cannot start Python")?;
-    ensure!(status.success(), "Python ended with {status}");
+    ensure!(status.success(), "Python failed ({status})");
     let report = std::fs::read(report_file).ok();
     let report = report.and_then(|bytes| serde_json::from_slice(&bytes).ok());
     report.context(

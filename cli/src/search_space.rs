@@ -133,7 +133,7 @@ pub(crate) fn trials(
         .find(|key| !keys.insert(key.clone()))
     {
         return Err(UsageError(format!(
-            "--over names {key} twice: list all its values in one"
+            "--over specifies {key} twice: list all its values in a single --over"
         )));
     }
     let mut seen = BTreeSet::new();

@@ -222,10 +222,10 @@ pub(crate) fn warning(
             "an epoch of {samples} samples in {} of",
             count(samples.div_ceil(batch.into()), "step")
         ),
-        Some(_) | None => format!("a batch of {batch} in"),
+        Some(_) | None => format!("a batch of {batch} split into"),
     };
     Some(format!(
-        "warning: {step} {} leaves {} in each, too few {reason}; {hint}",
+        "warning: {step} {} leaves {} per shard, too few {reason}; {hint}",
         count(shards.into(), "data shard"),
         count(size.into(), "sample"),
     ))
@@ -332,7 +332,7 @@ mod tests {
             warning(&spec(batch, shards), context(Some(samples)), workers)
         };
         assert_eq!(warn(32, count, 50_001), None);
-        let expected = "warning: an epoch of 40 samples in 2 steps of 2 data shards leaves 10 samples in each, \
+        let expected = "warning: an epoch of 40 samples in 2 steps of 2 data shards leaves 10 samples per shard, \
                         too few to keep a GPU busy; for up to 2 workers, set `global_batch = 40` in [training]";
         assert_eq!(warn(32, count, 40).unwrap(), expected);
         assert_eq!(warn(40, count, 40), None);

@@ -63,7 +63,8 @@ impl SpecSource {
         let spec = self.read_any(locator)?;
         if spec.command.is_some() {
             let path = self.path.display();
-            let reason = format!("{path} has [command], which only `convoy submit` runs");
+            let reason =
+                format!("{path} has a [command] section, which only `convoy submit` supports");
             return Err(UsageError(reason).into());
         }
         Ok(spec)

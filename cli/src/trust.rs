@@ -44,7 +44,7 @@ impl Author {
     /// A bucket does not record who wrote to it, so its jobs count as another user's.
     pub(crate) fn from_bucket(address: &str) -> Self {
         Self::Other(format!(
-            "{address} may come from anyone who can write there"
+            "{address} can be modified by anyone with write access to the bucket"
         ))
     }
 
@@ -110,7 +110,7 @@ impl Author {
         match self {
             Self::Trusted => Ok(()),
             Self::Other(whose) => bail!(printable(&format!(
-                "{whose}, and its {subject} would take effect with your rights: add --trust if you trust them"
+                "{whose}, and its {subject} would be used with your permissions: add --trust if you trust them"
             ))),
         }
     }

@@ -54,7 +54,7 @@ impl Archive {
     pub async fn open_run(work_dir: &Path, job: &JobId) -> anyhow::Result<Self> {
         ensure!(
             contains(work_dir, job),
-            "{} has no run {job} that has ended; use `convoy runs` to list past runs",
+            "{} has no past run {job}; use `convoy runs` to list past runs",
             work_dir.display()
         );
         Self::start(vec![read(work_dir, job)?], Some(work_dir)).await
@@ -105,7 +105,7 @@ pub(crate) async fn save(
     spec_folder: &Path,
 ) -> anyhow::Result<()> {
     let download = tokio::time::timeout(TIMEOUT, download_backup(jobs.caller(), true));
-    let bytes = download.await.context("no coordinator answers")??;
+    let bytes = download.await.context("no coordinator is reachable")??;
     let folder = work_dir.join(job.as_str());
     save_spec_folder(work_dir, job, spec_folder)?;
     // The spec may have secrets in `[env]`.
@@ -130,7 +130,7 @@ pub async fn download_backup(caller: &Caller, stale: bool) -> anyhow::Result<Vec
         bytes.extend(part);
         ensure!(
             bytes.len() as u64 <= MAX_BACKUP_BYTES,
-            "the coordinator sent more than the {MAX_BACKUP_BYTES} bytes that a backup may have"
+            "the coordinator's backup exceeds the limit of {MAX_BACKUP_BYTES} bytes"
         );
     }
     Ok(bytes)
@@ -171,7 +171,7 @@ pub fn spec_folder(work_dir: &Path, job: &JobId) -> Result<PathBuf, FileError> {
 
 fn read(work_dir: &Path, job: &JobId) -> anyhow::Result<Backup> {
     let file = work_dir.join(job.as_str()).join(STATE_FILE);
-    Backup::read(&file).with_context(|| format!("run {job} can't be shown from {}", file.display()))
+    Backup::read(&file).with_context(|| format!("cannot load run {job} from {}", file.display()))
 }
 
 /// The path of `to` relative to the folder `from`. Both must be absolute and free of symlinks.

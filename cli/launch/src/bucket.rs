@@ -62,7 +62,7 @@ impl ListedJob {
             |index: &usize| names[*index] == last || names[*index].starts_with(&format!("{last}."));
         let [own_index] = Vec::from_iter((0..names.len()).filter(is_named))[..] else {
             ensure!(!names.is_empty(), hint());
-            bail!("{address} does not name one job: choose among {names:?}");
+            bail!("{address} does not identify a single job: choose one of {names:?}");
         };
         Ok(Self {
             bucket,
@@ -131,7 +131,7 @@ impl ListedJob {
             let address = bucket.address_of(&other.name);
             let context = || {
                 format!(
-                    "the record of {address} can't be read, and may list checkpoints of {job}; try again, or add --force"
+                    "cannot read the record of {address}, which may still need checkpoints of {job}; try again, or add --force"
                 )
             };
             let Some(other_job) = StoredJob::read(bucket, other, all).with_context(context)? else {
@@ -179,7 +179,7 @@ fn stored_jobs(
             let address = bucket.address_of(&folder.name);
             let context = || {
                 format!(
-                    "a record can't be read; if it is damaged, use `convoy rm {address} --unfinished`"
+                    "a job record in the bucket can't be read; if it is damaged, use `convoy rm {address} --unfinished`"
                 )
             };
             jobs.extend(StoredJob::read(bucket, folder, &folders).with_context(context)?);

@@ -71,7 +71,7 @@ impl PublishedRun {
 
     /// Sends new commands to the archive, and gives the connected ones time to finish.
     pub(crate) async fn close(self) {
-        // A file that stays is harmless without its lock.
+        // A leftover file is harmless once it is unlocked.
         let _ = fs::remove_file(&self.path);
         drop(self.address);
         let commands_ended = async {
@@ -101,7 +101,7 @@ impl LiveRun {
         };
         let address: RunAddress =
             serde_json::from_reader(BufReader::new(file.take(MAX_ADDRESS_BYTES)))
-                .with_context(|| format!("the address of run {job} is damaged"))?;
+                .with_context(|| format!("the address file of run {job} is damaged"))?;
         let key = address.key_file.as_deref().map(ClusterKey::read);
         let endpoints: Endpoints = address.coordinators.parse()?;
         let endpoints = endpoints.with_key(key.transpose()?).with_fail_fast();

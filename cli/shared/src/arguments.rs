@@ -161,7 +161,7 @@ fn node_range(text: &str) -> Result<NodeRange, String> {
     match (min.parse(), max.parse()) {
         (Ok(min @ 1..), Ok(max @ ..=MAX_DATA_SHARDS)) if min <= max => Ok(NodeRange { min, max }),
         (_, _) => Err(format!(
-            "write N or MIN:MAX, with 1 <= MIN <= MAX <= {MAX_DATA_SHARDS}"
+            "expected N or MIN:MAX, with 1 <= MIN <= MAX <= {MAX_DATA_SHARDS}"
         )),
     }
 }
@@ -180,7 +180,7 @@ fn rendezvous_endpoint(text: &str) -> Result<String, String> {
         Some(port @ 1..) if !host.is_empty() && host.chars().all(is_valid) => {
             Ok(format!("{host}:{port}"))
         }
-        Some(_) | None => Err("write HOST or HOST:PORT, with a port from 1 to 65535".to_owned()),
+        Some(_) | None => Err("expected HOST or HOST:PORT, with a port from 1 to 65535".to_owned()),
     }
 }
 
@@ -201,7 +201,5 @@ pub fn label(text: &str) -> Result<(String, String), &'static str> {
         .split_once('=')
         .map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
     pair.filter(|(key, value)| !key.is_empty() && !value.is_empty())
-        .ok_or(
-            "write a label as KEY=VALUE, such as gpu=h100; `convoy nodes` lists those of the nodes",
-        )
+        .ok_or("expected KEY=VALUE, such as gpu=h100; `convoy nodes` lists each node's labels")
 }

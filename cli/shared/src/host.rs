@@ -29,7 +29,7 @@ pub fn default_address() -> anyhow::Result<IpAddr> {
     match addresses[..] {
         [only] => Ok(only),
         _ => Err(UsageError(format!(
-            "this host has no default route, and the addresses {addresses:?}: name the one that others reach with --advertise"
+            "cannot choose an address for this host, which has no default route (found {addresses:?}): set --advertise to an address that other hosts can reach"
         ))
         .into()),
     }

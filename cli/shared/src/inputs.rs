@@ -245,7 +245,7 @@ impl Submission<'_> {
         ));
         if let Some(warning) = warning {
             self.print_line(&format!(
-                "warning: the {kind} files on this machine {warning}; add --upload to train on the local files"
+                "warning: the local files for the {kind} {warning}; add --upload to train on the local files"
             ));
         }
         Ok(false)

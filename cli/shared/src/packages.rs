@@ -112,7 +112,7 @@ fn install(spec: &JobSpec, code: &Arc<PinnedFiles>) -> anyhow::Result<JobEnviron
                 .context("cannot start uv")?;
             ensure!(
                 status.success(),
-                "cannot install the job's packages (see above); --python names a Python to use instead"
+                "cannot install the job's packages (see above); use --python to run with an existing Python environment instead"
             );
         }
         build.finish()?;

@@ -10,7 +10,7 @@ use serde::Serialize;
 pub fn check(option: &str, file: &Path) -> anyhow::Result<()> {
     anyhow::ensure!(
         !file.is_dir(),
-        "{option} {} is a folder: name a file",
+        "{option} {} is a folder: specify a file",
         file.display()
     );
     convoy_files::probe_replaceable(file).with_context(|| format!("{option} can't be written"))

@@ -105,13 +105,13 @@ pub fn set(words: &mut Vec<String>, name: &str, value: &str) -> Result<(), Strin
         (None, 1, "true") => vec![flag],
         (None, 2, "true" | "false") if !is_boolean(&words[option.words.start + 1]) => {
             return Err(format!(
-                "the word after {flag} may be its value or another argument: set the whole list in python.arguments"
+                "cannot tell whether the word after {flag} is its value or another argument: set the whole list in python.arguments"
             ));
         }
         (None, 1 | 2, _) => vec![flag, value.to_owned()],
         (None, count, _) => {
             return Err(format!(
-                "{flag} is followed by {} words, and only the script knows which are its values: write it as {flag}=VALUE in python.arguments, or set the whole list",
+                "{flag} is followed by {} words, so its value is ambiguous: write it as {flag}=VALUE in python.arguments, or set the whole list",
                 count - 1
             ));
         }

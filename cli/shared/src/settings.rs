@@ -91,11 +91,11 @@ impl Setting {
     fn apply_to_script_arguments(&self, document: &mut DocumentMut) -> Result<(), String> {
         let python = document.as_table_mut().get_mut("python");
         let python = python.and_then(Item::as_table_like_mut);
-        let python = python.ok_or("the spec has no [python]")?;
+        let python = python.ok_or("the spec has no [python] section")?;
         let list = python.get("arguments").and_then(Item::as_array);
         let word = |value: &Value| value.as_str().map(str::to_owned);
         let words: Option<Vec<String>> = list.into_iter().flatten().map(word).collect();
-        let mut words = words.ok_or("put each word of python.arguments in quotes")?;
+        let mut words = words.ok_or("every item of python.arguments must be a quoted string")?;
         // Hydra's names have dots.
         let parts = self.tables.iter().chain([&self.name]).skip(2);
         let name = Vec::from_iter(parts.map(Key::get)).join(".");
@@ -112,7 +112,7 @@ impl FromStr for Setting {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let syntax_error =
-            || "write KEY=VALUE, for example optimizer.learning_rate=0.01".to_owned();
+            || "expected KEY=VALUE, for example optimizer.learning_rate=0.01".to_owned();
         let (key, value) = text.split_once('=').ok_or_else(syntax_error)?;
         let mut tables = Key::parse(key.trim()).map_err(|_| syntax_error())?;
         Ok(Self {

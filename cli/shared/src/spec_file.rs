@@ -112,7 +112,7 @@ pub fn download_store(spec: &JobSpec) -> Option<PathBuf> {
 
 /// The `[data]` table, for commands that need Convoy's readers.
 pub fn data_table(spec: &JobSpec) -> Result<&DataSpec, UsageError> {
-    let message = "the spec has no [data], as its script loads the samples: call the script's dataset() in Python to look at them";
+    let message = "the spec has no [data] section, because its script loads the data: to inspect samples, call the script's dataset() in Python";
     spec.data
         .as_ref()
         .ok_or_else(|| UsageError(message.to_owned()))

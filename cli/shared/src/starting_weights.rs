@@ -56,7 +56,7 @@ pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> 
     let has_other_classes = trained.is_ok_and(|trained| trained.classes != data.class_names);
     if has_other_classes && model.init.is_none() && !data.class_names.is_empty() && !data.is_sampled
     {
-        summary += "; warning: it was trained for other classes, so its outputs don't match these: set model.init to this file, and model.file to the untrained model";
+        summary += "; warning: the model was trained for other classes than this dataset has: set model.init to this file, and model.file to the untrained model";
     }
     let nondeterministic = Vec::from_iter(file.network.nondeterministic_gpu_operators());
     if spec.training.reproducibility == Reproducibility::Bitwise && !nondeterministic.is_empty() {
@@ -67,7 +67,7 @@ pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> 
     }
     let is_channels_last = spec.training.memory_format == MemoryFormat::ChannelsLast;
     if is_channels_last && file.network.writes_through_reshape() {
-        summary += "; warning: it writes to a tensor through a reshape, which may be lost in channels_last: export it again, or set training.memory_format = \"contiguous\"";
+        summary += "; warning: the model modifies a reshaped tensor in place, and that write may be lost with channels_last: export the model again, or set training.memory_format = \"contiguous\"";
     }
     if !is_reserved(&metric) {
         summary += &format!(

@@ -111,7 +111,7 @@ fn index_warning(spec: &JobSpec, train: &TaskDataset) -> Option<String> {
     let bytes = train.estimated_len().saturating_mul(LISTED_SAMPLE_BYTES);
     if bytes > MAX_LIST_BYTES && train.needs_sample_list(images) {
         return Some(format!(
-            "warning: each worker and each agent needs {} or more of memory to list the samples; tar shards need no such list if data.test points to separate shards and the spec sets no test_share, validation_share or missing_values",
+            "warning: each worker and each agent needs {} or more of memory to list the samples. To avoid this, use tar shards, point data.test to separate shards, and remove test_share, validation_share and missing_values",
             size(bytes)
         ));
     }
@@ -157,7 +157,7 @@ fn cache_warning(spec: &JobSpec, window_bytes: u64) -> Option<String> {
     );
     (cache < shards * window_bytes).then(|| {
         format!(
-            "warning: a cache of {} holds the windows of {} of the {shards} data shards ({} each), so a node that trains more shards will download blocks repeatedly; set data.cache_mb = {}, which also leaves room to read ahead",
+            "warning: a cache of {} holds the shuffle windows of only {} of the {shards} data shards ({} each). A node that trains more shards will download blocks repeatedly; set data.cache_mb = {}, which also leaves room to read ahead",
             size(cache),
             cache / window_bytes,
             size(window_bytes),

@@ -111,6 +111,6 @@ pub(crate) enum SplitName {
 fn png_file(text: &str) -> Result<PathBuf, &'static str> {
     match text.to_lowercase().ends_with(".png") {
         true => Ok(text.into()),
-        false => Err("the sheet is a PNG file: its name must end with .png"),
+        false => Err("the output is a PNG image, so the file name must end with .png"),
     }
 }

@@ -70,7 +70,7 @@ fn variable(text: &str) -> Result<(String, String), &'static str> {
     if let Some((name, value)) = text.split_once('=') {
         return Ok((name.to_owned(), value.to_owned()));
     }
-    let value =
-        std::env::var(text).map_err(|_| "it is not set here: export it, or write NAME=VALUE")?;
+    let value = std::env::var(text)
+        .map_err(|_| "this environment variable is not set: export it, or write NAME=VALUE")?;
     Ok((text.to_owned(), value))
 }

@@ -211,7 +211,7 @@ fn parse_worker_range(text: &str) -> anyhow::Result<WorkerRange> {
     let workers: WorkerRange = text.parse()?;
     anyhow::ensure!(
         workers.max <= MAX_DATA_SHARDS,
-        "a job has at most {MAX_DATA_SHARDS} workers"
+        "a job can have at most {MAX_DATA_SHARDS} workers"
     );
     Ok(workers)
 }

@@ -87,7 +87,7 @@ impl SchedulingFlags {
             let other = request.required_labels.insert(key.clone(), value.clone());
             if let Some(other) = other.filter(|other| other != value) {
                 return Err(UsageError(format!(
-                    "a node has one value for the label {key}: require either {other} or {value}"
+                    "conflicting values for the label {key}: require either {other} or {value}"
                 )));
             }
         }
@@ -159,7 +159,7 @@ pub(crate) enum UsageGrouping {
 /// Parses a duration, and rounds it up to whole seconds.
 fn seconds(text: &str) -> Result<u64, &'static str> {
     let duration = humantime::parse_duration(text)
-        .map_err(|_| "give a number with a unit, such as 45s, 90m, 2h or 30d")?;
+        .map_err(|_| "expected a number with a unit, such as 45s, 90m, 2h or 30d")?;
     let has_fraction = duration.subsec_nanos() > 0;
     Ok(duration.as_secs().saturating_add(has_fraction.into()))
 }

@@ -91,7 +91,7 @@ impl FromStr for ProcessCount {
             .filter(|count| (1..=MAX_SLOTS).contains(count));
         count
             .map(Self::Exactly)
-            .ok_or_else(|| format!("give a number from 1 to {MAX_SLOTS}, or gpu"))
+            .ok_or_else(|| format!("expected a number from 1 to {MAX_SLOTS}, or gpu"))
     }
 }
 

@@ -73,8 +73,8 @@ async fn read_committed(
     };
     let manifest = manifest_from_proto(committed)?;
     let download = move || {
-        let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
-        // Not with the job's `[env]`, which another user may have written.
+        let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
+        // Don't apply the job's `[env]`, which another user may have written.
         CheckpointBucket::open(&address, &BTreeMap::new())?.download(&manifest, folder.path())?;
         let stored = StoredCheckpoint::open(folder.path(), &manifest)?;
         anyhow::Ok(Checkpoint { manifest, stored })
@@ -153,7 +153,7 @@ fn select_checkpoint(
     matching.with_context(|| {
         let retained: Vec<String> = checkpoints.map(|entry| grouped(entry.step)).collect();
         let retained = retained.join("; ");
-        format!("job {job} keeps no checkpoint after step {step}, only after {retained}")
+        format!("job {job} has no checkpoint at step {step}; available steps: {retained}")
     })
 }
 
@@ -173,10 +173,10 @@ fn check_not_lost(view: &v1::JobView, choice: CheckpointChoice) -> anyhow::Resul
         return Ok(());
     };
     let hint = retained.max().map_or_else(String::new, |step| {
-        format!("; --step {step} takes the newest one that is left")
+        format!("; use --step {step} for the newest remaining checkpoint")
     });
     bail!(
-        "job {}: {}. It becomes available again if a node with that name returns with its files{hint}",
+        "job {}: {}. The checkpoint becomes available again if a node with that name returns with its files{hint}",
         view.job_id,
         one_line(lost)
     )
@@ -242,7 +242,7 @@ mod tests {
         assert!(best.contains("has been evaluated yet"), "{best}");
         view.checkpoints[0].best = true;
         assert_eq!(select_checkpoint(&view, BEST).unwrap().step, 10);
-        let not_retained = "job tiny-1 keeps no checkpoint after step 7, only after 10; 2,000";
+        let not_retained = "job tiny-1 has no checkpoint at step 7; available steps: 10; 2,000";
         assert_eq!(selection(&view, Some(7)), not_retained);
     }
 }

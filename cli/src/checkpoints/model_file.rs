@@ -83,7 +83,7 @@ impl ModelFile {
         }
         let (checkpoint, author) = Checkpoint::find_with_author(model, *choice, locator)?;
         eprint_line(format_args!("model: {checkpoint}"));
-        let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+        let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
         let path = folder.path().join("model.safetensors");
         checkpoint.export(&path, false)?;
         Ok(Self {
@@ -156,7 +156,7 @@ pub(crate) fn resolve_init(
     ));
     if !checkpoint.manifest.is_final {
         eprint_line(
-            "warning: that job may continue training; to resume this job or its sweep later, set model.init to this file",
+            "warning: the job in model.init may continue training; to resume the new job or sweep later, set model.init to the file above",
         );
     }
     Ok(())

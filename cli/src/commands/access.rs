@@ -62,7 +62,7 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
                 return block_on(serve_runs(work_dir));
             }
             let hint = format!(
-                "no cluster answers; --work-dir {} shows the runs of this machine",
+                "no cluster is reachable; use --work-dir {} to show local runs",
                 work_dir.display()
             );
             return Err(anyhow::Error::from(error).context(hint));

@@ -107,7 +107,9 @@ fn format_history(ledger: &Ledger, contributions: &[Contribution]) -> String {
     };
     let mut lines = Vec::from_iter(ledger.fork.iter().map(parent));
     if omitted > 0 {
-        lines.push(format!("{omitted} older ones, which `-o json` lists"));
+        lines.push(format!(
+            "{omitted} older not shown; use `-o json` to list all"
+        ));
     }
     lines.extend(contributions[omitted..].iter().map(|contribution| {
         let Contribution {
@@ -122,12 +124,12 @@ fn format_history(ledger: &Ledger, contributions: &[Contribution]) -> String {
 
 fn format_rework(audit: &Audit) -> String {
     if audit.restores == 0 {
-        return "only steps in flight when members changed".to_owned();
+        return "only steps in flight when workers joined or left".to_owned();
     }
     format!(
-        "{} in {} to a checkpoint, besides steps in flight when members changed",
+        "{} in {} to a checkpoint, plus steps in flight when workers joined or left",
         count(audit.rework_steps, "step"),
-        count(audit.restores, "return")
+        count(audit.restores, "rollback")
     )
 }
 
@@ -142,7 +144,7 @@ fn format_skipped(ledger: &Ledger) -> String {
         .map(|index| index.0.saturating_add(1).to_string())
         .collect();
     format!(
-        "{} whose gradients were not finite: their samples count, but their updates were skipped; the first: {}",
+        "{} whose gradients were not finite: their samples count, but their updates were skipped; first affected steps: {}",
         count(ledger.skipped, "step"),
         first.join(", ")
     )

@@ -16,11 +16,11 @@ pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow:
     result_file::check("FILE", file)?;
     ensure!(
         !file.exists() || file.is_file(),
-        "{} is not a regular file: name one for the backup",
+        "{} is not a regular file: specify a file for the backup",
         file.display()
     );
     let bytes = download_backup(caller, stale).await?;
-    let backup = Backup::decode(&bytes).context("cannot use the backup that was sent")?;
+    let backup = Backup::decode(&bytes).context("the coordinator sent an invalid backup")?;
     // Specs may have secrets in `[env]`.
     convoy_files::replace_private(file, |output| output.write_all(&bytes))?;
     if backup.authority.is_some() {

@@ -68,7 +68,7 @@ async fn run_in_allocation(
             RendezvousOutcome::Admitted(admission) => admission,
             RendezvousOutcome::Exit(code) => return Ok(code),
         };
-    let mut folder = tempfile::tempdir().context("no temporary folder")?;
+    let mut folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let paths = NodePaths {
         work_dir: folder.path(),
         specs_from: specs_from.as_deref().unwrap_or(folder.path()),

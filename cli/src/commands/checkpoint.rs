@@ -159,9 +159,9 @@ pub(crate) fn show(arguments: &ShowArguments) -> anyhow::Result<ExitCode> {
 
 fn rows(path: &Path, manifest: &Manifest) -> Vec<(&'static str, String)> {
     let kind = if manifest.is_final {
-        "the job's last"
+        "final checkpoint"
     } else {
-        "on the way"
+        "intermediate checkpoint"
     };
     let mut rows = vec![
         ("manifest", path.display().to_string()),

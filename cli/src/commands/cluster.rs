@@ -78,7 +78,7 @@ async fn run_request(caller: &Caller, command: &ClusterRequest) -> anyhow::Resul
         }
         ClusterRequest::TransferLeader { to } => {
             let leader = client.transfer_leader(*to).await?;
-            print_line(format_args!("coordinator {leader} leads"));
+            print_line(format_args!("coordinator {leader} is the leader"));
         }
         ClusterRequest::TestWebhooks => test_webhooks(client).await?,
     }
@@ -86,7 +86,7 @@ async fn run_request(caller: &Caller, command: &ClusterRequest) -> anyhow::Resul
 }
 
 async fn test_webhooks(client: &CoordinatorsClient) -> anyhow::Result<()> {
-    eprint_line("the leader sends a test message to each of its webhooks");
+    eprint_line("sending a test message to each of the leader's webhooks");
     let v1::TestWebhooksReply { leader, results } = client.test_webhooks().await?;
     ensure!(
         !results.is_empty(),
@@ -118,7 +118,7 @@ async fn replace(
     let mut waiting_for = String::new();
     while let Some(next) = client.replace(old, new, address).await? {
         if next != waiting_for {
-            eprint_line(format_args!("waits for {next}"));
+            eprint_line(format_args!("waiting for {next}"));
             waiting_for = next;
         }
         if started.elapsed() > timeout {
@@ -147,8 +147,8 @@ fn print_status(status: v1::StatusReply, output: OutputFormat) -> anyhow::Result
 fn headline(cluster: &Cluster) -> String {
     let (term, commit) = (cluster.term, grouped(cluster.commit));
     let leader_text = match cluster.leader {
-        Some(leader) => format!("coordinator {leader} leads"),
-        None => format!("no leader is known to coordinator {}", cluster.answered_by),
+        Some(leader) => format!("coordinator {leader} is the leader"),
+        None => format!("coordinator {} reports no leader", cluster.answered_by),
     };
     let (version, health) = (cluster.cluster_version, &cluster.health);
     format!(
@@ -225,7 +225,8 @@ mod tests {
             ..Default::default()
         });
         let headline = headline(&cluster);
-        let first = "coordinator 2 leads; term 7, 1,234 entries committed, cluster version 1\n";
+        let first =
+            "coordinator 2 is the leader; term 7, 1,234 entries committed, cluster version 1\n";
         assert!(headline.starts_with(first), "{headline}");
         let table = list(&COLUMNS, false, &cluster.coordinators).to_string();
         let rows: Vec<Vec<&str>> = table

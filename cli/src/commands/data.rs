@@ -87,7 +87,7 @@ fn resolve_images(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Opt
         return Err(error);
     }
     eprint_line(
-        "note: the images do not have exactly one class each, so labels are not checked; `convoy validate` checks those of a spec",
+        "note: the images do not have exactly one class each, so labels are not checked; to check them, run `convoy validate` on a job spec",
     );
     let mut images = ImagesSpec::new(folder.clone(), None);
     (images.layout, images.folders[0].labels) =

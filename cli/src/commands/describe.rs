@@ -396,7 +396,7 @@ mod tests {
         assert_eq!(job.workers_training, 234);
         assert_eq!(
             summarise_workers(&mut job).unwrap(),
-            "258 workers: 233 training, 20 loading, 2 spare, 1 slow, 1 released, 1 lost; --all lists every one"
+            "258 workers: 233 training, 20 loading, 2 spare, 1 slow, 1 released, 1 lost; use --all for the full list"
         );
         let listed = Vec::from_iter(job.workers.iter().map(|worker| worker.worker));
         let listed = convoy_cli::formatting::id_ranges(&listed);

@@ -36,7 +36,7 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
         explain_node_error(&jobs, node, jobs.drain_node(node, reason).await).await?;
         if let Some(withheld) = &withheld {
             eprint_line(format_args!(
-                "warning: node {node} had slots out of service: {}\nRecorded faults are now cleared, even if they are not repaired. `convoy nodes` shows what the agent still finds.",
+                "warning: node {node} had slots out of service: {}\nRecorded faults are now cleared, even if they are not repaired. Run `convoy nodes` to see any faults that the agent still detects.",
                 one_line(withheld)
             ));
         }
@@ -72,7 +72,7 @@ async fn wait_until_drained(caller: Caller, id: &NodeId) -> anyhow::Result<()> {
         let mut view = nodes.describe(id).await?;
         if let Some(at_risk) = &view.would_lose {
             bail!(
-                "the disk of node {id} is still needed: {}\nIts workers have left, and it may be switched off if it returns with that disk. Otherwise add or repair another node and repeat this command, or save the models with `convoy fetch` and the output files from the node's disk, cancel their jobs, and remove them with `convoy rm --models`.",
+                "the disk of node {id} is still needed: {}\nIts workers have left, so you can switch the node off if it will return with that disk. Otherwise, add or repair another node and repeat this command. Alternatively, save the models with `convoy fetch`, copy the output files from the disk, cancel the jobs, and remove them with `convoy rm --models`.",
                 one_line(at_risk)
             );
         }

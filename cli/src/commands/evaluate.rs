@@ -102,7 +102,7 @@ impl ClassResult {
 pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode> {
     let mut options = vec!["--evaluate".into()];
     options.extend(arguments.gpu.then(|| "--gpu".into()));
-    let scratch = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let scratch = tempfile::tempdir().context("cannot create a temporary folder")?;
     if let Some(file) = &arguments.report {
         result_file::check("--report", file)?;
         options.push(path_flag("--review=", scratch.path()));
@@ -121,7 +121,7 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
             results.training_samples = (overlap_count > 0).then_some(overlap_count)
         }
         Err(error) => results.warnings.push(format!(
-            "note: not checked for training images, which would inflate the result: {error}"
+            "note: cannot check for overlap with the training images, which would inflate the result: {error}"
         )),
     }
     if let Some(file) = &arguments.report {

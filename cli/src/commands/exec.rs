@@ -101,7 +101,7 @@ fn default_name(words: &[String]) -> &str {
 
 impl CommandSubmission<'_> {
     pub(super) async fn submit(mut self, jobs: JobsClient) -> anyhow::Result<ExitCode> {
-        // An older cluster says here what it lacks, before anything is uploaded.
+        // An older cluster reports unsupported features here, before anything is uploaded.
         jobs.limits().await?;
         let uploader = InputUploader {
             caller: jobs.caller(),
@@ -154,7 +154,7 @@ async fn follow(job: &LocatedJob, mut interrupts: Interrupts) -> anyhow::Result<
         }
         interrupt = interrupts.next() => interrupt,
     };
-    // A lost terminal must not cost the job's work.
+    // Losing the terminal must not cancel the job.
     if interrupt == Interrupt::HangUp {
         return Ok(interrupt.exit_code().into());
     }
@@ -179,7 +179,7 @@ fn report_end(view: &v1::JobView) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let cause = if view.workers.iter().all(|worker| worker.pid != 0) {
-        // The further lines are output that was just shown.
+        // The remaining lines repeat output that was just shown.
         printable(view.reason.lines().next().unwrap_or_default())
     } else {
         printable_lines(&view.reason)

@@ -44,7 +44,7 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
     result_file::check("--out", out)?;
     let model = ModelFile::find(&arguments.model)?;
     let file = WeightsFile::open(model.path())?;
-    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let (mut exported_file, mut report) = (model.path().to_owned(), String::new());
     if extension == SAFETENSORS {
         check_outputs(&model)?;
@@ -65,7 +65,7 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
         if !output.status.success() {
             ensure!(
                 output.status.code().is_some(),
-                "Python ended with {}",
+                "Python failed ({})",
                 output.status
             );
             return Ok(ExitCode::FAILURE);
@@ -88,7 +88,10 @@ fn run_exporter(command: &mut Command) -> anyhow::Result<Output> {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let exporter = command.spawn();
     let mut exporter = exporter.with_context(|| missing_python_message(command))?;
-    let mut messages = exporter.stderr.take().context("Python has no stderr")?;
+    let mut messages = exporter
+        .stderr
+        .take()
+        .context("internal error: Python's stderr was not captured")?;
     thread::scope(|scope| {
         scope.spawn(move || {
             // They may quote the network, which can be another user's.
@@ -104,11 +107,13 @@ fn run_exporter(command: &mut Command) -> anyhow::Result<Output> {
 /// Rejects a model that diverged, as the Python exporter does for the other formats.
 fn check_outputs(model: &ModelFile) -> anyhow::Result<()> {
     if WorkerProgram::find().map_or(true, |worker| worker.lacks_libtorch()) {
-        eprint_line("note: the model's outputs were not checked: that needs `convoy setup`");
+        eprint_line(
+            "note: the model's outputs were not checked, because libtorch is missing; run `convoy setup` to install it",
+        );
         return Ok(());
     }
     PredictionResults::compute(model, &["--probe".into()], &[])
-        .context("nothing was exported; `convoy checkpoint export` writes the weights unchecked")?;
+        .context("nothing was exported; to write the weights without checking the model, use `convoy checkpoint export`")?;
     Ok(())
 }
 
@@ -239,7 +244,7 @@ fn write_run_spec(
 ) -> anyhow::Result<PathBuf> {
     let missing_data = || {
         UsageError(
-            "--int8 needs the images of the job: pass the dataset or the job's spec with --data"
+            "--int8 needs calibration images: pass the dataset or the job's spec with --data"
                 .to_owned(),
         )
     };

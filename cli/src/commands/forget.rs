@@ -30,7 +30,7 @@ pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
             refused.push(node);
         }
         if !refused.is_empty() {
-            bail!("not forgotten: {}", short_list(refused));
+            bail!("these nodes were not removed: {}", short_list(refused));
         }
         Ok(ExitCode::SUCCESS)
     })

@@ -142,7 +142,7 @@ async fn submit(
     let id = &parent.id;
     if arguments.gpus || arguments.resume.is_some() || arguments.python.is_some() {
         let message = format!(
-            "job {id} belongs to a cluster, and --gpus, --python and --resume are for local runs"
+            "job {id} belongs to a cluster, but --gpus, --python and --resume only apply to local runs"
         );
         return Err(UsageError(message).into());
     }
@@ -171,7 +171,7 @@ async fn submit(
     }
     let has_new_code = !spec.inputs.contains_key(&InputKind::Network);
     let checkpoint = prepare_fork(arguments, parent, &mut spec, has_new_code).await?;
-    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     write_initial_state(&checkpoint, folder.path(), &mut spec)?;
     let mut fork = JobSpec {
         inputs: spec.inputs.clone(),

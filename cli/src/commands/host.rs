@@ -130,7 +130,7 @@ impl Host {
         ensure!(
             fingerprint_in(&self.credentials).is_none_or(|actual| actual == expected)
                 || has_trusted(&self.credentials, expected),
-            "this host belongs to another cluster: choose another --dir, or leave that cluster by removing {}, {credentials} and {}. A node that missed a rotation of its cluster's authority needs only {credentials} removed",
+            "this host belongs to another cluster: choose another --dir, or leave that cluster by removing {}, {credentials} and {}. A node that just missed a rotation of the certificate authority only needs {credentials} removed",
             self.config.file().display(),
             self.state_dir.display()
         );
@@ -226,14 +226,16 @@ fn state_folder(options: &HostOptions) -> anyhow::Result<PathBuf> {
         .filter(|folder| folder.is_absolute());
     let folder = configured.or_else(|| Some(std::env::home_dir()?.join(".local/state")));
     Ok(folder
-        .ok_or_else(|| UsageError("there is no home folder: name a folder with --dir".to_owned()))?
+        .ok_or_else(|| {
+            UsageError("cannot find the home folder: specify a folder with --dir".to_owned())
+        })?
         .join("convoy"))
 }
 
 fn path_str(path: &Path) -> anyhow::Result<&str> {
     path.to_str().with_context(|| {
         format!(
-            "{} is not valid UTF-8: name another folder with --dir",
+            "{} is not valid UTF-8: choose another folder with --dir",
             path.display()
         )
     })

@@ -74,7 +74,7 @@ pub(super) fn read_token(argument: Option<&str>) -> anyhow::Result<Token> {
         line = first.unwrap_or_default();
         if line.is_empty() {
             bail!(UsageError(
-                "a token is needed: give it with --token, or on standard input".to_owned()
+                "a token is needed: pass it with --token, or on standard input".to_owned()
             ));
         }
     }

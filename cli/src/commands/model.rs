@@ -30,7 +30,7 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
     if let Some(name) = built_in.find(|name| name.as_str() == arguments.source) {
         return write_python(name, out);
     }
-    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let temp_file = folder.path().join("net.graph");
     if !run_exporter(folder.path(), arguments, &temp_file)? {
         return Ok(ExitCode::FAILURE);
@@ -76,7 +76,7 @@ fn run_exporter(exporter: &Path, arguments: &NetworkArguments, out: &Path) -> an
 /// Writes the exporter into `folder` and returns the command that runs it. `python` defaults to
 /// that of the active environment.
 pub(super) fn exporter_command(python: Option<&Path>, folder: &Path) -> anyhow::Result<Command> {
-    write_exporter(folder).context("cannot write the exporter")?;
+    write_exporter(folder).context("cannot write the export script to a temporary folder")?;
     let mut command = Command::new(python.unwrap_or(Path::new("python3")));
     command.arg("-B").arg(folder);
     Ok(command)
@@ -93,7 +93,7 @@ fn write_python(name: ModelName, out: &Path) -> anyhow::Result<ExitCode> {
     let path = out.display();
     anyhow::ensure!(
         out.extension().is_some_and(|extension| extension == "py"),
-        "{name} is built in, so model.name = \"{name}\" trains it; to change it, export its Python source with -o {name}.py"
+        "{name} is built in, so it needs no export: set model.name = \"{name}\" to train it; to modify it, export its Python source with -o {name}.py"
     );
     let text = python_source(name);
     convoy_files::replace(out, |writer| writer.write_all(text.as_bytes()))?;
@@ -106,7 +106,7 @@ fn write_python(name: ModelName, out: &Path) -> anyhow::Result<ExitCode> {
         | ModelName::Resnet152 => "",
     };
     print_line(format_args!(
-        "{path} is {name}; after editing it, run: convoy model export {path} -o net.graph --classes N{image_flags}"
+        "wrote the source of {name} to {path}; after editing it, run: convoy model export {path} -o net.graph --classes N{image_flags}"
     ));
     Ok(ExitCode::SUCCESS)
 }

@@ -50,7 +50,10 @@ pub(crate) fn rm(arguments: &RmArguments) -> anyhow::Result<ExitCode> {
     if addresses.is_empty() {
         ensure!(
             !arguments.force,
-            UsageError("--force needs an address in a bucket".to_owned())
+            UsageError(
+                "--force only applies to a job in a bucket, such as s3://BUCKET/FOLDER/JOB"
+                    .to_owned()
+            )
         );
         let selection = Selection::Named {
             jobs: &ids,
@@ -60,7 +63,7 @@ pub(crate) fn rm(arguments: &RmArguments) -> anyhow::Result<ExitCode> {
     }
     ensure!(
         ids.is_empty(),
-        UsageError("name either jobs or addresses".to_owned())
+        UsageError("specify either job ids or bucket addresses, not both".to_owned())
     );
     ensure!(
         !arguments.files,
@@ -83,7 +86,7 @@ fn remove(selection: Selection<'_>, options: &RemovalOptions) -> anyhow::Result<
     match &options.work_dir {
         Some(work_dir) => runs::remove(work_dir, selection, options, &mut report)?,
         None if options.unfinished => bail!(UsageError(
-            "--unfinished needs --work-dir, or an address in a bucket".to_owned()
+            "--unfinished needs --work-dir, or a bucket address".to_owned()
         )),
         None => block_on(cluster::remove(selection, options, &mut report))?,
     }

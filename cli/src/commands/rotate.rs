@@ -71,11 +71,7 @@ pub(super) async fn rotate_authority(
         tokio::time::sleep(POLL_PERIOD).await;
     }
     print_line(
-        "the authority is rotated, and its old key no longer works. Now:\n  \
-         if this continued an earlier rotation, keys copied since that began still work: rotate again\n  \
-         take a new backup, as earlier ones hold the old key: `convoy cluster backup FILE`\n  \
-         give scripts and Prometheus the new authority.pem and a new `convoy token`\n  \
-         on Kubernetes, update the Secret: see docs/how-to/rotate-the-authority.md",
+        "the certificate authority is rotated, and its old key no longer works. Next steps:\n  if this command resumed an interrupted rotation, rotate again: keys copied since that rotation began still work\n  take a new backup, as earlier ones hold the old key: `convoy cluster backup FILE`\n  give scripts and Prometheus the new authority.pem and a new `convoy token`\n  on Kubernetes, update the Secret: see docs/how-to/rotate-the-authority.md",
     );
     Ok(ExitCode::SUCCESS)
 }

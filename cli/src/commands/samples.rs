@@ -77,7 +77,7 @@ async fn find_suspects(
     if ledger.skipped > 0 {
         let steps = count(ledger.skipped, "step");
         eprint_line(format_args!(
-            "warning: the job skipped {steps} as not finite, and such losses are left out; `convoy describe {id}` says why"
+            "warning: the job skipped {steps} with NaN or infinite values, and those losses are excluded; run `convoy describe {id}` for details"
         ));
     }
     let plan = SamplePlan::from_spec(&spec, train_samples)?;
@@ -138,7 +138,7 @@ async fn read_histories(
     let id = &job.id;
     ensure!(
         has_steps,
-        "no losses of job {id} were found in its checkpoint folder: they were deleted, their nodes are offline, or an older version of Convoy trained it"
+        "no losses of job {id} were found in its checkpoint folder: the files were deleted or are on offline nodes, or the job ran on an older version of Convoy"
     );
     if !has_samples {
         let function = match spec.python {

@@ -78,7 +78,7 @@ fn select_split(
         let spec: JobSpec = convoy_documents::read(path)?;
         let Some(DataFiles::Images(images)) = spec.data_files().cloned() else {
             bail!(
-                "{display_path} has no data.format = \"images\": name a folder of images in --data"
+                "{display_path} does not set data.format = \"images\": pass a folder of images to --data"
             );
         };
         return Ok(SelectedSplit::new(images, requested));
@@ -96,7 +96,7 @@ fn select_split(
         && ![&model.images.masks, &MasksSpec::default()].contains(&&*dataset.images.masks)
     {
         eprint_line(
-            "warning: these masks look different from the training masks, but are read the same way; a job spec in --data can have its own [data.masks]",
+            "warning: these masks look different from the training masks, but are read the same way; to change that, pass a job spec with its own [data.masks] to --data",
         );
     }
     if !has_label_map {
@@ -126,7 +126,7 @@ fn test_split(path: &Path, dataset: RecognisedDataset) -> anyhow::Result<Selecte
     let Some(test) = &dataset.images.test else {
         ensure!(
             !dataset.is_training_split,
-            "{display_path} has a training split and no test split: to measure that, name {} in --data",
+            "{display_path} has a training split but no test split: to evaluate on the training split, pass --data {}",
             split_path(&dataset.images.train).display()
         );
         return Ok(SelectedSplit::whole(dataset.images));
@@ -141,7 +141,7 @@ fn test_split(path: &Path, dataset: RecognisedDataset) -> anyhow::Result<Selecte
     let subset = dataset.images.labels.test_subset.as_ref();
     let subset = subset.map(|name| format!(" ({name})")).unwrap_or_default();
     eprint_line(format_args!(
-        "note: {display_path} has splits: measuring {}{subset}; name another with --data",
+        "note: {display_path} has several splits: evaluating {}{subset}; select another with --data",
         split_path(test).display()
     ));
     Ok(SelectedSplit::new(dataset.images, Split::Test))

@@ -15,7 +15,7 @@ pub(crate) fn stack(arguments: &JobReportArguments) -> anyhow::Result<ExitCode> 
     let job = &arguments.job;
     let read = async |located: &LocatedJob| {
         let no_workers = format!(
-            "job {job} has no running worker: {}; `convoy describe {job}` shows more",
+            "job {job} has no running worker: {}; run `convoy describe {job}` for details",
             one_line(&located.view.reason)
         );
         let is_over = JobState::from(located.view.state()).has_ended();

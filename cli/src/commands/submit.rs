@@ -43,7 +43,9 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
 
 fn submit_command(arguments: &SubmitArguments, spec: JobSpec) -> anyhow::Result<ExitCode> {
     if arguments.track.is_some() || arguments.resume_or_start {
-        let reason = format!("--track and --resume-or-start need a job with steps; {PORTING_HINT}");
+        let reason = format!(
+            "--track and --resume-or-start are not supported for a plain command; {PORTING_HINT}"
+        );
         return Err(UsageError(reason).into());
     }
     let submission = CommandSubmission {

@@ -43,9 +43,11 @@ struct Sweep<'a> {
 
 pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
     if arguments.coordinators.is_named() && !arguments.submit {
-        return Err(
-            UsageError("add --submit to train the trials in that cluster".to_owned()).into(),
-        );
+        return Err(UsageError(
+            "a cluster was specified without --submit: add --submit to train the trials on it"
+                .to_owned(),
+        )
+        .into());
     }
     let variants = search_space::trials(&arguments.over, arguments.trials, arguments.seed)?;
     if arguments
@@ -53,7 +55,7 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
         .is_some_and(|requested| variants.len() < requested as usize)
     {
         eprint_line(format_args!(
-            "warning: these values give only {}; a range of integers yields only integers; write 0.0..1.0 to include fractions",
+            "warning: these values give only {}. A range with integer bounds yields only integers: write 0.0..1.0 to include fractions",
             count(variants.len() as u64, "trial")
         ));
     }
@@ -109,7 +111,7 @@ impl<'a> Sweep<'a> {
             }
             Some(DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. }) => {
                 eprint_line(
-                    "warning: this data.format has no validation split: the test split ranks the trials, so the best one's result is optimistic",
+                    "warning: this data.format has no validation split, so trials are ranked on the test split and the best result will be too optimistic",
                 )
             }
         }

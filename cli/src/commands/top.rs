@@ -36,7 +36,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// Runs until the user quits or a signal arrives.
 pub(crate) fn top(arguments: &TopArguments) -> anyhow::Result<ExitCode> {
     if !stdout().is_terminal() {
-        let message = "`convoy top` needs a terminal; `convoy ps` and `convoy nodes` print the same once, and `convoy events -f` follows events";
+        let message = "`convoy top` needs a terminal; in scripts, use `convoy ps`, `convoy nodes` or `convoy events -f`";
         return Err(UsageError(message.to_owned()).into());
     }
     let caller = arguments.coordinators.caller()?;
@@ -105,7 +105,7 @@ async fn event_loop(
                 Some(Ok(Input::Key(key))) if key.kind != KeyEventKind::Release => top.on_key(key),
                 // A resize or another event: just redraw.
                 Some(Ok(_)) => None,
-                Some(Err(error)) => return Err(error).context("cannot read the keyboard"),
+                Some(Err(error)) => return Err(error).context("cannot read keyboard input"),
                 None => return Ok(None),
             },
             update = updater.next() => match update {

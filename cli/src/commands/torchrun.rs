@@ -45,7 +45,7 @@ fn check(arguments: &TorchrunArguments) -> Result<(), String> {
         .filter(|rank| *rank != "0")
     {
         return Err(format!(
-            "--node-rank {rank} would submit the job a second time: run this line once, and Convoy starts all nodes"
+            "--node-rank {rank} would submit the job a second time: run this command only once, and Convoy will start it on all nodes"
         ));
     }
     if arguments.virtual_local_rank {
@@ -73,7 +73,7 @@ fn print_notes(arguments: &TorchrunArguments) {
     let min = arguments.nnodes.min_workers();
     if min < arguments.nnodes.max {
         eprint_line(format_args!(
-            "note: a command is never resized, so it runs with --nnodes {min}"
+            "note: elastic node ranges are not supported for commands; using --nnodes {min}"
         ));
     }
     let flags = &arguments.flags;

@@ -42,9 +42,12 @@ pub(crate) fn track(arguments: &TrackArguments) -> anyhow::Result<ExitCode> {
         .stdin(Stdio::piped())
         .spawn()
         .context("cannot start Python")?;
-    let mut input = python.stdin.take().context("Python has no input")?;
+    let mut input = python
+        .stdin
+        .take()
+        .context("internal error: Python's stdin is not connected")?;
     let mut send = |message: Value| input.write_all(format!("{message}\n").as_bytes());
-    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let (mut reader, mut tags, mut last_event) = (RowReader::default(), BTreeMap::new(), 0);
     let (mut has_header, mut model_attempts) = (false, 0);
     // Only scripts have images.

@@ -58,7 +58,7 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
             UserCommand::Revoke { name } => {
                 ensure!(
                     accounts.identify().await?.user != name.as_str(),
-                    "you are {name}, and would lock yourself out: let another admin revoke you; `convoy user add NAME --role admin` makes one"
+                    "you are logged in as {name}, and would lock yourself out: ask another admin to revoke this user, or create an admin with `convoy user add NAME --role admin`"
                 );
                 accounts
                     .change("revoke the user", Change::RevokeUser(name.to_string()))
@@ -77,14 +77,16 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
 /// succeeded.
 async fn print_open_jobs(caller: &Caller, owner: &UserName) {
     match open_jobs(&JobsClient::new(caller.clone()), owner).await {
-        Ok(jobs) if jobs.is_empty() => print_line("they have no open jobs"),
+        Ok(jobs) if jobs.is_empty() => print_line("they have no active jobs"),
         Ok(jobs) => {
             print_line("their jobs continue:");
             for job in jobs {
                 let state = JobState::from(job.state());
                 print_line(format_args!("  {} ({state})", job.job_id));
             }
-            print_line(format_args!("`convoy cancel --owner {owner}` cancels them"));
+            print_line(format_args!(
+                "cancel them with `convoy cancel --owner {owner}`"
+            ));
         }
         Err(error) => eprint_line(format_args!(
             "warning: their jobs continue, and can't be listed: {error}; try `convoy ps --owner {owner}`"
@@ -207,7 +209,7 @@ async fn fingerprint(caller: &Caller) -> anyhow::Result<Fingerprint> {
         AccountsClient::new(caller.clone()).identify().await?;
     }
     Ok(credentials.fingerprint().ok_or_else(|| {
-        UsageError("tokens need a cluster with certificates: run `convoy login` as an admin, or make one with `convoy cluster init`".to_owned())
+        UsageError("tokens need a cluster with certificates: run `convoy login` as an admin, or create such a cluster with `convoy cluster init`".to_owned())
     })?)
 }
 

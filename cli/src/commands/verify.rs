@@ -140,7 +140,7 @@ async fn read_bounds(job: &LocatedJob, history: &JobHistory, interval: &Interval
         let checkpoint = from_job::read(job, CheckpointChoice::at(step), |_| Ok(())).await;
         checkpoint.map_err(|error| {
             let (step, reason) = (grouped(step), one_line(&format!("{error:#}")));
-            format!("the checkpoint after step {step} is changed, damaged or gone: {reason}")
+            format!("the checkpoint after step {step} is modified, damaged or missing: {reason}")
         })
     };
     let first = match interval.from_step == history.start {
@@ -178,14 +178,12 @@ fn check_interval(
     let (is_equal, comparison) = worker.compare(&last)?;
     let (recorded, tensors) = (last.manifest.weights_sha256, comparison.different_tensors);
     let distance = comparison.distance.unwrap_or(f64::NAN);
-    let difference = format!("the weights differ by {distance:.1e} of their norm");
+    let difference = format!("the relative difference of the weights is {distance:.1e}");
     (interval.result, interval.explanation) = match &worker.inexact_reason {
         _ if is_equal => (Outcome::Equal, format!("equal, with SHA-256 {recorded}")),
         Some(reason) => (
             Outcome::Close,
-            format!(
-                "not equal, and only an approximate match is possible, as {reason}: {difference}"
-            ),
+            format!("not equal: {difference}. An exact match is not expected, because {reason}"),
         ),
         None => {
             let (number, names) = (count(tensors.len() as u64, "tensor"), short_list(&tensors));
@@ -211,7 +209,7 @@ fn verdict(job: &LocatedJob, history: &JobHistory, intervals: &[Interval]) -> St
         let origin = match &history.ledger.fork {
             _ if from_step > history.start => {
                 format!(
-                    "its checkpoint after step {} (--all begins at its start)",
+                    "its checkpoint after step {} (use --all to replay from the start)",
                     grouped(from_step)
                 )
             }

@@ -99,9 +99,10 @@ impl LocalInputs {
         let mut staged = stager.staged;
         drop(bar);
         if spec.packages_file().is_some() && staged.pinned_code.is_none() {
-            staged
-                .unpinned
-                .push("the packages may have other versions than the job pinned".to_owned());
+            staged.unpinned.push(
+                "the installed package versions may differ from those that the job pinned"
+                    .to_owned(),
+            );
         }
         if spec.python.is_some() {
             staged.python = Some(LocalPython::prepare(
@@ -126,7 +127,7 @@ impl Stager<'_> {
                 InputKind::Weights => "the file with --init",
                 InputKind::Network | InputKind::Data => "the spec's folder with --spec-folder",
             };
-            format!("no pinned copy is available ({reason}), so name {flag}")
+            format!("no pinned copy is available ({reason}); specify {flag}")
         })?;
         if !is_pinned {
             let noun = kind.noun(spec);
@@ -150,7 +151,7 @@ impl Stager<'_> {
     /// The inner error says why the pinned copy is not available.
     async fn fetch(&self, kind: InputKind) -> anyhow::Result<Result<PinnedInput, String>> {
         let Some((id, holders)) = self.pin(kind) else {
-            return Ok(Err("the job has pinned none".to_owned()));
+            return Ok(Err("the job did not store a copy".to_owned()));
         };
         let run_folder = self.job.work_dir.as_ref().map(absolute).transpose()?;
         let run_store = run_folder.map(|folder| Store::new(folder.join(INPUTS_FOLDER), None));
@@ -195,7 +196,7 @@ impl Stager<'_> {
         }
         ensure!(
             !files.list().has_files_in_place(),
-            "they have changed since the job pinned them: {}. Put the old files back, or name the folder of their spec with --spec-folder",
+            "the files have changed since the job started: {}. Restore the original files, or set --spec-folder to the folder of the job's spec",
             files.mismatches(missing.indexes())
         );
         Ok(Err(reason))
@@ -234,15 +235,21 @@ impl Stager<'_> {
         spec: &mut JobSpec,
     ) -> anyhow::Result<()> {
         let only_file = || {
-            let entry = files.list().get(0).context("its file list is empty")?;
-            let content = entry.kind.content().context("it is not a file")?;
+            let entry = files
+                .list()
+                .get(0)
+                .context("the stored copy contains no files")?;
+            let content = entry
+                .kind
+                .content()
+                .context("the stored copy is not a regular file")?;
             claim
                 .store()
                 .discard_if_damaged(&content.digest, self.progress);
             let path = claim.store().object_path(&content.digest);
             ensure!(
                 path.is_file(),
-                "its copy was damaged, and has been deleted: try again"
+                "the cached copy was damaged, and has been deleted: try again"
             );
             Ok(path)
         };
@@ -291,7 +298,7 @@ impl Stager<'_> {
             }
             (InputKind::Network, None) => {
                 let path = self.flags.network.as_ref().or(spec.model.file.as_ref());
-                let path = existing_file(path.context("the spec names none")?)?;
+                let path = existing_file(path.context("the spec does not set model.file")?)?;
                 let (found, pinned) = (convoy_files::sha256_of(&path)?, &self.submitted.model);
                 let is_pinned = pinned.network_sha256().map(|sha256| sha256 == found);
                 ensure!(
@@ -307,7 +314,7 @@ impl Stager<'_> {
                     (Some(path), _, _) => existing_file(path)?,
                     (None, Some(WeightsSource::File(path)), _) if path.is_file() => path.clone(),
                     (None, _, Some(fork)) => self.parent_state(&fork.job, fork.step).await?,
-                    (None, _, None) => bail!("this machine lacks model.init"),
+                    (None, _, None) => bail!("the model.init file is not on this machine"),
                 };
                 spec.model.init = Some(WeightsSource::File(path));
                 Ok(false)
@@ -356,7 +363,7 @@ impl Stager<'_> {
     }
 
     fn data_source(&self, base: &Path) -> anyhow::Result<DataSource> {
-        DataSource::new(&self.submitted, base).context("the spec names no data")
+        DataSource::new(&self.submitted, base).context("the spec has no data path")
     }
 }
 

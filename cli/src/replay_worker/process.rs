@@ -38,7 +38,7 @@ impl WorkerProcess {
         loop {
             let (mut line, mut replies) = (Vec::new(), (&mut self.replies).take(MAX_REPLY_BYTES));
             if replies.read_until(b'\n', &mut line)? == 0 {
-                bail!("the worker ended with {}", self.child.wait()?);
+                bail!("the worker exited unexpectedly ({})", self.child.wait()?);
             }
             ensure!(replies.limit() > 0, "the worker's reply is too long");
             match serde_json::from_slice(&line) {

@@ -28,7 +28,7 @@ pub(super) enum ChannelError {
     #[error("the cluster keys don't match: pass the same --cluster-key file on all nodes")]
     WrongKey,
     #[error(
-        "a run of another user (uid {0}) is using that port: choose another port in --rdzv-endpoint"
+        "another user's run (uid {0}) is using that port: choose another port in --rdzv-endpoint"
     )]
     OtherUser(u32),
     #[error("received a malformed message ({0}): install the same version of Convoy on all nodes")]
@@ -44,7 +44,7 @@ impl Channel {
         role: Role,
     ) -> Result<Self, ChannelError> {
         stream.set_nodelay(true)?;
-        // Before TLS, so that another version is not taken for another key.
+        // Check this before TLS, so that a version mismatch is not reported as a key mismatch.
         stream.write_all(MAGIC).await?;
         let mut magic = [0; MAGIC.len()];
         stream.read_exact(&mut magic).await?;

@@ -80,7 +80,7 @@ impl LaunchConfig {
             (None, _) if nodes.max == 1 => RendezvousPoint::SingleNode,
             (None, Some(step)) => RendezvousPoint::Slurm(step.files(&absolute(flags.work_dir)?)),
             (None, None) => {
-                let hint = "add --rdzv-endpoint HOST, naming the same node on all of them";
+                let hint = "add --rdzv-endpoint HOST, with the same HOST on every node";
                 return Err(
                     UsageError(format!("{nodes} nodes need a rendezvous address: {hint}")).into(),
                 );

@@ -57,7 +57,10 @@ fn check_gpu_binding(resources: &TaskResources, tasks: &[(&Hello, u32)]) -> Opti
     let is_accessible = |gpu: &str| accessible.iter().any(|uuid| uuid.starts_with(gpu));
     let mut used = tasks.iter().flat_map(|(task, _)| &task.gpus);
     if used.all(|gpu| gpu.starts_with(convoy_process::gpus::MIG_PREFIX) || is_accessible(gpu)) {
-        return Some(Finding::new("binding", "no GPU is hidden from a task"));
+        return Some(Finding::new(
+            "binding",
+            "tasks on the same node can access each other's GPUs",
+        ));
     }
     let message = "tasks of one node can't access each other's GPUs, so NCCL is likely to fail with CUDA error 101";
     let hint = "replace --gpus-per-task with --ntasks-per-node=1 --gpus-per-node=N, or add --gpu-bind=none or (since Slurm 23.11) --gres-flags=allow-task-sharing";

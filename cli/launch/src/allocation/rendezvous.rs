@@ -183,7 +183,7 @@ pub async fn join_rendezvous(
     tokio::select! {
         outcome = participate(launch, proposal, reserve_job_number) => outcome,
         interrupt = interrupts.next() => {
-            // Whoever sent a signal knows why this node exits.
+            // An exit caused by a signal needs no explanation.
             if interrupt == Interrupt::SpotNotice {
                 convoy_output::eprint_line(interrupt.reason());
             }
@@ -212,7 +212,7 @@ pub async fn collect_findings(
         Err(_) if !launch.has_endpoint() => {
             anyhow::bail!("this task did not reach task 0, so its node is missing from the report")
         }
-        role => match role.context("no node answers at --rdzv-endpoint")?? {
+        role => match role.context("no node responds at --rdzv-endpoint")?? {
             RendezvousRole::Host(listener) => {
                 host::collect_findings(launch, listener, hello, deadline)
                     .await

@@ -58,7 +58,7 @@ impl Lineage {
             let (id, step) = (&job.record.id, newest.key.step);
             let bucket = CheckpointBucket::for_spec(spec)?;
             bucket.mark_continued(&job.folder, step)?;
-            // If the job is alive, its retention may have come before the mark.
+            // A running job may have deleted the checkpoint before the mark was written.
             let mut marked = job.record.clone();
             locate_checkpoints(
                 &mut marked,
@@ -71,7 +71,7 @@ impl Lineage {
                     .checkpoints
                     .iter()
                     .any(|entry| entry.key.step == step),
-                "{} is still running, and has just deleted step {step}: stop it, or try again",
+                "{} is still running, and has just deleted its checkpoint at step {step}: stop that job, or try again",
                 job.address
             );
             eprint_line(format_args!(
@@ -118,9 +118,9 @@ fn newer_objects_warning(job: &StoredJob, spec: &JobSpec) -> Option<String> {
     // The nodes may have other credentials.
     let objects = data.objects_written_after(began).ok()?;
     let effect = if job.record.inputs.contains_key(&InputKind::Data) {
-        "Added objects are ignored, and need no action. A replaced one fails the job."
+        "Added objects are ignored, but a replaced object makes the job fail."
     } else {
-        "They may fail the job."
+        "They may cause the job to fail."
     };
     (!objects.is_empty()).then(|| {
         format!(

@@ -20,7 +20,7 @@ pub fn compare_with_torch(nvml: &Nvml) -> Result<Finding, NvmlError> {
     let (major, minor) = (cuda / 1_000, cuda % 1_000 / 10);
     let torch = libtorch::find().ok().flatten();
     let torch = torch.as_ref().map_or(VERSION, |torch| &torch.version);
-    let message = format!("{driver}, a driver for CUDA up to {major}.{minor}, with torch {torch}");
+    let message = format!("{driver} (supports CUDA up to {major}.{minor}), with torch {torch}");
     let finding = Finding::new("driver", message);
     let build = match (major, minor) {
         (..12, _) => return Ok(finding.problem(INSTALL_HINT)),

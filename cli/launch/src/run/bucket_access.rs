@@ -7,7 +7,7 @@ use convoy_output::eprint_line;
 use super::job_number::newest_unfinished;
 use super::options::RunOptions;
 
-/// A run that is resumed from `--work-dir` starts even while its bucket is away.
+/// A run that is resumed from `--work-dir` starts even if its bucket is unreachable.
 pub(super) fn starts_from_bucket(options: &RunOptions, spec: &JobSpec) -> bool {
     spec.checkpoints.bucket.is_some() && !resumes_locally(options, spec)
 }

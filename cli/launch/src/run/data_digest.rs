@@ -18,7 +18,7 @@ use super::preflight::{RunSetup, has_only_remote_data};
 pub(super) fn digest(setup: &RunSetup, hash_contents: bool) -> anyhow::Result<String> {
     let mut hasher = blake3::Hasher::new();
     let workload = setup.workload.as_ref();
-    // Of remote data there are no copies, and some nodes may not have opened them.
+    // Remote data has no local copies to compare, and some nodes may not have opened it.
     if let Some(workload) = workload.filter(|_| !has_only_remote_data(&setup.spec)) {
         hasher.update(&workload.fingerprint.index_hash);
     }

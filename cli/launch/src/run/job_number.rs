@@ -89,13 +89,13 @@ pub(crate) fn reserve(
     loop {
         let number = newest.checked_add(1).with_context(|| {
             format!(
-                "no number is left after {name}-{newest}: remove the folder of that name in {} or {}",
+                "cannot assign a job number, because {name}-{newest} has the largest possible one: remove its folder in {} or {}",
                 checkpoint_root.display(),
                 work_dir.display()
             )
         })?;
         let job = JobId::try_from(format!("{name}-{number}"))
-            .context("the job's name does not give a valid id")?;
+            .context("cannot derive a valid job id from the job's name")?;
         let folders: Vec<_> = roots.iter().map(|root| root.join(job.as_str())).collect();
         if create_all(&folders)? {
             return Ok(JobReservation {
@@ -320,7 +320,7 @@ mod tests {
         assert_eq!(
             error.to_string(),
             format!(
-                "no number is left after fashion-18446744073709551615: remove the folder of that name in {} or {}",
+                "cannot assign a job number, because fashion-18446744073709551615 has the largest possible one: remove its folder in {} or {}",
                 checkpoints.path().display(),
                 work.path().display()
             )

@@ -166,8 +166,8 @@ async fn resume(
     }
     jobs.resume(job, false).await?;
     screen.print_line(&match view.checkpoints.last() {
-        Some(newest) => format!("resumed from the checkpoint at step {}", newest.step),
-        None => "resumed from the beginning: no checkpoint was saved".to_owned(),
+        Some(newest) => format!("resuming from the checkpoint at step {}", newest.step),
+        None => "resuming from the beginning: no checkpoint was saved".to_owned(),
     });
     Ok(())
 }

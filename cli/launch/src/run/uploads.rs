@@ -122,7 +122,7 @@ pub(super) async fn wait(
     };
     let cure = match host {
         WorkerHost::Node(_) => "keep the disks, and repeat the command with --resume",
-        WorkerHost::Cluster => "the cluster keeps trying",
+        WorkerHost::Cluster => "the cluster will keep retrying the upload",
     };
     let message = format!("the {subject} of job {job} is not in the bucket: {error:#}; {cure}");
     if is_finished || result.interrupt == Some(Interrupt::Planned) {
@@ -142,7 +142,7 @@ async fn poll(
     let mut failing_since: Option<Instant> = None;
     loop {
         let view = jobs.describe(job).await?;
-        let newest = view.checkpoints.last().context("it was lost")?;
+        let newest = view.checkpoints.last().context("the checkpoint was lost")?;
         let note = uploaded_note(newest.generation, newest.step, is_finished);
         let noted = view.annotations.get(UPLOADED_ANNOTATION);
         if let Some(noted) = noted.filter(|noted| noted.ends_with(&note)) {

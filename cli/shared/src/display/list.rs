@@ -76,7 +76,7 @@ pub fn summarise<T>(
         items.extend(group.into_iter().take(rows));
     }
     let counts = one_line(&counts.join(", "));
-    Some(format!("{total}: {counts}; --all lists every one"))
+    Some(format!("{total}: {counts}; use --all for the full list"))
 }
 
 /// Reorders a long list so that the rarest categories come first.

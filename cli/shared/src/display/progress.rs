@@ -37,7 +37,7 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
     }
     let wait = view.data_wait.clone().unwrap_or_default();
     let line = |progress: &v1::Progress| match (&wait.reason, &wait.advice) {
-        // The speed is out of date, and the reason needs its room.
+        // Omit the stale speed to make room for the reason.
         (Some(reason), _) => {
             let StepCount { steps, total } = step_count(progress);
             format!("step {steps}/{total}  {}", formatting::one_line(reason))

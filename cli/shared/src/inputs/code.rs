@@ -68,7 +68,7 @@ fn omission_note(list: &FileList) -> Option<String> {
     let names = short_list(omitted.iter().map(|name| format!("{name:?}")));
     let cure = "to include an ignored name, add a line !NAME to .convoyignore";
     (!omitted.is_empty())
-        .then(|| format!("note: not in the job's copy of this folder: {names}; {cure}"))
+        .then(|| format!("note: excluded from the job's copy of this folder: {names}; {cure}"))
 }
 
 /// A copy of a job's code in which its script is checked. It lasts until this is dropped.

@@ -17,7 +17,7 @@ const RENDEZVOUS_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Any public file would do; only its headers are requested.
 const HUB_FILE: &str = "timm/resnet18.a1_in1k/resolve/main/model.safetensors";
-const HUB_HINT: &str = "jobs use the weights that `convoy new` or `convoy validate` cached on the login node, and HF_HUB_OFFLINE=1 skips the attempt; for other weights set HTTPS_PROXY or HF_ENDPOINT";
+const HUB_HINT: &str = "to use weights offline, cache them on the login node with `convoy new` or `convoy validate`, and set HF_HUB_OFFLINE=1; to download them here, set HTTPS_PROXY or HF_ENDPOINT";
 
 /// The findings of all tasks, or none if another task prints them.
 pub(super) fn check(
@@ -37,7 +37,7 @@ pub(super) fn check(
         }
         report.collected.unwrap_or_default().into_inner()
     });
-    let on_hub_timeout = |_| Finding::new("Hub", "does not answer").note(HUB_HINT);
+    let on_hub_timeout = |_| Finding::new("Hub", "not responding").note(HUB_HINT);
     let mut findings = vec![
         hub.recv_timeout(remaining(HUB_TIMEOUT))
             .unwrap_or_else(on_hub_timeout),
@@ -47,14 +47,13 @@ pub(super) fn check(
         Err(_) => launch.gpus = false,
         // Without Slurm to grant GPUs, check them if there is a driver.
         Ok(has_driver) if launch.slurm.is_none() => launch.gpus = has_driver,
-        Ok(true) if !launch.gpus => {
-            findings.push(Finding::new("GPUs", "Slurm granted none").note("add --gpus-per-node=N"))
-        }
+        Ok(true) if !launch.gpus => findings
+            .push(Finding::new("GPUs", "none allocated by Slurm").note("add --gpus-per-node=N")),
         Ok(_) => {}
     }
     findings.extend(checks::node(work_dir, launch.gpus));
     if let Err(error) = convoy_files::probe_writable(work_dir) {
-        findings.push(Finding::new("disk", error.to_string()).problem("name another --work-dir"));
+        findings.push(Finding::new("disk", error.to_string()).problem("choose another --work-dir"));
     }
     let hint = "a first load from a network disk can take minutes: run this again, or `convoy doctor --gpus`, which waits longer";
     let on_libraries_timeout = |_| {

@@ -22,7 +22,7 @@ pub(super) async fn check(report: &mut DoctorReport, endpoints: Endpoints) {
     let jobs = JobsClient::new(Caller::new(endpoints.clone().with_fail_fast()));
     let nodes = match jobs.list_nodes().await {
         Ok(nodes) => nodes,
-        Err(_) if convoy_cli::clusters::is_default(&endpoints) => return report.note("cluster", "none answers on this machine", "to check a cluster, specify it with --coordinator"),
+        Err(_) if convoy_cli::clusters::is_default(&endpoints) => return report.note("cluster", "no coordinator is reachable on this machine", "to check a cluster, specify it with --coordinator"),
         Err(error) => return report.problem("cluster", &error.to_string(), "start a majority of its coordinators, and check their addresses, your credentials and this machine's clock"),
     };
     report.ok(
@@ -47,7 +47,11 @@ pub(super) async fn check(report: &mut DoctorReport, endpoints: Endpoints) {
         .filter_map(|(node, skew)| check_node(report, node, skew).then_some(node));
     let nodes: Vec<&v1::NodeView> = nodes.collect();
     if is_viewer {
-        return report.note("link", "not measured", "a member or an admin can do that");
+        return report.note(
+            "link",
+            "not measured",
+            "measuring links requires the member or admin role",
+        );
     }
     // In each round every node sends to one other and receives from one, as in a ring.
     for distance in 1..nodes.len() {
@@ -79,7 +83,7 @@ async fn check_lost_checkpoints(report: &mut DoctorReport, jobs: &JobsClient) {
     for job in all_jobs.iter().filter(|job| job.has_lost_checkpoints) {
         let (id, loss) = (&job.job_id, job.warnings.first().map_or("", String::as_str));
         let hint = format!(
-            "bring back the node's disk, or give up: `convoy resume {id} --from-start` for a waiting job, `convoy rm {id} --models` for an ended one"
+            "restore the node's disk; if it is permanently lost, restart a waiting job with `convoy resume {id} --from-start`, or remove an ended job with `convoy rm {id} --models`"
         );
         report.problem("job", &format!("{id}: {}", one_line(loss)), &hint);
     }
@@ -102,7 +106,7 @@ fn withheld_hint(node: &v1::NodeView) -> String {
         let name = &node.node_id;
         return format!("repair the fault, then run `convoy drain {name} --undo`");
     }
-    "run `convoy doctor` there; if libtorch is missing, a service needs `convoy setup --system`"
+    "run `convoy doctor` on that node; if libtorch is missing, a service needs `convoy setup --system`"
         .to_owned()
 }
 
@@ -118,7 +122,7 @@ fn check_node(
         report.note(
             "node",
             &message,
-            "`convoy ps --all` has the warning of each job, with its cause",
+            "run `convoy ps --all` to see each job's warning and its cause",
         );
     }
     if node.is_revoked {

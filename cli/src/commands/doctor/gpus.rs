@@ -30,9 +30,8 @@ const TRAINING_TIMEOUT: Duration = Duration::from_secs(110);
 const MIN_ACCURACY: f64 = 0.6;
 
 const SEE_LOGS: &str = "see the logs in the report";
-const NCCL_HINT: &str = "see NCCL's lines in the report; name GPUs of one model in CUDA_VISIBLE_DEVICES, \
-     and try NCCL_P2P_DISABLE=1 if they hang";
-const SHARED_GPU_HINT: &str = "see NCCL's lines in the report; two workers can share a GPU only in the compute mode DEFAULT of `nvidia-smi`";
+const NCCL_HINT: &str = "see the NCCL log in the report; select GPUs of the same model in CUDA_VISIBLE_DEVICES, and try NCCL_P2P_DISABLE=1 if training hangs";
+const SHARED_GPU_HINT: &str = "see the NCCL log in the report; two workers can share a GPU only if its compute mode is DEFAULT (see `nvidia-smi`)";
 
 /// Runs the checks and writes the report to `file`, even if they fail.
 pub(super) fn check(file: &Path, on_gpus: bool) -> anyhow::Result<ExitCode> {
@@ -64,7 +63,7 @@ pub(super) fn check(file: &Path, on_gpus: bool) -> anyhow::Result<ExitCode> {
         }),
         None => report.problem(
             "training",
-            "not tried: no GPU can be used",
+            "skipped: no usable GPU",
             "see above; `convoy doctor --train` checks a machine that trains on CPUs",
         ),
     }
@@ -107,7 +106,9 @@ fn verify_run(output: TrialOutput) -> anyhow::Result<(String, String)> {
         accuracy >= MIN_ACCURACY,
         "{message}: the model did not learn"
     );
-    let weights = summary.weights_sha256.context("the job left no weights")?;
+    let weights = summary
+        .weights_sha256
+        .context("the test job saved no weights")?;
     Ok((message, weights))
 }
 

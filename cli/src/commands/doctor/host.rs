@@ -118,10 +118,13 @@ fn check_sandbox(report: &DoctorReport) {
         return;
     };
     match convoy_sandbox::check(&agent) {
-        Ok(()) => report.ok("sandbox", "this user can build one for members' jobs"),
+        Ok(()) => report.ok(
+            "sandbox",
+            "this user can create sandboxes for members' jobs",
+        ),
         Err(error) => report.note(
             "sandbox",
-            &format!("this user can't build one for members' jobs: {error:#}"),
+            &format!("this user can't create sandboxes for members' jobs: {error:#}"),
             convoy_sandbox::REQUIREMENTS,
         ),
     }
@@ -138,7 +141,7 @@ fn check_clock(report: &DoctorReport) {
         Ok(_) => report.note("clock", "not synchronised", hint),
         Err(_) => report.note(
             "clock",
-            "not known to be synchronised: timedatectl does not answer",
+            "cannot check synchronisation: timedatectl is not responding",
             hint,
         ),
     }
@@ -152,7 +155,7 @@ fn check_disk(report: &mut DoctorReport, folder: &Path) {
         Err(error) => {
             return report.note(
                 "disk",
-                &format!("{path} was not measured: {error}"),
+                &format!("cannot measure fsync latency in {path}: {error}"),
                 "set --data-dir to a writable folder on that disk",
             );
         }

@@ -74,7 +74,7 @@ fn query_driver(
         Ok(Err(error)) => report.problem("driver", &error.to_string(), INSTALL_HINT),
         Err(_) => report.problem(
             "driver",
-            &format!("no answer within {} s", timeout.as_secs()),
+            &format!("no response within {} s", timeout.as_secs()),
             "if `nvidia-smi` hangs too, reset the GPUs or restart the machine",
         ),
     }
@@ -86,7 +86,7 @@ fn check_kernels(report: &mut DoctorReport, timeout: Duration) -> Option<u32> {
         Ok(info) => {
             report.ok(
                 "kernels",
-                "of libtorch, cuBLAS, cuDNN and NVRTC run on the first GPU",
+                "libtorch, cuBLAS, cuDNN and NVRTC kernels run on the first GPU",
             );
             report.ok("NCCL", info["gpu"].as_str().unwrap_or_default());
             info["visible_gpus"].as_u64()?.try_into().ok()
@@ -133,8 +133,8 @@ impl DriverInfo {
         if let (Some(visible), None) = (visible, convoy_launch::allocation::SlurmStep::from_env()) {
             report.note(
                 "GPUs",
-                &format!("only the GPUs in CUDA_VISIBLE_DEVICES={visible:?} are tried"),
-                "unset it to try all",
+                &format!("only the GPUs in CUDA_VISIBLE_DEVICES={visible:?} are checked"),
+                "unset it to check all GPUs",
             );
         }
     }
@@ -156,7 +156,7 @@ fn query_worker(arguments: &[&str], timeout: Duration) -> Result<Value, String> 
         let Some(exit) = child.wait_timeout(timeout) else {
             child.begin_stop(Duration::ZERO);
             bail!(
-                "a test worker gave no answer within {} s; if libraries load slowly here, raise {}",
+                "a test worker did not respond within {} s; if libraries load slowly here, raise {}",
                 timeout.as_secs(),
                 STARTUP_TIMEOUT.name
             );

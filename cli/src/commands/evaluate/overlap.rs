@@ -56,7 +56,7 @@ pub(super) fn count_training_samples(
         shared > 0
             || training_files.len() <= MAX_FILES_FOR_RENAMED_COPIES
             || (are_files(&evaluated) && are_files(&training_files)),
-        "among more than {MAX_FILES_FOR_RENAMED_COPIES} training images, copies are found by their names, which archives may not keep"
+        "with more than {MAX_FILES_FOR_RENAMED_COPIES} training images, duplicates are detected by file name, and archives may not preserve names"
     );
     Ok(shared)
 }

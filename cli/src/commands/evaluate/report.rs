@@ -167,7 +167,7 @@ fn write_confusion_matrix(
     if shown_classes.len() < totals.len() {
         write!(
             html,
-            " It has the {} classes with the most mistakes, of {}.",
+            " It shows the {} classes with the most mistakes, out of {}.",
             shown_classes.len(),
             totals.len()
         )?;

@@ -136,7 +136,7 @@ impl Destination {
         let bar = TransferBar::start(false);
         let progress = bar.progress();
         progress.start_stage("fetching the files", sizes.fold(0, u64::saturating_add));
-        // It has no name, so an interruption leaves nothing behind.
+        // The file is anonymous, so an interruption leaves nothing behind.
         let spool = tempfile::tempfile_in(&self.path);
         let mut spool = spool.map_err(|error| FileError::new("write to", &self.path, error))?;
         for file in files {
@@ -159,7 +159,7 @@ impl Destination {
             let origin = &target.version.origin;
             if let Err(error) = target.version.download(job, spool, progress).await {
                 let reason = node_failure(error)?;
-                self.fail(&format!("{path:?} of node {origin} is missing: {reason}"));
+                self.fail(&format!("{path:?} from node {origin} is missing: {reason}"));
                 continue;
             }
             if file.targets.len() > 1 && !contents.insert(content_hash(spool)?) {
@@ -222,10 +222,14 @@ impl Destination {
         let folder = self.path.display();
         let files = count(self.saved_files, "file");
         let bytes = size(self.saved_bytes);
-        print_line(format_args!("{folder}: {files} of the script, {bytes}"));
+        print_line(format_args!(
+            "{folder}: {files} written by the script, {bytes}"
+        ));
         if self.moved_files > MAX_MESSAGES {
             let moved = count(self.moved_files, "file");
-            eprint_line(format_args!("note: in all, {moved} are below from-NODE/"));
+            eprint_line(format_args!(
+                "note: a total of {moved} had conflicting paths and were saved under from-NODE/"
+            ));
         }
         for node in &listing.absent_nodes {
             eprint_line(format_args!(
@@ -234,7 +238,7 @@ impl Destination {
         }
         ensure!(
             self.failures == 0,
-            "{folder} is incomplete because of {}: run the command again with --force once that is fixed",
+            "{folder} is incomplete because of {} (see above): fix the cause and run the command again with --force",
             count(self.failures, "problem")
         );
         ensure!(

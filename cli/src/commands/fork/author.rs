@@ -36,7 +36,7 @@ pub(super) async fn check(
         _ => author.check_spec(spec)?,
     }
     if spec.model.file.is_some() {
-        let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+        let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
         let network = folder.path().join("network.safetensors");
         checkpoint.export(&network, false)?;
         author.check_network(&network)?;

@@ -36,7 +36,7 @@ struct InitialTokens {
 pub(crate) fn init(arguments: &InitArguments, cluster: &ClusterFlags) -> anyhow::Result<ExitCode> {
     ensure!(
         !cluster.is_given(),
-        UsageError("--coordinator, --cluster, --cluster-key and --credentials choose a running cluster: `cluster init` takes --advertise, --name and --config instead".to_owned())
+        UsageError("--coordinator, --cluster, --cluster-key and --credentials only apply to an existing cluster: with `cluster init`, use --advertise, --name and --config instead".to_owned())
     );
     let mut host = Host::find(HostRole::Coordinator, &arguments.host)?;
     if host.existing == ExistingSetup::Nothing {
@@ -207,9 +207,7 @@ fn log_in_and_print_tokens(
         (None, false) => "",
     };
     print_line(format_args!(
-        "On each further coordinator (three in all tolerate the loss of one), within {JOIN_TOKEN_HOURS} hours:\n\n    {}{flag}\n\n\
-         On each host that trains, within {JOIN_TOKEN_HOURS} hours:\n\n    {}{flag}\n\n\
-         To work as {admin} on another machine, and here once further coordinators have joined (shown only once):\n\n    {}\n",
+        "On each additional coordinator (a cluster with three survives the loss of one), within {JOIN_TOKEN_HOURS} hours:\n\n    {}{flag}\n\nOn each host that trains, within {JOIN_TOKEN_HOURS} hours:\n\n    {}{flag}\n\nTo log in as {admin} on another machine, and again here after more coordinators have joined (shown only once):\n\n    {}\n",
         join_line(&address, &tokens.coordinator),
         join_line(&address, &tokens.node),
         login_line(&address, &tokens.admin),

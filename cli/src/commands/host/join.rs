@@ -20,13 +20,13 @@ use super::Host;
 use crate::arguments::JoinArguments;
 use crate::commands::login::read_token;
 
-const WRONG_ROLE_MESSAGE: &str = "the coordinator sent the credentials of another role";
+const WRONG_ROLE_MESSAGE: &str = "the coordinator sent credentials for the wrong role";
 
 /// Sets this host up in the token's role and starts it. A rerun applies any changed flags.
 pub(crate) fn join(arguments: &JoinArguments) -> anyhow::Result<ExitCode> {
     let token = read_token(arguments.token.as_deref())?;
     let TokenKind::Join(role) = token.kind() else {
-        bail!(UsageError("this is a user's token, for `convoy login`: `convoy cluster token node` prints one for a host".to_owned()));
+        bail!(UsageError("this token is for `convoy login`: create a join token with `convoy cluster token node`".to_owned()));
     };
     check_flags(arguments, role)?;
     let mut host = Host::find(role, &arguments.host)?;

@@ -83,7 +83,7 @@ impl Host {
         ensure!(
             self.existing == ExistingSetup::Credentials,
             UsageError(format!(
-                "coordinator {id} stays at {old} while it gets a certificate: omit --advertise and --listen, or edit {file}"
+                "coordinator {id} can't change its address from {old} while migrating to certificates: omit --advertise and --listen, or edit {file}"
             ))
         );
         // Under systemd the coordinator is still running and holds its port.
@@ -105,7 +105,9 @@ impl Host {
             if let Some(Err(error)) =
                 ca_fingerprint.map(|fingerprint| profile::move_coordinator(fingerprint, &old, &new))
             {
-                eprint_line(format_args!("warning: run `convoy login {new}`: {error:#}"));
+                eprint_line(format_args!(
+                    "warning: cannot update your saved login: {error:#}; run `convoy login {new}`"
+                ));
             }
         }
         Ok(())

@@ -41,7 +41,7 @@ pub(super) async fn prepare(pod: &AgentPod) -> anyhow::Result<PathBuf> {
     .await;
     let Some(IssuedCredentials::Node(signed)) = reply.credentials else {
         bail!(
-            "{} holds no token for nodes: `convoy cluster token node` prints one",
+            "{} does not contain a node join token: create one with `convoy cluster token node`",
             pod.token_file.display()
         );
     };

@@ -129,7 +129,7 @@ async fn create_or_join(
     authority.write(&credentials)?;
     join(pod, authority, &secret).await.with_context(|| {
         format!(
-            "this volume is empty, and the Secret {} shows that the cluster exists, so this pod joins it and creates no other. If a majority of the volumes is lost, see \"On Kubernetes\" in docs/how-to/back-up-and-recover.md",
+            "this volume is empty, but the Secret {} shows that the cluster exists, so this pod will join it instead of creating a new one. If a majority of the volumes is lost, see \"On Kubernetes\" in docs/how-to/back-up-and-recover.md",
             pod.secret
         )
     })
@@ -148,7 +148,8 @@ async fn create(
     let mut others = addresses[1..].iter().zip(&empty_markers);
     if addresses[0] != pod.address {
         let own_entry = others.find(|(address, _)| **address == pod.address);
-        let (_, marker) = own_entry.context("--address is not among --coordinators")?;
+        let (_, marker) =
+            own_entry.context("--address must be one of the addresses in --coordinators")?;
         if secret.get(marker).is_none() {
             secret.update(&[(marker, "true")], &[])?;
         }
@@ -156,7 +157,7 @@ async fn create(
     }
     if let Some((other, _)) = others.find(|(_, marker)| secret.get(marker).is_none()) {
         bail!(
-            "a new cluster needs all coordinators with empty volumes, and {other} has not reported one; if it has data, restore the Secret {}",
+            "cannot create a new cluster until coordinator {other} reports that its volume is empty; if that volume has data, restore the Secret {}",
             pod.secret
         );
     }
@@ -219,13 +220,15 @@ pub(super) async fn update_secret(folder: &Path, name: &str) -> anyhow::Result<(
     let config: CoordinatorConfig = convoy_documents::read(&folder.join(CONFIG_FILE))?;
     let address = config
         .advertised_address
-        .context("its coordinator has no address")?;
+        .context("the coordinator's configuration has no advertised_address")?;
     let authority = Authority::read(&credentials)?;
     let fingerprint = authority.fingerprint();
     let accounts = AccountsClient::new(caller(Endpoints::new(vec![address])?, authority)?);
     let token = add_join_token(&accounts, fingerprint, HostRole::Node, NODE_TOKEN_HOURS).await?;
     store_credentials(secret, &credentials, &token, None, &[])?;
-    eprint_line(format_args!("the Secret {name} has the current authority"));
+    eprint_line(format_args!(
+        "updated the Secret {name} with the current certificate authority"
+    ));
     Ok(())
 }
 

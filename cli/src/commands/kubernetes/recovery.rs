@@ -19,9 +19,7 @@ const USAGE: &str = "run `kubectl exec -i POD -- convoy kubernetes recover < FIL
 pub(super) fn receive(dir: &Path) -> anyhow::Result<()> {
     ensure!(
         dir.join(INBOX).is_dir(),
-        "this pod is not waiting for a backup. Only the first coordinator does, with \
-         coordinators.recover=true, once the Secret and all coordinators' volumes are empty: see \
-         its log, and \"On Kubernetes\" in docs/how-to/back-up-and-recover.md"
+        "this pod is not waiting for a backup. Only the first coordinator accepts one, and only if coordinators.recover=true and the Secret and all coordinators' volumes are empty. See its log, and \"On Kubernetes\" in docs/how-to/back-up-and-recover.md"
     );
     let mut bytes = Vec::new();
     if !io::stdin().is_terminal() {
@@ -31,7 +29,7 @@ pub(super) fn receive(dir: &Path) -> anyhow::Result<()> {
     let backup = Backup::decode(&bytes).context("cannot recover from standard input")?;
     ensure!(
         backup.authority.is_some(),
-        "this backup has no certificate authority: the chart needs one taken with an admin's token"
+        "this backup has no certificate authority: the Helm chart needs a backup taken with an admin's token"
     );
     convoy_files::replace_private(&dir.join(INBOX).join(BACKUP), |file| file.write_all(&bytes))?;
     print_line(format_args!(

@@ -31,12 +31,12 @@ impl WorkerSelector {
             Self::All => (workers.collect(), "worker".to_owned()),
             Self::Rank(_) if view.command.is_some() => {
                 return Err(format!(
-                    "the ranks of job {job} write to the log of their worker: name one with --worker"
+                    "job {job} has one log per worker, not per rank: select a worker with --worker"
                 ));
             }
             Self::Rank(_) if view.generation == 0 => {
                 return Err(format!(
-                    "the workers of job {job} have no ranks before its first generation: name one with --worker"
+                    "the workers of job {job} have no ranks until training starts: select a worker with --worker"
                 ));
             }
             Self::Rank(rank) => (
@@ -104,7 +104,10 @@ mod tests {
         let select_error = |selector, view: &v1::JobView| selected_ids(selector, view).unwrap_err();
         let error = select_error(WorkerSelector::Worker(7), &view(1));
         assert_eq!(error, "job tiny-1 has no worker 7: it has workers 0 to 1");
-        assert!(select_error(WorkerSelector::Rank(0), &view(0)).contains("name one with --worker"));
+        assert!(
+            select_error(WorkerSelector::Rank(0), &view(0))
+                .contains("select a worker with --worker")
+        );
         let waiting = v1::JobView {
             workers: Vec::new(),
             reason: "waiting for 1 more worker slot".to_owned(),

@@ -123,7 +123,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         report.train_samples = estimate.train_samples;
     }
     if let Some(python) = &draft.python {
-        // Those that `--set` writes need no comment with their default.
+        // Parameters given with `--set` need no comment showing their default.
         let parameters = &mut report.parameters;
         parameters.retain(|name, _| !python.parameters.contains_key(name));
     }
@@ -221,7 +221,7 @@ impl Template {
             return checked;
         }
         eprint_line(
-            "warning: the script fails as __main__ (see above), so its LightningModule is tried with its defaults, and without the Trainer's settings",
+            "warning: the script fails as __main__ (see above), so Convoy will try its LightningModule with default arguments and without the Trainer's settings",
         );
         *self = fresh;
         self.choose_keys(arguments, out, &[MAIN]).or(checked)

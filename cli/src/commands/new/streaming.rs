@@ -49,7 +49,7 @@ pub(super) fn classes_note(workload: &Workload) -> Option<String> {
     let classes = u64::from(numbers.collect::<Option<Vec<_>>>()?.into_iter().max()?) + 1;
     workload.is_sampled.then(|| {
         format!(
-            "note: set model.classes ({classes} or more): jobs can start from the counts in _info.json only if they know the number of classes"
+            "note: set model.classes ({classes} or more) so that jobs can start faster by using the sample counts in _info.json"
         )
     })
 }

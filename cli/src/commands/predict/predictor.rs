@@ -43,7 +43,8 @@ impl PredictionResults {
         options: &[OsString],
         data: &[PathBuf],
     ) -> anyhow::Result<Self> {
-        let (output, output_writer) = pipe().context("cannot make a pipe")?;
+        let (output, output_writer) =
+            pipe().context("cannot create a pipe to the inference worker")?;
         let mut command = WorkerProgram::find_with_libtorch()?.command();
         command.args(["predict", "--model"]).arg(model.path());
         command.args(options);

@@ -31,11 +31,11 @@ pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Res
             let step = needed.step;
             let Some(successor) = needed.successor else {
                 bail!(
-                    "nothing was removed: another job continues {address} after step {step}, and no other folder would have that step or a later one; wait until that job has uploaded a checkpoint, or add --force if it was abandoned"
+                    "nothing was removed: another job resumed from {address} at step {step}, and still needs that checkpoint; wait until that job has uploaded a checkpoint, or add --force if it was abandoned"
                 );
             };
             bail!(
-                "nothing was removed: {successor} has inherited the checkpoint of {address} after step {step}, and has not uploaded it; wait for that, or add --force to discard that checkpoint"
+                "nothing was removed: {successor} has inherited the checkpoint of {address} after step {step}, but has not uploaded its own copy yet; wait for the upload, or add --force to discard that checkpoint"
             );
         }
     }

@@ -40,7 +40,7 @@ pub(super) async fn remove(
     );
     let known_jobs = jobs.list_jobs(false).await;
     let known_jobs = known_jobs.context(
-        "no jobs of a cluster are listed; for those of `convoy run`, add --work-dir .convoy",
+        "cannot list the cluster's jobs; to remove jobs of `convoy run`, add --work-dir .convoy",
     )?;
     let known_jobs: JobsById = known_jobs
         .into_iter()
@@ -218,7 +218,7 @@ impl NodeCleanup<'_> {
             // The agent may handle only the first jobs of a batch.
             ensure!(
                 (1..=batch.len()).contains(&cleaned.len()),
-                "its agent answered for other jobs"
+                "internal error: the agent's reply does not match the requested jobs"
             );
             for files in &cleaned {
                 report.add(Some(&self.node), files);
@@ -239,7 +239,7 @@ impl NodeCleanup<'_> {
         match self.request_cleanup(&[]).await {
             Ok(reply) => report.add_uploads(node, reply.uploads.unwrap_or_default()),
             Err(error) => eprint_line(format_args!(
-                "node {node} keeps any abandoned uploads: {error}"
+                "cannot remove abandoned uploads from node {node}: {error}"
             )),
         }
     }

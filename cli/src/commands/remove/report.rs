@@ -112,7 +112,7 @@ impl RemovalReport {
         }
         ensure!(
             self.failures == 0,
-            "{} above kept files from being {}: run the same command again once that is fixed",
+            "{} (see above) prevented some files from being {}: fix the cause and run the same command again",
             count(self.failures, "problem"),
             if self.dry_run { "listed" } else { "deleted" }
         );

@@ -35,7 +35,7 @@ pub(super) fn remove(
     let path = work_dir.display();
     ensure!(
         work_dir.is_dir(),
-        "there is no folder {path}: name the --work-dir of `convoy run`"
+        "there is no folder {path}: pass the same --work-dir as for `convoy run`"
     );
     let is_selected = |job: &JobId| match selection {
         Selection::Named { jobs, .. } => jobs.contains(job),
@@ -156,7 +156,7 @@ fn remove_run(
     // Remove this first, so that the run can't be resumed while its checkpoints are being deleted.
     let journal = remove_coordinator_data(&folder.path, options.dry_run)?;
     drop(lock);
-    // The bucket comes before the work folder, which says where it is.
+    // Clean up the bucket first, because its address is stored in the work folder.
     let mut uploaded = JobFiles::default();
     if let (Ok(spec), Some(token)) = (folder.read_spec(), plan.token)
         && spec.checkpoints.bucket.is_some()

@@ -70,7 +70,7 @@ fn inherited_code_warning(
         && !own.pins().contains_key(&InputKind::Network);
     is_inherited.then(|| {
         format!(
-            "warning: {address} was lost before it had uploaded its {}, so the previous job's copy is used; if you changed it between the two jobs, stop and use `convoy run SPEC --resume`",
+            "warning: {address} stopped before uploading its {}, so the previous job's copy is used. If you made changes between the two jobs, stop and use `convoy run SPEC --resume`",
             InputKind::Network.noun(spec)
         )
     })
@@ -114,11 +114,11 @@ fn spec_with_settings(
 fn check_inputs(stored: &StoredJob, spec: &JobSpec, folder: &Path) -> anyhow::Result<()> {
     let address = &stored.address;
     for kind in spec.input_kinds() {
-        // Without their list, streamed data are listed again.
+        // Streamed data is listed again if its file list is missing.
         let is_needed = keeps_input(spec, kind) && kind != InputKind::Data;
         ensure!(
             !is_needed || stored.record.inputs.contains_key(&kind),
-            "{address} lacks the job's {}, because an older release wrote it or its machines were lost too early; continue with the job's own files: `convoy run SPEC --resume`",
+            "{address} lacks the job's {}, because an older release wrote it or its machines were lost before the upload; continue with the job's own files: `convoy run SPEC --resume`",
             kind.noun(spec)
         );
     }

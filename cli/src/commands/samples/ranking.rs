@@ -49,7 +49,7 @@ impl SampleHistory {
         let slot = counted.unwrap_or(COUNTED_CLASSES - 1);
         let count = self.predictions[slot].1 + 1;
         self.predictions[slot] = (class, count);
-        // Of equally frequent classes the latest wins, since the network improves.
+        // Break ties in favour of the latest prediction, since the model improves.
         let rank = self.predictions[..slot].partition_point(|entry| entry.1 > count);
         self.predictions[rank..=slot].rotate_right(1);
     }

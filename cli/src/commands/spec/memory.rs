@@ -88,7 +88,7 @@ fn request_estimate(
     let response: Result<MemoryEstimate, String> =
         serde_json::from_slice(&output.stdout).map_err(|_| {
             let stderr = one_line(&String::from_utf8_lossy(&output.stderr));
-            anyhow!("convoy-worker ended with {}: {stderr}", output.status)
+            anyhow!("convoy-worker failed ({}): {stderr}", output.status)
         })?;
     response.map_err(anyhow::Error::msg)
 }

@@ -22,7 +22,7 @@ use super::trial::Trial;
 use crate::commands::submission::{check_range, check_size, warn_if_too_large};
 use crate::commands::submit::has_local_data;
 
-const PAUSE_REASON: &str = "its sweep continues it if it is among the best";
+const PAUSE_REASON: &str = "the sweep will resume this trial if it ranks among the best";
 /// Delay before reopening a job watch that has ended.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

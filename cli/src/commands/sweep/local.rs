@@ -75,7 +75,7 @@ pub(super) async fn advance(
             "the trial {job} is already running: wait for it to finish, and run the sweep again"
         );
     }
-    let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let summary_file = folder.path().join("summary.json");
     let command = run_command(arguments, shared_settings, trial, &summary_file)?;
     let child = tokio::process::Command::from(command).spawn();
@@ -93,7 +93,8 @@ pub(super) async fn advance(
     trial.job = newest_run(arguments, &trial.spec.name).await?;
     if !trial.has_finished_round() && !*stop.borrow() {
         let reason = failure_reason(&summary_file);
-        trial.failure = Some(reason.unwrap_or_else(|| format!("its run ended with {status}")));
+        trial.failure =
+            Some(reason.unwrap_or_else(|| format!("`convoy run` exited unexpectedly ({status})")));
     }
     Ok(())
 }
@@ -110,7 +111,8 @@ fn run_command(
     trial: &Trial,
     summary_file: &Path,
 ) -> anyhow::Result<Command> {
-    let mut command = Command::new(std::env::current_exe().context("cannot find this executable")?);
+    let mut command =
+        Command::new(std::env::current_exe().context("cannot find the convoy executable")?);
     let settings = shared_settings.iter().chain(&trial.settings);
     command.arg("run");
     if let Some(python) = &arguments.python {

@@ -80,11 +80,11 @@ fn headline(top: &TopState, theme: Theme, width: u16) -> Line<'static> {
         return Line::from(format!(" NO ANSWER: {reason}")).style(theme.error());
     }
     let leader_status = match &top.cluster {
-        None => "asking the coordinators".to_owned(),
+        None => "connecting to the cluster".to_owned(),
         Some(cluster) => match cluster.leader {
             Some(leader) => {
                 let total = cluster.coordinators.len();
-                format!("coordinator {leader} leads, {total} in all")
+                format!("coordinator {leader} leads ({total} total)")
             }
             None => cluster.health.clone(),
         },
@@ -145,12 +145,10 @@ fn draw_dialog(dialog: &Dialog, frame: &mut Frame<'_>) {
     let (title, text) = match dialog {
         Dialog::Help => (" help ", HELP.to_owned()),
         Dialog::Cancel(job) => {
-            let prompt = format!(
-                "Cancel job {job}? This can't be undone.\n\ny: cancel it   any other key: go back"
-            );
+            let prompt = format!("Cancel job {job}?\n\ny: cancel it   any other key: go back");
             (" cancel ", prompt)
         }
-        Dialog::Text(text) => (" any key closes this ", text.clone()),
+        Dialog::Text(text) => (" press any key to close ", text.clone()),
     };
     let area = centered_area(frame.area(), &text);
     let block = Block::bordered()

@@ -91,7 +91,7 @@ impl Exporter {
         let log = self.log_folder.join(format!("{job}-{name}.log"));
         let line = Vec::from_iter(words.iter().map(|word| shell_quote(word))).join(" ");
         let hint = format!(
-            "the log is {}; if it stops, `convoy {line}` sends the rest",
+            "the log is {}; if the upload stops, resume it with `convoy {line}`",
             log.display()
         );
         let spawn = || {

@@ -165,7 +165,7 @@ async fn read_png(job: &LocatedJob, version: &Version) -> anyhow::Result<Vec<u8>
     let check_size = |bytes: u64| {
         ensure!(
             bytes <= MAX_IMAGE_BYTES,
-            "it has {bytes} bytes, and the limit is {MAX_IMAGE_BYTES}"
+            "its size ({bytes} bytes) exceeds the limit of {MAX_IMAGE_BYTES} bytes"
         );
         Ok(())
     };

@@ -74,7 +74,7 @@ impl JobResults {
         // Nothing but the job's results can show that other versions are harmless.
         ensure!(
             is_repeatable || changed_versions.is_empty(),
-            "other versions ({}) can't be checked against job {id}, whose own results can't be reproduced exactly: use its Python, with --python",
+            "job {id} is not exactly reproducible, so different package versions ({}) can't be verified against it: use --python to select the job's original Python",
             printable(&short_list(&changed_versions))
         );
         let may_skip = !is_repeatable || (has_other_hardware && changed_versions.is_empty());
@@ -122,7 +122,7 @@ impl JobResults {
         if self.needs_checkpoint && self.skip_reason.is_none() {
             ensure!(
                 trained.extend_to_checkpoint(&mut ranges),
-                "job {id} has no checkpoint to compare with, and its losses alone prove too little here: try again when it has one"
+                "job {id} has no checkpoint to compare with, and its losses alone are not enough to verify this change: try again after it has saved a checkpoint"
             );
         }
         if !self.changed_versions.is_empty() {
@@ -165,11 +165,13 @@ impl JobResults {
             self.history.checkpoints.range(steps).next().is_some()
         };
         let evidence = match &self.skip_reason {
-            Some(reason) => format!("its record is not compared, as {reason}"),
-            None if ranges.iter().any(has_checkpoint) => {
-                "they match its recorded losses and checkpoints".to_owned()
+            Some(reason) => {
+                format!("the job's recorded results were not compared, because {reason}")
             }
-            None => "they match its recorded losses".to_owned(),
+            None if ranges.iter().any(has_checkpoint) => {
+                "they also match the job's recorded losses and checkpoints".to_owned()
+            }
+            None => "they also match the job's recorded losses".to_owned(),
         };
         format!(
             "the results are bit-identical to those from the code of job {id}, in {steps}; {evidence}"
@@ -188,10 +190,12 @@ impl JobResults {
         let tensors = short_list(&difference.tensors);
         let mut text = match difference.from {
             Reference::Code => {
-                format!("the edited code differs from that of job {id} in step {step}: {tensors}")
+                format!(
+                    "the edited code gives different results from job {id} in step {step}: {tensors}"
+                )
             }
             Reference::Record => format!(
-                "the results differ from the record of job {id} in step {step}: {tensors}. The job's own code differs here in the same way. {}",
+                "the results differ from the record of job {id} in step {step}: {tensors}. The job's original code shows the same difference on this machine. {}",
                 match (&edited.inexact_reason, &self.changed_versions[..]) {
                     (_, [_, ..]) =>
                         format!("This Python has {}", short_list(&self.changed_versions)),

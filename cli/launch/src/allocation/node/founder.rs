@@ -41,7 +41,9 @@ impl AllocationNode {
         let coordinators = CoordinatorsClient::new(self.caller.clone());
         for (id, (node, address)) in (1..).zip(&self.roster().coordinators).skip(1) {
             let result = add_coordinator(&coordinators, id, &(*address).into()).await;
-            result.with_context(|| format!("the coordinator of {node} was not added"))?;
+            result.with_context(|| {
+                format!("cannot add the coordinator on node {node} to the cluster")
+            })?;
         }
         let (jobs, expected) = (self.jobs(), self.roster().nodes as usize);
         let deadline = Instant::now() + START_TIMEOUT;
@@ -60,7 +62,7 @@ impl AllocationNode {
             if Instant::now() >= deadline {
                 let (seconds, logs) = (START_TIMEOUT.as_secs(), log.with_file_name("*.log"));
                 bail!(
-                    "{alive} of {expected} agents and {voters} of {} coordinators were ready within {seconds} s: see {}",
+                    "the cluster did not start within {seconds} s: only {alive} of {expected} agents and {voters} of {} coordinators were ready; see {}",
                     members.len(),
                     logs.display()
                 );

@@ -154,7 +154,7 @@ async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result
     };
     let founder = coordinators
         .first()
-        .context("the roster has no coordinator")?;
+        .context("internal error: the run has no coordinator")?;
     let awaited = match admission.is_late {
         true => endpoints(coordinators)?,
         false => endpoints(&coordinators[..1])?,

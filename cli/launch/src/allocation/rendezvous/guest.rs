@@ -31,7 +31,9 @@ pub(super) async fn try_join(
                 files.endpoints.display()
             ),
         ),
-        RendezvousPoint::SingleNode => bail!("a single node hosts its own rendezvous"),
+        RendezvousPoint::SingleNode => {
+            bail!("internal error: a single-node run tried to join a rendezvous")
+        }
     };
     for endpoint in endpoints {
         let exchange = async {

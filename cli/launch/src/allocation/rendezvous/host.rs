@@ -166,11 +166,15 @@ pub(super) async fn collect_findings(
     // Clean up before releasing the guests, whose next command may read the same files.
     launch.clean_up();
     let hellos = sorted_hellos(&own_hello, &mut guests);
-    let dismiss = |guest: Guest| guest.respond(HostResponse::Aborted("only a check".to_owned()));
+    let dismiss = |guest: Guest| {
+        guest.respond(HostResponse::Aborted(
+            "this rendezvous belongs to `convoy doctor`, not to a training run".to_owned(),
+        ))
+    };
     join_all(guests.into_iter().map(dismiss)).await;
     let mut findings = placement::assess(launch, &hellos, &mut assign_nodes(&hellos)?);
     let message = format!("{} of {} have reported", hellos.len(), launch.nodes);
-    let hint = "set --work-dir to a folder that all nodes share, and --local-addr to an interface that connects them; see srun's output for failed tasks";
+    let hint = "set --work-dir to a folder that all nodes share, and --local-addr to an interface that connects the nodes; see srun's output for failed tasks";
     findings.push(match hellos.len() < launch.nodes.min as usize {
         true => Finding::new("tasks", message).problem(hint),
         false => Finding::new("tasks", message),

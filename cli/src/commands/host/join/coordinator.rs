@@ -44,8 +44,8 @@ pub(super) async fn join(
         let Some(IssuedCredentials::Authority(pem)) = &reply.credentials else {
             bail!(WRONG_ROLE_MESSAGE)
         };
-        let authority =
-            Authority::from_pem(pem).context("the authority that was sent is malformed")?;
+        let authority = Authority::from_pem(pem)
+            .context("the coordinator sent a malformed certificate authority")?;
         if let Some(local_address) = local_address {
             let id = AccountsClient::new(coordinator_caller(arguments, authority.clone())?)
                 .reserve_coordinator()
@@ -100,7 +100,7 @@ async fn update_peer(
     let coordinators = CoordinatorsClient::new(caller);
     let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, coordinators.local_status()).await else {
         eprint_line(format_args!(
-            "warning: no coordinator of this cluster answers at {join_address}, so it is not stored: if one has moved there, start it and run this again"
+            "warning: no coordinator of this cluster responds at {join_address}, so the address was not saved; if a coordinator has moved there, start it and rerun this command"
         ));
         return Ok(());
     };

@@ -109,7 +109,7 @@ fn example_state(is_coloured: bool) -> TopState {
 fn all_panes_fit_in_80_by_24() {
     let lines = lines(&render(&mut example_state(false), 80, 24));
     let expected = [
-        " convoy top   coordinator 2 leads, 3 in all   0 of 4 slots held       16:49:54Z",
+        " convoy top   coordinator 2 leads (3 total)   0 of 4 slots held       16:49:54Z",
         " NODE  STATE   SLOTS  CPU       MEMORY          REASON",
         " n0    alive   0/2    3.2/16    12.0/64.0 GiB   2 of 2 slots free",
         " n1    alive   0/2    3.2/16    12.0/64.0 GiB   2 of 2 slots free",
@@ -149,10 +149,7 @@ fn cancel_dialog_is_drawn_on_top() {
     let mut top = example_state(false);
     top.dialog = Some(Dialog::Cancel("tiny-1".to_owned()));
     let text = lines(&render(&mut top, 80, 24)).join("\n");
-    assert!(
-        text.contains("Cancel job tiny-1? This can't be undone."),
-        "{text}"
-    );
+    assert!(text.contains("Cancel job tiny-1?"), "{text}");
     assert!(text.contains("y: cancel it"), "{text}");
 }
 
