@@ -269,7 +269,7 @@ mod tests {
         check("http://host:7700?x", Err("after the port"));
         check("http://fd00::1:7700", Err("IPv6 address in brackets"));
         check("http://[fd00::x]:7700", Err("no IPv6 address"));
-        check("http://[::1]7700", Err("has no port"));
+        check("http://[::1]7700", Err("port must be from 1"));
         check("http://a b:7700", Err("not a name or an IP address"));
         check("http://user@host:7700", Err("not a name or an IP address"));
         check("", Err("\"\""));
