@@ -57,7 +57,8 @@ fn replay(arguments: &ReplayArguments) -> anyhow::Result<()> {
 
 /// `convoy-worker estimate`: reads one [`MemoryQuery`] and prints an estimate or an error.
 fn serve_estimate() -> anyhow::Result<()> {
-    let query: MemoryQuery = json_lines::receive()?.context("no request was received")?;
+    let query: MemoryQuery = json_lines::receive()?
+        .context("internal error: the worker received no request on standard input")?;
     convoy_torch::check_library()?;
     json_lines::send(&estimate(query).map_err(|error| format!("{error:#}")))
 }

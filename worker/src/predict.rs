@@ -127,7 +127,7 @@ impl<'a> Predictor<'a> {
             .all(|start| start.fit.new_layers.is_none());
         ensure!(
             has_all_weights,
-            "{} lacks weights of its last layer",
+            "{} has no weights for the model's last layer",
             file.display()
         );
         let custom_metrics = MetricSums::for_model(&model, device_type)
@@ -229,7 +229,7 @@ impl<'a> Predictor<'a> {
             self.check_on_noise()?;
             ensure!(
                 !self.arguments.evaluate,
-                "the model's outputs are not finite for {:?}: check its values, or take an earlier checkpoint with --step or --best",
+                "the model's outputs are not finite for {:?}: check that sample's values, or use an earlier checkpoint with --step or --best",
                 source.path(*index)
             );
         }
@@ -247,7 +247,7 @@ impl<'a> Predictor<'a> {
             if not_finite.contains(index) {
                 rows.next();
                 sample_prediction.error =
-                    Some("the model's outputs are not finite for it".to_owned());
+                    Some("the model's outputs are not finite for this sample".to_owned());
             } else if let Ok(sample) = sample {
                 let row = rows.next().unwrap_or_default();
                 // An evaluation reports per-sample predictions only for labelled samples.
@@ -313,7 +313,7 @@ impl<'a> Predictor<'a> {
     /// Saves the network's input image with a Grad-CAM overlay.
     fn explain(&mut self, image: &[f32], file: &Path) -> anyhow::Result<()> {
         let heatmap = self.model.explain(&self.tensor(image)?)?;
-        let heatmap = heatmap.context("--explain needs a network whose answer comes from feature maps by pooling or flatten(), as a CNN's does")?;
+        let heatmap = heatmap.context("--explain needs a CNN-style model, whose output is computed from feature maps by pooling or flatten()")?;
         let (shape, input) = (self.model.task.images, &self.metadata.images);
         let mut drawing = Drawing::from_normalised(image, shape, &input.mean, &input.std);
         drawing.draw_heatmap(&heatmap, shape[2]);
@@ -345,11 +345,11 @@ fn check_arguments(
     let needs_only_outputs = arguments.probe || arguments.exchange == Some(Exchange::Noise);
     ensure!(
         has_metrics || !task.predictions.is_empty() || needs_only_outputs,
-        "the network predicts nothing: give its module a method predict(outputs) before it is exported"
+        "the model does not define predictions: add a predict(outputs) method to the module and export it again"
     );
     ensure!(
         task.is_classifier || !arguments.explain,
-        "--explain is for classifiers of images; this network declares inputs or targets"
+        "--explain supports only image classifiers, but this model declares custom inputs or targets"
     );
     let kinds = || {
         task.predictions
@@ -358,18 +358,18 @@ fn check_arguments(
     };
     ensure!(
         !arguments.needs_boxes || kinds().any(|kind| matches!(kind, FieldKind::Boxes { .. })),
-        "this network predicts no boxes: choose another --output than coco"
+        "this model predicts no boxes, which --output coco requires: choose another format"
     );
     let is_mask =
         |kind: &FieldKind| matches!(kind, FieldKind::Mask { .. } | FieldKind::Instances { .. });
     ensure!(
         arguments.masks.is_none() || kinds().any(is_mask),
-        "this network predicts no masks: leave --masks out"
+        "this model predicts no masks: remove --masks"
     );
     let is_drawn = kinds().any(|kind| task.shape(kind).len() > 1);
     let message = match task.is_classifier {
         true => "a classifier has no masks or boxes to draw: add --explain for Grad-CAM",
-        false => "this network predicts no masks, boxes or images: leave --draw out",
+        false => "this model predicts no masks, boxes or images: remove --draw",
     };
     ensure!(
         arguments.draw.is_none() || arguments.explain || is_drawn,

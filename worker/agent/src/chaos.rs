@@ -58,7 +58,7 @@ pub(crate) enum ChaosError {
     Process(#[from] ProcessError),
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("the disk fault's thread failed: {0}")]
+    #[error("internal error: the thread that injects the disk fault failed: {0}")]
     Thread(#[from] JoinError),
 }
 
@@ -218,7 +218,7 @@ impl Chaos {
         let (bytes, left) = (filler.bytes, filler.left_bytes);
         self.hold_for(filler, duration)?;
         Ok(format!(
-            "took {bytes} bytes on the disk of {} for {duration:?}, {left} are left",
+            "filled {bytes} bytes on the disk of {} for {duration:?}, leaving {left} bytes free",
             folder.display()
         ))
     }

@@ -55,7 +55,7 @@ impl ClusterFile {
         let path = work_dir.join(format!("coordinators-{node}.json"));
         let record = read(&path).with_context(|| {
             let path = path.display();
-            format!("cannot read {path}; remove it once no replaced coordinator can run any more")
+            format!("cannot read {path} (make sure that no replaced coordinator can start again, then delete this file)")
         })?;
         if let Some(record) = record {
             endpoints.raise_epoch(record.epoch);

@@ -79,7 +79,8 @@ impl SupervisedCommand {
     ) -> anyhow::Result<Self> {
         let worker = &assignment.worker;
         let rendezvous = assignment.rendezvous.clone();
-        let mut rendezvous = rendezvous.context("the leader sent no rendezvous")?;
+        let mut rendezvous =
+            rendezvous.context("internal error: the coordinator sent no rendezvous settings")?;
         let mut master_port = None;
         if worker.worker == WorkerId(0) {
             let reserved = MasterPort::reserve(context.data_plane.ports.clone())?;

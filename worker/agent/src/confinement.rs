@@ -53,14 +53,16 @@ pub(crate) enum ConfinementError {
         "members may not keep checkpoints in {0:?} on this node: ask an admin to add the address to the agent's member_buckets"
     )]
     Bucket(String),
-    #[error("members may not upload the list of streamed data: leave `inputs` out of the spec")]
+    #[error(
+        "members may not upload the file list of a streamed dataset: remove `inputs` from the spec"
+    )]
     UploadedStream,
     #[error(
-        "{0:?} is named like a Convoy key or token, so it is not sent to another host: rename it if it is not one"
+        "refusing to send {0:?} to another host, because it is named like a Convoy key or token: rename the file if it is not a secret"
     )]
     Credential(PathBuf),
     #[error(
-        "{key} = {path:?}: members may not write there on this node, as it is not in the agent's member_folders, or belongs to the agent or another job: name a plain relative folder such as \"checkpoints\", or ask an admin to add this one"
+        "{key} = {path:?}: members may not write there on this node. The folder is not in the agent's member_folders, or belongs to the agent or another job. Use a relative folder such as \"checkpoints\", or ask an admin to add the folder to member_folders"
     )]
     Write { key: &'static str, path: PathBuf },
 }

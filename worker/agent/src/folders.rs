@@ -82,7 +82,7 @@ impl Folders {
     ) -> Result<JobFolders, FileError> {
         let (folders, job) = (self.clone(), job.clone());
         let claimed = spawn_blocking(move || folders.claim(&job, owner, spec)).await;
-        let panicked = |error| FileError::new("claim a folder in", &self.work_dir, error);
+        let panicked = |error| FileError::new("create the job's folder in", &self.work_dir, error);
         claimed.map_err(panicked)?
     }
 

@@ -96,7 +96,7 @@ impl Gpus {
         let errors: Vec<String> = gpus.iter().filter_map(Gpu::error).collect();
         ensure!(
             count > errors.len(),
-            "no GPU can be used: the driver has {}, {VISIBLE_DEVICES} is {visible:?}{}{}",
+            "no GPU can be used: the driver's GPU count is {}, and {VISIBLE_DEVICES} is {visible:?}{}{}",
             nvml.device_count().unwrap_or(0),
             if errors.is_empty() { "" } else { "; " },
             errors.join("; ")
@@ -313,7 +313,7 @@ fn driver_error(error: NvmlError) -> anyhow::Error {
     if matches!(error, NvmlError::LibloadingError(_)) {
         // The original error only repeats the loader's message twice.
         return anyhow!(
-            "no GPU can be used: there is no NVIDIA driver here (libnvidia-ml.so.1 is missing); without --gpus workers compute on CPUs"
+            "no GPU can be used: there is no NVIDIA driver here (libnvidia-ml.so.1 is missing); omit --gpus to train on CPUs"
         );
     }
     anyhow!(error).context("no GPU can be used: the NVIDIA driver does not answer")

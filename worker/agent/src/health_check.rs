@@ -45,7 +45,7 @@ async fn run_script(context: &WorkerContext, script: &str) -> anyhow::Result<()>
     })?;
     let _guard = KillOnDrop(child);
     let exit = timeout(TIMEOUT, exited).await.ok();
-    let exit = exit.with_context(|| format!("it took more than {} s", TIMEOUT.as_secs()))??;
+    let exit = exit.with_context(|| format!("timed out after {} s", TIMEOUT.as_secs()))??;
     if exit.success {
         return Ok(());
     }

@@ -8,7 +8,7 @@ use std::net::{IpAddr, TcpListener};
 pub(crate) enum InterfaceError {
     #[error("cannot list the network interfaces: {0}")]
     List(#[from] io::Error),
-    #[error("no network interface {name} has an address; available: {}", known.join(", "))]
+    #[error("network interface {name} does not exist or has no address; available: {}", known.join(", "))]
     Unknown { name: String, known: Vec<String> },
 }
 
@@ -39,8 +39,7 @@ pub(crate) fn interface_name(address: IpAddr) -> Option<String> {
 /// This host does not have the address on which workers are to listen.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "workers can't listen on {address}: {source}; this host has {known}. Run `convoy join` there again with \
-     --advertise and one of these, or set `listen` or `interface` in the agent's configuration"
+    "workers can't listen on {address}: {source}; this host has {known}. Run `convoy join` on the host again with --advertise set to one of these addresses, or set `listen` or `interface` in the agent's configuration"
 )]
 pub(crate) struct ListenError {
     address: IpAddr,
@@ -135,7 +134,9 @@ mod tests {
     fn error_for_an_unknown_interface_lists_the_known_ones() {
         let error = interface_address("nowhere7").unwrap_err().to_string();
         assert!(
-            error.starts_with("no network interface nowhere7 has an address; available: "),
+            error.starts_with(
+                "network interface nowhere7 does not exist or has no address; available: "
+            ),
             "{error}"
         );
     }

@@ -72,7 +72,7 @@ pub(crate) enum Violation {
         grown_mb: u64,
         free_mb: u64,
     },
-    #[error("the agent killed it for a fault of {0}")]
+    #[error("the agent killed the worker because of a hardware fault on {0}")]
     GpuFault(String),
 }
 

@@ -48,7 +48,7 @@ pub(crate) fn read(
         (None, "") => Vec::new(),
         (Some(folder), "") => list(&folder, &part.list_after)?.encode_to_vec(),
         (folder, name) => {
-            let folder = folder.context("the job has no folder there")?;
+            let folder = folder.context("the job has no folder on that node")?;
             read_file(&folder, name, part.offset)
                 .with_context(|| format!("cannot read {name:?}"))?
         }
@@ -90,7 +90,7 @@ fn list(folder: &OwnedFd, after: &str) -> anyhow::Result<v1::LossFiles> {
 }
 
 fn read_file(folder: &OwnedFd, name: &str, offset: u64) -> anyhow::Result<Vec<u8>> {
-    ensure!(is_file_name(name), "that is not the name of a loss file");
+    ensure!(is_file_name(name), "invalid name for a loss file");
     let mut file = File::from(rustix::fs::openat(folder, name, OPEN_FLAGS, Mode::empty())?);
     ensure!(file.metadata()?.is_file(), "it is not a regular file");
     file.seek(SeekFrom::Start(offset))?;

@@ -45,7 +45,7 @@ pub(crate) enum CheckFailure {
     TimedOut { program: PathBuf, log: PathBuf },
     #[error("{0:#}")]
     Libtorch(anyhow::Error),
-    #[error("{0}, or as `python` in the configuration file of this node's agent")]
+    #[error("{0}, or set `python` in the configuration file of this node's agent")]
     Python(#[from] PythonNotFound),
     #[error("{reason}")]
     Failed {
@@ -244,8 +244,7 @@ fn missing_library(library: &str, program: &Path) -> String {
 /// The message for libraries that loaded but lack the symbol in `detail`.
 fn version_mismatch(detail: &str, program: &Path) -> String {
     format!(
-        "{} was built for libtorch {LIBTORCH_VERSION} and found libraries that lack {detail}: run \
-         `convoy setup`, or set CONVOY_LIBTORCH to the folder of libtorch {LIBTORCH_VERSION}",
+        "{} was built for libtorch {LIBTORCH_VERSION} but the installed libraries lack {detail}: run `convoy setup`, or set CONVOY_LIBTORCH to the folder of libtorch {LIBTORCH_VERSION}",
         program.display()
     )
 }
@@ -289,7 +288,7 @@ mod tests {
     fn version_mismatch_names_the_missing_symbol() {
         let expected = |symbol: &str| {
             format!(
-                "/bin/convoy-worker was built for libtorch 2.11.0 and found libraries that lack {symbol}: \
+                "/bin/convoy-worker was built for libtorch 2.11.0 but the installed libraries lack {symbol}: \
                  run `convoy setup`, or set CONVOY_LIBTORCH to the folder of libtorch 2.11.0"
             )
         };

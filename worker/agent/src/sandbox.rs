@@ -30,11 +30,11 @@ const LAUNCHER: &str = "/proc/self/exe";
 /// Why a node has no sandbox.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoSandbox {
-    #[error("its cluster has no members")]
+    #[error("the cluster has no users with the member role")]
     NoMembers,
     #[error("the agent has sandbox = false")]
     Disabled,
-    #[error("its GPUs are slices (MIG), or the driver names no device file for them")]
+    #[error("the node's GPUs are MIG instances, or the driver reports no device files for them")]
     InseparableGpus,
     #[error("{0:#}")]
     Failed(anyhow::Error),

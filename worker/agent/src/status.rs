@@ -50,7 +50,7 @@ impl AgentStatus {
             node,
             slots,
             updated_at: Instant::now(),
-            session_error: Some("none was opened yet".to_owned()),
+            session_error: Some("the agent has not connected yet".to_owned()),
             shutdown_reason: None,
             withheld: None,
             sessions_lost: 0,
@@ -134,7 +134,7 @@ mod tests {
         let readiness_error = |status: &AgentStatus| status.check_ready(now).unwrap_err();
         assert_eq!(
             readiness_error(&status),
-            "no session with a coordinator: none was opened yet"
+            "no session with a coordinator: the agent has not connected yet"
         );
         status.session_error = None;
         assert_eq!(status.check_ready(now), Ok(()));

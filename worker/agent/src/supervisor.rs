@@ -89,7 +89,8 @@ pub(crate) fn run_if_requested() -> Option<ExitCode> {
 
 fn supervise(plan: &str, parent: u32) -> anyhow::Result<ExitCode> {
     die_with_parent(parent, Signal::TERM)?;
-    let plan: Plan = serde_json::from_str(plan).context("the supervisor's plan is invalid")?;
+    let plan: Plan = serde_json::from_str(plan)
+        .context("internal error: cannot parse the command's launch settings")?;
     let report = match run_ranks(&plan, parent)? {
         Outcome::Succeeded => return Ok(ExitCode::SUCCESS),
         Outcome::Failed(report) => report,
@@ -108,7 +109,10 @@ fn supervise(plan: &str, parent: u32) -> anyhow::Result<ExitCode> {
 fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
     let json = fs::read_to_string(&plan.spec_file).context("cannot read the job's spec")?;
     let spec = JobSpec::from_json(&json)?;
-    let command = spec.command.as_ref().context("the job is not a command")?;
+    let command = spec
+        .command
+        .as_ref()
+        .context("internal error: the job spec has no command to run")?;
     working_folder::fill(plan)?;
 
     let (sender, stop_requests) = mpsc::channel();

@@ -14,7 +14,9 @@ enum TrialError {
     Missing(#[from] SiblingError),
     #[error(transparent)]
     Check(#[from] CheckFailure),
-    #[error("{worker}; the agent's `python` can't run scripts either, and needs PyTorch: {python}")]
+    #[error(
+        "{worker}; scripts can't run either, because the agent's `python` failed the PyTorch check: {python}"
+    )]
     Both {
         worker: String,
         python: CheckFailure,

@@ -80,7 +80,7 @@ impl CheckpointBucket {
         written?;
         Ok((deleted? == Deletion::KeptAsVersion).then(|| {
             format!(
-                "the bucket of {} has versioning, so deleted checkpoints are still stored and billed; add a lifecycle rule that expires noncurrent versions",
+                "the bucket of {} has versioning enabled, so deleted checkpoints are still stored and billed; add a lifecycle rule that expires noncurrent versions",
                 self.reader.address()
             )
         }))
@@ -161,7 +161,9 @@ impl CheckpointBucket {
         let uploaded = uploaded.map(|name| (name.step, name.generation)).collect();
         let name = format!("{folder}/{RECORD_PREFIX}{term:020}-{counter:020}");
         if listed.records.iter().any(|other| other.name >= name) {
-            bail!("a later leader, or a recovered cluster, has taken over {folder}");
+            bail!(
+                "cannot update {folder}: a newer coordinator leader or a recovered cluster has taken over this folder"
+            );
         }
         // A record that lacks the bucket's newest checkpoint hides it. That is right only if the
         // job's own newest one is there, as after a rollback.
@@ -213,7 +215,7 @@ impl CheckpointBucket {
             .bytes
             .is_some_and(|bytes| bytes > MAX_RECORD_BYTES as u64)
         {
-            bail!("it has more than {MAX_RECORD_BYTES} bytes");
+            bail!("the file exceeds the limit of {MAX_RECORD_BYTES} bytes");
         }
         let mut bytes = Vec::new();
         self.reader.read(file, 0, &mut bytes)?;
@@ -231,7 +233,7 @@ impl CheckpointBucket {
         let address = self.address_of(folder);
         let listed = self.folder(folder)?;
         match listed.continued {
-            Some(_) => files.notes.push(format!("another job continues this one, so the bucket keeps it: once that has uploaded all checkpoints that it inherited, use `convoy rm {address} --unfinished`")),
+            Some(_) => files.notes.push(format!("the job's files were kept in the bucket because another job continues from them. After that job has uploaded the checkpoints it inherited, run `convoy rm {address} --unfinished`")),
             None => files.groups = self.remove(&listed, keep, dry_run)?,
         }
         Ok(files)

@@ -87,7 +87,10 @@ impl CheckpointBucket {
     pub fn download(&self, manifest: &Manifest, local: &Path) -> anyhow::Result<()> {
         manifest.check().map_err(anyhow::Error::msg)?;
         let (digest, step) = (CheckpointName::from(manifest).digest, manifest.step);
-        let mut result = Err(anyhow!("{} lacks step {step}", self.reader.address()));
+        let mut result = Err(anyhow!(
+            "{} has no checkpoint for step {step}",
+            self.reader.address()
+        ));
         let folders = self.list_same_name(&manifest.job)?;
         for source in folders.iter().filter_map(|job| job.find(digest)) {
             result = result.or_else(|_| self.download_from(&source, manifest, local));

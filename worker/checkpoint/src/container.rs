@@ -74,7 +74,7 @@ pub(crate) fn read_header(
     let json_bytes = u64::from_le_bytes(length);
     if json_bytes > MAX_HEADER_BYTES.min(file_bytes) {
         return Err(invalid(format!(
-            "it claims a header of {json_bytes} bytes and has {file_bytes} bytes"
+            "the header length ({json_bytes} bytes) is invalid for a file of {file_bytes} bytes"
         )));
     }
     let mut json = vec![0; usize::try_from(json_bytes).unwrap_or(0)];
@@ -85,7 +85,7 @@ pub(crate) fn read_header(
     let expected = length + metadata.data_len() as u64;
     if expected != file_bytes {
         return Err(invalid(format!(
-            "its header describes {expected} bytes and it has {file_bytes} bytes"
+            "file size mismatch: its header describes {expected} bytes, but the file has {file_bytes} bytes"
         )));
     }
     let entries = metadata
@@ -106,7 +106,7 @@ pub(crate) fn read_header(
 fn parse_entry(name: String, metadata: &Metadata) -> Result<Entry, String> {
     let info = metadata
         .info(&name)
-        .ok_or_else(|| format!("tensor {name:?} has no description"))?;
+        .ok_or_else(|| format!("tensor {name:?} has no entry in the header"))?;
     let dtype_name = info.dtype.to_string();
     let dtype = Dtype::from_name(&dtype_name)
         .ok_or_else(|| format!("tensor {name:?} has the unsupported type {dtype_name}"))?;

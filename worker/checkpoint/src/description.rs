@@ -58,7 +58,7 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
         return Err("it is an untrained model: use a checkpoint instead".to_owned());
     }
     let json = metadata.get(MODEL_KEY).ok_or(
-        "it does not record its classes and image size; checkpoints of this version of Convoy do, if the images are square",
+        "it does not record its classes and image size: use a checkpoint written by this version of Convoy from a job with square images",
     )?;
     let parse_error = |error| format!("its model description is invalid: {error}");
     let model: TrainedModel = match serde_json::from_str::<Versioned<serde_json::Value>>(json) {
@@ -79,7 +79,7 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
     match is_usable {
         true => model.check_keys().map(|()| model),
         false => Err(format!(
-            "it describes {classes} classes and images of {} pixels from {}, which is not a valid model",
+            "its model description is invalid: class count {classes}, image size {}, resize {}",
             images.size, images.resize
         )),
     }
@@ -158,7 +158,7 @@ mod tests {
                 .contains("does not record its classes")
         );
         let reason = read(&describe(&model(1_000_000))).unwrap_err();
-        assert!(reason.contains("images of 1000000 pixels"), "{reason}");
+        assert!(reason.contains("image size 1000000"), "{reason}");
         let mut huge = model(224);
         huge.task = Some(task([3, 1_000_000, 64]));
         assert!(read(&describe(&huge)).unwrap_err().contains("input_shape"));

@@ -56,5 +56,5 @@ impl TryFrom<String> for Digest {
 
 /// Input that is not a valid digest.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a digest is 32 bytes or 64 hexadecimal digits, not {0}")]
+#[error("a checksum must be 32 bytes or 64 hexadecimal digits (got {0})")]
 pub struct InvalidDigest(String);

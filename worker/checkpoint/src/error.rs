@@ -39,8 +39,7 @@ pub enum CheckpointError {
     },
     /// Another process wrote a different slice under this name.
     #[error(
-        "{} already exists with BLAKE3 {found} and {found_bytes} bytes; this worker would write \
-         {attempted} and {attempted_bytes} bytes: slices are never replaced", path.display()
+        "cannot overwrite the checkpoint file {}: it already exists with different content (existing: {found_bytes} bytes, BLAKE3 {found}; new: {attempted_bytes} bytes, BLAKE3 {attempted})", path.display()
     )]
     SliceConflict {
         path: PathBuf,
@@ -52,14 +51,13 @@ pub enum CheckpointError {
         attempted_bytes: u64,
     },
     /// A different manifest already exists, from this attempt or a newer one.
-    #[error("{} already exists with different content, from this attempt or a newer one: it is \
-         not replaced", path.display())]
+    #[error("cannot overwrite the checkpoint manifest {}: it already exists with different content, written by the current workers or their replacements", path.display())]
     ManifestConflict { path: PathBuf },
     /// The manifest is malformed.
     #[error("{} is not a valid checkpoint manifest: {reason}", path.display())]
     ManifestFormat { path: PathBuf, reason: String },
     /// The manifest was written by another version of Convoy.
-    #[error("{} has format version {found}; this Convoy reads version {supported}", path.display())]
+    #[error("{} has format version {found}, but this version of Convoy supports format version {supported}", path.display())]
     ManifestVersion {
         path: PathBuf,
         found: u32,
@@ -95,7 +93,7 @@ pub enum CheckpointError {
         expected: u64,
     },
     /// A slice's digest differs from the manifest.
-    #[error("slice {} has BLAKE3 {found}; the manifest says {expected}: it was changed or its disk is failing", path.display())]
+    #[error("checksum mismatch: slice {} has BLAKE3 {found}; the manifest says {expected}. The file was modified, or the disk is failing", path.display())]
     SliceDigest {
         path: PathBuf,
         found: Digest,
@@ -108,7 +106,7 @@ pub enum CheckpointError {
     #[error("{} is not readable as safetensors: {reason}", path.display())]
     WeightsFormat { path: PathBuf, reason: String },
     /// The digest of the weights in the slices differs from the manifest.
-    #[error("the weights in {} have SHA-256 {found}; the manifest says {expected}", folder.display())]
+    #[error("checksum mismatch: the weights in {} have SHA-256 {found}; the manifest says {expected}", folder.display())]
     WeightsDigest {
         folder: PathBuf,
         found: Digest,
@@ -121,6 +119,6 @@ pub enum CheckpointError {
     #[error("{} already exists: choose another file or pass --force", path.display())]
     OutputExists { path: PathBuf },
     /// The path is neither a manifest nor a folder that contains one.
-    #[error("{} is neither a manifest nor a folder of a checkpoint (with manifest.json) or of a job (with step-... folders)", path.display())]
+    #[error("no checkpoint found at {}: expected a manifest file, a checkpoint folder (with manifest.json) or a job folder (with step-... folders)", path.display())]
     NoCheckpoint { path: PathBuf },
 }

@@ -90,7 +90,7 @@ impl Manifest {
         for (index, slice) in self.slices.iter().enumerate() {
             if slice.rank.0 as usize != index {
                 return Err(format!(
-                    "slice {index} is of rank {}; slices must be in the order of ranks",
+                    "slices must be sorted by rank, but slice {index} has rank {}",
                     slice.rank
                 ));
             }
@@ -189,7 +189,7 @@ fn read(path: &Path) -> Result<Vec<u8>, CheckpointError> {
         .read_to_end(&mut bytes)
         .map_err(read_error)?;
     if bytes.len() as u64 > MAX_MANIFEST_BYTES {
-        let reason = format!("it has more than {MAX_MANIFEST_BYTES} bytes");
+        let reason = format!("the file exceeds the limit of {MAX_MANIFEST_BYTES} bytes");
         return Err(CheckpointError::ManifestFormat {
             path: path.to_path_buf(),
             reason,

@@ -196,8 +196,11 @@ pub fn owner_of(folder: &Path) -> Result<Option<OwnerToken>, FileError> {
         return Ok(folder.parent().and_then(fallback_root_token));
     };
     let token = parse_token(String::from_utf8_lossy(&text).trim_end());
-    let damaged =
-        || io::Error::other("it is damaged; delete the folder by hand if it is this job's");
+    let damaged = || {
+        io::Error::other(
+            "the file is damaged; if its folder belongs to this job, delete the folder by hand",
+        )
+    };
     token.map(Some).ok_or_else(|| read_error(damaged()))
 }
 

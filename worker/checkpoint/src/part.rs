@@ -46,7 +46,7 @@ pub fn read_part(
         .open_file(file)
         .map_err(|errno| read_error(errno.into()))?;
     if !handle.metadata().map_err(read_error)?.is_file() {
-        let (file_type, bytes) = ("no file", slice.bytes);
+        let (file_type, bytes) = ("not a regular file", slice.bytes);
         return Err(CheckpointError::SliceNotAFile {
             path,
             file_type,

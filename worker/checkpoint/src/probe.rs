@@ -92,7 +92,8 @@ impl Probe {
             CreateOutcome::AlreadyExists => match read_probe(root, &self.job, self.attempt)? {
                 ProbeResult::Nonce(nonce) if nonce == self.nonce => Ok(()),
                 ProbeResult::Nonce(_) | ProbeResult::Missing | ProbeResult::Invalid => {
-                    let message = "another run of this attempt left its probe there: remove it";
+                    let message =
+                        "an earlier run left this shared-storage test file behind: delete the file";
                     let error = io::Error::new(io::ErrorKind::AlreadyExists, message);
                     Err(FileError::new("write", &path, error).into())
                 }

@@ -254,7 +254,7 @@ fn corrupt_byte_is_detected_and_nothing_is_exported() {
     assert_eq!(
         error.to_string(),
         format!(
-            "slice {} has BLAKE3 {}; the manifest says {}: it was changed or its disk is failing",
+            "checksum mismatch: slice {} has BLAKE3 {}; the manifest says {}. The file was modified, or the disk is failing",
             path.display(),
             blake3::hash(&bytes).to_hex(),
             manifest.slices[1].blake3
@@ -309,7 +309,7 @@ fn weights_digest_mismatch_is_rejected() {
     assert_eq!(
         error.to_string(),
         format!(
-            "the weights in {} have SHA-256 {}; the manifest says {}",
+            "checksum mismatch: the weights in {} have SHA-256 {}; the manifest says {}",
             folder.display(),
             manifest.weights_sha256,
             "07".repeat(32)
@@ -353,7 +353,7 @@ fn manifest_is_replaced_only_by_a_newer_one() {
     assert_eq!(
         error.to_string(),
         format!(
-            "{}/manifest.json already exists with different content, from this attempt or a newer one: it is not replaced",
+            "cannot overwrite the checkpoint manifest {}/manifest.json: it already exists with different content, written by the current workers or their replacements",
             folder.display()
         )
     );
@@ -377,7 +377,7 @@ fn invalid_manifests_are_rejected_with_the_reason() {
     };
     check(
         &|json| json["format_version"] = 2.into(),
-        " has format version 2; this Convoy reads version 1",
+        " has format version 2, but this version of Convoy supports format version 1",
     );
     check(
         &|json| json["slices"][1]["file"] = "../../passwords".into(),
@@ -385,7 +385,7 @@ fn invalid_manifests_are_rejected_with_the_reason() {
     );
     check(
         &|json| json["slices"][1]["rank"] = 0.into(),
-        " is not a valid checkpoint manifest: slice 1 is of rank 0; slices must be in the order of ranks",
+        " is not a valid checkpoint manifest: slices must be sorted by rank, but slice 1 has rank 0",
     );
     check(
         &|json| json["slices"] = serde_json::json!([]),
@@ -423,7 +423,7 @@ fn folder_without_a_manifest_is_not_a_checkpoint() {
     let error = find_manifest(&later).unwrap_err().to_string();
     assert!(
         error.starts_with(&format!(
-            "{} is neither a manifest nor a folder",
+            "no checkpoint found at {}: expected",
             later.display()
         )),
         "{error}"

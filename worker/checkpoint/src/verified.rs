@@ -258,7 +258,7 @@ fn open(path: &Path, slice: &SliceRecord) -> Result<File, CheckpointError> {
         },
         Some(Errno::LOOP) => not_a_file("a symbolic link"),
         // The path is a socket.
-        Some(Errno::NXIO) => not_a_file("no file"),
+        Some(Errno::NXIO) => not_a_file("not a regular file"),
         Some(_) | None => FileError::new("open", path, error).into(),
     })?;
     let metadata = file
@@ -268,7 +268,7 @@ fn open(path: &Path, slice: &SliceRecord) -> Result<File, CheckpointError> {
         return Err(not_a_file("a folder"));
     }
     if !metadata.is_file() {
-        return Err(not_a_file("no file"));
+        return Err(not_a_file("not a regular file"));
     }
     check_length(path, slice, metadata.len())?;
     Ok(file)

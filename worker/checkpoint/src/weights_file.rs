@@ -224,7 +224,7 @@ fn check_prefix(prefix: &[u8]) -> Result<(), String> {
     }
     let Some(length) = prefix.first_chunk() else {
         return Err(format!(
-            "it has {} bytes, too few for a header",
+            "the file is too short to contain a header (size in bytes: {})",
             prefix.len()
         ));
     };

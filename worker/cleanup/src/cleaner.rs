@@ -133,7 +133,7 @@ impl<'a> Cleaner<'a> {
             Child::Folder(folder) => Some(folder),
             Child::Missing => None,
             Child::Denied => {
-                self.note_skipped(parent, &format!("this user may not read {name:?}"));
+                self.note_skipped(parent, &format!("no permission to read {name:?}"));
                 None
             }
             Child::NotAFolder => {
@@ -158,7 +158,7 @@ impl<'a> Cleaner<'a> {
         if !owns && !job.folder.entries()?.is_empty() {
             self.note_skipped(
                 &job.folder,
-                "it has no owner file, and may be another job's",
+                "the folder has no owner file, so it may belong to another job",
             );
         }
         Ok(owns)
@@ -248,7 +248,7 @@ impl<'a> Cleaner<'a> {
         let path = folder.path.canonicalize().ok();
         let has_outputs = path.is_some() && path == self.output_folder;
         if has_outputs && !self.plan.deletes_outputs {
-            reason.push_str("; `convoy rm --files` deletes them as long as the job is known");
+            reason.push_str("; use `convoy rm --files` to delete output files too, while the job is still listed");
         } else if has_outputs && self.dry_run {
             return;
         }
@@ -256,7 +256,7 @@ impl<'a> Cleaner<'a> {
     }
 
     fn note_skipped(&mut self, folder: &Folder, reason: &str) {
-        let note = format!("files stay in {}: {reason}", folder.path.display());
+        let note = format!("kept files in {}: {reason}", folder.path.display());
         push_message(&mut self.report.notes, note);
     }
 }

@@ -33,7 +33,7 @@ impl OpenFolder {
         let mut folder = Self(self.0.try_clone()?);
         for component in path.components() {
             let Component::Normal(name) = component else {
-                return Err(io::Error::other("the path leaves the job's folder"));
+                return Err(io::Error::other("the path is outside the job's folder"));
             };
             let child = folder.path().join(name);
             if create {
@@ -53,7 +53,7 @@ impl OpenFolder {
         action: impl FnOnce(&Path) -> io::Result<T>,
     ) -> io::Result<T> {
         let name = path.file_name();
-        let name = name.ok_or_else(|| io::Error::other("the path names no file"))?;
+        let name = name.ok_or_else(|| io::Error::other("the path has no file name"))?;
         let folder = self.descend(&path.with_file_name(""), create)?;
         action(&folder.path().join(name))
     }
@@ -160,7 +160,7 @@ impl<F: Fn(&Path) -> bool> Walk<'_, F> {
 #[must_use]
 pub fn too_many_entries() -> io::Error {
     io::Error::other(format!(
-        "the job's folder has over {MAX_ENTRIES} entries: pack or delete some"
+        "the job's folder has over {MAX_ENTRIES} entries: archive or delete some files"
     ))
 }
 

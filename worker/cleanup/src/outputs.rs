@@ -72,7 +72,7 @@ impl OutputFolder {
         let path = Path::new(OsStr::from_bytes(&part.path));
         match folder {
             None if part.path.is_empty() => Ok(v1::OutputsReply::default()),
-            None => Err(io::Error::other("the job has no folder there")),
+            None => Err(io::Error::other("the job has no folder on that node")),
             Some(folder) if part.path.is_empty() => folder.list(part),
             Some(folder) => folder
                 .read(path, part.offset)
@@ -112,7 +112,9 @@ impl OutputFolder {
 
     fn read(&self, path: &Path, offset: u64) -> io::Result<v1::OutputsReply> {
         if !is_plain_path(path) || !self.is_readable(path) {
-            return Err(io::Error::other("that is not the path of an output file"));
+            return Err(io::Error::other(
+                "the path is not one of the job's output files",
+            ));
         }
         let mut file = self.folder.open_file(path)?;
         file.seek(SeekFrom::Start(offset))?;

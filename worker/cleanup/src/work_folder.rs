@@ -208,8 +208,9 @@ impl WorkFolder {
             let mut json = String::new();
             let limit = MAX_SPEC_BYTES as u64 + 1;
             File::open(&path)?.take(limit).read_to_string(&mut json)?;
-            JobSpec::from_json(&json)
-                .map_err(|_| io::Error::other("it is damaged; delete the job's folders by hand"))
+            JobSpec::from_json(&json).map_err(|_| {
+                io::Error::other("the file is damaged; delete the job's folders by hand")
+            })
         };
         read().map_err(|error| FileError::new("read", &path, error))
     }

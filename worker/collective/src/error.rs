@@ -107,7 +107,7 @@ pub enum Failure {
     },
     /// A neighbour is running a different operation than this rank.
     #[error(
-        "rank {rank} at {address} is out of step: it sends {theirs}, but this rank is at {ours}"
+        "rank {rank} at {address} is out of sync: it sent {theirs}, but this rank is at {ours}"
     )]
     OutOfStep {
         rank: Rank,
@@ -134,7 +134,7 @@ pub enum Failure {
         reason: String,
     },
     /// The ring was not fully connected in time.
-    #[error("the ring was not connected within {limit:?}: {missing}")]
+    #[error("the workers could not connect to each other within {limit:?}: {missing}")]
     NotConnected {
         limit: Duration,
         /// Describes the missing neighbours and their last known state.
@@ -142,13 +142,15 @@ pub enum Failure {
         ranks: Vec<Rank>,
     },
     /// The member list and the ranks are inconsistent.
-    #[error("invalid ring: {reason}")]
+    #[error("invalid worker group: {reason}")]
     InvalidRing { reason: String },
     /// The queue of operations is full. The collective stays usable.
-    #[error("{limit} operations are already in flight: wait for some of them first")]
+    #[error("internal error: too many collective operations are in flight (limit: {limit})")]
     TooManyInFlight { limit: usize },
     /// The ticket was not issued by this collective, which stays usable.
-    #[error("ticket {ticket} is not from this collective, which has issued {submitted}")]
+    #[error(
+        "internal error: waited for unknown collective operation {ticket} ({submitted} submitted)"
+    )]
     ForeignTicket {
         ticket: u64,
         /// The number of tickets issued so far.
@@ -156,11 +158,11 @@ pub enum Failure {
     },
     /// The source ranks of a copy are empty or not all in the group. The collective stays usable.
     #[error(
-        "nothing can be copied from ranks {holders:?} in a group of {world} ranks: one or more of them must hold it"
+        "internal error: cannot broadcast from ranks {holders:?} at world size {world}: the source ranks must be a non-empty subset of the group"
     )]
     InvalidHolders { holders: Vec<Rank>, world: u32 },
     /// A buffer violated the contract of `SharedBuffer`.
-    #[error("the buffer of {operation} {message}")]
+    #[error("internal error: the buffer of {operation} {message}")]
     InvalidBuffer {
         operation: String,
         /// A description of the violation.
@@ -168,7 +170,7 @@ pub enum Failure {
     },
     /// The self-test all-reduce returned a wrong sum.
     #[error(
-        "checksum all-reduce over {world} ranks failed: element {index} is {got}, expected {expected}"
+        "the test all-reduce over {world} ranks failed: element {index} is {got}, expected {expected}"
     )]
     WrongChecksum {
         world: u32,
@@ -195,9 +197,9 @@ pub enum Failure {
         message: String,
     },
     /// A GPU operation timed out.
-    #[error("{operation} takes longer than {limit:?}")]
+    #[error("{operation} timed out after {limit:?}")]
     TimedOut { operation: String, limit: Duration },
     /// The collective was dropped or its thread ended.
-    #[error("the collective is closed: {reason}")]
+    #[error("communication with the other workers has shut down: {reason}")]
     Closed { reason: String },
 }

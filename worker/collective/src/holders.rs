@@ -71,7 +71,7 @@ mod tests {
         assert!(holders(&[1]).check(2).is_ok());
         for invalid in [holders(&[]), holders(&[0, 2])] {
             let error = invalid.check(2).unwrap_err().to_string();
-            assert!(error.contains("2 ranks"), "{error}");
+            assert!(error.contains("world size 2"), "{error}");
         }
     }
 }

@@ -144,7 +144,7 @@ impl Collective for InProcess {
 impl Drop for InProcess {
     fn drop(&mut self) {
         let Member { rank, group, .. } = &*self.member;
-        group.fail(*rank, CollectiveError::closed("it was dropped"));
+        group.fail(*rank, CollectiveError::closed("the group was closed"));
     }
 }
 

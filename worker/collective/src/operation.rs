@@ -60,7 +60,7 @@ impl Header {
             let (dtype, len) = (elements.dtype(), elements.len());
             outcome.get_or_insert_with(|| {
                 if dtype != self.dtype || len as u64 != self.elements {
-                    return invalid(format!("turned out to hold {len} {dtype}"));
+                    return invalid(format!("unexpectedly holds {len} {dtype}"));
                 }
                 work(elements)
             });

@@ -189,7 +189,7 @@ impl<R> Queue<R> {
             return Err(error);
         }
         if self.closing.load(Ordering::Acquire) {
-            return Err(CollectiveError::closed("it was dropped"));
+            return Err(CollectiveError::closed("the group was closed"));
         }
         Ok(())
     }
@@ -229,7 +229,7 @@ pub(crate) struct FailOnDrop<'a, R> {
 
 impl<R> Drop for FailOnDrop<'_, R> {
     fn drop(&mut self) {
-        let panicked = || CollectiveError::closed("its thread panicked");
+        let panicked = || CollectiveError::closed("the communication thread panicked");
         self.queue.fail(self.error.take().unwrap_or_else(panicked));
     }
 }

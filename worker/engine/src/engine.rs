@@ -222,7 +222,7 @@ pub trait Engine {
 }
 
 fn only_for_scripts() -> EngineError {
-    EngineError::fatal("this is only for jobs with a Python script")
+    EngineError::fatal("this operation is supported only for jobs with a Python script")
 }
 
 /// A member's part in a step.

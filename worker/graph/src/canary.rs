@@ -23,7 +23,7 @@ const FEATURE_CACHE_OFFSET: usize = 14;
 const GPU_STEP_OFFSET: usize = 15;
 
 /// Added to the description, which the coordinators display when canaries differ.
-const NONDETERMINISM_HINT: &str = "the network's gradients vary from run to run on this GPU: set training.reproducibility = \"fast\"";
+const NONDETERMINISM_HINT: &str = "the model's gradients vary from run to run on this GPU: set training.reproducibility = \"fast\"";
 
 /// Computes the canary. `"fast"` needs it too, because each member applies updates itself and all
 /// must end up with the same weights.

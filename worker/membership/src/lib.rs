@@ -188,7 +188,7 @@ impl Membership {
         let Some(own_index) = members.index_of(&self.worker) else {
             self.phase = Phase::Broken;
             let reason = format!(
-                "attempt {attempt} has {} members, and {} is not one of them",
+                "internal error: the worker group of attempt {attempt} (size {}) does not include {}",
                 members.world_size, self.worker
             );
             return vec![Output::Report(Report::Broken {

@@ -65,7 +65,7 @@ impl Membership {
         let own_index = next.members.index_of(&self.worker);
         if own_index.is_none() && !self.phase.has_group() {
             let reason = format!(
-                "attempt {attempt} has {} members, and {}, which has no group to leave, is not one of them",
+                "internal error: the next worker group (attempt {attempt}, size {}) does not include {}, which is not in the current group either",
                 next.members.world_size, self.worker
             );
             return self.report_next_broken(attempt, reason, Vec::new());
@@ -126,7 +126,7 @@ impl Membership {
         else {
             // The coordinator expects this worker in the generation, so report the failure.
             let reason = format!(
-                "generation {generation} of attempt {attempt} is committed, and {} has no group for it",
+                "cannot start generation {generation} (attempt {attempt}): {} has not joined the new worker group",
                 self.worker
             );
             return self.report_next_broken(attempt, reason, Vec::new());

@@ -91,7 +91,7 @@ impl MetricState {
 /// A test or validation split is too large for the metrics of its task.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "an evaluation has {samples} samples, but can keep the boxes or embeddings of at most {limit}: make the split smaller, or the embeddings shorter"
+    "cannot evaluate {samples} samples: boxes or embeddings can be kept for at most {limit}. Use a smaller split or a lower embedding dimension"
 )]
 pub struct TooManySamples {
     samples: usize,

@@ -50,7 +50,7 @@ pub fn run(
         .worker_threads(1)
         .enable_all()
         .build()
-        .context("could not start the runtime of the session")?;
+        .context("cannot start the async runtime")?;
     runtime.block_on(session::run(config, loader, signals, &label))
 }
 

@@ -18,7 +18,7 @@ fn add_hint(reason: String, variable: impl Fn(&str) -> Option<String>) -> String
     let is_sandboxed = variable(SANDBOX_VARIABLE).is_some();
     let hint = match variable(PROCESS_LIMIT_VARIABLE) {
         Some(limit) if PROCESS_ERRORS.iter().any(|error| reason.contains(error)) => format!(
-            "probably over the {limit} processes and threads that this node allows: worker_process_limit"
+            "the job probably exceeded this node's worker_process_limit of {limit} processes and threads"
         ),
         _ if is_sandboxed && reason.contains(WRITE_ERROR) => {
             format!("a member's job can write only under ${OUTPUT_VARIABLE} and $TMPDIR")

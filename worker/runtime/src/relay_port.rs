@@ -37,11 +37,12 @@ impl RelayPort {
         let (stream, response) = exchange.await.with_context(error_context)?;
         ensure!(
             !response.is_empty(),
-            "the agent's relay at {relay} did not forward a port: its log says why"
+            "the agent's relay at {relay} did not forward a port: see the agent's log"
         );
         let port = response.trim_end().parse();
-        let port =
-            port.with_context(|| format!("the agent's relay at {relay} answered {response:?}"))?;
+        let port = port.with_context(|| {
+            format!("unexpected response from the agent's relay at {relay}: {response:?}")
+        })?;
         Ok(Self {
             port,
             _relay: stream,

@@ -101,7 +101,7 @@ pub(crate) async fn run(
     let checkpoint_root = args.spec.checkpoints.folder.clone();
     let (replica, outputs) =
         Replica::start(args.spec, files, args.me, listener, Arc::clone(&loader))
-            .context("could not start the replica")?;
+            .context("cannot start the training thread")?;
     let ReplicaOutputs {
         events,
         progress,
@@ -157,7 +157,9 @@ async fn first_session(link: &mut Link<WorkerSide>) -> anyhow::Result<Reporter<W
             Ok(reporter)
         }
         LinkEvent::Lost { reason } | LinkEvent::Failed { reason } => bail!(reason),
-        LinkEvent::Directive(_) => bail!("a directive came before the session was open"),
+        LinkEvent::Directive(_) => {
+            bail!("internal error: the coordinator sent a request before the session was open")
+        }
     }
 }
 
@@ -206,7 +208,7 @@ impl Worker<'_> {
                 event = link.next() => self.on_link_event(event).await?,
                 event = events.recv() => match event {
                     Some(event) => self.on_replica_event(event).await,
-                    None => ControlFlow::Break(ExitReason::Failed { reason: "the replica thread ended".to_owned() }),
+                    None => ControlFlow::Break(ExitReason::Failed { reason: "the training thread exited unexpectedly".to_owned() }),
                 },
                 _ = ticks.tick() => {
                     self.report_progress().await;
@@ -220,7 +222,7 @@ impl Worker<'_> {
                 }
                 Some(written) = self.manifest_writes.join_next() => match written {
                     Ok(written) => self.on_manifest_written(written).await,
-                    Err(error) => ControlFlow::Break(ExitReason::Failed { reason: format!("a manifest was not written: {error}") }),
+                    Err(error) => ControlFlow::Break(ExitReason::Failed { reason: format!("cannot write the checkpoint manifest: {error}") }),
                 },
                 Some(stacks) = self.stack_reads.join_next() => {
                     self.report_stacks(stacks.unwrap_or_default()).await;
@@ -319,7 +321,7 @@ impl Worker<'_> {
         exit_reason: ExitReason,
         link: Link<WorkerSide>,
     ) -> anyhow::Result<()> {
-        self.leave_groups("the worker ends");
+        self.leave_groups("the worker is shutting down");
         self.loading.cancel_waits();
         // Running out of memory is reported through the exit code and the agent, like an OOM kill.
         if let ExitReason::Failed { reason } | ExitReason::ScriptFailed { reason } = &exit_reason
@@ -342,7 +344,9 @@ impl Worker<'_> {
                 Ok(())
             }
             ExitReason::Failed { reason } | ExitReason::ScriptFailed { reason } => bail!(reason),
-            ExitReason::SessionLost { reason } => bail!("lost the coordinators: {reason}"),
+            ExitReason::SessionLost { reason } => {
+                bail!("lost the connection to the coordinators: {reason}")
+            }
         }
     }
 }

@@ -26,7 +26,7 @@ pub use policy::{Access, Grant, Policy, Program};
 pub use processes::run_if_requested;
 
 /// What to do if [`check`] fails.
-pub const REQUIREMENTS: &str = "it needs Linux 5.14 with Landlock, and user namespaces without root; see docs/how-to/isolate-jobs.md";
+pub const REQUIREMENTS: &str = "sandboxing needs Linux 5.14 or newer with Landlock and unprivileged user namespaces; see docs/how-to/isolate-jobs.md";
 
 /// The command that starts `program` as a launcher, and the socket on which it expects
 /// [`Policy::message`]. The socket gives one byte once the policy's program runs. The caller

@@ -59,7 +59,7 @@ fn launch(parent: u32) -> Result<c_int> {
     close_inherited_files()?;
     // Wait until the parent has put this process into its cgroup.
     let count = rustix::io::read(stdin(), &mut [0])?;
-    ensure!(count == 1, "it got no policy");
+    ensure!(count == 1, "internal error: no sandbox policy was received");
     // A core dump would be handled outside the sandbox.
     lower_limit(Resource::Core, 0)?;
     let ids = [getuid().as_raw(), getgid().as_raw()];
@@ -72,7 +72,7 @@ fn launch(parent: u32) -> Result<c_int> {
         .arg(INIT_ARGUMENT)
         .args(ids)
         .spawn()
-        .context("cannot start its first process")?;
+        .context("cannot start the sandbox's init process")?;
     let status = loop {
         if let Some(status) = init.try_wait()? {
             break status;
@@ -107,7 +107,8 @@ fn init(user: u32, group: u32) -> Result<c_int> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let mut line = String::new();
     stdin().read_line(&mut line)?;
-    let policy: Policy = serde_json::from_str(&line).context("its policy is invalid")?;
+    let policy: Policy =
+        serde_json::from_str(&line).context("internal error: cannot parse the sandbox policy")?;
     let paths = mounts::enter(&policy)?;
     // The mounts belong to the outer user namespace, so nothing in this one can change them.
     enter_user_namespace(user, group)?;
@@ -117,7 +118,7 @@ fn init(user: u32, group: u32) -> Result<c_int> {
     restrictions::apply(&paths)?;
     let program = policy.program.as_ref().map(start).transpose()?;
     // This fails if the launcher's parent died before the launcher and this process were tied.
-    rustix::io::write(stdin(), b"\n").context("its parent is gone")?;
+    rustix::io::write(stdin(), b"\n").context("the parent process has exited")?;
     let Some(program) = program else {
         return Ok(0);
     };
@@ -172,7 +173,7 @@ fn enter_user_namespace(user: u32, group: u32) -> Result<()> {
 
 /// Closes what the parent itself inherited, and so did not mark as close-on-exec.
 fn close_inherited_files() -> Result<()> {
-    let entries = fs::read_dir("/proc/self/fd").context("cannot list its open files")?;
+    let entries = fs::read_dir("/proc/self/fd").context("cannot list open file descriptors")?;
     let numbers = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     let numbers: Vec<c_int> = numbers.collect();
     for number in numbers.into_iter().filter(|number| *number > 2) {

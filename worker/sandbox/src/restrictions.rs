@@ -87,7 +87,7 @@ fn restrict_files(paths: &BTreeMap<PathBuf, Access>) -> Result<()> {
     let status = ruleset.restrict_self()?.ruleset;
     ensure!(
         status != RulesetStatus::NotEnforced,
-        "the kernel lacks it, or was not started with it in `lsm=`"
+        "the kernel was built without Landlock, or its `lsm=` boot parameter does not include it"
     );
     Ok(())
 }

@@ -85,7 +85,7 @@ fn parse_start<C, E: From<MalformedMessage>>(
     let group_size = group_size(&wire.members, wire.world_size);
     let invalid_ranks = || {
         MalformedMessage::new(format!(
-            "state from {source:?} for {receivers:?} in a group of {group_size}"
+            "invalid ranks for a state transfer: source {source:?}, receivers {receivers:?}, group size {group_size}"
         ))
     };
     let is_member = |rank: &Rank| (rank.0 as usize) < group_size;
@@ -135,7 +135,7 @@ fn parse_next_group(wire: v1::PrepareNext) -> Result<NextGroup, MalformedMessage
     let has_valid_source = holds_state || group_size == 0;
     if !has_valid_source || !receivers.iter().all(is_member) {
         return Err(MalformedMessage::new(format!(
-            "state from {source:?} for {receivers:?} in a next group of {group_size}"
+            "invalid ranks for a state transfer: source {source:?}, receivers {receivers:?}, next group size {group_size}"
         )));
     }
     Ok(NextGroup {
@@ -166,7 +166,7 @@ fn parse_members(
 ) -> Result<MemberList, MalformedMessage> {
     if world_size > MAX_WORLD_SIZE {
         return Err(MalformedMessage::new(format!(
-            "a group of {world_size} exceeds the limit of {MAX_WORLD_SIZE} members"
+            "the world size {world_size} exceeds the limit of {MAX_WORLD_SIZE}"
         )));
     }
     let member = |wire: v1::Member| {
@@ -285,7 +285,7 @@ mod tests {
         };
         assert_eq!(parse(64, Some(40)), Ok(handover));
         assert_eq!(parse(64, None), Ok(StateSource::AllMembers));
-        assert!(parse(64, Some(64)).unwrap_err().contains("group of 64"));
+        assert!(parse(64, Some(64)).unwrap_err().contains("group size 64"));
         assert!(parse(u32::MAX, None).unwrap_err().contains("limit"));
     }
 
@@ -298,7 +298,7 @@ mod tests {
             (Some(0), &[3]),
         ] {
             let reason = state_source(prepare(3, source, receivers)).unwrap_err();
-            assert!(reason.contains("in a group of 3"), "{reason}");
+            assert!(reason.contains("group size 3"), "{reason}");
         }
     }
 

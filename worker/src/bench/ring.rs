@@ -38,7 +38,7 @@ pub(super) fn join(member: &MemberArguments) -> anyhow::Result<Option<TcpRing>> 
     let MemberArguments { rank, world, .. } = *member;
     ensure!(
         peers.len() as u64 == u64::from(world) && rank < world,
-        "{} addresses for rank {rank} of {world}",
+        "expected one peer address per rank, and a rank below the world size (addresses: {}, rank: {rank}, world size: {world})",
         peers.len()
     );
     let peer = |Rank(rank)| -> anyhow::Result<Peer> {

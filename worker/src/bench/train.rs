@@ -174,7 +174,7 @@ impl Config {
         let splits = convoy_data::open(&spec, self.model.classes)?;
         ensure!(
             splits.train.shape() == self.shape(),
-            "the dataset's images are {}, not {}",
+            "image shape mismatch: the dataset's images are {}, but the benchmark expects {}",
             splits.train.shape(),
             self.shape()
         );

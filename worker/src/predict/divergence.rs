@@ -12,7 +12,7 @@ use super::{PredictArguments, Predictor};
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the model's outputs are not finite, so its training diverged: take an earlier checkpoint with --step or --best, or train with a lower optimizer.learning_rate"
+    "the model's outputs are not finite, so its training diverged: use an earlier checkpoint with --step or --best, or train with a lower optimizer.learning_rate"
 )]
 struct Diverged;
 

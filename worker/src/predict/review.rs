@@ -100,7 +100,7 @@ impl Reviewer {
         let errors = wrong().map(|(_, count)| count).sum::<u64>() as f64;
         let name =
             |class: Option<usize>| class.map_or("nothing", |class| &self.model.classes[class]);
-        let top_confusion = format!("{} taken for {}", name(truth), name(predicted_class));
+        let top_confusion = format!("{} predicted as {}", name(truth), name(predicted_class));
         if self.kind == FieldKind::Class {
             // Softmax via log-sum-exp. The predicted class has the probability `1 / sum`.
             let top = f64::from(predicted[predicted_class?]);
@@ -111,7 +111,7 @@ impl Reviewer {
             let cross_entropy = top + sum.ln() - f64::from(predicted[truth?]);
             return Some((
                 cross_entropy,
-                format!("{top_confusion} ({:.1} %)", 100.0 / sum),
+                format!("{top_confusion} ({:.1}%)", 100.0 / sum),
             ));
         }
         if matches!(self.kind, FieldKind::Mask { .. }) {

@@ -54,7 +54,7 @@ impl Samples {
                 files.extend(image_files(path)?.into_iter().map(|file| (file, None)));
             }
         }
-        ensure!(!files.is_empty(), "there are no images in these folders");
+        ensure!(!files.is_empty(), "no images found in the given folders");
         Ok(vec![Self::Images(reader.into(), files)])
     }
 
@@ -107,7 +107,8 @@ impl Samples {
                 let readers =
                     Vec::from_iter(parts.map(|part| (part, scope.spawn(move || read(part)))));
                 let join = |(part, reader): (&[usize], thread::ScopedJoinHandle<'_, _>)| {
-                    let panicked = |_| Err("reading it panicked".to_owned());
+                    let panicked =
+                        |_| Err("internal error: panicked while reading the sample".to_owned());
                     reader
                         .join()
                         .unwrap_or_else(|_| Vec::from_iter(part.iter().map(panicked)))

@@ -111,7 +111,7 @@ impl LoggedNames {
         let lengths = all_reduce(lengths)?;
         let Some(first) = lengths.iter().position(|length| *length > 0) else {
             return Err(ReduceError(
-                "a member announced names, and sent none".into(),
+                "internal error: a worker logged new metrics but did not send their names".into(),
             ));
         };
         let words = match shards.iter().find(|shard| shard.shard.0 as usize == first) {

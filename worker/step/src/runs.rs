@@ -33,8 +33,7 @@ pub enum StepError {
     ResultMismatch { step: StepIndex },
     /// Recomputing the step gives different gradients each time.
     #[error(
-        "the gradients of step {step} outgrew the scales that were measured from them, {runs} times in a row: the same \
-         batches give different gradients each time, so this job can't be trained with training.reproducibility = \"bitwise\""
+        "the gradients of step {step} overflowed their fixed-point range {runs} times in a row, because the same batches give different gradients each time. This job can't be trained with training.reproducibility = \"bitwise\": use \"fast\""
     )]
     NondeterministicGradients {
         step: StepIndex,

@@ -56,8 +56,7 @@ impl Accounting {
 /// A sample was missed or used twice in an epoch.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the accounting of epoch {epoch} is off: {} samples with hash sum {:016x} were trained on, the dataset has {} with {:016x}; \
-     this is a bug in Convoy, please report it with the job spec", found.samples, found.hash_sum, expected.samples, expected.hash_sum
+    "internal error: epoch {epoch} skipped or repeated samples: trained on {} samples (checksum {:016x}), but the dataset has {} (checksum {:016x}). This is a bug in Convoy: please report it with the job spec", found.samples, found.hash_sum, expected.samples, expected.hash_sum
 )]
 pub struct AccountingError {
     epoch: EpochIndex,

@@ -86,7 +86,7 @@ impl EventWriter {
             loop {
                 let queue = thread_shared.take();
                 if queue.dropped > 0 {
-                    file_writer.warn_once(&"the disk was too slow");
+                    file_writer.warn_once(&"events were dropped because the disk was too slow");
                 }
                 file_writer.write(queue.entries);
                 if queue.is_closed {

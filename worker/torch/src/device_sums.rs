@@ -73,7 +73,7 @@ impl DeviceSums {
                 .map(pointer)
                 .ok_or_else(|| TorchError {
                     operation: OPERATION,
-                    message: "the gradients are not on one device".to_owned(),
+                    message: "the gradients are not all on the same device".to_owned(),
                 })
         };
         let (has_integers, floats) = (integers.is_some(), piece(floats)?);

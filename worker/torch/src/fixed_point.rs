@@ -47,7 +47,11 @@ impl FixedSums {
             message,
         };
         if parameters.len() != views.len() {
-            let message = format!("{} parameters, {} views", parameters.len(), views.len());
+            let message = format!(
+                "expected one gradient view per parameter (got {} parameters, {} views)",
+                parameters.len(),
+                views.len()
+            );
             return Err(error(message));
         }
         let is_compatible = |(parameter, view): &(&Tensor, &Tensor)| {
@@ -57,7 +61,7 @@ impl FixedSums {
         if let Some((parameter, view)) = pairs.find(|pair| !is_compatible(pair)) {
             let (parameter, view) = (describe_tensor(parameter), describe_tensor(view));
             return Err(error(format!(
-                "a parameter is {parameter}, its view {view}"
+                "a parameter is {parameter}, but its gradient view is {view}"
             )));
         }
 

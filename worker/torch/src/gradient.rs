@@ -95,7 +95,7 @@ pub fn set_gradient(parameter: &Tensor, gradient: &Tensor) -> Result<(), TorchEr
         && parameter.device() == gradient.device();
     if !is_compatible {
         let message = format!(
-            "the parameter is {}, the gradient {}",
+            "the parameter is {}, but the gradient is {}",
             describe_tensor(parameter),
             describe_tensor(gradient)
         );

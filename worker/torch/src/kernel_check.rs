@@ -49,14 +49,14 @@ const HINTS: [(&str, &str); 3] = [
     ),
     (
         "out of memory",
-        "end the processes that `nvidia-smi` lists on it, or name another GPU in CUDA_VISIBLE_DEVICES",
+        "stop the processes that `nvidia-smi` lists on this GPU, or select another GPU with CUDA_VISIBLE_DEVICES",
     ),
     (
         "busy or unavailable",
-        "end the process that uses it exclusively, or let processes share it with `nvidia-smi -c DEFAULT`",
+        "stop the process that has exclusive use of the GPU, or allow sharing with `nvidia-smi -c DEFAULT`",
     ),
 ];
-const REINSTALL_HINT: &str = "install torch and NVIDIA's libraries again with `pip install --force-reinstall torch==2.11.0`; `convoy doctor` names the build for an older driver";
+const REINSTALL_HINT: &str = "reinstall torch and NVIDIA's libraries with `pip install --force-reinstall torch==2.11.0`; if the driver is old, `convoy doctor` shows which build to install";
 
 /// The GPU is unusable for training. The message is a single line, which agents forward.
 #[derive(Debug, thiserror::Error)]
@@ -85,8 +85,8 @@ impl Probe {
         }
         Err(KernelError {
             probe: self.name,
-            cause: format!("it gives {actual} instead of {}", self.expected),
-            hint: "look for hardware errors with `nvidia-smi -q`, and leave it out of CUDA_VISIBLE_DEVICES",
+            cause: format!("got {actual}, expected {}", self.expected),
+            hint: "look for hardware errors with `nvidia-smi -q`, and remove this GPU from CUDA_VISIBLE_DEVICES",
         })
     }
 }
@@ -133,10 +133,7 @@ mod tests {
             ..PROBES[0]
         };
         let message = wrong.run(Device::Cpu).unwrap_err().to_string();
-        assert!(
-            message.contains("a sum: it gives 5 instead of 6"),
-            "{message}"
-        );
+        assert!(message.contains("a sum: got 5, expected 6"), "{message}");
     }
 
     #[test]
@@ -148,7 +145,7 @@ mod tests {
             ),
             (
                 "\n  #define POS_INFINITY\n}\nnvrtc: error: failed to open libnvrtc-builtins.so.13.0.\n",
-                "sum: nvrtc: error: failed to open libnvrtc-builtins.so.13.0.; install torch",
+                "sum: nvrtc: error: failed to open libnvrtc-builtins.so.13.0.; reinstall torch",
             ),
         ];
         for (message, expected) in cases {

@@ -8,8 +8,7 @@ pub const EXPECTED_VERSION: &str = "2.11.0";
 /// The loaded libtorch has the wrong version.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the loaded libtorch is version {found}, this convoy-worker was built for {EXPECTED_VERSION}: run `convoy setup`, \
-     or name the folder of a libtorch {EXPECTED_VERSION} in CONVOY_LIBTORCH"
+    "the loaded libtorch is version {found}, but this convoy-worker was built for {EXPECTED_VERSION}: run `convoy setup`, or set CONVOY_LIBTORCH to the folder of libtorch {EXPECTED_VERSION}"
 )]
 pub struct LibraryError {
     found: String,

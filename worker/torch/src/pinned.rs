@@ -9,7 +9,7 @@ use crate::TorchError;
 use crate::device::pin;
 use crate::sys::{self, pointer};
 
-const OPERATION: &str = "upload a batch";
+const OPERATION: &str = "copy a batch to the GPU";
 
 /// Values in pinned memory, to be uploaded to the first GPU.
 pub struct PinnedBuffer {

@@ -26,7 +26,7 @@ pub enum Activation {
 /// A run takes the images (or the network's outputs), plus the named inputs (or targets).
 const MAX_RUN_INPUTS: usize = 1 + MAX_FIELDS;
 
-const OPERATION: &str = "run a network's calls";
+const OPERATION: &str = "run the model's graph";
 
 /// A tensor that a call returned, or saved for backward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ impl Program {
         }
         if !all_defined {
             return Err(call_error(
-                "it reads a value that is computed later".to_owned(),
+                "the operator reads a value that is computed later in the graph".to_owned(),
             ));
         }
         let (name, overload) = operator.split_once('.').unwrap_or((operator, ""));
@@ -303,7 +303,7 @@ impl Program {
         let result = unsafe { sys::take_tensor(OPERATION, status, out) }?;
         result.ok_or_else(|| TorchError {
             operation: OPERATION,
-            message: "they returned no tensor".to_owned(),
+            message: "the graph returned no tensor".to_owned(),
         })
     }
 }

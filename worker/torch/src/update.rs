@@ -161,7 +161,7 @@ impl FusedUpdate {
             return Ok(());
         }
         let message = format!(
-            "it keeps {states} values per parameter, not {}",
+            "wrong number of optimizer states per parameter: expected {states}, got {}",
             self.state_count
         );
         Err(TorchError { operation, message })
@@ -192,15 +192,20 @@ fn check_layouts(buffers: &[&FlatBuffer], ranges: &[Range<usize>]) -> Result<(),
         .iter()
         .find(|b| !b.ranges().eq(buffers[0].ranges()) || b.dtype() != ElementType::F32)
     {
-        return Err(error(format!("{other:?} beside {:?}", buffers[0])));
+        return Err(error(format!(
+            "the buffers must all be F32 and have the same layout (got {other:?} and {:?})",
+            buffers[0]
+        )));
     }
     if let Some(range) = ranges.iter().find(|r| r.start > r.end || r.end > elements) {
-        return Err(error(format!("{range:?} of {elements} elements")));
+        return Err(error(format!(
+            "range {range:?} is out of bounds for length {elements}"
+        )));
     }
     if ranges.is_empty() || buffers.len() > 4 {
         let states = buffers.len() - 2;
         return Err(error(format!(
-            "{} ranges with {states} states",
+            "expected at least 1 range and at most 2 optimizer states (got {} and {states})",
             ranges.len()
         )));
     }

@@ -201,5 +201,5 @@ impl Trainer {
 }
 
 fn torch_error(source: TchError) -> TrainingError {
-    TrainingError::torch("run the network", source)
+    TrainingError::torch("run the model", source)
 }

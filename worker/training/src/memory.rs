@@ -151,7 +151,7 @@ impl<'s> MemoryProfile<'s> {
             ))
         };
         let (batch_bytes, pass) =
-            run_trace().map_err(|source| TrainingError::torch("run the network", source))?;
+            run_trace().map_err(|source| TrainingError::torch("run the model", source))?;
         Ok(Self {
             spec,
             weights: Weights::new(model),

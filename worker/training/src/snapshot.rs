@@ -93,19 +93,19 @@ impl Snapshot {
 pub enum RestoreError {
     /// A required tensor is missing.
     #[error(
-        "the state to restore lacks {name}, which this job's model, optimizer and reproducibility need"
+        "the saved state lacks {name}, which this job's model, optimizer or reproducibility setting requires"
     )]
     Missing { name: String },
     /// The snapshot has an unexpected tensor.
     #[error(
-        "the state to restore holds {name}, which this job's model, optimizer and reproducibility don't have"
+        "the saved state has an unexpected tensor {name}, which this job's model, optimizer and reproducibility setting don't use"
     )]
     Unknown { name: String },
     /// A tensor name occurs twice.
-    #[error("the state to restore holds {name} twice")]
+    #[error("the saved state contains {name} twice")]
     Duplicate { name: String },
     /// Type, shape or length differs.
-    #[error("{name} in the state to restore is {found}, this job has {expected}")]
+    #[error("{name} in the saved state is {found}, but this job expects {expected}")]
     Mismatch {
         name: String,
         found: String,
@@ -113,11 +113,13 @@ pub enum RestoreError {
     },
     /// A constant differs, so the snapshot is from a different network.
     #[error(
-        "{name} in the state to restore is a constant that differs from model.file: use the file that the job began with"
+        "the constant {name} in the saved state differs from model.file: use the model file that the job started with"
     )]
     ConstantMismatch { name: String },
     /// A layer's step counter differs from the optimizer's update count.
-    #[error("{name} in the state to restore is {found}, but the optimizer made {updates} updates")]
+    #[error(
+        "the step counter {name} in the saved state is {found}, but the optimizer's update count is {updates}"
+    )]
     CounterMismatch {
         name: String,
         found: u64,

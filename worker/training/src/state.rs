@@ -55,7 +55,7 @@ impl FlatParameters {
 
 /// Copies `tensor` into `target` and makes it share that memory.
 pub(crate) fn move_into(tensor: &mut Tensor, target: &Tensor) -> Result<(), TrainingError> {
-    let torch_error = |source| TrainingError::torch("lay out the model", source);
+    let torch_error = |source| TrainingError::torch("allocate the model's buffers", source);
     let mut target = target.shallow_clone();
     tch::no_grad(|| target.f_copy_(&tensor.detach())).map_err(torch_error)?;
     tensor.f_set_data(&target).map_err(torch_error)

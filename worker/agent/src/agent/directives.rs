@@ -60,7 +60,7 @@ impl Agent {
                 self.perform(actions).await;
             }
             Err(error) => {
-                let reason = format!("the coordinator's directive is malformed: {error}");
+                let reason = format!("the coordinator sent a malformed request: {error}");
                 self.start_shutdown(ShutdownCause::failure(reason)).await;
             }
         }

@@ -122,6 +122,6 @@ pub(super) async fn with_chaos(
         return Ok((None, Arc::new(context)));
     }
     let started = Chaos::start(context).await;
-    let (chaos, context) = started.context("cannot start the relay of chaos tests")?;
+    let (chaos, context) = started.context("cannot start the network relay for chaos tests")?;
     Ok((Some(chaos), context))
 }

@@ -37,7 +37,8 @@ impl Agent {
         }: v1::ReadLog,
     ) {
         let Ok(permit) = Arc::clone(&self.log_reads).try_acquire_owned() else {
-            let busy = format!("its agent is already reading {MAX_LOG_READS} files");
+            let busy =
+                format!("the node's agent is busy reading {MAX_LOG_READS} other files: try again");
             return self.report_log_read(wire::log_read(request, Err(busy)));
         };
         self.spawn_blocking(move |context| {

@@ -50,7 +50,7 @@ pub(super) fn watch_for_spot_notice(
     };
     let on_warning = |warning| tracing::warn!("{warning}");
     let on_notice = move || drop(events.send(Event::SpotNotice));
-    spot::watch(cloud, on_warning, on_notice).context("cannot watch for a spot notice")
+    spot::watch(cloud, on_warning, on_notice).context("cannot watch for spot interruption notices")
 }
 
 impl Agent {

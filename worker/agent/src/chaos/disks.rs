@@ -21,13 +21,13 @@ const MIN_ALLOCATION_BYTES: u64 = 4 << 10;
 /// Why a disk fault was not injected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DiskError {
-    #[error("job {job} never ran here: there is no {}", path.display())]
+    #[error("job {job} never ran on this node: {} does not exist", path.display())]
     NoSpec { job: JobId, path: PathBuf },
     #[error("cannot read the spec of job {job}: {source}")]
     Spec { job: JobId, source: SpecErrors },
     #[error("job {job} has no checkpoint in {} yet", folder.display())]
     NoCheckpoint { job: JobId, folder: PathBuf },
-    #[error("no more than {left_bytes} bytes are left on the disk of {} anyway", folder.display())]
+    #[error("nothing to fill: the disk of {} already has at most {left_bytes} bytes free", folder.display())]
     Full { folder: PathBuf, left_bytes: u64 },
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),

@@ -60,10 +60,10 @@ impl fmt::Display for LinkFault {
         };
         write!(
             f,
-            "slowed the connections with {peers} down for {duration:?}: {delay:?} later each way"
+            "slowed down the connections to {peers} for {duration:?}: {delay:?} of added latency each way"
         )?;
         match bytes_per_s {
-            Some(rate) => write!(f, ", {rate} bytes a second"),
+            Some(rate) => write!(f, ", limited to {rate} bytes per second"),
             None => Ok(()),
         }
     }
@@ -80,11 +80,11 @@ pub(super) struct Slowdown {
 pub(crate) enum InvalidFault {
     #[error(transparent)]
     Malformed(#[from] MalformedMessage),
-    #[error("its agent does not know this fault: use the same version of Convoy everywhere")]
+    #[error("the node's agent does not know this fault: use the same version of Convoy everywhere")]
     Unknown,
-    #[error("the fault does not specify its peers or its effect")]
+    #[error("a network fault must specify its peers and its effect")]
     NoLinks,
-    #[error("a message can be delayed by at most {MAX_FAULT_MS} ms, not {delay_ms}")]
+    #[error("the delay must be at most {MAX_FAULT_MS} ms (got {delay_ms})")]
     Delay { delay_ms: u64 },
 }
 
@@ -182,17 +182,17 @@ mod tests {
             for_ms: MAX_FAULT_MS + 1,
             leave_bytes: 0,
         };
-        assert!(parse_error(WireFault::FillDisk(fill)).contains("not 3600001"));
+        assert!(parse_error(WireFault::FillDisk(fill)).contains("got 3600001"));
         let no_peers = links(LinkPeers::Unspecified, Some(WireCondition::Cut(v1::Cut {})));
-        assert!(parse_error(WireFault::Links(no_peers)).contains("does not specify"));
+        assert!(parse_error(WireFault::Links(no_peers)).contains("must specify"));
         let no_condition = links(LinkPeers::All, None);
-        assert!(parse_error(WireFault::Links(no_condition)).contains("does not specify"));
+        assert!(parse_error(WireFault::Links(no_condition)).contains("must specify"));
         let slow = v1::Slow {
             delay_ms: u64::MAX,
             bytes_per_s: 0,
         };
         let slow = links(LinkPeers::All, Some(WireCondition::Slow(slow)));
-        assert!(parse_error(WireFault::Links(slow)).contains("delayed by at most"));
+        assert!(parse_error(WireFault::Links(slow)).contains("delay must be at most"));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use convoy_process::{Child, PauseGuard, Signal, SignalError};
 /// Why a worker could not be signalled.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProcessError {
-    #[error("{0} does not run on this node")]
+    #[error("{0} is not running on this node")]
     NotHere(WorkerRef),
     #[error(transparent)]
     Signal(#[from] SignalError),

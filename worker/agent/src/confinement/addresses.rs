@@ -11,7 +11,7 @@ const SCHEMES: [&str; 5] = ["s3://", "gs://", "https://", "http://", "hf://"];
 pub(super) fn parse_prefix(entry: &str) -> anyhow::Result<String> {
     ensure!(
         SCHEMES.iter().any(|scheme| entry.starts_with(scheme)) && !entry.contains(['?', '#']),
-        "member_folders has {:?}: an address there begins with one of {}, and has no query",
+        "invalid URL {:?} in member_folders: it must begin with one of {} and have no query string or fragment",
         redacted(entry),
         SCHEMES.join(", ")
     );

@@ -109,7 +109,7 @@ fn prepare_for_successor(
     }
     if let Some(id) = pins.get(&InputKind::Data).filter(|_| keeps_data_list(spec)) {
         let uploaded = bucket.upload_data_list(folder, *id, store);
-        uploaded.context("cannot upload the list of the data")?;
+        uploaded.context("cannot upload the dataset's file list")?;
     }
     Ok(())
 }

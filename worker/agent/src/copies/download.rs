@@ -68,11 +68,18 @@ async fn download_from(
         offset: 0,
     };
     // An empty file name requests the manifest.
-    let response = client.read(request("")).await.context("no manifest")?;
+    let response = client
+        .read(request(""))
+        .await
+        .context("cannot download the manifest")?;
     let json = response.into_inner().message().await?.unwrap_or_default();
-    let manifest: Manifest = serde_json::from_slice(&json.bytes).context("no manifest")?;
+    let manifest: Manifest =
+        serde_json::from_slice(&json.bytes).context("cannot download the manifest")?;
     let is_valid = location.matches(&manifest) && manifest.check().is_ok();
-    ensure!(is_valid, "the source has a different checkpoint");
+    ensure!(
+        is_valid,
+        "the source node has a different checkpoint from the one requested"
+    );
     let folder = location.folder();
     let bytes = manifest.slices.iter().map(|slice| slice.bytes);
     check_space_for_copy(&location.root, bytes.fold(0, u64::saturating_add))?;
@@ -82,7 +89,8 @@ async fn download_from(
         let path = folder.join(&slice.file);
         let written = match client.read(request(&slice.file)).await {
             Ok(parts) => download_slice(folder.clone(), slice.clone(), parts.into_inner()).await,
-            Err(status) => Err(status).with_context(|| format!("no slice {}", slice.file)),
+            Err(status) => Err(status)
+                .with_context(|| format!("cannot download the checkpoint file {}", slice.file)),
         };
         match written {
             Ok(CreateOutcome::New) => created_files.push(path),
@@ -145,7 +153,12 @@ async fn forward_parts(
 pub(super) async fn within_timeout<T>(
     response: impl Future<Output = Result<T, Status>>,
 ) -> anyhow::Result<T> {
-    let stalled = |_| anyhow!("received nothing for {} s", PART_TIMEOUT.as_secs());
+    let stalled = |_| {
+        anyhow!(
+            "timed out: received nothing for {} s",
+            PART_TIMEOUT.as_secs()
+        )
+    };
     let result = timeout(PART_TIMEOUT, response).await.map_err(stalled)?;
     result.map_err(|status| anyhow!("{}", status.message()))
 }

@@ -99,7 +99,10 @@ impl RemoteFolder {
         let mut files = Vec::new();
         while let Some(file) = within_timeout(entries.message()).await? {
             let is_within_limits = files.len() < MAX_ENTRIES && file.path.len() <= MAX_PATH_BYTES;
-            ensure!(is_within_limits, "the list of the job's files is too long");
+            ensure!(
+                is_within_limits,
+                "the job's file list exceeds the size limit"
+            );
             files.push(file);
         }
         Ok(files)
@@ -182,8 +185,9 @@ impl LocalFolder {
         if !files.is_empty() {
             let sizes = files.iter().map(|file| file.bytes.max(INODE_BYTES));
             let bytes = sizes.fold(0, u64::saturating_add);
-            check_space_for_copy(&self.path, bytes)
-                .with_context(|| format!("the job's files total {}", size(bytes)))?;
+            check_space_for_copy(&self.path, bytes).with_context(|| {
+                format!("cannot copy the job's files ({} in total)", size(bytes))
+            })?;
         }
         Ok(files)
     }
@@ -204,7 +208,7 @@ impl LocalFolder {
         parts: &mut dyn Iterator<Item = Vec<u8>>,
     ) -> anyhow::Result<()> {
         let target = self.target(file);
-        let name = target.file_name().context("the path names no file")?;
+        let name = target.file_name().context("the path has no file name")?;
         let folder = self.folder.descend(&target.with_file_name(""), true)?;
         let path = folder.path().join(name);
         rename_earlier_version(&path)?;
@@ -212,13 +216,13 @@ impl LocalFolder {
             convoy_files::create_new(&path, |writer| write_parts(writer, parts, file.bytes))?;
         ensure!(
             outcome == CreateOutcome::New,
-            "another process created it during the copy"
+            "another process created the file during the copy"
         );
         let copy = folder.open_file(name.as_ref())?;
         // A file system without permissions has the file nonetheless.
         let _ = copy.set_permissions(Permissions::from_mode(file.mode & 0o755 | 0o600));
         let modified = UNIX_EPOCH.checked_add(Duration::from_secs(file.modified_unix_s));
-        Ok(copy.set_modified(modified.context("its time is invalid")?)?)
+        Ok(copy.set_modified(modified.context("the file's modification time is invalid")?)?)
     }
 }
 
@@ -248,7 +252,7 @@ fn write_parts(
     parts: &mut dyn Iterator<Item = Vec<u8>>,
     bytes: u64,
 ) -> io::Result<()> {
-    let changed = || io::Error::other("its size changed during the copy");
+    let changed = || io::Error::other("the file's size changed during the copy");
     let mut left = bytes;
     for part in parts {
         left = left.checked_sub(part.len() as u64).ok_or_else(changed)?;

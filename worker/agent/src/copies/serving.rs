@@ -168,7 +168,7 @@ impl Copies for CopyService {
         let wanted = request.into_inner();
         let open = move || {
             let source = job_folder::find(&context, &wanted.folder.unwrap_or_default())?;
-            let source = source.context("the job has no folder here")?;
+            let source = source.context("the job has no folder on this node")?;
             let path = OsStr::from_bytes(&wanted.path);
             anyhow::Ok(source.folder.open_file(path.as_ref())?)
         };

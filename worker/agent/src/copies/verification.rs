@@ -54,7 +54,9 @@ pub(crate) fn verify(request: v1::VerifyCopies) -> Report {
 }
 
 fn verify_copy(copy: v1::ExpectedCopy) -> anyhow::Result<()> {
-    let checkpoint = copy.checkpoint.context("the request has no checkpoint")?;
+    let checkpoint = copy
+        .checkpoint
+        .context("internal error: the request does not specify a checkpoint")?;
     let folder = &PathBuf::from(&checkpoint.folder);
     let manifest = parse_manifest(checkpoint)?;
     // Prevent a deletion between verifying the slices and writing the manifest.
@@ -69,7 +71,7 @@ fn verify_copy(copy: v1::ExpectedCopy) -> anyhow::Result<()> {
         let is_same = manifest.is_same_checkpoint(read_manifest(folder)?);
         ensure!(
             is_same,
-            "the manifest in {} is not the committed one",
+            "the manifest in {} does not match the checkpoint that the coordinator recorded",
             folder.display()
         );
     }

@@ -50,8 +50,8 @@ impl Gpus {
         let Some(leased) = free.get(..count as usize) else {
             return Err(GpuLeaseError::TooFew {
                 how_many: match count {
-                    1 => "none".to_owned(),
-                    _ => format!("no set of {count}"),
+                    1 => "1 GPU".to_owned(),
+                    _ => format!("{count} GPUs"),
                 },
                 gpus: self.all.len(),
                 faults: state.unusable_reasons(&self.all).join("; "),
@@ -97,7 +97,9 @@ impl State {
 /// Why a worker gets no GPUs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GpuLeaseError {
-    #[error("{how_many} of this node's {gpus} GPUs is free and can be used ({faults})")]
+    #[error(
+        "not enough free, healthy GPUs: the worker needs {how_many}, and this node has {gpus} in total ({faults})"
+    )]
     TooFew {
         how_many: String,
         gpus: usize,

@@ -13,8 +13,7 @@ use convoy_common::ids::WorkerRef;
 use convoy_common::owner::OwnerToken;
 use tokio::sync::watch;
 
-const RESTART_REASON: &str =
-    "it can open all GPUs of its node, where another job is about to start";
+const RESTART_REASON: &str = "another job is about to start on the node, so this worker must give up its access to the other GPUs";
 
 #[derive(Debug)]
 pub(crate) struct PeerAccess {

@@ -121,7 +121,10 @@ fn two_gpus_are_leased_atomically_and_both_become_suspects() {
     let both = gpus.lease(SlotIndex(1), 2).unwrap().unwrap();
     assert_eq!(both.environment()[0].1, "GPU-bb22,GPU-aa11");
     let error = gpus.lease(SlotIndex(2), 2).unwrap_err().to_string();
-    assert!(error.starts_with("no set of 2 of this node's 3"), "{error}");
+    assert!(
+        error.contains("needs 2 GPUs, and this node has 3"),
+        "{error}"
+    );
     both.mark_suspect();
     let candidates = Vec::from_iter(
         gpus.trial_order()

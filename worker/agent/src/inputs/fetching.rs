@@ -296,7 +296,10 @@ impl Inputs {
         self.changed.notify_one();
         fetched.map_err(|missing_input| match missing_input.source_error {
             Some(reason) => anyhow::anyhow!(reason),
-            None => anyhow::anyhow!("no node has it: {}", missing_input.description),
+            None => anyhow::anyhow!(
+                "no node has the job's input files: {}",
+                missing_input.description
+            ),
         })
     }
 }

@@ -142,7 +142,8 @@ impl Inputs {
         let address = PathBuf::from(request.address);
         let is_streamed = spec.streaming().is_some() && spec.data_locations().contains(&address);
         let data = self.data_source(&spec).filter(|_| is_streamed);
-        let data = data.context("the spec does not stream this address")?;
+        let data = data
+            .context("internal error: the requested URL is not part of the job's streamed data")?;
         let shard = RemoteFile {
             name: relative_name(&request.name)?,
             bytes: request.bytes,
@@ -175,8 +176,11 @@ async fn send_index(
         if retry_reason(address).is_none() {
             last_read = Instant::now();
         }
-        ensure!(last_read.elapsed() < MAX_STORE_WAIT, "the store is away");
-        ensure!(!sender.is_closed(), "the caller is gone");
+        ensure!(
+            last_read.elapsed() < MAX_STORE_WAIT,
+            "timed out waiting for the object store"
+        );
+        ensure!(!sender.is_closed(), "the requesting node disconnected");
         let ticks = task.progress.ticks();
         if std::mem::replace(&mut last_ticks, ticks) != ticks {
             let _ = sender.try_send(Ok(v1::InputBytes::default()));

@@ -21,7 +21,7 @@ use super::members::Trust;
 use super::streaming::wait_for_store;
 use super::{Inputs, locked};
 
-const NO_DATA: &str = "the spec names no data";
+const NO_DATA: &str = "the job spec has no [data] section";
 
 /// What a job adds to the listing of its data.
 #[derive(Default)]
@@ -88,7 +88,7 @@ impl Inputs {
             missing,
             ..Default::default()
         };
-        let absent = |path: &Path| missing(format!("there is no {}", path.display()));
+        let absent = |path: &Path| missing(format!("{} does not exist", path.display()));
         let file = |path: &Path| match path.is_file() {
             true => found(path.display().to_string(), path_identity(path)),
             false => absent(path),
@@ -101,7 +101,9 @@ impl Inputs {
         let model = self.resolved_spec(spec).model;
         match (kind, &model.init) {
             (InputKind::Network, _) => file(model.file.as_deref().unwrap_or(Path::new(""))),
-            (InputKind::Weights, None) => missing("the spec names no weights".to_owned()),
+            (InputKind::Weights, None) => {
+                missing("the job spec does not set model.init".to_owned())
+            }
             (InputKind::Weights, Some(WeightsSource::File(path))) => file(path),
             (InputKind::Weights, Some(WeightsSource::Hub(address))) => {
                 match convoy_hub::for_job(spec).pin(address) {
@@ -116,7 +118,7 @@ impl Inputs {
                 let first = data.local_paths().next().unwrap_or(Path::new(""));
                 let present = || found(first.display().to_string(), data.identity());
                 let explain_missing = |path: &Path| match path.exists() {
-                    true => missing(format!("{} holds no data set", path.display())),
+                    true => missing(format!("no dataset found in {}", path.display())),
                     false => absent(path),
                 };
                 data.missing_on_node().map_or_else(present, explain_missing)
@@ -147,7 +149,7 @@ impl Inputs {
                 return Ok(claim);
             }
         }
-        let (stage, name) = ("fetching the network", ModelSpec::content_address(sha256));
+        let (stage, name) = ("fetching the model", ModelSpec::content_address(sha256));
         let legacy_path = self.context.work_dir.join("networks").join(sha256);
         let claim = if sha256_of(&legacy_path).is_ok_and(|actual| actual == sha256) {
             self.store().import(&legacy_path, &name, stage, progress)?
@@ -173,7 +175,7 @@ impl Inputs {
             self.resolved_spec(spec).model.file,
         ) {
             (Some(sha256), _) => self.network_by_sha256(sha256, progress),
-            (None, Some(path)) => self.import(&path, "reading the network", progress),
+            (None, Some(path)) => self.import(&path, "reading the model", progress),
             (None, None) => bail!("it is not set in the spec"),
         }
     }
@@ -214,7 +216,7 @@ impl Inputs {
         // A whole folder may hold credentials, which no other host may have this node read.
         ensure!(
             trust == Trust::Full,
-            "a node lists code only for its own workers"
+            "a node does not read code folders for other hosts: upload the code with `convoy submit`"
         );
         Ok([self.context.work_dir.as_path(), self.store().folder()])
     }

@@ -76,8 +76,13 @@ impl Inputs {
     ) -> anyhow::Result<Option<CopiedJobFiles>> {
         match repair.subject {
             RepairSubject::JobFiles { job, node } => {
-                let order = repair.job_files.context("the order has no spec")?;
-                let source = repair.sources.first().context("the order has no source")?;
+                let order = repair
+                    .job_files
+                    .context("internal error: the copy request has no job spec")?;
+                let source = repair
+                    .sources
+                    .first()
+                    .context("internal error: the copy request has no source node")?;
                 let copied = copy_job_files(&self.context, &job, source, &order).await?;
                 tracing::info!(%job, from = %node, outputs = copied.output_folder, "has the job's files");
                 Ok(Some(copied))

@@ -83,14 +83,14 @@ impl StoreService {
             .context
             .unresolved_spec(&json)
             .map_err(invalid)?;
-        let kind = wire::parse_kind(kind).ok_or_else(|| invalid("unknown kind of input"))?;
+        let kind = wire::parse_kind(kind).ok_or_else(|| invalid("unknown input type"))?;
         Ok((spec, kind, trust))
     }
 
     async fn files(&self, id: &[u8]) -> Result<Arc<PinnedFiles>, Status> {
         let id = digest(id)?;
         let files = self.inputs.pinned_files(id).await.map_err(input_status)?;
-        files.ok_or_else(|| Status::not_found(format!("it lacks input {}", id.short())))
+        files.ok_or_else(|| Status::not_found(format!("input {} not found", id.short())))
     }
 
     /// Reserves space for an upload, and marks it complete if no file is missing.
@@ -280,7 +280,7 @@ impl inputs_server::Inputs for StoreService {
             .await
             .map_err(input_status)?;
         if list.has_files_in_place() {
-            return Err(invalid("an upload names files outside the store"));
+            return Err(invalid("an upload must not refer to files on the node"));
         }
         let files = PinnedFiles::new(list, self.inputs.store().clone(), Default::default());
         let (claim, missing) = self.reserve_upload(&Arc::new(files)).await?;
@@ -294,7 +294,7 @@ impl inputs_server::Inputs for StoreService {
         let _permit = self.admit()?;
         let mut batches = request.into_inner();
         let first = timeout(STALL_TIMEOUT, batches.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("no input was named"))??;
+        let first = first.map_err(|_| Status::deadline_exceeded("the upload timed out"))??;
         let files = self.files(&first.unwrap_or_default().id).await?;
         let (claim, missing) = self.reserve_upload(&files).await?;
         let (inputs, id) = (&*self.inputs, claim.id());
@@ -380,7 +380,7 @@ fn caller_trust<M>(request: &Request<M>) -> Trust {
 }
 
 fn member_denied() -> Status {
-    Status::permission_denied("members may not read what a node's input store holds; an admin may")
+    Status::permission_denied("members may not read a node's input store: ask an admin")
 }
 
 fn progress_update(progress: &Progress) -> Option<v1::InputWork> {

@@ -374,8 +374,7 @@ fn missing_input_error(
 ) -> anyhow::Error {
     match is_in_place {
         true => anyhow!(
-            "the {noun} changed after the job started, and no other node has the original files; \
-             restore them and resume the job, or start a new one: {description}"
+            "the {noun} changed after the job started ({description}), and no other node has the original files; restore them and resume the job, or start a new one"
         ),
         false => anyhow!(
             "no node has the {noun} of the job any more ({description}); submit the same files again from \

@@ -100,7 +100,7 @@ fn devices_at(snapshot: &DeviceSnapshot, now: Instant) -> Vec<Device> {
         return snapshot.devices.clone();
     }
     let reason = |device: &Device| {
-        let timeout_message = format!("its driver has not answered for {} s", age.as_secs());
+        let timeout_message = format!("the NVIDIA driver has not answered for {} s", age.as_secs());
         device.fault.clone().unwrap_or(timeout_message)
     };
     let devices = snapshot.devices.iter();
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(devices_at(&snapshot, at + SAMPLE_PERIOD), snapshot.devices);
         let later = devices_at(&snapshot, at + Duration::from_secs(20));
         let faults: Vec<_> = later.iter().map(|device| device.fault.as_deref()).collect();
-        let timeout_message = "its driver has not answered for 20 s";
+        let timeout_message = "the NVIDIA driver has not answered for 20 s";
         assert_eq!(faults, [Some(timeout_message), Some("fell off the bus")]);
         assert_eq!(
             (later[0].utilization, later[0].name.as_str()),

@@ -77,7 +77,7 @@ impl UvRunner<'_> {
         }
         let failure = tokio::select! {
             exit = &mut exited => {
-                let exit = exit.context("the exit of uv was not reported")?;
+                let exit = exit.context("cannot get uv's exit status")?;
                 let violation = cgroup.as_ref().and_then(WorkerCgroup::violation);
                 let cause = violation.map_or(exit.message, |violation| violation.to_string());
                 (!exit.success).then_some(cause)

@@ -41,6 +41,6 @@ impl PythonInstallation {
                 text.lines().last().unwrap_or_default(),
             )?)
         };
-        run().with_context(|| format!("cannot ask {} for its folders", python.display()))
+        run().with_context(|| format!("cannot get the installation paths of {}", python.display()))
     }
 }

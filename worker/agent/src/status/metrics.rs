@@ -65,15 +65,15 @@ impl Page<'_> {
             ("node", status.node.clone()),
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
         ];
-        let help = "The agent and its build";
+        let help = "Agent identity and build information";
         self.single("build", help, None, &Info::new(build.to_vec()))?;
         let has_session = i64::from(status.session_error.is_none());
         let help = "Whether the agent has a session with a coordinator";
         self.single("session_open", help, None, &ConstGauge::new(has_session))?;
-        let help = "Sessions with coordinators that were lost";
+        let help = "Number of coordinator sessions lost";
         let lost = ConstCounter::new(status.sessions_lost);
         self.single("sessions_lost", help, None, &lost)?;
-        let help = "Workers that may run here at once";
+        let help = "Maximum number of concurrent workers on the node";
         let slots = ConstGauge::new(i64::from(status.slots));
         self.single("slots", help, None, &slots)?;
         let help = "Worker processes that were started";
@@ -92,13 +92,13 @@ impl Page<'_> {
     }
 
     fn node(&mut self, load: &NodeLoad) -> fmt::Result {
-        let help = "Logical processors of the node";
+        let help = "Number of logical CPUs on the node";
         let cpus = ConstGauge::new(i64::from(load.cpus));
         self.single("node_processors", help, None, &cpus)?;
-        let help = "Logical processors recently in use by any program";
+        let help = "Logical CPUs recently in use by any program";
         let busy = ConstGauge::new(load.busy_cpus);
         self.single("node_busy_processors", help, None, &busy)?;
-        let help = "Memory of the node";
+        let help = "Total memory of the node";
         let memory = ConstGauge::new(load.memory_bytes);
         self.single("node_memory", help, Some(Unit::Bytes), &memory)?;
         let help = "Non-reclaimable memory in use on the node";
@@ -113,7 +113,7 @@ impl Page<'_> {
                 (vec![job, ("worker", worker.worker.to_string())], load)
             })
         };
-        let help = "Logical processors recently in use by a worker";
+        let help = "Logical CPUs recently in use by a worker";
         let busy = labelled().map(|(labels, load)| (labels, ConstGauge::new(load.busy_cpus)));
         self.family("worker_busy_processors", help, None, busy)?;
         let help = "Non-reclaimable memory in use by a worker";
@@ -134,11 +134,11 @@ impl Page<'_> {
         device_gauge("device_utilization_ratio", help, None, |device| {
             device.utilization
         })?;
-        let help = "Memory of an accelerator";
+        let help = "Total memory of an accelerator";
         device_gauge("device_memory", help, Some(Unit::Bytes), |device| {
             device.memory_bytes.map(|bytes| bytes as f64)
         })?;
-        let help = "Memory of an accelerator that is in use";
+        let help = "Memory in use on an accelerator";
         device_gauge("device_memory_used", help, Some(Unit::Bytes), |device| {
             device.memory_used_bytes.map(|bytes| bytes as f64)
         })?;

@@ -32,13 +32,13 @@ use python::JobPython;
 /// Why a worker process could not be started.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LaunchError {
-    #[error("its job spec is invalid: {0}")]
+    #[error("the job spec is invalid: {0}")]
     Spec(#[from] SpecErrors),
     #[error("{}", error_chain(.0))]
     Inputs(anyhow::Error),
     #[error(transparent)]
     Files(#[from] convoy_files::FileError),
-    #[error("cannot open its log in {folder}: {source}")]
+    #[error("cannot open the worker's log in {folder}: {source}")]
     Log { folder: PathBuf, source: io::Error },
     #[error(transparent)]
     Missing(#[from] SiblingError),
@@ -48,17 +48,17 @@ pub(super) enum LaunchError {
     Spawn(#[from] SpawnError),
     #[error(transparent)]
     NoGpu(#[from] GpuLeaseError),
-    #[error("cannot prepare its sandbox: {0:#}")]
+    #[error("cannot prepare the worker's sandbox: {0:#}")]
     Sandbox(anyhow::Error),
     #[error("{0:#}")]
     Supervisor(anyhow::Error),
-    #[error("cannot install its packages: {}", error_chain(.0))]
+    #[error("cannot install the job's packages: {}", error_chain(.0))]
     Packages(anyhow::Error),
     #[error(
         "the environment {0:?} has no Python on this node: an admin must correct [environments] in the agent's configuration"
     )]
     NoEnvironment(String),
-    #[error("it was stopped before it ran")]
+    #[error("the worker was stopped during startup")]
     Stopped,
 }
 

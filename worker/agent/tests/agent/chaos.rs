@@ -77,7 +77,7 @@ async fn worker_is_killed_when_it_runs() {
     let exited = session.exited().await;
     assert!(exited.how.contains("SIGKILL"), "{}", exited.how);
     let reason = inject_error(&mut session, Fault::KillWorker(worker(0, 1))).await;
-    assert!(reason.ends_with("does not run on this node"), "{reason}");
+    assert!(reason.ends_with("is not running on this node"), "{reason}");
 }
 
 #[tokio::test]
@@ -166,7 +166,7 @@ async fn disk_of_a_jobs_checkpoints_is_filled_and_free_again() {
         })
     };
     let reason = inject_error(&mut session, fill(u64::MAX)).await;
-    assert!(reason.starts_with("no more than"), "{reason}");
+    assert!(reason.starts_with("nothing to fill"), "{reason}");
     // The test itself uses this disk, so fill only a little of it.
     let message = inject(&mut session, fill(free_bytes(&checkpoints) - FILL_BYTES)).await;
     let expected = format!("bytes on the disk of {}", checkpoints.display());

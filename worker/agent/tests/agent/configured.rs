@@ -144,7 +144,7 @@ async fn error_for_an_unknown_interface_lists_the_known_ones() {
     let text = configuration(&[&coordinator], "interface = \"nowhere7\"");
     let log = expect_failure(Agent::configured(folder(), &text)).await;
     assert!(
-        log.contains("no network interface nowhere7 has an address; available: ")
+        log.contains("network interface nowhere7 does not exist or has no address; available: ")
             && log.contains("lo (127.0.0.1)"),
         "{log}"
     );

@@ -281,7 +281,7 @@ async fn worker_can_be_stopped_during_the_preflight_check() {
     session.set_workers(vec![]).await;
     assert_eq!(
         session.exited().await.how,
-        "could not be started: it was stopped before it ran"
+        "could not be started: the worker was stopped during startup"
     );
     wait_for_exit(
         fs::read_to_string(pid_file)
@@ -303,7 +303,7 @@ async fn invalid_spec_is_rejected() {
     session.set_workers(vec![assigned]).await;
     let description = session.exited().await.how;
     assert!(
-        description.starts_with("could not be started: its job spec is invalid: "),
+        description.starts_with("could not be started: the job spec is invalid: "),
         "{description}"
     );
     assert!(description.contains("global_bach"), "{description}");

@@ -31,7 +31,7 @@ fn every_flipped_bit_of_a_slice_is_detected() {
         fs::write(&path, &bytes).unwrap();
         let found = blake3::hash(&bytes).to_hex();
         let expected = format!(
-            "slice {} has BLAKE3 {found}; the manifest says {}: it was changed or its disk is failing",
+            "checksum mismatch: slice {} has BLAKE3 {found}; the manifest says {}. The file was modified, or the disk is failing",
             path.display(),
             slice.blake3
         );
@@ -136,7 +136,7 @@ fn slice_must_be_a_regular_file() {
         0,
     )
     .unwrap();
-    assert_reported_as("no file");
+    assert_reported_as("not a regular file");
 }
 
 #[test]

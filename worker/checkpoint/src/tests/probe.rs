@@ -39,7 +39,7 @@ fn probe_is_seen_in_the_same_folder_only() {
         ProbeResult::Missing
     );
     let message = probe(0xdef).write(&root).unwrap_err().to_string();
-    assert!(message.contains("left its probe there"), "{message}");
+    assert!(message.contains("test file behind"), "{message}");
     for _ in 0..2 {
         probe(0xabc).remove(&root).unwrap();
     }

@@ -66,7 +66,8 @@ fn tensors_are_listed_by_name_and_read_one_by_one() {
 fn truncated_and_overlong_files_are_rejected_with_both_lengths() {
     let whole = valid_file();
     let bytes = whole.len();
-    let prefix = format!("its header describes {bytes} bytes and it has");
+    let prefix =
+        format!("file size mismatch: its header describes {bytes} bytes, but the file has");
     assert_rejected(
         &whole[..bytes - 1],
         &format!("{prefix} {} bytes", bytes - 1),
@@ -76,11 +77,14 @@ fn truncated_and_overlong_files_are_rejected_with_both_lengths() {
     assert_rejected(
         &whole[..40],
         &format!(
-            "it claims a header of {} bytes and has 40 bytes",
+            "the header length ({} bytes) is invalid for a file of 40 bytes",
             bytes - 40
         ),
     );
-    assert_rejected(&[], "it has 0 bytes, too few for a header");
+    assert_rejected(
+        &[],
+        "the file is too short to contain a header (size in bytes: 0)",
+    );
 }
 
 #[test]

@@ -70,7 +70,7 @@ impl Cleaner<'_> {
         if steps.len() < total {
             self.note_skipped(
                 &job.folder,
-                "it has no owner file, and its checkpoints may be another job's",
+                "the folder has no owner file, so its checkpoints may belong to another job",
             );
         }
         let is_finished = steps.iter().any(StepFolder::is_final);

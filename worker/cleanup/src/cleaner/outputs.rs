@@ -48,7 +48,7 @@ impl Cleaner<'_> {
                 self.delete_output(root, &entry, group)?;
             } else if belongs_to_a_job(root, &entry.path) {
                 walk.skip_folder();
-                self.note_skipped(job, &format!("{:?} is the folder of a job", entry.path));
+                self.note_skipped(job, &format!("{:?} is another job's folder", entry.path));
             } else {
                 entered.push(entry.path);
             }

@@ -87,7 +87,7 @@ impl BounceBuffer {
         if has_checksum(header) && words[len] != checksum(&words[..len], header, world) {
             return Err(CollectiveError::device(
                 format!("complete {header}"),
-                "its checksum is wrong: a member aborted it, or is at another step",
+                "checksum mismatch: another worker aborted the operation or is at a different step",
             ));
         }
         buffer.with_elements(&mut |elements| {

@@ -304,7 +304,7 @@ pub(super) fn driver_error(operation: &str, error: DriverError) -> CollectiveErr
     let message = match (name.is_empty(), description.is_empty()) {
         (false, false) => format!("{description} ({name})"),
         (false, true) | (true, false) => name + &description,
-        (true, true) => format!("the driver's error {}", error.0 as u32),
+        (true, true) => format!("CUDA driver error {}", error.0 as u32),
     };
     CollectiveError::device(operation, message)
 }

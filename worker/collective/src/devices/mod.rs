@@ -206,7 +206,7 @@ impl DeviceGroup {
     fn wait_until_joined(&self, communicator: &Communicator) -> Result<(), CollectiveError> {
         let started = Instant::now();
         let check_timeout_since = |start| {
-            let action = "connecting the members' GPUs (CONVOY_STARTUP_TIMEOUT_S)";
+            let action = "connecting the workers' GPUs (CONVOY_STARTUP_TIMEOUT_S)";
             check_timeout(&action, start, self.gpus.timeouts.connect)
         };
         while communicator.progress()? == Progress::Pending {
@@ -240,7 +240,7 @@ impl DeviceGroup {
         handle.map(Some).ok_or_else(|| {
             CollectiveError::device(
                 "reduce a buffer on the GPU",
-                "the members' GPUs are not connected yet",
+                "the workers' GPUs are not connected yet",
             )
         })
     }

@@ -73,7 +73,11 @@ pub(super) fn try_shrink(
             ));
         }
         std::thread::sleep(JOIN_POLL_PERIOD);
-        status = check_timeout(&"the shrink", started, timeouts.connect / TIMEOUT_DIVISOR);
+        status = check_timeout(
+            &"shrinking the NCCL group",
+            started,
+            timeouts.connect / TIMEOUT_DIVISOR,
+        );
     }
 }
 

@@ -174,7 +174,10 @@ impl<'a> Acceptor<'a> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if is_connection_error(&error) => {}
                 Err(source) => {
-                    return Err(CollectiveError::system("accept ring neighbours", source));
+                    return Err(CollectiveError::system(
+                        "accept connections from other workers",
+                        source,
+                    ));
                 }
             }
         }
@@ -260,11 +263,11 @@ impl<'a> Acceptor<'a> {
                 },
             },
             (Some(_), None) => Rejection::permanent(
-                "a proof of the cluster key is needed, and none was offered: give that worker the same --cluster-key FILE"
+                "the connecting worker has no cluster key, but one is required: give both workers the same --cluster-key FILE"
                     .to_owned(),
             ),
             (None, Some(_)) => Rejection::permanent(
-                "a proof of the cluster key was asked for, and this worker has none: give it the same --cluster-key FILE"
+                "the connecting worker uses a cluster key, but the listening worker has none: give both workers the same --cluster-key FILE"
                     .to_owned(),
             ),
         };

@@ -282,7 +282,7 @@ impl Dialer {
                 Ok(Stage::Established { stream })
             }
             (Frame::Accepted, Outgoing::Hello(_), Some(_)) => Err(DialError::Permanent(
-                "it did not prove that it knows the cluster key: give its worker the same --cluster-key FILE".to_owned(),
+                "it failed to authenticate with the cluster key: give both workers the same --cluster-key FILE".to_owned(),
             )),
             (Frame::Challenge(Challenge { nonce, proof }), Outgoing::Hello(hello), Some(key)) => {
                 // Proofs are compared in constant time.
@@ -321,7 +321,7 @@ fn try_read(stream: &mut TcpStream, reader: &mut FrameReader) -> Result<Option<F
         Ok(Some(Ok(frame))) => Ok(Some(frame)),
         Ok(Some(Err(error))) => Err(DialError::Permanent(error.to_string())),
         Err(error) => Err(DialError::Transient(format!(
-            "it hung up during the handshake: {error}"
+            "it closed the connection during the handshake: {error}"
         ))),
     }
 }

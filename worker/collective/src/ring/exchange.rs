@@ -113,7 +113,7 @@ impl<'a> Exchange<'a> {
         let header = self.payload.header;
         let remaining = &mut self.received_header.bytes[self.received_header.done..];
         let received = previous.receive(remaining).map_err(|cause| {
-            previous.peer_lost(cause, format_args!("before its part of {header}"))
+            previous.peer_lost(cause, format_args!("before it sent its part of {header}"))
         })?;
         self.received_header.done += received.unwrap_or(0);
         if self.received_header.done == HEADER_BYTES
@@ -171,7 +171,7 @@ pub(super) fn mismatch_error(
             }
             .into();
         }
-        Ok(_) => format!("a chunk that does not fit {ours}"),
+        Ok(_) => format!("the chunk does not match {ours}"),
         Err(message) => message,
     };
     Failure::MalformedFrame {

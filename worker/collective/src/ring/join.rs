@@ -96,7 +96,7 @@ impl<'a> Join<'a> {
             };
             Link::new(stream, peer, |stream| match &self.key {
                 Some(key) => TlsSession::new(stream, key, role, self.identity, peer),
-                None => Err(io::Error::other("there is no key to encrypt it with")),
+                None => Err(io::Error::other("encryption requires a cluster key")),
             })
         };
         let (rank, peers) = (self.identity.rank, self.peers);
@@ -159,6 +159,6 @@ impl<'a> Join<'a> {
         let sockets = dialling.chain(self.acceptor.interests());
         interests.extend(sockets.map(|(socket, flags)| PollFd::from_borrowed_fd(socket, flags)));
         wait_for(&mut interests, Some(wake_at.saturating_duration_since(now)))
-            .map_err(|source| CollectiveError::system("wait for ring neighbours", source))
+            .map_err(|source| CollectiveError::system("wait for other workers to connect", source))
     }
 }

@@ -107,11 +107,13 @@ impl Peers {
         let actual = Vec::from_iter(self.shortcuts.iter().map(|peer| peer.rank.0));
         let reason = if world > 1 && (self.next.rank, self.previous.rank) != (next, previous) {
             format!(
-                "the neighbours of rank {rank} of {world} are {next} and {previous}, not {} and {}",
+                "rank {rank} of {world} must have the neighbours {next} and {previous} (got {} and {})",
                 self.next.rank, self.previous.rank
             )
         } else if !actual.is_empty() && actual != expected {
-            format!("the partners of rank {rank} of {world} are {expected:?}, not {actual:?}")
+            format!(
+                "rank {rank} of {world} must have the all-reduce partners {expected:?} (got {actual:?})"
+            )
         } else {
             return Ok(());
         };
@@ -194,7 +196,7 @@ impl RingListener {
         } else {
             format!("any port from {first} to {last}")
         };
-        let operation = format!("listen for ring neighbours on {host}, {ports}");
+        let operation = format!("listen for other workers on {host}, {ports}");
         Err(Failure::System { operation, source }.into())
     }
 

@@ -79,8 +79,9 @@ impl TcpRing {
         if let Some(error) = abort.error() {
             return Err(error);
         }
-        let queue = Queue::new(abort)
-            .map_err(|source| CollectiveError::system("create an eventfd for the ring", source))?;
+        let queue = Queue::new(abort).map_err(|source| {
+            CollectiveError::system("create an eventfd for worker communication", source)
+        })?;
         if identity.world == 1 {
             return Ok(Self {
                 identity,
@@ -192,5 +193,5 @@ fn spawn(
     std::thread::Builder::new()
         .name(name)
         .spawn(run)
-        .map_err(|source| CollectiveError::system("start the ring's thread", source))
+        .map_err(|source| CollectiveError::system("start the communication thread", source))
 }

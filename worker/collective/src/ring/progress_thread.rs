@@ -308,8 +308,9 @@ fn watch<'l>(
         interests[count] = PollFd::new(link, flags);
         count += 1;
     }
-    wait_for(&mut interests[..count], None)
-        .map_err(|source| CollectiveError::system("wait for the sockets of the ring", source))?;
+    wait_for(&mut interests[..count], None).map_err(|source| {
+        CollectiveError::system("poll the connections to other workers", source)
+    })?;
     if !interests[0].revents().is_empty() {
         queue.wake_event().reset();
     }

@@ -120,7 +120,7 @@ impl TlsSession {
         let processed = self.connection.process_new_packets();
         processed.map(drop).map_err(|error| {
             let reason = format!(
-                "its TLS records are invalid, so they may have been changed on the way ({error})"
+                "its TLS records are invalid, so they may have been changed in transit ({error})"
             );
             io::Error::new(io::ErrorKind::InvalidData, reason)
         })

@@ -61,7 +61,7 @@ pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, String> {
     let magic = u32::from_le_bytes(read_array(bytes, MAGIC_AT));
     if magic != MAGIC {
         return Err(format!(
-            "bytes that begin with {magic:#010x} instead of {MAGIC:#010x}"
+            "wrong magic number: expected {MAGIC:#010x}, got {magic:#010x}"
         ));
     }
     let dtype = [Dtype::F32, Dtype::I32, Dtype::I64]
@@ -82,9 +82,8 @@ pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, String> {
             phase: bytes[PHASE_AT],
             bucket: u32::from_le_bytes(read_array(bytes, BUCKET_AT)),
         },
-        dtype: dtype
-            .ok_or_else(|| format!("an operation of unknown element type {}", bytes[DTYPE_AT]))?,
-        op: op.ok_or_else(|| format!("an unknown operation {}", bytes[OP_AT]))?,
+        dtype: dtype.ok_or_else(|| format!("unknown element type {}", bytes[DTYPE_AT]))?,
+        op: op.ok_or_else(|| format!("unknown operation {}", bytes[OP_AT]))?,
         elements: u64::from_le_bytes(read_array(bytes, ELEMENTS_AT)),
     })
 }
@@ -150,7 +149,7 @@ mod tests {
             bytes[offset] = 0xee;
             decode(&bytes).unwrap_err()
         };
-        assert!(corrupt_and_decode(MAGIC_AT).contains("begin with"));
+        assert!(corrupt_and_decode(MAGIC_AT).contains("magic number"));
         assert!(corrupt_and_decode(DTYPE_AT).contains("element type 238"));
         assert!(corrupt_and_decode(OP_AT).contains("unknown operation 238"));
     }

@@ -171,7 +171,7 @@ fn step_mismatch_fails_the_checksum() {
         let counts = Arc::new(HostBuffer::new(vec![1_i64]));
         let error =
             reduce_in_step(group, counts, ReduceOp::Sum, group.rank().0.into()).unwrap_err();
-        assert!(error.to_string().contains("checksum is wrong"), "{error}");
+        assert!(error.to_string().contains("checksum mismatch"), "{error}");
     });
 }
 

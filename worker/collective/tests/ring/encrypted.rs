@@ -95,7 +95,7 @@ fn flipped_bit_breaks_an_encrypted_ring_and_changes_the_result_of_a_plain_one() 
             assert!(outcomes[1].is_err(), "{offset}");
             assert!(outcomes.iter().flatten().all(|result| *result == expected));
             let mut errors = outcomes.iter().filter_map(|one| one.as_ref().err());
-            assert!(errors.any(|error| error.to_string().contains("changed on the way")));
+            assert!(errors.any(|error| error.to_string().contains("changed in transit")));
         }
     }
     let (outcomes, _) = through_tap(false, false, Some(5_000));

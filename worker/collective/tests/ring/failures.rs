@@ -194,7 +194,7 @@ fn step_mismatch_breaks_the_ring_and_names_both_steps() {
             "step 41 phase 0 bucket 0: sum of 4194304 f32",
         );
         let names_both = |error: &&String| {
-            error.contains("out of step") && error.contains(rank0_op) && error.contains(rank1_op)
+            error.contains("out of sync") && error.contains(rank0_op) && error.contains(rank1_op)
         };
         assert!(errors.iter().find(names_both).is_some(), "{errors:?}");
     });
@@ -266,7 +266,7 @@ fn full_queue_rejects_an_operation_without_breaking_the_ring() {
         let error = submit(&rings[0], 1, 4_096).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "4096 operations are already in flight: wait for some of them first"
+            "internal error: too many collective operations are in flight (limit: 4096)"
         );
         for step in 0..4_096 {
             reduce(&rings[1], 1, step).unwrap();

@@ -273,7 +273,7 @@ fn inconsistent_ranks_are_rejected_before_connecting() {
     );
     let error = connect(0, 3, (1, 0)).to_string();
     assert!(
-        error.contains("the neighbours of rank 0 of 3 are 1 and 2, not 2 and 1"),
+        error.contains("rank 0 of 3 must have the neighbours 1 and 2 (got 2 and 1)"),
         "{error}"
     );
 }

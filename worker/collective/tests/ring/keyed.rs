@@ -88,7 +88,7 @@ fn dialer_detects_a_different_key() {
 fn member_without_the_key_is_rejected_with_a_hint() {
     let error = rejection_for(&keyed(1), &Access::Loopback);
     assert!(
-        error.contains("a proof of the cluster key is needed, and none was offered")
+        error.contains("the connecting worker has no cluster key, but one is required")
             && error.contains("--cluster-key FILE"),
         "{error}"
     );
@@ -98,7 +98,9 @@ fn member_without_the_key_is_rejected_with_a_hint() {
 fn member_with_a_key_does_not_join_a_ring_without_one() {
     let error = rejection_for(&Access::Loopback, &keyed(1));
     assert!(
-        error.contains("a proof of the cluster key was asked for, and this worker has none"),
+        error.contains(
+            "the connecting worker uses a cluster key, but the listening worker has none"
+        ),
         "{error}"
     );
 }
@@ -170,7 +172,7 @@ fn next_rank_without_a_valid_proof_is_rejected() {
     assert!(
         error
             .to_string()
-            .contains("did not prove that it knows the cluster key"),
+            .contains("failed to authenticate with the cluster key"),
         "{error}"
     );
     let error = connect_to_fake_rank(|_| frame(CHALLENGE, &[9; 64]));
@@ -297,7 +299,7 @@ fn unauthenticated_peer_learns_nothing_about_the_ring() {
         read_frame(stream).unwrap()
     });
     assert!(
-        response.contains("a proof of the cluster key is needed"),
+        response.contains("the connecting worker has no cluster key"),
         "{response}"
     );
     for secret in ["fashion", "expected", "attempt"] {

@@ -34,7 +34,7 @@ use crate::write_retry::WriteRetry;
 pub(super) enum SaveError {
     #[error("could not start the thread that writes checkpoints: {0}")]
     NoThread(#[from] std::io::Error),
-    #[error("the thread that writes checkpoints panicked")]
+    #[error("internal error: the thread that writes checkpoints panicked")]
     Panicked,
     /// The group was aborted during the wait for a checkpoint, which is still being written.
     #[error(transparent)]

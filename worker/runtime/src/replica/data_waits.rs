@@ -91,7 +91,9 @@ impl Training {
                 && builder.armed_generation().0 > 0
                 && can_postpone.load(Ordering::Relaxed)
             {
-                return Err("a wait for data was interrupted to change workers".to_owned());
+                return Err(
+                    "stopped waiting for data because the job's workers are changing".to_owned(),
+                );
             }
             ring.check().map_err(|error| error.to_string())
         };

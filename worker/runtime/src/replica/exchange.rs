@@ -79,7 +79,7 @@ impl<'g> GroupExchange<'g> {
         items: &[T],
     ) -> Result<Vec<T>, CollectiveError> {
         let invalid = |cause: &dyn Display| {
-            let reason = format!("the lists of its members can't be joined: {cause}");
+            let reason = format!("cannot gather results from the workers: {cause}");
             CollectiveError::from(Failure::InvalidRing { reason })
         };
         let json = serde_json::to_vec(items).map_err(|error| invalid(&error))?;

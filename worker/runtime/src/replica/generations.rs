@@ -269,7 +269,9 @@ impl Training {
 fn missing_group_event(attempt: Attempt, generation: Generation) -> Event {
     Event::Membership(Input::CollectiveFailed {
         attempt,
-        reason: format!("told to train generation {generation} without a group"),
+        reason: format!(
+            "internal error: asked to train generation {generation} before joining a worker group"
+        ),
         unreachable: Vec::new(),
     })
 }

@@ -116,7 +116,7 @@ impl Replay {
                 // With a sampler, `count` is the number of draws.
                 ensure!(
                     self.loaded.spec.has_sampler() || samples.iter().all(|index| *index < count),
-                    "the job has more training samples than the {count} that are here"
+                    "the local dataset has fewer training samples ({count}) than the job was trained on"
                 );
                 let describe = |index| self.loaded.engine.describe_sample(index, with_pictures);
                 Reply::Described(
@@ -163,7 +163,10 @@ impl Replay {
     fn enter_step(&mut self) -> anyhow::Result<StepIndex> {
         self.evaluate_if_due()?;
         let ReduceTag { step, phase, .. } = self.tag();
-        ensure!(phase == Phase::Train, "the job ends after step {step}");
+        ensure!(
+            phase == Phase::Train,
+            "no more steps to replay: the job ends after step {step}"
+        );
         Ok(step)
     }
 

@@ -63,7 +63,7 @@ fn restore_file(path: &Path, fork: &ForkSpec, engine: &mut dyn Engine) -> anyhow
     anyhow::ensure!(
         file.metadata("job") == Some(&fork.job)
             && file.metadata("step") == Some(&fork.step.to_string()),
-        "model.init is not its state after step {}",
+        "model.init does not contain the parent job's state after step {}",
         fork.step
     );
     Ok(engine.restore(StateFile::read(file)?.tensors().collect())?)

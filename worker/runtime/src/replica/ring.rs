@@ -41,9 +41,11 @@ fn locate(
     own_index: usize,
 ) -> Result<(Identity, Peers), CollectiveError> {
     let (listed, world) = (&members.listed, members.world_size);
-    let me = listed
-        .get(own_index)
-        .ok_or_else(|| invalid(format!("member {own_index} of a group of {world}")))?;
+    let me = listed.get(own_index).ok_or_else(|| {
+        invalid(format!(
+            "worker index {own_index} is out of range for a world size of {world}"
+        ))
+    })?;
     let identity = Identity {
         job: me.worker.job.clone(),
         attempt,
@@ -53,8 +55,11 @@ fn locate(
     };
     let peers = Peers::find(&identity, members.has_shortcuts, |rank| {
         let member = listed.iter().find(|member| member.rank == rank);
-        let member =
-            member.ok_or_else(|| invalid(format!("rank {rank} of {world} is not listed")))?;
+        let member = member.ok_or_else(|| {
+            invalid(format!(
+                "rank {rank} of {world} is not listed among the workers"
+            ))
+        })?;
         peer(member, members.encrypts_link_to(member.worker.worker))
     })?;
     Ok((identity, peers))

@@ -11,11 +11,11 @@ use convoy_inputs::{PinnedFiles, Progress};
 
 /// The job's files: those staged by the agent, or else those on disk.
 pub(crate) fn open_files(spec: &JobSpec, progress: Arc<Progress>) -> anyhow::Result<Files> {
-    let pinned = PinnedFiles::from_environment().context("the pinned data can't be opened")?;
+    let pinned = PinnedFiles::from_environment().context("cannot open the job's dataset")?;
     let mut files = Files::new(pinned, progress);
     if spec.streaming().is_some() {
         let socket = std::env::var_os(SOCKET_VARIABLE).with_context(|| format!(
-                "data.stream needs the node's cache, but {SOCKET_VARIABLE} is not set: have an agent of this release start the worker"
+                "data.stream needs the node's cache, but {SOCKET_VARIABLE} is not set: upgrade the node's agent to the same version as the worker"
             ))?;
         files = files.with_block_socket(socket.into());
     }

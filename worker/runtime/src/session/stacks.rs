@@ -30,7 +30,7 @@ impl Worker<'_> {
 /// Continues "it is", such as "in step 9, waiting for a batch".
 fn describe(sample: Option<LivenessSample>, has_loaded: bool) -> String {
     let task = match sample.map(|sample| sample.position) {
-        None if has_loaded => "between two generations".to_owned(),
+        None if has_loaded => "waiting for the workers to regroup".to_owned(),
         None => "loading the job".to_owned(),
         Some(position) => match position.phase {
             Phase::Train => format!("in step {}", position.step.0 + 1),

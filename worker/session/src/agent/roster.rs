@@ -291,7 +291,7 @@ impl Roster {
         }
         if slot.0 >= self.slots {
             return StartDecision::Reject(format!(
-                "slot {slot} does not exist on this node, which has {}",
+                "slot {slot} does not exist on this node (slot count: {})",
                 self.slots
             ));
         }
@@ -303,7 +303,7 @@ impl Roster {
             // The conflicting process is stopping, and its exit triggers another reconciliation.
             Some((_, process)) if process.stopping => StartDecision::Wait,
             Some((other, process)) => StartDecision::Reject(format!(
-                "slot {slot} belongs to {other} in slot {}",
+                "cannot use slot {slot}: it conflicts with {other}, which is running in slot {}",
                 process.slot
             )),
         }

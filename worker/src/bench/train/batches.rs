@@ -74,7 +74,9 @@ impl Batches {
             self.sources.insert((source, shards), batches);
         }
         let batches = self.sources.get_mut(&(source, shards));
-        Ok(batches.context("the batch source is missing")?.as_mut())
+        Ok(batches
+            .context("internal error: the batch source is missing")?
+            .as_mut())
     }
 
     fn assigned_shards(&self, shards: u32) -> Vec<ShardIndex> {

@@ -191,8 +191,8 @@ fn mismatched_buffers_are_an_error() {
     assert!(error_message(&floats(3), &[], &[0..3]).contains("FlatBuffer(3 x F32)"));
     let integers = FlatBuffer::zeros(4, Kind::Int64);
     assert!(error_message(&floats(4), &[&integers], &[0..4]).contains("x I64)"));
-    assert!(error_message(&floats(4), &[], &[2..5]).contains("2..5 of 4 elements"));
-    assert!(error_message(&floats(4), &[], &[]).contains("0 ranges"));
+    assert!(error_message(&floats(4), &[], &[2..5]).contains("2..5 is out of bounds for length 4"));
+    assert!(error_message(&floats(4), &[], &[]).contains("(got 0 and 0)"));
 
     let buffers = Buffers::new(1);
     let step = SgdStep {
@@ -203,7 +203,10 @@ fn mismatched_buffers_are_an_error() {
         gradient_divisor: 1.0,
     };
     let error = buffers.update(&[0..7]).sgd(step).unwrap_err().to_string();
-    assert!(error.contains("0 values per parameter, not 1"), "{error}");
+    assert!(
+        error.contains("per parameter: expected 0, got 1"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -29,11 +29,11 @@ impl MemoryProfile<'_> {
                 "weights and optimizer state alone take {}",
                 size(state_bytes)
             ),
-            false => format!("a step takes about {}", size(total)),
+            false => format!("a step takes about {} of memory", size(total)),
         };
         let hint = self.hint(capacity);
         let hint =
-            hint.unwrap_or_else(|| "use devices with more memory, or a smaller network".to_owned());
+            hint.unwrap_or_else(|| "use devices with more memory, or a smaller model".to_owned());
         Some(MemoryShortage {
             is_certain,
             message: format!("{needed} on a device that has {}: {hint}", size(capacity)),
@@ -79,7 +79,10 @@ impl MemoryProfile<'_> {
                     (factor > 1).then(|| format!("training.data_shards = {shards}")),
                 ];
                 let keys = Vec::from_iter(keys.into_iter().flatten()).join(" and ");
-                return Some(format!("with {keys} it takes about {}", size(total)));
+                return Some(format!(
+                    "with {keys}, a step would take about {}",
+                    size(total)
+                ));
             }
         }
         None

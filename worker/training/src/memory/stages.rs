@@ -127,7 +127,7 @@ impl Weights {
         });
         if candidates.len() + 1 < memory.stages {
             return Err(TrainingError::Memory(format!(
-                "the network can be cut into at most {} stages, not {}: lower training.gpus_per_worker",
+                "the model can be split across at most {} of the {} GPUs requested: lower training.gpus_per_worker",
                 candidates.len() + 1,
                 memory.stages
             )));

@@ -34,7 +34,7 @@ pub enum StartingWeightsError {
     Mismatch(#[from] NetworkError),
     /// A weight is infinite or not a number.
     #[error(
-        "model.init: {} holds values in {tensor} that are not finite: training cannot recover from them; use another file",
+        "model.init: {} has NaN or infinite values in {tensor}: use another weights file",
         file.display()
     )]
     NotFinite { file: PathBuf, tensor: String },

@@ -40,7 +40,7 @@ fn state_is_restored_only_if_constants_match() {
         .unwrap()
         .bytes[0] ^= 1;
     let error = other.restore(&foreign).unwrap_err().to_string();
-    assert!(error.contains("model.order in the state"), "{error}");
+    assert!(error.contains("model.order in the saved state"), "{error}");
 }
 
 #[test]

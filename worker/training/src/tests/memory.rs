@@ -241,7 +241,7 @@ fn network_with_fewer_layers_than_stages_is_rejected() {
     let estimate = estimate_memory(&gpu_spec(&model, &sgd(0.1), 4, false)).unwrap();
     let shortage = estimate.shortage.unwrap();
     assert!(
-        shortage.is_certain && shortage.message.contains("at most 3 stages, not 4"),
+        shortage.is_certain && shortage.message.contains("at most 3 of the 4 GPUs"),
         "{shortage:?}"
     );
 }

@@ -125,7 +125,7 @@ fn snapshot_of_another_job_is_rejected_and_changes_nothing() {
             bias.unwrap().shape = vec![2, 2];
         })
         .to_string(),
-        "model.fc2.bias in the state to restore is F32 [2, 2] in 16 bytes, this job has F32 [4] in 16 bytes"
+        "model.fc2.bias in the saved state is F32 [2, 2] in 16 bytes, but this job expects F32 [4] in 16 bytes"
     );
     assert_eq!(
         restore_error(|tensors| {

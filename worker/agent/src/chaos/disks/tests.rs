@@ -85,7 +85,10 @@ fn damaging_a_job_without_a_checkpoint_is_an_error() {
     assert!(error.starts_with(&expected), "{error}");
     let spec = root.path().join("toy-1/spec.json");
     let error = checkpoint_root(&job(), &spec).unwrap_err().to_string();
-    assert!(error.starts_with("job toy-1 never ran here"), "{error}");
+    assert!(
+        error.starts_with("job toy-1 never ran on this node"),
+        "{error}"
+    );
 }
 
 #[test]

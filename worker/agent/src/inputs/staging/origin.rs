@@ -134,7 +134,7 @@ impl Stager<'_> {
     /// The error for streamed data whose list is on no node, and could not be made again.
     pub(super) fn lost_objects_error(&self) -> anyhow::Error {
         anyhow::anyhow!(
-            "no node has the list of the job's data any more, and its objects can't be read or have changed since it began; restore them and resume the job, or continue with the current objects using `convoy fork {}`",
+            "the job's streamed data can't be read or has changed since the job started, and no node still has the original file list. Restore the data and resume the job, or continue with the current data using `convoy fork {}`",
             self.job
         )
     }

@@ -58,7 +58,10 @@ impl Program {
         let mut spec = folders.spec.clone();
         spec.env.extend(python.variables(&folders.spec));
         crate::spec_file::write(&folders.spec_file(), &spec.to_json()?)?;
-        let code = staged.code.as_ref().context("its code is not staged")?;
+        let code = staged
+            .code
+            .as_ref()
+            .context("internal error: the job's code was not copied to this node")?;
         let executable = python.executable.clone();
         let supervised =
             SupervisedCommand::prepare(context, assignment, folders, code, executable).await?;

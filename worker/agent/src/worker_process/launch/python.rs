@@ -56,7 +56,10 @@ impl JobPython {
             Err(error) => return Err(error),
         };
         if has_packages {
-            let code = staged.code_files.clone().context("its code is not staged");
+            let code = staged
+                .code_files
+                .clone()
+                .context("internal error: the job's code was not copied to this node");
             let task = inputs.staging_task(&assignment.worker.job);
             let installation = Installation {
                 context,

@@ -33,7 +33,7 @@ impl Symbols {
         let details = self
             .get_last_error
             .map(|last_error| to_string(unsafe { last_error(comm) }));
-        let mut message = format!("{description} (NCCL's error {status})");
+        let mut message = format!("{description} (NCCL error {status})");
         if let Some(details) = details.filter(|details| !details.is_empty()) {
             message = format!("{message}: {details}");
         }

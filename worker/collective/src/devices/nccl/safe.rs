@@ -56,7 +56,7 @@ impl Nccl {
     pub(in crate::devices) fn load(name: &OsStr) -> Result<Self, CollectiveError> {
         let symbols = Symbols::load(name).map_err(|error| {
             let hint =
-                "it comes with a libtorch for CUDA, whose folders are named in LD_LIBRARY_PATH";
+                "NCCL comes with the CUDA build of libtorch: add that build's library folders to LD_LIBRARY_PATH";
             CollectiveError::device("load NCCL", format!("{error}; {hint}"))
         })?;
         let mut version: c_int = 0;

@@ -92,9 +92,9 @@ impl LegacyLayout {
             None => Ok(self.decode(pairs.iter().map(|[max, _]| max.cast_unsigned()))),
             Some(SIZE_WORD) => Err(handover.disagreement("the size of the state")),
             Some(word) if POSITION_WORDS.contains(&word) => {
-                Err(handover.disagreement("the position"))
+                Err(handover.disagreement("the training position"))
             }
-            Some(_) => Err(handover.disagreement("its digest or counts")),
+            Some(_) => Err(handover.disagreement("the state's checksum or counters")),
         }
     }
 

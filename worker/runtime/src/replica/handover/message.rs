@@ -36,11 +36,11 @@ pub(super) fn exchange(
     let differences = [
         ("the size of the state", local.state_len != sent.state_len),
         (
-            "the position",
+            "the training position",
             holds_state && own.position != source.position,
         ),
         (
-            "its digest",
+            "the state's checksum",
             holds_state && own.state_digest != source.state_digest,
         ),
     ];

@@ -88,15 +88,17 @@ impl Handover {
 pub(crate) enum HandoverError {
     #[error(transparent)]
     Group(#[from] CollectiveError),
-    #[error("the state of rank {source_rank} can't be handed over: members disagree about {field}")]
+    #[error(
+        "cannot copy the training state from rank {source_rank}: the workers disagree about {field}"
+    )]
     Disagreement {
         field: &'static str,
         source_rank: Rank,
     },
-    #[error("the metadata of a handover can't be read: {0}")]
+    #[error("cannot read the metadata of the training state sent by another worker: {0}")]
     Malformed(#[from] MalformedMessage),
     #[error(
-        "the state of step {step} came with digest {actual}, rank {source_rank} announced {announced}"
+        "checksum mismatch in the training state of step {step} from rank {source_rank}: expected {announced}, got {actual}"
     )]
     DigestMismatch {
         step: StepIndex,

@@ -145,7 +145,11 @@ fn disagreement_of_one_member_fails_all_in_both_formats() {
         cases[0][2].state_len = 1;
         cases[1][0].info.position.phase = Phase::Train;
         cases[2][0].info.state_digest.0[15] = 1;
-        let fields = ["the size of the state", "the position", "its digest"];
+        let fields = [
+            "the size of the state",
+            "the training position",
+            "the state's checksum",
+        ];
         for (members, field) in cases.into_iter().zip(fields) {
             for result in exchange(legacy, members) {
                 let message = result.unwrap_err().to_string();

@@ -146,7 +146,7 @@ fn assignment_to_a_missing_slot_is_rejected() {
     };
     assert_eq!(
         exit_report.description,
-        "could not be started: slot 2 does not exist on this node, which has 2"
+        "could not be started: slot 2 does not exist on this node (slot count: 2)"
     );
     assert_eq!(
         roster.set_desired(vec![assigned(0, 1, 2)]),
@@ -170,7 +170,7 @@ fn second_worker_for_a_slot_is_rejected() {
     assert!(
         second
             .description
-            .contains("slot 0 belongs to worker 0 of job toy-1"),
+            .contains("cannot use slot 0: it conflicts with worker 0 of job toy-1"),
         "{}",
         second.description
     );

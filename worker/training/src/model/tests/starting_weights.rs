@@ -226,7 +226,7 @@ fn non_finite_weights_are_rejected() {
     conv2.bytes[8..12].copy_from_slice(&f32::NAN.to_le_bytes());
     let text = load_error(&state);
     assert!(
-        text.contains("values in conv2.weight that are not finite"),
+        text.contains("NaN or infinite values in conv2.weight"),
         "{text}"
     );
 }

@@ -84,7 +84,12 @@ async fn peer_scans_only_what_the_spec_may_stream() {
     for (trust, address, name, expected) in [
         (Trust::Full, &own, "rows.parquet", "Ok("),
         (Trust::Confined, &own, "rows.parquet", "member_folders"),
-        (Trust::Full, &other, "rows.parquet", "does not stream"),
+        (
+            Trust::Full,
+            &other,
+            "rows.parquet",
+            "not part of the job's streamed data",
+        ),
         (Trust::Full, &own, "../rows.parquet", "not a relative path"),
     ] {
         let message = v1::IndexRequest {
