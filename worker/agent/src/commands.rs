@@ -34,7 +34,7 @@ pub(crate) const SUPERVISOR_GRACE: Duration = STOP_GRACE.saturating_add(Duration
 /// All processes of one worker inherit this, so that they can be found without their supervisor.
 const MARKER_VARIABLE: &str = "CONVOY_PROCESS_MARKER";
 const GLOO_INTERFACE_VARIABLE: &str = "GLOO_SOCKET_IFNAME";
-/// Far above any real report. The job can write that file too.
+/// Far above any real report. The limit is needed because the job can write the report file too.
 const MAX_REPORT_BYTES: u64 = 64 << 10;
 const KILL_PERIOD: Duration = Duration::from_millis(100);
 
@@ -127,8 +127,8 @@ impl SupervisedCommand {
         self.master_port.as_ref().map(|port| port.number)
     }
 
-    /// Call when the supervisor has ended. If that was killed, its ranks died with it, but their
-    /// children may not have. Blocks until they are gone.
+    /// Call when the supervisor has ended. If the supervisor was killed, its ranks died with it,
+    /// but their children may not have. Blocks until they are gone.
     pub(crate) fn finish(self) -> Option<FailureReport> {
         let entry = format!("{MARKER_VARIABLE}={}", self.marker());
         while kill_marked_processes(entry.as_bytes()) > 0 {

@@ -108,7 +108,7 @@ impl Confinement {
         Ok(())
     }
 
-    /// What stays closed even below an opened folder.
+    /// The paths that members can't access, even inside an allowed folder.
     pub(crate) fn private_paths(&self) -> impl Iterator<Item = &PathBuf> {
         self.private.iter().chain([&self.work_dir])
     }

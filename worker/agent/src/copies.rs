@@ -122,7 +122,7 @@ pub(crate) async fn ensure_copy(context: &WorkerContext, order: v1::KeepCopy) ->
     let copy = async {
         let mut last_copied = COPY_LOCK.lock().await;
         if is_confined && in_bucket.is_some() {
-            // No worker, whose start checks this, may have run yet.
+            // Starting a worker checks this too, but it is possible that none has started here yet.
             let job = parse_job_id(job_id)?;
             let owner = parse_owner_or_derive(checkpoint.owner, &job, &checkpoint.spec_json);
             context.confinement.check_outputs(

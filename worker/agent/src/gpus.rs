@@ -170,7 +170,7 @@ impl Gpus {
         self.all.iter().filter_map(describe).collect()
     }
 
-    /// Why the GPUs can't reach other nodes as they did.
+    /// Why the GPUs' connection to other nodes is degraded.
     pub(crate) fn network_fault(&self) -> Option<String> {
         locked(&self.state).ports.fault()
     }

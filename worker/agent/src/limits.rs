@@ -23,7 +23,7 @@ pub(crate) use disk_filling::{DiskMonitor, reserve_bytes};
 /// microseconds.
 const POLL_PERIOD: Duration = Duration::from_millis(200);
 
-/// One part in so many of the node's memory and processes is left to the agent and the system.
+/// The agent and the system keep 1/N of the node's memory and processes, where N is this value.
 const RESERVE_DIVISOR: u64 = 20;
 
 /// The limits that this node sets.
@@ -109,7 +109,7 @@ impl NodeLimits {
         }
     }
 
-    /// The configured limits, or else the share of so many slots.
+    /// The configured limits, or else a share of the node in proportion to the worker's slots.
     pub(crate) fn for_worker(&self, slots: u32) -> WorkerLimits {
         let share = |total: u64| total / u64::from(self.slots.max(1)) * u64::from(slots);
         let memory_bytes = self.memory_mib.map(|mib| mib << 20);

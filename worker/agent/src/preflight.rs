@@ -56,7 +56,7 @@ pub(crate) enum CheckFailure {
 }
 
 impl CheckFailure {
-    /// A libtorch for CPUs is of no more use to a GPU than none.
+    /// On a GPU node, a CPU-only libtorch counts as missing.
     pub(crate) fn lacks_libtorch(&self) -> bool {
         let is_missing =
             |reason: &str| reason.ends_with(SETUP_HINT) || reason.contains("libtorch_cuda.so");

@@ -222,7 +222,7 @@ impl CheckpointBucket {
         Ok(Some(bytes))
     }
 
-    /// Like [`Self::remove`], but leaves a job alone whose successor may need its checkpoints.
+    /// Like [`Self::remove`], but skips a job if its successor may need its checkpoints.
     pub fn clean(
         &self,
         folder: &str,

@@ -13,7 +13,7 @@ use rustix::fs::{Mode, OFlags};
 /// A walk holds the entries of its current folders in memory, and so does a drain its whole list.
 pub const MAX_ENTRIES: usize = 100_000;
 
-/// An open folder. It stays the same even if a link takes its name.
+/// An open folder. The handle stays valid even if its path is replaced by a symlink.
 pub struct OpenFolder(File);
 
 impl OpenFolder {

@@ -42,8 +42,9 @@ pub trait EngineLoader: Send + Sync {
         replica();
     }
 
-    /// Where this worker and its other processes stand, the most telling first. `activity` is what
-    /// the worker is doing. Any thread may call this while the engine hangs; it may take seconds.
+    /// The stack traces of this worker and its other processes, most relevant first. `activity` is
+    /// what the worker is doing. Any thread may call this while the engine hangs; it may take
+    /// seconds.
     fn stacks(&self, activity: String) -> Vec<ProcessStack> {
         vec![ProcessStack::without_frames(activity)]
     }
@@ -53,7 +54,8 @@ pub trait EngineLoader: Send + Sync {
 ///
 /// A method that takes a [`Group`] or a [`CopyBuffers`] is called by all members together.
 pub trait Engine {
-    /// Identifies the bits that this worker computes, and warms it up. Called once, after loading.
+    /// Fingerprints this worker's numerical behaviour, and warms the worker up. Called once, after
+    /// loading.
     fn numerics_class(&mut self) -> Result<NumericsClass, EngineError>;
 
     /// The buffers that steps all-reduce in the group about to be joined. A [`Reducer`] knows them
@@ -106,8 +108,8 @@ pub trait Engine {
         Ok(Vec::new())
     }
 
-    /// Records the evaluation after `step` steps, whose `score` is the higher the better, and
-    /// resets the sample accounting.
+    /// Records the evaluation after `step` steps (a higher `score` is better), and resets the
+    /// sample accounting.
     fn finish_epoch(
         &mut self,
         step: StepIndex,
@@ -192,12 +194,13 @@ pub trait Engine {
         0
     }
 
-    /// Does what it can of [`Engine::receive_state`] before the other members wait for it.
+    /// Prepares for [`Engine::receive_state`], so that the other members wait less.
     fn prepare_to_receive(&mut self) {}
 
     fn send_state(&mut self, copy: &mut CopyBuffers<'_>) -> Result<(), EngineError>;
 
-    /// Returns the digest of the state that arrived. Adopts it only if that is as announced.
+    /// Returns the digest of the state that arrived. Adopts the state only if its digest is the
+    /// expected one.
     fn receive_state(
         &mut self,
         incoming: IncomingState,
@@ -241,7 +244,7 @@ pub struct StepRequest {
     pub records_samples: bool,
 }
 
-/// The occasion of [`Engine::compare_members`].
+/// Why [`Engine::compare_members`] is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
     /// The coordinator is about to compare digests of the state or of the weights.

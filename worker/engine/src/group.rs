@@ -7,7 +7,7 @@ use convoy_common::ids::{Rank, ShardIndex};
 
 use crate::EngineError;
 
-/// Every member holds what is gathered several times over.
+/// Limits memory use, since every member holds several copies of the gathered data.
 const MAX_GATHERED_BYTES: usize = 4 << 30;
 
 /// A member's view of its group, outside steps.

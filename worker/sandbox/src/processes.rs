@@ -94,7 +94,7 @@ fn launch(parent: u32) -> Result<c_int> {
     Ok(code)
 }
 
-/// Returns only if `signal` is one that ends no process.
+/// Returns only if `signal` does not terminate the process.
 fn die_of(signal: c_int) {
     let stops = [libc::SIGSTOP, libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU];
     if !stops.contains(&signal) {
@@ -177,7 +177,7 @@ fn close_inherited_files() -> Result<()> {
     let numbers = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     let numbers: Vec<c_int> = numbers.collect();
     for number in numbers.into_iter().filter(|number| *number > 2) {
-        // One of them was the listing's own.
+        // One descriptor belonged to the listing itself, and is already closed.
         let _ = nix::unistd::close(number);
     }
     Ok(())

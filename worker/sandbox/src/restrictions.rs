@@ -16,8 +16,8 @@ use seccompiler::{
 use crate::mounts::PROC;
 use crate::policy::Access;
 
-/// Kernels with an older ABI enforce what they know. Newer ones add rights for devices and sockets,
-/// which the mounts decide here.
+/// Kernels with an older ABI enforce the subset that they support. Newer ABIs add rights for
+/// devices and sockets, which the mounts decide here.
 const LANDLOCK_ABI: ABI = ABI::V3;
 
 /// Calls that reach state shared with the host, or parts of the kernel that training does not need.
@@ -27,7 +27,7 @@ const DENIED_CALLS: [i64; 21] = [
     libc::SYS_add_key,
     libc::SYS_keyctl,
     libc::SYS_request_key,
-    // Namespaces and mounts. The flags of `clone3` are out of a filter's reach.
+    // Namespaces and mounts. A seccomp filter can't inspect the flags of `clone3`.
     libc::SYS_clone3,
     libc::SYS_fsopen,
     libc::SYS_mount,

@@ -92,7 +92,7 @@ impl LoggedNames {
         unknown.map(String::as_str)
     }
 
-    /// As many unknown names as the list can take, as one text.
+    /// Joins as many new names as fit in the list into one string.
     fn new_names(&self, shard: &ShardValues) -> String {
         let capacity = MAX_LOGGED_NAMES.saturating_sub(self.names.len());
         Vec::from_iter(self.unknown_names(shard).take(capacity)).join(SEPARATOR)

@@ -40,7 +40,8 @@ impl ShutdownCause {
     }
 }
 
-/// Sends [`Event::SpotNotice`] when it comes. Does nothing without a `cloud`.
+/// Sends [`Event::SpotNotice`] when the cloud announces an interruption. Does nothing without a
+/// `cloud`.
 pub(super) fn watch_for_spot_notice(
     cloud: Option<SpotCloud>,
     events: mpsc::UnboundedSender<Event>,
@@ -61,13 +62,13 @@ impl Agent {
         let reason = format!("the agent received {signal}");
         match signal {
             ShutdownSignal::Interrupt => self.start_shutdown(ShutdownCause::orderly(reason)).await,
-            // The machine's shutdown follows a notice, and must not cut its drain short.
+            // A spot notice is followed by a shutdown signal, which must not cut the drain short.
             ShutdownSignal::Terminate | ShutdownSignal::HangUp if self.has_spot_notice => {}
             ShutdownSignal::Terminate | ShutdownSignal::HangUp => self.start_drain(reason).await,
         }
     }
 
-    /// Drains for as long as the machine may last.
+    /// Drains until the spot machine is expected to be reclaimed.
     pub(super) async fn handle_spot_notice(&mut self) {
         self.has_spot_notice = true;
         if self.drain.reason().is_none() && self.shutdown.is_none() {

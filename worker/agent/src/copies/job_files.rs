@@ -219,7 +219,7 @@ impl LocalFolder {
             "another process created the file during the copy"
         );
         let copy = folder.open_file(name.as_ref())?;
-        // A file system without permissions has the file nonetheless.
+        // Ignore errors, since some file systems don't support permissions.
         let _ = copy.set_permissions(Permissions::from_mode(file.mode & 0o755 | 0o600));
         let modified = UNIX_EPOCH.checked_add(Duration::from_secs(file.modified_unix_s));
         Ok(copy.set_modified(modified.context("the file's modification time is invalid")?)?)

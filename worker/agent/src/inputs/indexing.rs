@@ -24,7 +24,8 @@ use tonic::Status;
 use super::members::Trust;
 use super::{Inputs, StagingTask, error_chain};
 
-/// As many as two pinners ask for. Each holds one response of the store in memory.
+/// Enough for the requests of two nodes that pin data at once. Each holds one response of the store
+/// in memory.
 pub(super) const MAX_SCANS: usize = 32;
 
 /// A scan must fit into one message with the spec. That is about 30,000 samples.
@@ -32,7 +33,7 @@ const MAX_SENT_SCAN_BYTES: usize = MAX_MESSAGE_BYTES / 4 * 3;
 
 const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
 
-/// A peer waits no longer for the store, which the pinner may be able to reach.
+/// How long a peer waits for the store before it leaves the scan to the pinning node.
 const MAX_STORE_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) type IndexStream = ReceiverStream<Result<v1::InputBytes, Status>>;

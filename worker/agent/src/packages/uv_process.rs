@@ -138,7 +138,7 @@ impl UvRunner<'_> {
 
 impl Drop for ChildGuard {
     fn drop(&mut self) {
-        // It has usually ended.
+        // The process has usually exited already.
         let _ = self.0.signal(Signal::KILL);
     }
 }

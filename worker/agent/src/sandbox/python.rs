@@ -1,4 +1,4 @@
-//! Asks the node's Python which folders it consists of.
+//! Asks the node's Python for its installation folders.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

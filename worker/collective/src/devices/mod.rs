@@ -211,7 +211,7 @@ impl DeviceGroup {
         };
         while communicator.progress()? == Progress::Pending {
             if let Err(error) = self.ring.check() {
-                // A peer that leaves at about the timeout has only reached it first.
+                // A peer that disconnects near the deadline has just timed out first.
                 check_timeout_since(started.checked_sub(JOIN_SKEW).unwrap_or(started))?;
                 return Err(error);
             }

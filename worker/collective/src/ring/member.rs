@@ -65,7 +65,7 @@ pub struct Peer {
     /// The expected process. Any other incarnation is rejected.
     pub incarnation: Incarnation,
     /// Whether connections with it use TLS, under the listener's key. Both ends must be given the
-    /// same value: it is not negotiated, so nobody in between can turn it off.
+    /// same value: it is not negotiated, so a man in the middle can't turn it off.
     pub is_encrypted: bool,
 }
 

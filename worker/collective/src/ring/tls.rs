@@ -30,8 +30,8 @@ pub(super) struct TlsSession {
 }
 
 impl TlsSession {
-    /// Starts the end of `own`. The TLS key depends on the attempt and on both members, so that
-    /// someone in between can't swap two links of a job.
+    /// Starts TLS on the side of the member `own`. The TLS key depends on the attempt and on both
+    /// members, so that a man in the middle can't swap two links of a job.
     pub(super) fn new(
         stream: &TcpStream,
         key: &ClusterKey,

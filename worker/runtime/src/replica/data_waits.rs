@@ -101,7 +101,7 @@ impl Training {
         self.loaded.files.set_wait_check(check);
     }
 
-    /// Returns once the store stalls no member, or all are ready to switch.
+    /// Returns once no member is waiting for the store, or all are ready to switch.
     pub(super) fn wait_for_store(&mut self, group: &JoinedGroup) -> Result<(), EngineError> {
         while self.loaded.files.is_streamed() && self.can_postpone(group) {
             let armed = self.builder.armed_generation();

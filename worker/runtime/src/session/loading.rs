@@ -43,7 +43,7 @@ impl LoadingMonitor {
         Ok((files, monitor))
     }
 
-    /// What to report as `Heartbeat.data_wait`. Reads that hold nothing up don't count.
+    /// What to report as `Heartbeat.data_wait`. Only reads that block the worker count.
     pub(super) fn data_wait(&mut self, is_blocked: bool) -> Option<String> {
         let reason = self.files.wait_reason().filter(|_| is_blocked);
         let was_waiting = std::mem::replace(&mut self.was_waiting, reason.is_some());

@@ -27,7 +27,7 @@ impl Worker<'_> {
     }
 }
 
-/// Continues "it is", such as "in step 9, waiting for a batch".
+/// A phrase to follow "it is", such as "in step 9, waiting for a batch".
 fn describe(sample: Option<LivenessSample>, has_loaded: bool) -> String {
     let task = match sample.map(|sample| sample.position) {
         None if has_loaded => "waiting for the workers to regroup".to_owned(),
