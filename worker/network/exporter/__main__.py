@@ -11,7 +11,7 @@ os.environ.setdefault("THP_MEM_ALLOC_ENABLE", "1")
 try:
     import torch
 except ImportError as error:
-    sys.exit(f"error: {sys.executable} has no PyTorch ({error}): {CURE}")
+    sys.exit(f"error: PyTorch is not installed for {sys.executable} ({error}): {CURE}")
 if torch.__version__.partition("+")[0] != TORCH:
     sys.exit(f"error: {sys.executable} has PyTorch {torch.__version__}, but workers use {TORCH}: {CURE}")
 elif sys.argv[1] == "--deploy":

@@ -41,8 +41,7 @@ pub(crate) fn check<'t>(
         && (min_classes..=MAX_CLASSES).contains(classes);
     if !is_valid {
         return Err(format!(
-            "it takes images of {images:?} and has {classes} classes; at most {MAX_CHANNELS} channels, {max_side} pixels a side and 2 to {MAX_CLASSES} classes are \
-             possible"
+            "its image shape {images:?} or class count {classes} is out of range (limits: {MAX_CHANNELS} channels, {max_side} pixels per side, 2 to {MAX_CLASSES} classes)"
         ));
     }
     let types: BTreeMap<&str, Dtype> = tensors.map(|stored| (stored.name, stored.dtype)).collect();
@@ -50,7 +49,7 @@ pub(crate) fn check<'t>(
     for tensor in state {
         let name = tensor.name.as_str();
         if roles.insert(name, tensor.role).is_some() {
-            return Err(format!("it names the tensor {name:?} twice"));
+            return Err(format!("the tensor {name:?} is listed twice"));
         }
         match (tensor.role, types.get(name)) {
             (TensorRole::Counter, _) | (TensorRole::Constant, Some(_)) => {}
@@ -141,7 +140,7 @@ fn check_metrics(definitions: &[Metric]) -> Result<(), String> {
         let mut earlier = definitions[..index].iter();
         if !is_valid(name) || earlier.any(|other| other.name == *name) {
             return Err(format!(
-                "it has a metric {name:?}: names differ from each other, and from \"accuracy\" and \"loss\", and have 1 to {MAX_METRIC_NAME_BYTES} bytes without control characters"
+                "invalid metric name {name:?} (names must be unique, 1 to {MAX_METRIC_NAME_BYTES} bytes long, free of control characters, and not \"accuracy\" or \"loss\")"
             ));
         }
         if !(1..=MAX_CLASSES as usize).contains(rows) {
@@ -180,19 +179,20 @@ fn check_calls(
             .is_some_and(|role| *role != TensorRole::Counter)
     };
     if let Some(name) = inputs.iter().flatten().find(|name| !is_readable(name)) {
-        return Err(format!(
-            "its calls take a tensor {name:?}, which it does not have"
-        ));
+        return Err(format!("the graph refers to a missing tensor {name:?}"));
     }
     let count = computation.runtime_inputs().len();
     if count != expected_inputs {
         return Err(format!(
-            "its calls take {count} runtime inputs instead of {expected_inputs}"
+            "the graph has the wrong number of inputs (expected {expected_inputs}, got {count})"
         ));
     }
     for (index, call) in calls.iter().enumerate() {
         if !is_allowed(&call.operator) {
-            return Err(format!("call {index}, {}, is not allowed", call.operator));
+            return Err(format!(
+                "graph operation {index} ({}) is not allowed",
+                call.operator
+            ));
         }
         let mut has_forward_ref = false;
         call.for_each_ref(|value_index| {
@@ -200,13 +200,13 @@ fn check_calls(
         });
         if has_forward_ref {
             return Err(format!(
-                "call {index}, {}, reads a value that is computed later",
+                "graph operation {index} ({}) reads a value that is computed later",
                 call.operator
             ));
         }
     }
     match *output < computation.result_index(calls.len()) {
         true => Ok(()),
-        false => Err("no call produces its output".to_owned()),
+        false => Err("no operation produces the graph's output".to_owned()),
     }
 }

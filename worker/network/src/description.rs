@@ -231,7 +231,7 @@ impl TryFrom<Vec<Json>> for Call {
     fn try_from(parts: Vec<Json>) -> Result<Self, String> {
         let mut parts = parts.into_iter();
         let Some(Json::String(operator)) = parts.next() else {
-            return Err("a call does not begin with the name of an operator".to_owned());
+            return Err("a graph operation must begin with the name of an operator".to_owned());
         };
         let values = parts.map(Value::try_from).collect::<Result<_, _>>()?;
         Ok(Self { operator, values })
@@ -242,7 +242,7 @@ impl TryFrom<Json> for Value {
     type Error = String;
 
     fn try_from(json: Json) -> Result<Self, String> {
-        let unknown = |json: &Json| format!("{json} is not a valid argument");
+        let unknown = |json: &Json| format!("{json} is not a valid argument for an operator");
         Ok(match json {
             Json::Null => Self::None,
             Json::Bool(value) => Self::Bool(value),

@@ -60,7 +60,7 @@ impl NetworkFile {
             return Err(NetworkError::Unusable {
                 path: path.to_path_buf(),
                 reason: format!(
-                    "is Python, which workers don't run: write a network file with `convoy model export {} -o net.graph`, and name that",
+                    "is Python source, not an exported model: export it with `convoy model export {} -o net.graph`, and use net.graph instead",
                     path.display()
                 ),
             });
@@ -72,11 +72,11 @@ impl NetworkFile {
         };
         let invalid = |reason: String| {
             unusable(format!(
-                "is not a trainable network: {reason}; write it again with `convoy model export`"
+                "is not a trainable network: {reason}; export it again with `convoy model export`"
             ))
         };
         let malformed = |error: serde_json::Error| invalid(error.to_string());
-        let only_weights = "holds weights and no network: write one with `convoy model export`, or name the weights in model.init";
+        let only_weights = "contains only weights, not a model graph: create the graph with `convoy model export`, or set model.init to load these weights";
         let json = weights
             .metadata(NETWORK_KEY)
             .ok_or_else(|| unusable(only_weights.to_owned()))?
@@ -84,7 +84,7 @@ impl NetworkFile {
         let VersionHeader { version } = serde_json::from_str(&json).map_err(malformed)?;
         if version != VERSION {
             return Err(unusable(format!(
-                "has format version {version}, this Convoy reads version {VERSION}: write it again with `convoy model export` of this version"
+                "has format version {version}, but this version of Convoy requires {VERSION}: export it again with `convoy model export`"
             )));
         }
         let mut network: NetworkDescription = serde_json::from_str(&json).map_err(malformed)?;
@@ -108,7 +108,7 @@ impl NetworkFile {
         let (network, path) = (&self.network, self.weights.path());
         let [channels, height, width] = images;
         let hint = format!(
-            "write it again with `convoy model export {} -o {} --force --classes {classes} --size {height}x{width} --channels {channels}`",
+            "export it again with `convoy model export {} -o {} --force --classes {classes} --size {height}x{width} --channels {channels}`",
             network.source,
             path.display()
         );
@@ -122,10 +122,10 @@ impl NetworkFile {
                 }
                 _ => String::new(),
             };
-            format!("takes images of {expected}, the data have {actual}: {size}{hint}")
+            format!("takes images of {expected}, but the dataset has {actual}: {size}{hint}")
         } else if network.classes != classes {
             let expected = network.classes;
-            format!("has {expected} classes, the data have {classes}: {hint}")
+            format!("has {expected} classes, but the dataset has {classes}: {hint}")
         } else {
             return Ok(());
         };
@@ -222,7 +222,7 @@ pub fn model_task(model: &ModelSpec) -> Result<Option<Task>, NetworkError> {
 /// The error for a job whose network and spec both define the loss.
 #[must_use]
 pub fn conflicting_loss_error(network: &Path) -> NetworkError {
-    let reason = "has a loss of its own: remove training.loss, label_smoothing, class_weights and balance_classes = \"weights\", or loss() from the module";
+    let reason = "has a loss of its own, but the job spec also configures one: either remove training.loss, label_smoothing, class_weights and balance_classes = \"weights\" from the spec, or remove loss() from the model";
     NetworkError::Unusable {
         path: network.to_path_buf(),
         reason: reason.to_owned(),

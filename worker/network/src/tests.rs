@@ -103,7 +103,7 @@ fn invalid_edits() -> Vec<(&'static str, Json, &'static str)> {
         (
             "/version",
             json!(2),
-            "has format version 2, this Convoy reads version 1",
+            "has format version 2, but this version of Convoy requires 1",
         ),
         (
             "/state/0/name",
@@ -118,15 +118,15 @@ fn invalid_edits() -> Vec<(&'static str, Json, &'static str)> {
         (
             "/state/0/name",
             json!("factors"),
-            "it names the tensor \"factors\" twice",
+            "the tensor \"factors\" is listed twice",
         ),
         (
             "/head",
             json!("classifier"),
             "its last layer \"classifier\" has no weights",
         ),
-        ("/classes", json!(0), "has 0 classes"),
-        ("/images", json!([3, 0, 12]), "takes images of [3, 0, 12]"),
+        ("/classes", json!(0), "class count 0 is out of range"),
+        ("/images", json!([3, 0, 12]), "image shape [3, 0, 12]"),
     ]
 }
 
@@ -136,37 +136,37 @@ fn invalid_graph_edits() -> Vec<(&'static str, Json, &'static str)> {
         (
             "/training/inputs/0",
             json!("fc.bias"),
-            "its calls take 0 runtime inputs instead of 1",
+            "wrong number of inputs (expected 1, got 0)",
         ),
         (
             "/training/inputs/4",
             json!("norm.num_batches_tracked"),
-            "which it does not have",
+            "refers to a missing tensor",
         ),
         (
             "/training/calls/2/1/at",
             json!(12),
-            "call 2, aten::relu, reads a value that is computed later",
+            "operation 2 (aten::relu) reads a value that is computed later",
         ),
         (
             "/training/calls/2",
             json!([7]),
-            "a call does not begin with the name of an operator",
+            "a graph operation must begin with the name of an operator",
         ),
         (
             "/training/calls/2/0",
             json!("aten::from_file"),
-            "call 2, aten::from_file, is not allowed",
+            "operation 2 (aten::from_file) is not allowed",
         ),
         (
             "/training/calls/2/0",
             json!("convoy::x"),
-            "call 2, convoy::x, is not allowed",
+            "operation 2 (convoy::x) is not allowed",
         ),
         (
             "/evaluation/output",
             json!(18),
-            "no call produces its output",
+            "no operation produces the graph's output",
         ),
     ]
 }
@@ -177,14 +177,14 @@ fn invalid_metric_edits() -> Vec<(&'static str, Json, &'static str)> {
         (
             "/metrics/each/1/name",
             json!("Loss"),
-            "it has a metric \"Loss\"",
+            "invalid metric name \"Loss\"",
         ),
         ("/metrics/each", json!([]), "it has 0 metrics"),
         ("/metrics/each/0/rows", json!(0), "\"error\" has 0 rows"),
         (
             "/metrics/sums/inputs",
             json!([null, "fc.bias"]),
-            "its calls take 1 runtime inputs instead of 2",
+            "wrong number of inputs (expected 2, got 1)",
         ),
     ]
 }
@@ -215,7 +215,7 @@ fn image_or_class_mismatch_gives_an_export_hint() {
     let message = reason([3, 224, 224], CLASSES);
     assert!(
         message.contains(
-            "takes images of 3x12x12, the data have 3x224x224: set data.image_size = 12, or"
+            "takes images of 3x12x12, but the dataset has 3x224x224: set data.image_size = 12, or"
         ),
         "{message}"
     );

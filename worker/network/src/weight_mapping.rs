@@ -116,7 +116,8 @@ impl WeightMapping {
                     network_file.network.head.as_deref(),
                     file,
                 );
-                let hint = "use weights of this network, or leave model.init out".to_owned();
+                let hint =
+                    "use weights saved from this architecture, or remove model.init".to_owned();
                 let network = format!("model.file {}", path.display());
                 Ok(Self {
                     keeps_existing_weights: true,

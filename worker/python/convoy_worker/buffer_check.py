@@ -48,7 +48,7 @@ class BufferCheck:
         """Warns of these buffers, and stops watching them."""
         if new := [f"model.{name}" for name in list(names) if self.watched.pop(name, None)]:
             self.warn(
-                f"data shards leave different values in the buffer {list_names(new)}, and a step keeps their mean. That suits a running average, "
+                f"data shards write different values to the buffer {list_names(new)}, and these are averaged after each step. That suits a running average, "
                 "but blends the entries of a queue or a memory bank: set python.ranks = true, which gives each shard its own buffers"
             )
 

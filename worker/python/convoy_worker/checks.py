@@ -141,7 +141,9 @@ class Checks(ABC):
 
     def require_unchanged(self, state: Snapshot, function: str) -> None:
         if changed := differences(state, self.state_digests()):
-            raise ScriptError(f"{function} changes {list_names(changed)}, but workers call it for different batches: do that in model() or after_step()")
+            raise ScriptError(
+                f"{function} changes {list_names(changed)}, but workers call it for different batches: move the change to model() or after_step()"
+            )
 
     def judge(self, when: str, probes: list[Probe], suspects: list[str]) -> None:
         """Refuses results that differ, and warns of attributes that differ without an effect so
@@ -164,8 +166,10 @@ class Checks(ABC):
         if self.replica.device.type != "cpu" and not is_data:
             cure += f" {GPU_CURE}"
         if related:
-            return ScriptError(f"{subject} differ {when}. Outside the job's state, this differs too: {list_names(map(container_of, related))}\n{cure}")
-        return ScriptError(f"{subject} differ {when}: the script uses values outside the job's state\n{RANDOMNESS_CURE} {cure}")
+            return ScriptError(
+                f"{subject} differ {when}. Values that are not saved with the job's state also differ: {list_names(map(container_of, related))}\n{cure}"
+            )
+        return ScriptError(f"{subject} differ {when}: the script depends on values that are not saved with the job's state\n{RANDOMNESS_CURE} {cure}")
 
     def drift(self) -> Snapshot:
         """The attributes that have changed since the start."""
@@ -210,7 +214,9 @@ class Checks(ABC):
 
     def blame_restore(self, step: int, probes: list[Probe]) -> None:
         fault = self.fault(f"from those before the checkpoint of step {step}", probes, [])
-        raise ScriptError(f"{fault}\nEarlier logs name the attributes that changed. Changed data or code have the same effect. `convoy fork` continues anyway.")
+        raise ScriptError(
+            f"{fault}\nCheck earlier logs for attributes that changed. Modified data or code can also cause this. To continue anyway, use `convoy fork`."
+        )
 
 
 def batch_digest(batch: Any) -> str:

@@ -40,7 +40,7 @@ class Datasets:
         if dataset is None and name != "dataset":
             return None
         if isinstance(dataset, DataLoader):
-            raise ScriptError(f"{name}() returns a DataLoader: return its dataset, and define collate() for its collate_fn")
+            raise ScriptError(f"{name}() returns a DataLoader: return its dataset instead, and move any collate_fn into collate()")
         if isinstance(dataset, IterableDataset) or not (hasattr(dataset, "__getitem__") and hasattr(dataset, "__len__")):
             raise ScriptError(f"{name}() returns {type(dataset).__name__}, but workers load samples by index: return a Dataset with __getitem__ and __len__")
         if not len(dataset):

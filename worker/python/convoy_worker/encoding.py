@@ -88,7 +88,7 @@ class Decoder:
                 return sys.modules["numpy"].frombuffer(bytearray.fromhex(digits), dtype).reshape(shape)[()]
             case ["object", path, state]:
                 if path not in self.objects:
-                    raise StateMismatch(f"{path} can't be stored without pickle: keep tensors, numbers, strings, lists and dicts there")
+                    raise StateMismatch(f"{path} can't be stored without pickle: use only tensors, numbers, strings, lists and dicts")
                 if state is not None:
                     self.object_states.append((self.objects[path], self.decode(state)))
                 return self.objects[path]

@@ -29,14 +29,14 @@ DEVICE_ASSERT = "device-side assert triggered"
 NONDETERMINISTIC_OPERATOR = "does not have a deterministic implementation"
 # By a part of the exception's type or message.
 HINTS = {
-    DEVICE_ASSERT: "A label or an index is probably out of range, and the traceback may show a later line. A run without GPUs names the value.",
-    NONDETERMINISTIC_OPERATOR: 'The first batches did not use this operator. Avoid it, or set training.reproducibility = "fast".',
-    "LimitHit": 'Further graphs would run uncompiled on some workers. Pass dynamic=True to torch.compile, or set training.reproducibility = "fast".',
+    DEVICE_ASSERT: "A label or an index is probably out of range, and the traceback may show a later line. Run on the CPU to see the invalid value.",
+    NONDETERMINISTIC_OPERATOR: 'This operator is nondeterministic, and the startup check did not reach it. Avoid it, or set training.reproducibility = "fast".',
+    "LimitHit": 'torch.compile hit its recompile limit. Pass dynamic=True to torch.compile, or set training.reproducibility = "fast".',
 }
 # An exception that the size of a batch may have caused.
 SIZE_ERROR = re.compile(r"^AssertionError|\b(batch|divisible|even|shape|size)(\b|_)", re.IGNORECASE)
 
-DATASET_CURE = "A sample may depend only on its index, the latest set_epoch() and seeded generators: sort lists of files, and keep no history."
+DATASET_CURE = "A sample may depend only on its index, the latest set_epoch() and seeded generators: sort file lists, and keep no state between reads."
 RANDOMNESS_CURE = "Draw random numbers from torch, random, np.random or a generator made in __init__, not from a new default_rng(), the clock or the pid."
 
 
@@ -79,7 +79,7 @@ def classify(error: BaseException, hint: str | None = None) -> ConvoyError:
     if hint := hint or next((text for part, text in HINTS.items() if part in message), None):
         head += f"{hint}\n".encode()
     if sample := vars(error).get(SAMPLE_ATTRIBUTE):
-        head += f"While it read {sample}.".encode(errors="replace")[:MAX_SAMPLE_BYTES] + b"\n"
+        head += f"While reading {sample}.".encode(errors="replace")[:MAX_SAMPLE_BYTES] + b"\n"
     whole = "".join(report.format()).rstrip().encode(errors="replace")
     if len(head + whole) > MAX_CAUSE_BYTES:
         print(whole.decode(), file=sys.stderr)

@@ -30,11 +30,11 @@ class Evaluation:
         if self.metrics is not None:
             script.provided["metrics"] = self.metrics
         if self.metrics is not None and "evaluate" not in script.functions:
-            raise ScriptError("metrics() needs evaluate(model, batch, metrics), which updates them")
+            raise ScriptError("the script defines metrics(), so it must also define evaluate(model, batch, metrics) to update them")
         self.named: dict[str, Any] = dict(self.metrics) if isinstance(self.metrics, dict) else {} if self.metrics is None else {"": self.metrics}
         for metric in self.named.values():
             if not (isinstance(metric, torch.nn.Module) and "torchmetrics" in sys.modules):
-                raise ScriptError(f"metrics() must return a Metric or MetricCollection of torchmetrics, or a dict of them, not {type(metric).__name__}")
+                raise ScriptError(f"metrics() must return a torchmetrics Metric or MetricCollection, or a dict of them, not {type(metric).__name__}")
             metric.to(device)
         self.begin()
 
@@ -123,7 +123,7 @@ def as_number(name: str, value: Any) -> float:
     try:
         return float(value)
     except (TypeError, ValueError, RuntimeError):
-        raise ScriptError(f"the metric {name!r} must be one number or a pair of sum and count, not {str(value)[:100]}") from None
+        raise ScriptError(f"the metric {name!r} must be one number or a (sum, count) pair, not {str(value)[:100]}") from None
 
 
 def add_up(rows: list[tuple[str, float, float]]) -> list[tuple[str, float, float]]:

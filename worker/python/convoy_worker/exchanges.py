@@ -75,7 +75,7 @@ class Broadcast(Gather):
     def __init__(self, name: str, tensor: Tensor, source: int) -> None:
         super().__init__(f"{name} from rank {source}", tensor)
         if not 0 <= source < Rank.world.size:
-            raise ScriptError(f"{self.line}: {name} from rank {source}, but there are {Rank.world.size} ranks: raise training.data_shards")
+            raise ScriptError(f"{self.line}: {name} from rank {source} is out of range for world size {Rank.world.size}: increase training.data_shards")
         self.source = source
 
     def digest(self) -> str:
@@ -99,7 +99,7 @@ class Broadcast(Gather):
         if self.source == 0:
             # Only evaluations and inspections lack rank 0; the checks that compare bits have it.
             return self.tensor.clone()
-        raise MissingRank(f"{self.line}: {self.signature} is possible only in a step")
+        raise MissingRank(f"{self.line}: {self.signature} can only be called during a training step")
 
 
 class AllReduce(Gather):

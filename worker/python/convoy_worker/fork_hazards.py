@@ -25,7 +25,7 @@ def fork_warnings(datasets: Attributes) -> Iterator[str]:
     if paths:
         yield (
             f"the data loader processes are forked, and may hang or get each other's samples if they use {list_names(paths)}: "
-            "create pools, subprocesses and video readers at their first use in __getitem__"
+            "create pools, subprocesses and video readers lazily in __getitem__"
         )
 
 

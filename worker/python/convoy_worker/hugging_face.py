@@ -71,10 +71,12 @@ class Adapter:
         if not isinstance(sampler, data.RandomSampler) or len(sampler) != len(self.train_loader.dataset) or sampler.replacement:
             need("python.sampler", True)
             if not script.has_sampler:
-                script.warnings.append(f"the Trainer's {type(sampler).__name__} is not used; if it should be, set python.sampler = true")
+                script.warnings.append(f"the Trainer's {type(sampler).__name__} is not used; to use it, set python.sampler = true")
         state_recipe(Recipe(script), self.trainer, self.train_loader)
         if not isinstance(self.trainer.model, transformers.PreTrainedModel):
-            script.warnings.append(f"a {type(self.trainer.model).__name__} can't be fetched for from_pretrained(): use load_state_dict()")
+            script.warnings.append(
+                f"{type(self.trainer.model).__name__} is not a PreTrainedModel: load the trained weights with load_state_dict(), not from_pretrained()"
+            )
 
     def model(self) -> Any:
         model = self.trainer.model
@@ -98,9 +100,9 @@ class Adapter:
         # It is part of the state, though a global Trainer leads to it too.
         self.script.ignored_objects.append(trainer.lr_scheduler)
         if callable(getattr(trainer.optimizer, "train", None)):
-            raise ScriptError(f"{type(trainer.optimizer).__name__} changes the weights for each evaluation: choose another --optim")
+            raise ScriptError(f"{type(trainer.optimizer).__name__} is not supported because it changes the weights for each evaluation: choose another --optim")
         if type(trainer.lr_scheduler).__name__ == "GreedyLR":
-            raise ScriptError("Convoy does not run GreedyLR: choose another --lr_scheduler_type, such as reduce_lr_on_plateau")
+            raise ScriptError("Convoy does not support GreedyLR: choose another --lr_scheduler_type, such as reduce_lr_on_plateau")
         if isinstance(trainer.lr_scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
             return trainer.optimizer, {"scheduler": trainer.lr_scheduler, "monitor": metric_name(trainer.args.metric_for_best_model or "loss")}
         return trainer.optimizer, {"scheduler": trainer.lr_scheduler, "interval": "step"}
@@ -203,16 +205,18 @@ def remove_collator_seed(collator: Any) -> None:
 def check_supported(script: Script, call: TrainerCall) -> None:
     trainer = call.trainer
     if script.has_ranks:
-        raise ScriptError('a Hugging Face Trainer runs without ranks: set python.ranks = false and python.form = "loss"')
+        raise ScriptError('python.ranks is not supported with a Hugging Face Trainer: set python.ranks = false and python.form = "loss"')
     if call.arguments.get("resume_from_checkpoint"):
         raise ScriptError(
-            f"{call.line}: Convoy can't continue the Trainer's own checkpoint {call.arguments['resume_from_checkpoint']}: "
+            f"{call.line}: Convoy can't resume from the Trainer's own checkpoint {call.arguments['resume_from_checkpoint']}: "
             "remove resume_from_checkpoint or choose an empty --output_dir. To start from its weights, load the model from that folder"
         )
     if isinstance(trainer.eval_dataset, dict):
-        raise ScriptError("the Trainer has several evaluation sets, and a job has one: pass one of them as eval_dataset")
+        raise ScriptError("the Trainer has several evaluation sets, but Convoy supports only one: pass one of them as eval_dataset")
     if trainer.args.batch_eval_metrics:
-        raise ScriptError("with batch_eval_metrics, each worker would see only a part of the batches: turn it off, and compute the metrics of all at once")
+        raise ScriptError(
+            "batch_eval_metrics is not supported, since each worker sees only some batches: turn it off, and compute metrics on all predictions at once"
+        )
 
 
 def copy_to_host(value: Any) -> Any:

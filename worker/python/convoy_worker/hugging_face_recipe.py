@@ -49,7 +49,7 @@ def state_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
     overridden = [name for name in UNUSED_METHODS if getattr(type(trainer), name, None) is not getattr(base, name, None)]
     recipe.list_unused(f"these methods of {type(trainer).__name__} are not run", overridden)
     if arguments.load_best_model_at_end:
-        recipe.script.notes.append("load_best_model_at_end: `convoy fetch --best` gives that model")
+        recipe.script.notes.append("load_best_model_at_end has no effect: use `convoy fetch --best` to get the best model")
 
 
 def evaluation_interval(arguments: Any, steps: int) -> int | None:

@@ -63,7 +63,7 @@ def as_batch(name: str, image: Any) -> Tensor:
     if batch.ndim == 4 and batch.shape[1] not in CHANNELS:
         batch = batch.permute(0, 3, 1, 2)
     if batch.ndim != 4 or batch.shape[1] not in CHANNELS or not batch.numel():
-        raise ScriptError(f"report() returns the shape {list(image.shape)} as {name!r}, but an image must be {KINDS}")
+        raise ScriptError(f"report() returns an array of shape {list(image.shape)} as {name!r}, but an image must be {KINDS}")
     return batch[:, :3].expand(-1, 3, -1, -1)
 
 

@@ -69,7 +69,10 @@ def import_script(path: Path, argv: list[str], is_main: bool, on_gpu: bool) -> t
 
     def refuse_training(*_: Any) -> None:
         if is_main:
-            raise ScriptError(f"{calling_line(path)} trains without a Trainer of Hugging Face or Lightning: port that loop, and remove python.main")
+            raise ScriptError(
+                f"{calling_line(path)} trains without a Trainer, but python.main requires one from Hugging Face or Lightning: "
+                "port the training loop to Convoy, and remove python.main"
+            )
         raise trains_at_import(path)
 
     name = path.stem if path.stem.isidentifier() and path.stem not in sys.modules else "convoy_script"

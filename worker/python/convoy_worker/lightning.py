@@ -116,8 +116,8 @@ class Adapter:
             unused = [keyword for keyword in call.keywords if not (self.syncs_batch_norm and keyword.arg == "sync_batchnorm")]
             arguments = [with_replacement(keyword.arg or "", ast.unparse(keyword)) for keyword in unused]
             self.warn(f"the Trainer in line {call.lineno} is not run, so these have no effect", arguments)
-        self.warn("these callbacks are not run; use after_step(model, progress)", self.classes_from("Callback"))
-        self.warn("these command lines and their configuration are not used; set [python.parameters]", self.classes_from("LightningCLI"))
+        self.warn("these callbacks are not run (move their code to after_step(model, progress))", self.classes_from("Callback"))
+        self.warn("these CLI classes and their configuration are ignored (use [python.parameters] instead)", self.classes_from("LightningCLI"))
         for name, key in LOADER_PARAMETERS.items():
             if name in script.parameters:
                 self.warn(f"python.parameters.{name} does not change how Convoy loads batches; set this instead", [key])
@@ -154,7 +154,7 @@ class Adapter:
         if len(leaves) > 1:
             raise ScriptError(f"the script has several {bases[0].__name__}s ({', '.join(names)}): choose one with `def {function}(): return {names[0]}(...)`")
         calls = [f"{ast.unparse(call)} in line {call.lineno}" for call in self.calls_of(names[0]) if call.args or call.keywords]
-        self.warn(f"without {function}(), {names[0]} is built from its defaults and [python.parameters], not by", calls)
+        self.warn(f"without {function}(), {names[0]} is built from its defaults and [python.parameters], so these calls are ignored", calls)
         return self.script.bind(leaves[0])
 
     def overrides(self, owner: Any, hook: str) -> bool:
@@ -171,7 +171,7 @@ class Adapter:
         if not self.overrides(owner, "prepare_data"):
             owner.setup("fit")
             return
-        self.script.notes.append(f"{name}.prepare_data runs in every process, one at a time on a node: it must leave finished files alone")
+        self.script.notes.append(f"{name}.prepare_data runs in every process, one at a time on a node: it must not rewrite files that are already prepared")
         path = os.path.join(tempfile.gettempdir(), f"convoy-{os.getuid()}-{name}.lock")
         with open(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_NOFOLLOW, 0o600), "w") as lock:
             fcntl.lockf(lock, fcntl.LOCK_EX)
@@ -257,14 +257,14 @@ class Adapter:
         is_training = hook == "train_dataloader"
         unused = ["worker_init_fn"] * bool(source.worker_init_fn)
         if is_training and self.script.has_sampler:
-            self.warn(f"not run by the loaders of {hook}()", unused)
+            self.warn(f"these DataLoader settings in {hook}() are ignored", unused)
             return source
         if not takes_each_sample_once(sampler, source.dataset):
             if is_training:
                 need("python.sampler", True)
             cure = "set python.sampler = true" if is_training else "select or repeat samples with Subset"
             unused.insert(0, f"{type(sampler).__name__} ({cure})")
-        self.warn(f"Convoy takes every sample of {hook}() once per epoch, and does not run", unused)
+        self.warn(f"Convoy takes every sample of {hook}() once per epoch, so these DataLoader settings are ignored", unused)
         self.script.notes.append(f"{hook}(): only dataset and collate_fn are used; training.global_batch replaces batch_size={source.batch_size}")
         return source
 
@@ -298,7 +298,9 @@ class Adapter:
         self.trainer.max_steps = self.trainer.estimated_stepping_batches = self.script.steps
         if self.has_evaluate or (not self.script.has_data and self.validation_loader is None):
             reason = "the script defines evaluate()" if self.has_evaluate else "there is no val_dataloader() or validation_dataset()"
-            self.warn(f"not run, since {reason}", [hook for hook in ("validation_step", "on_validation_epoch_end") if self.overrides(self.module, hook)])
+            self.warn(
+                f"these hooks are not run, since {reason}", [hook for hook in ("validation_step", "on_validation_epoch_end") if self.overrides(self.module, hook)]
+            )
         return self.module_for_rank() if self.script.has_ranks else self.module
 
     def optimizer(self, model: Any, steps: int) -> tuple[Any, list[dict[str, Any]]]:
@@ -365,7 +367,7 @@ class Adapter:
         self.reset_training_metrics()
         loss = output.get("loss") if isinstance(output, dict) else output
         if loss is None:
-            raise ScriptError('training_step returned no loss: return a tensor or {"loss": tensor}; to skip a batch, multiply it by 0')
+            raise ScriptError('training_step returned no loss: return a tensor or {"loss": tensor}; to skip a batch, multiply the loss by 0')
         return values | {"loss": loss}
 
     def current_rank(self) -> int:
@@ -436,7 +438,9 @@ class Adapter:
         if has_hook:
             module.trainer.callback_metrics = {name: torch.as_tensor(value) for name, value in results.items()}
             changed = end_validation(module, self.records, self.module_metrics)
-            self.warn("on_validation_epoch_end must not rely on these to last until the next epoch (training.best_by tracks the best one)", changed)
+            self.warn(
+                "these attributes set in on_validation_epoch_end may be lost before the next epoch (to track the best epoch, use training.best_by)", changed
+            )
         return {metric_name(name): value for name, value in (results | reduce_logged(self.logged, self.module_metrics)).items()}
 
 

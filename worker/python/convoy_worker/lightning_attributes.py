@@ -48,7 +48,9 @@ class ModuleAttributes:
 
     def state_dict(self) -> dict[str, Any]:
         if names := [name for name, value in self.initial.items() if not is_storable(value)]:
-            raise ScriptError(f"a step puts an object into self.{names[0]}, which can't be stored: keep tensors, numbers, strings, lists and dicts there")
+            raise ScriptError(
+                f"a step puts an object into self.{names[0]}, which can't be stored in a checkpoint: use only tensors, numbers, strings, lists and dicts"
+            )
         described = self.values.describe(StateParts(self.initial | self.storable()))
         changed = described["values"][""]
         # A fork computes its constants from its own parameters.

@@ -35,25 +35,25 @@ class MainAdapter(Adapter):
         if self.trainer.world_size > 1:
             self.script.warn_once(
                 f"the script reads {name}, which is always 0 here, though world_size is {self.trainer.world_size}. "
-                "If it selects samples by rank, the others are never trained: give Convoy the whole data set"
+                "If it selects samples by rank, the other ranks' samples are never used: give Convoy the whole data set"
             )
 
     def find_sources(self) -> None:
         arguments = self.call.arguments
         if arguments.get("ckpt_path"):
             raise ScriptError(
-                f"{self.call.line}: Convoy can't continue Lightning's own checkpoint: remove ckpt_path. To start from its weights, use load_from_checkpoint()"
+                f"{self.call.line}: Convoy can't resume from a Lightning checkpoint: remove ckpt_path. To start from its weights, use load_from_checkpoint()"
             )
         module = uncompiled(arguments["model"])
         if module is not arguments["model"]:
-            self.script.warnings.append("torch.compile of the whole LightningModule has no effect: compile its networks instead, as in self.net.compile()")
+            self.script.warnings.append("torch.compile of the whole LightningModule has no effect: compile its submodules instead, as in self.net.compile()")
         if not module.automatic_optimization:
             need("python.form", "step")
         if self.call.options.get("sync_batchnorm"):
             need("python.ranks", True)
             self.syncs_batch_norm = self.script.has_ranks
             if not self.script.has_ranks:
-                self.script.warnings.append("sync_batchnorm has no effect; for that, set python.ranks = true")
+                self.script.warnings.append("sync_batchnorm has no effect unless you set python.ranks = true")
         # Each rank needs a module of its own, and the script has built only one.
         self.build_module = (lambda: copy.deepcopy(module)) if self.script.has_ranks else (lambda: module)
         training = only_loader(arguments.get("train_dataloaders"), "train_dataloaders")
@@ -93,7 +93,7 @@ class MainAdapter(Adapter):
                 options.update(interval="epoch", frequency=max(round(period / evaluation_steps), 1))
                 if period % evaluation_steps:
                     actual = options["frequency"] * evaluation_steps
-                    self.script.warn_once(f"ReduceLROnPlateau follows evaluations, so it advances every {actual} steps instead of every {period}")
+                    self.script.warn_once(f"ReduceLROnPlateau steps only after an evaluation, so it advances every {actual} steps instead of every {period}")
             elif self.steps_per_pass:
                 options.update(interval="step", frequency=period)
         return optimizer, schedulers

@@ -62,7 +62,7 @@ class LightningRecipe:
         epochs = self.call.options.get("max_epochs", -1)
         if epochs == -1 and not limits:
             epochs = DEFAULT_EPOCHS
-            self.recipe.script.notes.append(f"the Trainer has no limit that Convoy can use, which means {DEFAULT_EPOCHS} epochs")
+            self.recipe.script.notes.append(f"the Trainer sets no usable max_epochs or max_steps, so training defaults to {DEFAULT_EPOCHS} epochs")
         if steps_per_pass is None and not limits:
             self.recipe.state("training.epochs", epochs)
             return
@@ -103,13 +103,13 @@ class LightningRecipe:
         monitoring = [callback for callback in callbacks if isinstance(callback, kinds.EarlyStopping | kinds.ModelCheckpoint) and callback.monitor]
         of_validation = [callback for callback in monitoring if self.is_validation_metric(callback.monitor)]
         of_training = [callback.monitor for callback in monitoring if callback not in of_validation]
-        self.recipe.list_unused("only validation metrics can rank epochs or stop a job, so these are ignored", of_training)
+        self.recipe.list_unused("only validation metrics can select the best epoch or trigger early stopping, so these are ignored", of_training)
         stoppers = [callback for callback in of_validation if isinstance(callback, kinds.EarlyStopping)]
         # A job has one ranking, for early stopping and for the best checkpoint.
         rankings = list(dict.fromkeys((callback.monitor, callback.mode) for callback in stoppers + of_validation))
         for monitor, mode in rankings[:1]:
             self.recipe.state_ranking(metric_name(monitor), mode == "max")
-        self.recipe.list_unused("only the first monitored metric ranks the epochs, so these are ignored", [monitor for monitor, _ in rankings[1:]])
+        self.recipe.list_unused("only the first monitored metric selects the best epoch, so these are ignored", [monitor for monitor, _ in rankings[1:]])
         if not stoppers:
             self.recipe.state_optional("training.patience", None)
         for stopper in stoppers[:1]:

@@ -159,10 +159,10 @@ class LoaderProcess:
         how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
         request = self.pending[0].request
         samples = convoy_native.list_samples(request.is_training, request.indexes)
-        message = f"the data loader process (pid {self.pid}) {how} at {samples}"
+        message = f"the data loader process (pid {self.pid}) {how} while loading {samples}"
         if stack := os.pread(self.crash_log, MAX_CRASH_LOG_BYTES, 0):
             raise NodeError(f"{message}\n{stack.decode(errors='replace').rstrip()}")
-        raise NodeError(f"{message}; if memory is short, lower training.data_threads")
+        raise NodeError(f"{message}; if it ran out of memory, lower training.data_threads")
 
 
 def serve(load: Callable[[Request], Any], replies: socket.socket, parent: int, offsets: Offsets, stacks: Any) -> NoReturn:

@@ -127,7 +127,9 @@ class LocalRanks:
         for prefix, module in state.modules.items():
             if module in self.earlier_modules:
                 name = prefix.removesuffix(".") or "module"
-                raise ScriptError(f"the state's {name} is the same object for two ranks: build a new one in each call of setup() or model()")
+                raise ScriptError(
+                    f"the state's {name} is the same object for two ranks, but each rank needs its own: build a new one in each call of setup() or model()"
+                )
         self.earlier_modules.update(state.modules.values())
         seeder = Seeder(self.job_seed)
         seeder.find_generators(Attributes({"state": state.root}, self.script.modules()))

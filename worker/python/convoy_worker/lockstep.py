@@ -196,5 +196,5 @@ def disagreement(descriptions: dict[int, str]) -> ScriptError:
     calls = [(rank, *description.split("\n", 1)) for rank, description in descriptions.items()]
     rank, signature, line = calls[0]
     other = next((call for call in calls if call[1] != signature), None)
-    found = f"rank {other[0]} at {other[1]} in {other[2]}" if other else "a spare that repeats rank 0 is not"
+    found = f"rank {other[0]} at {other[1]} in {other[2]}" if other else "the spare worker that mirrors rank 0 made a different call"
     return ScriptError(f"the ranks disagree: rank {rank} is at {signature} in {line}, but {found}\n{DISAGREEMENT_CURE}")

@@ -28,7 +28,9 @@ class ProbedPass(NamedTuple):
 class LossChecks(Checks):
     function = "loss()"
     result = "the gradients of loss()"
-    model_cure = "Compute such values from `progress`, or make them state: a buffer, or get_extra_state() and set_extra_state(), changed in after_step()."
+    model_cure = (
+        "Compute such values from `progress`, or save them in a buffer or with get_extra_state() and set_extra_state(), and update them in after_step()."
+    )
 
     def __init__(self, replica: LossReplica) -> None:
         super().__init__(replica)
@@ -40,7 +42,7 @@ class LossChecks(Checks):
         with replica.keeping_state():
             loss = replica.forward(batch, step, shard)
             if any(parameter.grad is not None for parameter in replica.gradients.parameters):
-                raise ScriptError("loss() calls backward(): only return the loss")
+                raise ScriptError("loss() calls backward(), but Convoy runs the backward pass itself: remove the call and return the loss")
             self.may_have_fused_attention = replica.kernels.is_strict and may_have_fused_attention(loss)
             if loss.requires_grad:
                 with replica.kernels.strict_determinism():

@@ -18,10 +18,10 @@ def build_model(script: Script) -> nn.Module:
     if not isinstance(model, nn.Module):
         raise ScriptError(f"model() must return a torch.nn.Module, not {type(model).__name__}")
     if lazy := [name for name, parameter in model.named_parameters() if nn.parameter.is_lazy(parameter)]:
-        raise ScriptError(f"the shape of {list_names(lazy)} is not known yet: call the model once in model()")
+        raise ScriptError(f"the shape of {list_names(lazy)} is not known yet: call the model once in model() to initialise its lazy layers")
     if not script.has_ranks and any(isinstance(module, nn.SyncBatchNorm) for module in model.modules()):
         need("python.ranks", True)
-        script.warnings.append("SyncBatchNorm sees one data shard, like BatchNorm; for the whole batch, set python.ranks = true")
+        script.warnings.append("SyncBatchNorm sees one data shard, like BatchNorm; to use whole-batch statistics, set python.ranks = true")
     enter_training_mode(script, model)
     return model
 
@@ -57,6 +57,6 @@ def average_loss(loss: Any, samples: int | None) -> tuple[Tensor, SampleResults 
     if isinstance(loss, Tensor) and loss.ndim == 1 and len(loss) > 0 and samples in (None, len(loss)):
         return loss.float().mean(), sample_results(loss)
     if not isinstance(loss, Tensor) or loss.numel() != 1:
-        found = f"one of shape {list(loss.shape)}" if isinstance(loss, Tensor) else type(loss).__name__
-        raise ScriptError(f"loss() must return a tensor with one number, the mean over its batch, or with one for each sample, not {found}")
+        found = f"a tensor of shape {list(loss.shape)}" if isinstance(loss, Tensor) else type(loss).__name__
+        raise ScriptError(f"loss() must return a scalar tensor (the batch mean) or one loss per sample, not {found}")
     return loss.float().reshape(()), None

@@ -50,7 +50,10 @@ class Optimization:
         self.clip_norm = clip_norm
         names = {id(parameter): name for name, parameter in model.named_parameters()}
         if any(id(parameter) not in names for parameter in self.parameters()):
-            raise ScriptError("the optimizer has a parameter that the model lacks: make it an attribute of the model, so that it is saved and handed over")
+            raise ScriptError(
+                "the optimizer has a parameter that the model lacks: "
+                "make it an attribute of the model, so that it is saved in checkpoints and copied to new workers"
+            )
         # An optimizer's state goes by position.
         self.order = [names[id(parameter)] for parameter in self.parameters()]
         optimized = set(self.order)
@@ -135,7 +138,7 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
         raise ScriptError(f"optimizer() returns two optimizers, but only one is supported: use parameter groups, or {STEP_FORM_CURE}")
     is_valid = options.keys() <= Schedule.__annotations__.keys() and options.get("interval", "step") in ("step", "epoch") and options.get("frequency", 1) > 0
     if not (is_valid and hasattr(scheduler, "step") and hasattr(scheduler, "load_state_dict")):
-        raise ScriptError(f"the scheduler from optimizer() needs step(), state_dict() and load_state_dict(), and is returned as it is or as {SCHEDULER_FORM}")
+        raise ScriptError(f"the scheduler from optimizer() needs step(), state_dict() and load_state_dict(). Return it directly or as {SCHEDULER_FORM}")
     if isinstance(scheduler, lr_scheduler.ReduceLROnPlateau):
         if scheduler.mode == "max" and (options.get("monitor") or "loss") == "loss":
             raise ScriptError('ReduceLROnPlateau has mode "max", but would monitor the loss: return {"scheduler": scheduler, "monitor": NAME_OF_A_METRIC}')
@@ -145,5 +148,8 @@ def parse_schedule(entry: Any, steps: int, script: Script) -> Schedule:
     if getattr(scheduler, "t_in_epochs", False):
         options = {"interval": "epoch", **options}
     if "interval" not in options and (isinstance(scheduler, EPOCH_SCHEDULERS) or getattr(scheduler, "T_max", steps) <= steps // 2):
-        script.warnings.append(f'{name} advances after each step. If it counts epochs, return {{"scheduler": scheduler, "interval": "epoch"}}, else "step"')
+        script.warnings.append(
+            f'{name} advances after each step. If it counts epochs, return {{"scheduler": scheduler, "interval": "epoch"}}; otherwise set "interval": '
+            '"step" to silence this warning'
+        )
     return Schedule(**{**options, "monitor": None})

@@ -99,5 +99,7 @@ class ReplayingPeers(Peers):
 
     def submit(self, buffer: Tensor, operation: Operation) -> None:
         if not self.results or self.results[0].shape != buffer.shape:
-            raise ScriptError("a rank makes different calls when it shares a worker with another rank")
+            raise ScriptError(
+                "a rank makes different collective calls when it shares a worker with another rank: check for globals that the training step modifies"
+            )
         buffer.copy_(self.results.popleft())

@@ -146,7 +146,7 @@ class Pins:
             elif has_unredirected_programs and not state & WRITTEN:
                 reason = "a program of the job would read the changed file, because the program is linked statically or does not get LD_PRELOAD"
             elif state & USED and not state & WRITTEN and not file.name.endswith(".py"):
-                reason = "the job keeps reading the pinned version: list control files in .convoyignore before the job starts"
+                reason = "the job keeps reading the pinned version: to let a job see edits to a file, list it in .convoyignore before the job starts"
             else:
                 continue
             if self.has_changed(file):
@@ -154,10 +154,10 @@ class Pins:
                 if len(self.named) <= MAX_NAMED_FILES:
                     yield f"{file.name} has changed since the job pinned it, and {reason}"
                 elif len(self.named) == MAX_NAMED_FILES + 1:
-                    yield f"more pinned files have been changed or deleted, such as {file.name}"
+                    yield f"more of the job's files have been changed or deleted since it started, such as {file.name}"
         for folder in sorted(folder for folder in self.folders if not os.path.isdir(folder)):
             self.folders.remove(folder)
-            yield f"the folder {folder} is gone: its pinned files can still be opened, but the script does not find the folder itself"
+            yield f"the folder {folder} no longer exists: the script can still open the job's saved copies of its files, but not the folder itself"
 
     def has_changed(self, file: PinnedFile) -> bool:
         try:

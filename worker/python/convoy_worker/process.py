@@ -99,4 +99,4 @@ def require_torch(on_gpu: bool) -> None:
     if torch.__version__ < MIN_TORCH:
         raise NodeError(f"{sys.executable} has torch {torch.__version__}, but Convoy needs {MIN_TORCH[0]}.{MIN_TORCH[1]} or newer: upgrade it, {cure}")
     if on_gpu and not torch.cuda.is_available():
-        raise NodeError(f"torch {torch.__version__} of {sys.executable} finds no GPU: install a build for this node's CUDA driver, {cure}")
+        raise NodeError(f"torch {torch.__version__} in {sys.executable} finds no GPU: install a build for this node's CUDA driver, {cure}")

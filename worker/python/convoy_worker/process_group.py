@@ -129,7 +129,7 @@ def refuse(subject: str, cure: str, *_arguments: Any, **_options: Any) -> NoRetu
 
 def new_group(ranks: Iterable[int] | None = None, *_arguments: Any, **_options: Any) -> Any:
     if ranks is not None and sorted(ranks) != list(range(Rank.world.size)):
-        refuse("a group of only some ranks", "use all_gather, and take the parts of those ranks")
+        refuse("a process group with a subset of ranks", "use all_gather, and select the results of the ranks you need")
     return dist.group.WORLD
 
 
@@ -140,7 +140,7 @@ def do_nothing(*_arguments: Any, **_options: Any) -> None:
 def join_world(world: World, warn: Callable[[str], None]) -> None:
     """Must precede the import of the script, which may import the functions by name."""
     if not dist.is_available():
-        raise NodeError(f"torch {torch.__version__} lacks torch.distributed, which a script with ranks needs: install another build")
+        raise NodeError(f"torch {torch.__version__} lacks torch.distributed, which this script needs: install a build with distributed support")
     Rank.world = world
     importing = Rank(0, [])
     importing.activate()

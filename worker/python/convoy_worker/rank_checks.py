@@ -29,9 +29,9 @@ from .snapshot import RANK_PREFIX
 from .state import MODEL_PREFIX
 
 PAIR = (0, 1)
-MODULE_CURE = "Compute such values from `progress`, or make them state: a buffer, or get_extra_state() and set_extra_state()."
+MODULE_CURE = "Compute such values from `progress`, or save them in a buffer or with get_extra_state() and set_extra_state()."
 STATE_CURE = "Keep everything that a step changes in the dict that setup() returns; a module saves only its parameters, buffers and extra state."
-GLOBAL_CURE = "A global list, dict or tensor may stay if it is an entry of the state: each rank then has its own."
+GLOBAL_CURE = "To keep using a global list, dict or tensor, add it to the dict that setup() returns, so that each rank gets its own copy."
 EVALUATION_CURE = "Set such values from `progress` in evaluate() too, or keep them in a buffer."
 MODEL_ATTRIBUTE = re.compile(r"model\.(\w+)")
 
@@ -180,7 +180,7 @@ class RankChecks(Checks):
         problem = "the results of a step differ depending on whether a worker has one data shard or several"
         if names:
             problem += f", since a worker's ranks share {list_names(map(container_of, names))}"
-        cure = "Keep such values in local variables or in the state, since another rank may run at any collective, and DDP's forward pass is one."
+        cure = "Keep such values in local variables or in the state: the worker may switch to another rank at any collective, including DDP's forward pass."
         if names and self.has_own_setup:
             cure += f" {GLOBAL_CURE}"
         if replica.device.type != "cpu" and not names:
@@ -197,7 +197,7 @@ class RankChecks(Checks):
                 raise ScriptError(
                     f"after a step, ranks {ranks[0].rank.index} and {local.rank.index} differ in {list_names(names)}\n"
                     "Weights and optimizers must stay equal: call each trained module through DistributedDataParallel or all-reduce its "
-                    "gradients, and change weights identically on all ranks, not only on rank 0 and not with random numbers of their own."
+                    "gradients. Don't change weights only on rank 0, or with random numbers that differ between ranks."
                 )
 
     def shared_digests(self, local: LocalRank) -> Snapshot:
@@ -234,7 +234,7 @@ class RankChecks(Checks):
         if changed_metrics:
             raise ScriptError(
                 f"the results of evaluate() differ {when}, in {list_names(changed_metrics)}. "
-                f"Outside the job's state, this differs too: {list_names(map(container_of, drift))}\n{EVALUATION_CURE}"
+                f"Values that are not saved with the job's state also differ: {list_names(map(container_of, drift))}\n{EVALUATION_CURE}"
             )
         self.harmless_drift.update(map(container_of, drift))
 

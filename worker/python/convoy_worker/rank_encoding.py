@@ -28,7 +28,7 @@ class RankDecoder(Decoder):
             case ["instance", module, name, attributes]:
                 kind = find_class(module, name)
                 if kind is None:
-                    raise StateMismatch(f"the state has a {module}.{name}, but no such class is imported: import it at the top of the script")
+                    raise StateMismatch(f"the saved state contains a {module}.{name}, but no such class is imported: import it at the top of the script")
                 instance: Any = object.__new__(kind)
                 vars(instance).update(self.decode(attributes))
                 return instance

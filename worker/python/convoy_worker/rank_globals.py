@@ -63,4 +63,6 @@ class RankGlobals:
         """Call after a step, while no rank runs."""
         for module, name, key in self.listed:
             if key in self.reassigned or state.get(key) is not values[key]:
-                raise ScriptError(f"a step assigns to {module.__name__}.{name} or to the state's {key}, which are one object: change it in place instead")
+                raise ScriptError(
+                    f"a step assigns to {module.__name__}.{name} or to the state's {key}, but both must refer to the same object: change it in place instead"
+                )

@@ -269,7 +269,7 @@ class RankReplica(Replica):
         rank.note_learning_rate(optimizer)
         if rank.lockstep and self.ranks.built[rank.index].state.lacks_moments_of(optimizer):
             line = calling_line(self.script.path)
-            cure = "if it lasts longer than a step, add it to the dict that setup() returns"
+            cure = "if it is used across steps, add it to the dict that setup() returns"
             self.warning_log.warn_once(f"the {type(optimizer).__name__} in {line} is not saved: {cure}")
 
     def end_step(self, local: LocalRank) -> None:
@@ -321,7 +321,10 @@ class EvaluationLockstep(Lockstep):
         self.warnings = warnings
 
     def send(self, call: Call) -> Any:
-        warning = f"in an evaluation, the collective in {call.line} gets copies of its own batch from all ranks; Convoy merges what evaluate() returns"
+        warning = (
+            f"in an evaluation, the collective in {call.line} does not communicate: it acts as if all ranks had this rank's batch. "
+            "Convoy merges the results of evaluate() across ranks itself"
+        )
         if call.is_from_script and Rank.world.size > 1 and warning not in self.warnings:
             self.warnings.append(warning)
         return super().send(call)

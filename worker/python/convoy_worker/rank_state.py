@@ -119,7 +119,10 @@ class RankState:
         order = []
         for path, optimizer in self.optimizers.items():
             if any(id(parameter) not in names for parameter in parameters_of(optimizer)):
-                raise ScriptError(f"the optimizer {path!r} has a tensor that the state lacks: add its module, or add the tensor as an nn.Parameter")
+                raise ScriptError(
+                    f"the optimizer {path!r} updates a tensor that is not in the dict that setup() returns: "
+                    "add its module, or add the tensor as an nn.Parameter"
+                )
             order += [f"{path} ({type(optimizer).__name__})", *(f"{path}: {names[id(parameter)]}" for parameter in parameters_of(optimizer))]
         return order
 
@@ -138,7 +141,9 @@ class RankState:
         shared = Encoder(self.describe_shared()).tensors if with_shared else {}
         encoder = RankEncoder(private)
         if added := [path.removeprefix("state.values.").lstrip(".") for path in encoder.objects if path not in self.constant_paths]:
-            raise ScriptError(f"a step puts an object into {list_names(added)}, which can't be stored: keep tensors, numbers, strings, lists and dicts there")
+            raise ScriptError(
+                f"a step puts an object into {list_names(added)}, which can't be stored in a checkpoint: use only tensors, numbers, strings, lists and dicts"
+            )
         return Captured(weights, shared, buffers | encoder.tensors)
 
     def structure(self) -> dict[str, Any]:
@@ -150,7 +155,7 @@ class RankState:
         if changed := differences(self.initial_structure, self.structure()):
             raise ScriptError(
                 f"a step changes the size or type of {list_names(changed)}, so a new worker could not load the state: create all weights, "
-                "buffers and parameter groups at the start and in their final size, and switch requires_grad to train some only later"
+                "buffers and parameter groups up front, at their final size. To start training some of them later, toggle requires_grad"
             )
 
     def describe_shared(self) -> dict[str, Any]:

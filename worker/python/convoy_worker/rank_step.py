@@ -45,4 +45,4 @@ def parse_loss(loss: Any, samples: int) -> tuple[Tensor, SampleResults | None]:
     if isinstance(loss, Tensor) and loss.numel() == 1:
         return loss.detach().float().reshape(()), None
     found = f"a tensor of shape {list(loss.shape)}" if isinstance(loss, Tensor) else type(loss).__name__
-    raise ScriptError(f"step() must return its loss as one number or one for each sample, a dict of such values, or None, not {found}")
+    raise ScriptError(f"step() must return its loss as a scalar or one value per sample, a dict of such values, or None, not {found}")

@@ -30,7 +30,10 @@ class Recipe:
         given = self.tables[table].get(name, DEFAULTS.get(key))
         if given != value:
             found = "lacks the key" if given is None else f"has {json.dumps(given)}"
-            self.script.warnings.append(f"the script's Trainer implies {key} = {json.dumps(value)}, but the spec {found} and takes precedence: set this key")
+            self.script.warnings.append(
+                f"the script's Trainer implies {key} = {json.dumps(value)}, but the spec {found} and takes precedence: "
+                "set this key in the spec to match the Trainer"
+            )
 
     def state_optional(self, key: str, value: object | None) -> None:
         """None means that the Trainer has this setting turned off."""
@@ -71,7 +74,7 @@ class Recipe:
             self.script.warnings.append(
                 f"the model gets {shard_size:g} samples at a time instead of the Trainer's {size}, "
                 f"which {effect} a loss that compares samples or sums over them. "
-                f"To undo that, set training.global_batch = {size * shards}, as for a Trainer on more devices, "
+                f"To match the Trainer, set training.global_batch = {size * shards}, as for a Trainer on more devices, "
                 f"or training.data_shards = {batches_per_step} with a global batch of {size * batches_per_step}"
             )
 

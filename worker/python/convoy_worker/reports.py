@@ -24,7 +24,7 @@ def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
         raise ScriptError(f'report() must return a dict of images, such as {{"samples": tensor}}, or None, not {type(returned).__name__}')
     images = list((returned or {}).items())
     if len(images) > MAX_IMAGES:
-        warn(f"report() returns more than {MAX_IMAGES} images, and only the first are saved: return a batch under one name")
+        warn(f"report() returns more than {MAX_IMAGES} images, and only the first are saved: stack related images into one batch under a single name")
     for name, image in images[:MAX_IMAGES]:
         if not (isinstance(name, str) and name.isprintable() and 0 < len(name.encode()) <= MAX_NAME_BYTES):
             raise ScriptError(f"report() returns an image named {name!r:.100}, but a name must be a string of 1 to {MAX_NAME_BYTES} printable bytes")
@@ -33,7 +33,7 @@ def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
         except ImageTooLarge as error:
             warn(f"an image from report() is not saved, since {error}: scale it down")
         except OSError as error:
-            warn(f"an image from report() is not saved in {OUTPUT_FOLDER}: {error.strerror}")
+            warn(f"an image from report() could not be saved in {OUTPUT_FOLDER}: {error.strerror}")
 
 
 def save_model_files(script: Script) -> None:
@@ -43,7 +43,7 @@ def save_model_files(script: Script) -> None:
             script.save_model_files(OUTPUT_FOLDER)
             script.save_model_files = None
         except OSError as error:
-            script.warn_once(f"the model's configuration is not saved in {OUTPUT_FOLDER}: {error.strerror}")
+            script.warn_once(f"the model's configuration could not be saved in {OUTPUT_FOLDER}: {error.strerror}")
 
 
 def image_path(name: str, steps: int) -> Path:

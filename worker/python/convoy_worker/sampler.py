@@ -27,8 +27,8 @@ CACHED_PASSES = 2
 # A seed from the clock may change during one comparison, but hardly during all.
 MAX_SEED_COMPARISONS = 3
 SINGLE_INDEXES_WARNING = (
-    "sampler() draws single indexes, and each data shard gets the next ones. If their order forms batches, as with "
-    "P classes by K images, these may be cut apart: state their size by returning BatchSampler(sampler, SIZE, drop_last=True)"
+    "sampler() draws single indexes, which are split into data shards in order. This may break up structured batches, such as "
+    "P classes by K images. To keep them intact, return BatchSampler(sampler, SIZE, drop_last=True)"
 )
 
 # The keys of one data shard.
@@ -110,10 +110,10 @@ class Sampler:
         return found
 
     def report_repeated_order(self, batches: list[Keys]) -> None:
-        problem = f"sampler() is called again for each pass, and repeats the same {self.draws:,} draws"
+        problem = f"sampler() is called again for each epoch, and repeats the same {self.draws:,} draws"
         cure = "give it a set_epoch(), or replace its fixed seed by random.getrandbits(31)"
         if self.is_cut_off and not self.covers_dataset(batches):
-            raise ScriptError(f"{problem}, so the job would never reach its later ones: {cure}")
+            raise ScriptError(f"{problem}, so the job would never reach the remaining samples: {cure}")
         self.script.warnings.append(f"{problem}; if that is not intended, {cure}")
 
     def covers_dataset(self, batches: list[Keys]) -> bool:
@@ -158,7 +158,7 @@ class Sampler:
         by_rank = [list_as_rank(index, self.data_shards) for index in range(self.data_shards)]
         if all(have_same_samples(by_rank[0], by_rank[index]) for index in self.compared_ranks):
             self.script.warnings.append(
-                "sampler() gives ranks 0 and 1 the same samples, since all ranks get one seed for it. "
+                "sampler() gives ranks 0 and 1 the same samples, since it has the same seed on all ranks. "
                 "To draw independently, seed its generator with random.getrandbits(31) + get_rank()"
             )
         return list(itertools.chain.from_iterable(zip(*by_rank, strict=False)))
@@ -186,7 +186,7 @@ class Sampler:
         is_batched = bool(first) and is_batch(first[0])
         length = length_of(sampler)
         if length is None:
-            self.script.notes.append("sampler() has no length, so an epoch has at most as many draws as the dataset has samples")
+            self.script.notes.append("sampler() has no length, so each epoch is limited to len(dataset) samples")
             length = len(self.dataset) // parts // (len(first[0]) if is_batched else 1)
         if not is_batched:
             self.keep_batches_whole(sampler)
@@ -220,7 +220,9 @@ class Sampler:
         batches = [compact(keys) for keys in draws if len(keys)]
         sizes = {len(keys) for keys in batches[:-1] or batches}
         if len(sizes) != 1:
-            self.script.notes.append("the batches of sampler() differ in size, but count equally in the loss, the audit and the speed")
+            self.script.notes.append(
+                "the batches of sampler() differ in size, but are treated as equal in the loss, in `convoy audit` and in throughput figures"
+            )
             return batches
         (size,) = sizes
         need("training.global_batch", size * self.data_shards)

@@ -144,14 +144,14 @@ class Script:
         """Scripts that are older than these functions may use their names for something else."""
         if "report" not in self.contract and self.defines_report():
             need("python.report", True)
-            self.warnings.append("Convoy does not call report(); if it should, set python.report = true")
+            self.warnings.append("Convoy does not call report(); to enable it, set python.report = true")
         if self.is_main:
             return
         if self.form == "loss" and self.defines(TRAINING_FUNCTIONS["step"]) and not self.defines(TRAINING_FUNCTIONS["loss"]):
             need("python.form", "step")
         if not self.has_sampler and not self.has_data and self.defines(SAMPLER_FUNCTION):
             need("python.sampler", True)
-            self.warnings.append("Convoy does not call sampler(); if it should, set python.sampler = true")
+            self.warnings.append("Convoy does not call sampler(); to enable it, set python.sampler = true")
 
     def defines_report(self) -> bool:
         """The name is common, so the function counts only with an argument `progress`."""
@@ -196,7 +196,7 @@ class Script:
             return argument.default
         subject = f"{self.path.name}: {getattr(function, '__name__', function)}() needs `{name}`"
         if name in PROVIDED:
-            raise ScriptError(f"{subject}, which is not known when it is called: remove the argument")
+            raise ScriptError(f"{subject}, which is not known yet when Convoy calls this function: remove the argument")
         raise ScriptError(f"{subject}: give the argument a default, or pass `--set python.parameters.{name}=VALUE`")
 
     def check_functions(self) -> None:
@@ -205,9 +205,9 @@ class Script:
             required.remove("dataset")
         if missing := [f"{name}({', '.join(self.contract[name])})" for name in required if name not in self.functions]:
             other_form = next((form for form, functions in TRAINING_FUNCTIONS.items() if form != self.form and self.defines(functions)), None)
-            cure = f'for the functions that it has, set python.form = "{other_form}"' if other_form else "see docs/reference/python.md"
+            cure = f'to use the functions that it already defines, set python.form = "{other_form}"' if other_form else "see docs/reference/python.md"
             if self.may_need_main():
-                cure = "for its Trainer, set python.main = true"
+                cure = "to use its Trainer instead, set python.main = true"
             raise ScriptError(f"{self.path.name} must define {', '.join(missing)}; {cure}")
         if self.has_data and (unused := [name for name in self.functions if name.endswith(("dataset", "collate"))]):
             raise ScriptError(f"{self.path.name} defines {unused[0]}(), but the job spec has [data]: remove one of them")
@@ -221,7 +221,7 @@ class Script:
         for name, value in vars(self.module).items():
             similar = difflib.get_close_matches(name, [known for known in self.contract if known not in self.functions], n=1, cutoff=0.75)
             if similar and name not in self.contract and inspect.isfunction(value) and value.__module__ == self.module.__name__:
-                self.warnings.append(f"Convoy does not call {name}(); if it should, name it {similar[0]}()")
+                self.warnings.append(f"Convoy does not call {name}(); did you mean {similar[0]}()?")
 
     def check_parameters(self) -> None:
         for name in self.parameters:

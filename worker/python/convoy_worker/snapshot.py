@@ -153,7 +153,7 @@ class Snapshot:
         check_version(tensors, RANKS_VERSION)
         description = Decoder(tensors, self.device, {}).value
         if len(description["large"]) != len(self.private):
-            raise StateMismatch(f"the stored state has {len(description['large'])} ranks: set training.data_shards to that")
+            raise StateMismatch(f"the checkpoint was saved with a different number of ranks: set training.data_shards = {len(description['large'])}")
         check_shapes(self.model_tensors(), {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)}, "setup()")
         check_order(self.order, description["order"])
         # The copies let the buffer of a handover be freed.

@@ -82,9 +82,12 @@ class Sources:
         package = module.name.partition(".")[0]
         if digest is None and package not in self.late_packages:
             self.late_packages.add(package)
-            self.warn(f"{module.path} is not pinned, and is imported too late to be checked, so an edit changes the job: import it at the top of the script")
+            self.warn(
+                f"{module.path} is outside the job's code snapshot and is imported too late to be checked, so edits to it would go undetected: "
+                "import it at the top of the script"
+            )
         if digest not in (None, digest_of(source)):
-            problem = f"{module.path} is not pinned, and has changed since this worker started: undo the edit, and resume the job"
+            problem = f"{module.path} is outside the job's code snapshot and has changed since this worker started: undo the edit, and resume the job"
             # The script may catch the error.
             self.warn(problem)
             raise ScriptError(problem)

@@ -94,13 +94,13 @@ def load_entries(model: nn.Module, prefix: str, tensors: Tensors, extra: dict[st
 
 def check_version(tensors: Tensors, version: int) -> None:
     if JSON_NAME not in tensors:
-        raise StateMismatch("the state to restore was not saved by a Python script")
+        raise StateMismatch("can't restore this checkpoint: it was not saved by a Python script")
     _, entries = json.loads(to_text(tensors[JSON_NAME]))
     stored = dict(entries)["version"]
     if stored > RANKS_VERSION:
-        raise StateMismatch(f"the state to restore has version {stored}, but this worker reads up to {RANKS_VERSION}: upgrade Convoy")
+        raise StateMismatch(f"the saved state has format version {stored}, but this worker reads up to {RANKS_VERSION}: upgrade Convoy")
     if stored != version:
-        raise StateMismatch("either the stored state or this job uses ranks, but not both: don't change python.form or python.ranks")
+        raise StateMismatch("the checkpoint was saved with a different python.form or python.ranks setting: use the original settings")
 
 
 def check_dtypes(weights: Tensors) -> None:
@@ -111,14 +111,16 @@ def check_dtypes(weights: Tensors) -> None:
 
 def check_shapes(own: Tensors, stored: Tensors, function: str = "model()") -> None:
     if names := sorted(own.keys() ^ stored.keys()):
-        raise StateMismatch(f"the stored state and the script's model don't both have {list_names(names)}: create all parameters and buffers in {function}")
+        raise StateMismatch(
+            f"state_dict keys differ between the saved state and the script's model ({list_names(names)}): create all parameters and buffers in {function}"
+        )
     for name, tensor in own.items():
         if tensor.shape != stored[name].shape and not name.endswith("_extra_state"):
-            raise StateMismatch(f"{name} has the shape {list(stored[name].shape)} in the stored state, but {list(tensor.shape)} in the script's model")
+            raise StateMismatch(f"{name} has the shape {list(stored[name].shape)} in the saved state, but {list(tensor.shape)} in the script's model")
 
 
 def check_order(own: list[str], stored: list[str]) -> None:
     if names := sorted(set(own) ^ set(stored)):
-        raise StateMismatch(f"the stored optimizer and the script's differ in {list_names(names)}: keep its class and its parameters")
+        raise StateMismatch(f"the saved optimizer and the script's optimizer differ in {list_names(names)}: use the same optimizer class and parameters")
     if own != stored:
         raise StateMismatch("the order of the optimizer's parameters differs between processes: collect them in a list, not in a set")

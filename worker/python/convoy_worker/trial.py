@@ -111,9 +111,14 @@ class Trial:
         if found := self.replica.seeder.found:
             script.notes.append(f"Convoy seeds {list_names(found)} for each batch")
         if outside := self.replica.sources.outside_names():
-            script.notes.append(f"imported from outside the job's code, so checked but not pinned or uploaded: {list_names(outside)}; see python.project")
+            script.notes.append(
+                f"these modules are outside the job's code, so they are checked for changes but not uploaded: {list_names(outside)}; "
+                "to include them, set python.project"
+            )
         if self.is_validation_random():
-            script.warnings.append("validation batches are augmented at random: check their transforms, and define validation_collate() if collate() mixes")
+            script.warnings.append(
+                "validation batches are augmented at random: check their transforms, and define validation_collate() if collate() applies MixUp or CutMix"
+            )
         if extra := self.replica.extra_state_names():
             script.warnings.append(f"`convoy fetch` leaves out {list_names(extra)}: return a tensor from get_extra_state(), or load with strict=False")
         return json.dumps(script.defaults), list(dict.fromkeys(script.notes)), list(dict.fromkeys(script.warnings))

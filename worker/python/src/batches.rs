@@ -293,5 +293,5 @@ impl Batches for ScriptBatches {
 }
 
 pub(crate) fn ended_early() -> EngineError {
-    EngineError::fatal("the data pipeline ended early")
+    EngineError::fatal("internal error: the data pipeline ended early")
 }

@@ -54,7 +54,7 @@ impl ScriptEngine {
             && !std::mem::replace(&mut self.has_dropped_values, true)
         {
             let warning = format!(
-                "the script logs more than {MAX_LOGGED_NAMES} names, so {name:?} and later ones are not recorded: log fewer, and keep numbers out of the names"
+                "the script logs more than {MAX_LOGGED_NAMES} names, so {name:?} and later ones are not recorded: log fewer metrics, and don't put changing numbers in their names"
             );
             invoke(&self.replica, "warning_log.warn", (warning,))?;
         }

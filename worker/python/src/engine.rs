@@ -230,7 +230,9 @@ impl Engine for ScriptEngine {
 
     fn finish_profile(&mut self, trace: &Path) -> Result<Vec<OperatorCost>, EngineError> {
         let Some(profiler) = self.profiler.take() else {
-            return Err(EngineError::fatal("no profile was started"));
+            return Err(EngineError::fatal(
+                "internal error: the profiler was not started",
+            ));
         };
         let rows: Vec<(String, u64, f64, f64)> = call(&profiler, "finish", (trace.as_os_str(),))?;
         let cost = |(name, calls, cpu_us, gpu_us)| OperatorCost {

@@ -74,7 +74,7 @@ impl ScriptEngine {
         let count = names.iter().filter(|name| !is_reserved(name)).count();
         if count > MAX_METRICS {
             return Err(format!(
-                "the script reports {count} metrics, but at most {MAX_METRICS} are kept: choose among them in summarize(metrics)"
+                "the script reports {count} metrics, but at most {MAX_METRICS} are supported: return a subset from summarize(metrics)"
             ));
         }
         if let Some(name) = names
@@ -82,7 +82,7 @@ impl ScriptEngine {
             .find(|name| !(1..=MAX_METRIC_NAME_BYTES).contains(&name.len()))
         {
             return Err(format!(
-                "the metric {name:?} needs a name of 1 to {MAX_METRIC_NAME_BYTES} bytes"
+                "the metric name {name:?} must be 1 to {MAX_METRIC_NAME_BYTES} bytes long"
             ));
         }
         let uses_ranking = training
@@ -93,7 +93,7 @@ impl ScriptEngine {
             None if uses_ranking || training.best_by.is_some() => Err("training.patience, training.best_by and checkpoints.keep_best need a metric: define validation_dataset()".to_owned()),
             None => Ok(()),
             // Nothing tells whether more of a custom metric is better.
-            Some(first) if uses_ranking && training.best_by.is_none() && !is_reserved(first) => Err(format!("set training.best_by to one of {names:?}, and training.best_is if its lowest value is best")),
+            Some(first) if uses_ranking && training.best_by.is_none() && !is_reserved(first) => Err(format!("no metric is selected for choosing the best epoch: set training.best_by to one of {names:?}, and also set training.best_is if lower is better")),
             Some(_) => RankingMetric::from_spec(training, names).map(drop).map_err(|error| error.to_string()),
         }
     }

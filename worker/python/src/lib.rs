@@ -134,7 +134,7 @@ fn work(arguments: WorkerArguments) -> anyhow::Result<()> {
     tasks.into_iter().for_each(|task| task());
     let result = session.join();
     exit_soon();
-    result.unwrap_or_else(|_| anyhow::bail!("the session thread panicked"))
+    result.unwrap_or_else(|_| anyhow::bail!("internal error: the session thread panicked"))
 }
 
 /// Ends the process even if the script goes on, or one of its exit handlers hangs.

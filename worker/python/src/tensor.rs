@@ -30,7 +30,9 @@ impl<'py> FromPyObject<'_, 'py> for TensorMemory {
             .call_method0(intern!(py, "is_contiguous"))?
             .is_truthy()?
         {
-            return Err(PyValueError::new_err("the tensor is not contiguous"));
+            return Err(PyValueError::new_err(
+                "internal error: the tensor is not contiguous",
+            ));
         }
         let memory = Self {
             address: tensor.call_method0(intern!(py, "data_ptr"))?.extract()?,
@@ -39,7 +41,9 @@ impl<'py> FromPyObject<'_, 'py> for TensorMemory {
             _tensor: tensor.to_owned().unbind(),
         };
         if memory.address == 0 && memory.bytes > 0 {
-            return Err(PyValueError::new_err("the tensor has no memory of its own"));
+            return Err(PyValueError::new_err(
+                "cannot access the tensor's data: it has no storage",
+            ));
         }
         Ok(memory)
     }
@@ -86,7 +90,11 @@ impl<'py> FromPyObject<'_, 'py> for TensorBuffer {
             "torch.float32" => Dtype::F32,
             "torch.int32" => Dtype::I32,
             "torch.int64" => Dtype::I64,
-            other => return Err(PyValueError::new_err(format!("{other} can't be reduced"))),
+            other => {
+                return Err(PyValueError::new_err(format!(
+                    "all-reduce does not support {other}"
+                )));
+            }
         };
         Ok(Self {
             memory: tensor.extract()?,

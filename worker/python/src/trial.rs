@@ -41,7 +41,7 @@ pub(crate) struct TrialArguments {
 }
 
 pub(crate) fn run(arguments: &TrialArguments) -> anyhow::Result<()> {
-    watchdog::start().context("cannot limit the time of the check")?;
+    watchdog::start().context("cannot start the timeout watchdog for the script check")?;
     let spec = Arc::new(convoy_runtime::read_spec(&arguments.spec_file)?);
     let files = activity::during(OPENING_DATA, || Files::default().for_checking(&spec))?;
     // Without loader processes, changes of the dataset's attributes can be seen.
@@ -106,7 +106,7 @@ fn try_steps(
     let (parameters, notes, mut warnings): (String, _, Vec<String>) = call(&trial, "report", ())?;
     if !is_finite {
         warnings.push(
-            "the loss or its gradients were not finite in the check; training skips such steps"
+            "the loss or its gradients were not finite (NaN or infinity) in the trial step; training skips such steps"
                 .to_owned(),
         );
     }

@@ -86,7 +86,7 @@ impl Diagnosis {
             samples: Vec::new(),
             layer: None,
             source: None,
-            summary: "the same data are finite when they are computed again".to_owned(),
+            summary: "the NaN or infinity did not recur when the step was recomputed".to_owned(),
             hint: "test this node's hardware, and look for randomness that Convoy does not seed"
                 .to_owned(),
         }
@@ -235,24 +235,27 @@ fn describe_cause(cause: Cause, failure: &ShardFailure, samples: &[SampleDescrip
     match (cause, bad_input(failure)) {
         (Cause::BadSample, Some(LargestValue { name, value })) => {
             let size = if value.is_finite() {
-                "a value of size "
+                "a value of magnitude "
             } else {
                 ""
             };
             format!("bad data in {names}: {name} contains {size}{value:.1e}")
         }
         (Cause::BadSample, None) => {
-            format!("it fails on {names}, but not on the other samples of that data shard")
+            format!("the model fails on {names}, but not on the other samples of that data shard")
         }
         (Cause::Diverged, _) if !weight.value.is_finite() => {
-            format!("an earlier update has made {} not finite", weight.name)
+            format!(
+                "an earlier update left NaN or infinite values in {}",
+                weight.name
+            )
         }
         (Cause::Diverged, _) => format!(
             "the weights have diverged ({} reaches {:.1e}) and overflow on ordinary samples{example}",
             weight.name, weight.value
         ),
         (Cause::Operation | Cause::NotReproduced, _) if samples.is_empty() => {
-            "a data shard fails as a whole, but none of its samples alone".to_owned()
+            "a data shard fails as a batch, but none of its samples fails individually".to_owned()
         }
         (Cause::Operation | Cause::NotReproduced, _) => {
             let mut inputs = failure.failing_inputs.iter();
@@ -269,7 +272,7 @@ fn describe_cause(cause: Cause, failure: &ShardFailure, samples: &[SampleDescrip
 
 fn describe_origin(origin: Option<&Origin<'_>>, failure: &ShardFailure) -> String {
     let Some(origin) = origin else {
-        let buffer = |name| format!("; the buffer {name} is the first that is not finite");
+        let buffer = |name| format!("; the first non-finite value is in the buffer {name}");
         return failure.bad_buffer.as_ref().map(buffer).unwrap_or_default();
     };
     let Operation {
@@ -287,7 +290,7 @@ fn describe_origin(origin: Option<&Origin<'_>>, failure: &ShardFailure) -> Strin
     let relation = if *follows_layer { "after" } else { "in" };
     let line = source.as_ref().map(|line| format!(", at {line}"));
     format!(
-        "; the first {value} that is not finite is that of {name} {relation} {layer}{}",
+        "; the first non-finite {value} comes from {name} {relation} {layer}{}",
         line.unwrap_or_default()
     )
 }
@@ -295,8 +298,8 @@ fn describe_origin(origin: Option<&Origin<'_>>, failure: &ShardFailure) -> Strin
 fn hint(cause: Cause, failure: &ShardFailure, origin: Option<&Origin<'_>>) -> String {
     let guard = origin.and_then(|origin| guard_for(&origin.operation.name));
     let general = match failure.is_f16 {
-        true => "set training.precision = \"bf16\", since f16 ends at 65,504",
-        false => "keep that operation's arguments within its domain",
+        true => "set training.precision = \"bf16\", since f16 overflows above 65,504",
+        false => "clamp the operation's inputs to their valid range",
     };
     let guard = guard.unwrap_or(general);
     match cause {
@@ -322,10 +325,12 @@ fn guard_for(operation: &str) -> Option<&'static str> {
             "clamp the argument of the logarithm above 0, or use log_softmax"
         }
         "sqrt" | "rsqrt" | "pow" | "std" => {
-            "clamp what is under the root to a small positive number, also where torch.where discards the result"
+            "clamp the input of the root or power to a small positive minimum, even where torch.where discards the result"
         }
         "div" | "reciprocal" => "add an epsilon to the divisor",
-        "mean" | "nll_loss" => "handle the case that nothing is left to average",
+        "mean" | "nll_loss" => {
+            "avoid taking the mean of an empty tensor, as when all targets are ignored"
+        }
         name if is_softmax(name) => "leave at least one entry of each row unmasked",
         "exp" | "expm1" => "clamp the exponent, or use logsumexp or softplus",
         "acos" | "asin" | "atanh" => "clamp the argument to just inside -1 to 1",

@@ -159,7 +159,7 @@ impl ShardLosses {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("it is not a loss file of this version of Convoy")]
+#[error("the per-sample loss file is corrupt or was written by a different version of Convoy")]
 pub struct NotALossFile;
 
 /// The records of a file. They end at the first one that is incomplete or damaged, since a worker

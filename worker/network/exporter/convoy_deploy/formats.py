@@ -25,12 +25,12 @@ MAX_ONNX_BYTES = 2_000_000_000
 def require_onnx() -> None:
     missing = [name for name in ("onnx", "onnxscript", "onnxruntime") if importlib.util.find_spec(name) is None]
     if missing:
-        refuse(f"ONNX files need {', '.join(missing)}: run {sys.executable} -m pip install {' '.join(missing)}")
+        refuse(f"ONNX export requires {', '.join(missing)}: run {sys.executable} -m pip install {' '.join(missing)}")
 
 
 def write(model: Deployed, example: Sequence[Tensor], metadata: Any, path: Path) -> None:
     if path.suffix == ".onnx" and (size := sum(one.nbytes for one in model.buffers())) > MAX_ONNX_BYTES:
-        refuse(f"the model has {size:,} bytes, but an ONNX file holds at most {MAX_ONNX_BYTES:,}: write a .pt2 file")
+        refuse(f"the model is too large for ONNX ({size:,} bytes; the limit is {MAX_ONNX_BYTES:,}): export to a .pt2 file instead")
     shapes = (tuple({0: torch.export.Dim.DYNAMIC} for _ in example),)
     program = torch.export.export(model, tuple(example), dynamic_shapes=shapes, strict=False)
     if path.suffix == ".pt2":
@@ -40,7 +40,7 @@ def write(model: Deployed, example: Sequence[Tensor], metadata: Any, path: Path)
     try:
         exported = torch.onnx.export(program, input_names=model.input_names, output_names=model.output_names, verbose=False)
     except torch.onnx.OnnxExporterError as error:
-        refuse(f"PyTorch can't convert the network to ONNX: {explained(first_cause(error), None)}; write a .pt2 file")
+        refuse(f"PyTorch can't convert the model to ONNX: {explained(first_cause(error), None)}; export to a .pt2 file instead")
     for value in (*exported.model.graph.inputs, *exported.model.graph.outputs):
         value.shape = type(value.shape)(["batch", *value.shape[1:]])
     # They hold the paths of this machine.

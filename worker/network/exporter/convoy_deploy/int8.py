@@ -26,11 +26,11 @@ def quantise(plan: Any, model: Deployed, source: Path, path: Path) -> list[str]:
     samples: list[list[Tensor]] = []
     exchange(plan, "calibration", lambda batch: samples.append(model.inputs(batch)))
     if not samples:
-        refuse("no sample of the training split can be read")
+        refuse("int8 calibration failed: none of the training samples could be read")
     graph = onnx.load(source).graph
     inner = inner_nodes(graph.node)
     if not inner:
-        refuse("the network has too few layers to be quantised: leave --int8 out")
+        refuse("the model has too few layers to be quantised: remove --int8")
     feeds = (feed(graph.input, sample) for sample in samples)
 
     class Reader:
@@ -46,7 +46,7 @@ def quantise(plan: Any, model: Deployed, source: Path, path: Path) -> list[str]:
     return [
         f"int8, calibrated on {len(samples)} training samples:",
         f"  size: {sizes[0]:.2f} MB -> {sizes[1]:.2f} MB",
-        f"  one sample on this machine: {times[0]:.2f} ms -> {times[1]:.2f} ms",
+        f"  latency at batch size 1 on this machine: {times[0]:.2f} ms -> {times[1]:.2f} ms",
         *(f"  {name}: {value:.4f} -> {after[name]:.4f} ({after[name] - value:+.4f})" for name, value in before.items() if name in after),
     ]
 

@@ -47,17 +47,17 @@ def export(plan: Any) -> list[str]:
     example = [one[:2].clone() for one in model.inputs(batches[-1])]
     names = {"inputs": model.input_names, "outputs": model.output_names}
     alphabets = {one["name"]: one["alphabet"] for one in model.network["predictions"] if one.get("alphabet")}
-    with explaining("PyTorch can't export the network", None, "; a .safetensors file has its weights"):
+    with explaining("PyTorch can't export the model", None, "; to save only the weights, export to a .safetensors file"):
         formats.write(model, example, plan["metadata"] | names | ({"alphabets": alphabets} if alphabets else {}), path)
-    with explaining("the exported file does not run, and is not kept", None):
+    with explaining("the exported file failed to run and was discarded", None):
         runner = formats.load(path)
         difference = max(compare(model, batch, runner(model.inputs(batch))) for batch in batches)
     lines = [
         f"inputs: {', '.join(model.input_names)}; outputs: {', '.join(model.output_names)}",
-        f"in float32, its outputs differ from Convoy's by {difference:.1e} of their largest value",
+        f"checked the exported file in float32: its outputs differ from Convoy's by {difference:.1e} (relative to the largest output)",
     ]
     if plan["data"]:
-        with explaining("onnxruntime can't quantise the network", None, "; leave --int8 out"):
+        with explaining("onnxruntime can't quantise the model", None, "; remove --int8"):
             lines += quantise(plan, model, path, out)
     return lines
 
@@ -69,7 +69,7 @@ def compare(model: Deployed, batch: Sequence[Tensor], answers: Sequence[Tensor])
         refuse("the model's outputs are not finite, so its training diverged: export an earlier checkpoint with --step or --best")
     difference = float((answers[-1].flatten() - outputs).abs().max() / outputs.abs().max().clamp_min(1e-30))
     if not difference <= TOLERANCE:
-        refuse(f"the exported file is not kept: its outputs differ from Convoy's by {difference:.1e} of their largest value, and {TOLERANCE} is allowed")
+        refuse(f"the exported file was discarded: its outputs differ from Convoy's by {difference:.1e} relative to the largest output (tolerance: {TOLERANCE})")
     expected = model.predictions(batch[-1].reshape(samples, -1)) if len(batch[-1]) else {}
     found = dict(zip(model.output_names, answers, strict=True))
     # From the file's own candidates, and by score alone: rounding may reorder boxes of equal scores.
@@ -78,5 +78,5 @@ def compare(model: Deployed, batch: Sequence[Tensor], answers: Sequence[Tensor])
     for name, theirs in expected.items():
         share = float((~torch.isclose(found[name].float(), theirs.float(), rtol=TOLERANCE, atol=TOLERANCE, equal_nan=True)).float().mean())
         if share > MAX_TIPPED_SHARE:
-            refuse(f"the exported file is not kept: {share:.1%} of its {name} differ from Convoy's")
+            refuse(f"the exported file was discarded: {share:.1%} of the values in its output {name} differ from Convoy's")
     return difference

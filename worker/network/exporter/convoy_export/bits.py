@@ -52,11 +52,11 @@ class Comparison:
 
     def check_step(self, one: Pass, calls: Json, given: Batch, scale: float) -> None:
         before, samples = snapshot(self.module), len(given[0])
-        progress(f"comparing {one.name} with its exported calls for {samples} samples")
+        progress(f"comparing {one.name} with the exported graph at batch size {samples}")
         learns_outputs = one.is_training and one is not self.effects.passes[-1]
         run = one.method.train(one.is_training)
         try:
-            with explaining(f"{one.name} failed for {samples} samples", None):
+            with explaining(f"{one.name} failed at batch size {samples}", None):
                 expected = step(lambda *own: run(*(x.clone() for x in own)), given, one.is_training, learns_outputs, scale, 7)
         except Refused as refused:
             # Such a network trains as long as its data shards have other sizes.
@@ -65,7 +65,7 @@ class Comparison:
             return
         # Only a training pass of the network is seeded on workers.
         seed = 7 if one is self.effects.passes[-1] else 8
-        with explaining(f"the exported calls of {one.name} fail for {samples} samples", None):
+        with explaining(f"the exported graph of {one.name} failed at batch size {samples}", None):
             found = step(lambda *own: self.replay(calls, own, one.is_training), given, one.is_training, learns_outputs, scale, seed)
         tensors = tensors_of(self.module)
         pairs = {"results": (expected[0], found[0]), "gradients": (expected[1], found[1])}
@@ -89,14 +89,14 @@ class Comparison:
             refuse(f"{one.name} gives different results for the same samples and seed: keep state in buffers, and draw random numbers with torch")
         if one is not self.effects.passes[-1] and not same(outputs[0], outputs[2]):
             if one.method is self.effects.passes[-1].method:
-                refuse("the network draws random numbers in evaluation too: use nn.Dropout, or F.dropout with training=self.training")
-            refuse(f"{one.name} draws random numbers: draw them in forward()")
+                refuse("the model draws random numbers in evaluation, which must be deterministic: use nn.Dropout, or F.dropout with training=self.training")
+            refuse(f"{one.name} draws random numbers, which only forward() may do: move the random operations there")
         if what.startswith("gradients") and (line := custom_backward(outputs[0])) is not None:
-            refuse(f"{line}workers can't run the backward of an autograd.Function: use operators of torch, such as `x + (y - x).detach()`")
+            refuse(f"{line}the backward of an autograd.Function can't be exported: use built-in torch operators, such as `x + (y - x).detach()`")
         if line := self.effects.writes.get(what.removeprefix("values of ")):
-            refuse(f"{line}the exported calls give different {what} than {one.name}: change tensors in place under torch.no_grad(), without `.data`")
-        refuse(f"the exported calls give different {what} than {one.name} for {samples} samples: does it depend on Python state, "
-               "on a hook, or on the size of the batch in an `if`?")
+            refuse(f"{line}the exported graph gives different {what} than {one.name}: change tensors in place under torch.no_grad(), without `.data`")
+        refuse(f"the exported graph gives different {what} than {one.name} at batch size {samples}: check whether the code depends on Python state "
+               "or a hook, or branches on the batch size")
 
     def update(self) -> None:
         for tensor in (*tensors_of(self.module).values(), *self.own.values()):
@@ -116,7 +116,7 @@ class Comparison:
             return
         tolerance = 1e-3 * float(expected.detach().nan_to_num(0, 0, 0).abs().max())
         if found is None or not torch.allclose(found, expected, 1e-3, tolerance, equal_nan=True):
-            refuse(f"{one.name} and its exported calls give different results for one sample: don't branch on the batch size")
+            refuse(f"{one.name} and the exported graph give different results at batch size 1: don't branch on the batch size")
 
 
 def batch(given: Batch, index: int, samples: int) -> Batch:

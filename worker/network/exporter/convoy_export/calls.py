@@ -92,7 +92,7 @@ class Calls:
                 constants[name] = program.constants[str(spec.target)]
                 given[spec.arg.name] = name
         if any(spec.kind != OutputKind.USER_OUTPUT for spec in program.graph_signature.output_specs):
-            refuse("the network changes something that it does not own")
+            refuse("the model can't be exported because it modifies a tensor other than its own parameters and buffers")
         module = program.graph_module
         places: dict[Any, Json] = {}
         for node in module.graph.nodes:
@@ -127,7 +127,7 @@ class Calls:
         if isinstance(target, torch._ops.HigherOrderOperator):
             name = getattr(target, "_name", "")
             if name != "wrap_with_set_grad_enabled":
-                refuse(f"network files don't support {name}: leave it out of forward()")
+                refuse(f"network files don't support {name}: remove it from forward()")
             enabled, inner, *given = node.args
             body = getattr(owner, inner.target)
             placeholders = [one for one in body.graph.nodes if one.op == "placeholder"]

@@ -113,7 +113,7 @@ def watching(module: nn.Module) -> Iterator[dict[str, str]]:
 
 def freeze_unreached(module: nn.Module, passes: list[Pass]) -> None:
     """PyTorch's optimizers skip a parameter without a gradient, where workers would apply weight decay."""
-    with restoring(module), explaining("the network failed", None):
+    with restoring(module), explaining("running the model failed", None):
         # The nodes of custom functions live only as long as their outputs.
         outputs = [one.run() for one in passes if one.is_training]
     pending: list[Any] = [output.grad_fn for output in outputs]
@@ -129,7 +129,7 @@ def freeze_unreached(module: nn.Module, passes: list[Pass]) -> None:
     reached = {id(node.variable) for node in seen if hasattr(node, "variable")}
     unreached = {name: one for name, one in module.named_parameters() if one.requires_grad and id(one) not in reached}
     if reached and unreached:
-        note(f"{len(unreached)} parameters get no gradient and stay as they are, such as {next(iter(unreached))}")
+        note(f"parameters that get no gradient will not be trained: {len(unreached)} found, including {next(iter(unreached))}")
         for one in unreached.values():
             one.requires_grad_(False)
 
@@ -164,7 +164,7 @@ class Effects:
 
     def observe(self, one: Pass) -> tuple[dict[str, str], dict[str, Tensor]]:
         """Makes a pass twice from the same tensors: its writes, and by how much it changed each tensor."""
-        progress(f"finding what {one.name} changes")
+        progress(f"checking {one.name} for side effects")
         runs, states = [], [snapshot(self.module)]
         for _ in range(2):
             with restoring(self.module) as before:
@@ -189,7 +189,7 @@ class Effects:
                 refuse_if_used(changed, executed(one.run_with_hooks for one in self.passes))
 
     def refuse_initialisation(self, name: str, line: str) -> None:
-        refuse(f"{line}{name} is set in the first pass only, and workers run no Python: initialise it in model()")
+        refuse(f"{line}{name} is set in the first pass only, which can't be exported: initialise it in model()")
 
     def check_repeatable(self, one: Pass, writes: dict[str, str]) -> None:
         """As `clamp_` is: making them again, or on other samples, must change nothing."""
@@ -211,9 +211,9 @@ class Effects:
             differ = [name for name, *found in zip(writes, once[1:], twice[1:], other[1:], strict=True) if not all(same(found[0], x) for x in found[1:])]
             for name in differ or ([] if same(once[0], twice[0]) else list(writes)):
                 if self.tensors[name].requires_grad:
-                    refuse(f"{writes[name]}{one.name} changes the trained parameter {name}, which each worker would do once for each of its data shards: "
-                           "compute with a changed copy of it")
-                refuse(f"{writes[name]}{one.name} changes {name}, which workers would do differently: change it in forward(), under `if self.training:`")
+                    refuse(f"{writes[name]}{one.name} changes the trained parameter {name}, which would make the weights differ between workers: "
+                           "modify a copy of the parameter instead")
+                refuse(f"{writes[name]}{one.name} changes {name}, which would then differ between workers: change it in forward(), under `if self.training:`")
 
     def check_whole_numbers(self) -> None:
         """The mean of the data shards is a whole number only if they all agree."""
@@ -226,7 +226,7 @@ class Effects:
         for name in names:
             if not same(found[0][name], found[1][name]) or found[0][name].double().abs().max() >= MAX_WHOLE:
                 refuse(f"{self.writes[name]}the buffer {name} of {self.tensors[name].dtype} depends on the samples, or exceeds {MAX_WHOLE:,}: "
-                       "count steps instead, or make it float32, of which a step keeps the mean over its data shards")
+                       "use it only to count steps, or make it float32 so that it can be averaged across data shards")
 
 
 def role(tensor: Tensor, is_written: bool, step: Tensor | None) -> str:

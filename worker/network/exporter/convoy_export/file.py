@@ -16,9 +16,9 @@ STORED = {torch.bool: "BOOL", torch.uint8: "U8", torch.int32: "I32", torch.int64
 
 def write(path: Path, tensors: dict[str, Tensor], description: Json, lines: Json) -> None:
     """A safetensors file; `convoy` checks it and puts it in its place."""
-    unknown = [f"{name} of {tensor.dtype}" for name, tensor in tensors.items() if tensor.dtype not in STORED]
+    unknown = [f"{name} ({tensor.dtype})" for name, tensor in tensors.items() if tensor.dtype not in STORED]
     if unknown:
-        refuse(f"network files don't support the tensor {unknown[0]}")
+        refuse(f"network files don't support the dtype of tensor {unknown[0]}")
     header: dict[str, Json] = {"__metadata__": {"format": "pt", "convoy_network": json.dumps(description, separators=(",", ":"))}}
     header["__metadata__"]["convoy_source_lines_1"] = json.dumps(lines, separators=(",", ":"))
     offset = 0

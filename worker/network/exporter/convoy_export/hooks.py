@@ -58,7 +58,7 @@ def guarded(hook: Callable[..., Any], line: str) -> Callable[..., Any]:
         answer = hook(*arguments)
         is_new = any(one is not None and all(one is not old for old in given) for one in tree_leaves(answer))
         if is_new or versions != [one._version for one in given]:
-            refuse(f"{line}this hook changes a gradient, and workers run no hooks: multiply a weight by its mask in forward(), "
+            refuse(f"{line}this hook changes a gradient, but backward hooks can't be exported. Instead, multiply a weight by its mask in forward(), "
                    "scale a gradient with `x * k + (x * (1 - k)).detach()`, or set optimizer.clip_norm")
         return answer
 
@@ -85,10 +85,10 @@ def check_batch_norms(module: nn.Module) -> None:
         if not isinstance(layer, nn.modules.batchnorm._BatchNorm) or not layer.training:
             continue
         if isinstance(layer, nn.SyncBatchNorm):
-            refuse(f"{origin(layer)}{name} is a SyncBatchNorm, and each data shard is normalised by itself: use nn.BatchNorm2d, "
-                   "with training.data_shards = 1 for the statistics of the whole batch, or nn.GroupNorm")
+            refuse(f"{origin(layer)}{name} is a SyncBatchNorm, but exported models normalise each data shard separately: use nn.GroupNorm or nn.BatchNorm2d "
+                   "(set training.data_shards = 1 for whole-batch statistics)")
         if layer.momentum is None and layer.track_running_stats:
-            refuse(f"{origin(layer)}{name} has momentum=None, whose cumulative average is computed in Python: give it a momentum, such as 0.1")
+            refuse(f"{origin(layer)}{name} has momentum=None, which can't be exported: set a fixed momentum, such as 0.1")
 
 
 def check_training_step(network: Network, loss: Callable[..., Tensor], given: Batch, targets: Batch) -> None:

@@ -186,18 +186,18 @@ def for_any_layout(computation: Json, tensors: dict[str, Tensor], given: Batch) 
         return Replay(calls, [one.detach().clone(memory_format=layout if does else torch.preserve_format)
                               for one, does in zip(inputs, follows, strict=True)])
 
-    with explaining("the exported calls fail", None):
+    with explaining("the exported graph failed", None):
         traced = replay(computation, torch.preserve_format)
     if after := repairs(traced, [index for index, name in enumerate(computation["inputs"]) if name is None]):
         expected = traced.values[computation["output"]]
         computation = inserted(computation, after)
         traced = replay(computation, torch.preserve_format)
         if not torch.allclose(traced.values[computation["output"]], expected, 0, 0, equal_nan=True):
-            refuse(f"the network depends on the memory layout of its tensors: {CURE}")
+            refuse(f"the model depends on the memory layout of its tensors: {CURE}")
     behaviour = traced.behaviour()
     del traced
-    with explaining("the exported calls fail on channels_last tensors", None, f"; {CURE}"):
+    with explaining("the exported graph failed on channels_last tensors", None, f"; {CURE}"):
         found = replay(computation, torch.channels_last).behaviour()
     if found != behaviour:
-        refuse(f"the network would give different results on channels_last tensors: {CURE}")
+        refuse(f"the model would give different results on channels_last tensors: {CURE}")
     return computation

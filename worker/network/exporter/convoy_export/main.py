@@ -93,8 +93,8 @@ def methods(network: Network, path: Path | None) -> tuple[dict[str, Pass], dict[
         check_loss(loss, passes["loss"].given, path)
     elif task.is_declared:
         if not task.only_class():
-            refuse("the network needs a method loss(outputs, targets): cross-entropy is for one output and one target of the kind class or mask")
-        with explaining("the outputs don't fit the target in cross-entropy", path):
+            refuse("the model needs a method loss(outputs, targets): the default cross-entropy loss supports only one output and one class or mask target")
+        with explaining("can't compute cross-entropy from the model's outputs and the target", path):
             loss(*example)
         passes["loss"] = Pass("cross-entropy", loss, True, example)
     check_training_step(network, loss, given, tuple(task.example(one, BATCH) for one in task.targets))
@@ -125,7 +125,7 @@ def computations(passes: dict[str, Pass], effects: Effects, path: Path | None) -
     constants: dict[str, Tensor] = {}
     found = {}
     for key in ("training", *list(passes)[:-1]):
-        progress(f"running {passes[key].name} in both memory formats")
+        progress(f"running {passes[key].name} in the contiguous and channels_last memory formats")
         calls = Calls(programs[key], names, constants, counters, whole).json()
         found[key] = for_any_layout(calls, tensors | constants, passes[key].given)
     if passes["training"].method.task.auxiliary:
@@ -167,13 +167,13 @@ def run(given: argparse.Namespace) -> None:
     logging.disable(logging.ERROR)
     # As workers compute; some backward passes add in any order otherwise.
     torch.use_deterministic_algorithms(True, warn_only=True)
-    with explaining("the network can't be exported", Path(given.source)), autocast_as_written(), ignoring_cuda(), guarding_hooks(), recording_origins():
+    with explaining("the model can't be exported", Path(given.source)), autocast_as_written(), ignoring_cuda(), guarding_hooks(), recording_origins():
         export(given)
 
 
 def main() -> None:
     given = arguments()
-    print("exporting and checking the network: up to a minute, and longer with large images", file=sys.stderr, flush=True)
+    print("exporting and checking the model; this can take a minute, or longer with large images", file=sys.stderr, flush=True)
     try:
         run(given)
     except Refused as refused:

@@ -18,9 +18,9 @@ STARTED = time.monotonic()
 QUIET_SECONDS = 30
 CURES = (
     (("data-dependent", "GuardOnDataDependent", "Could not guard", "bool(", "control flow"),
-     "what is computed must not depend on the values of a tensor: use torch.where instead of `if`"),
+     "control flow must not depend on the values of a tensor: use torch.where instead of `if`"),
     (("specialized", "Constraints violated", "not all values", "marked as dynamic"),
-     "a network must take batches of any size: take the size from images.shape[0], and don't loop over the batch"),
+     "the model must accept any batch size: take the size from images.shape[0], and don't loop over the batch"),
 )
 
 
@@ -61,8 +61,8 @@ def explaining(what: str, path: Path | None, advice: str = "") -> Iterator[None]
         raise
     except Exception as error:  # noqa: BLE001
         if any(sign in str(error) for sign in DEVICE_SIGNS):
-            refuse(f"the network names a GPU, and is exported on the CPU: {explained(error, path)}; workers choose the device, so take "
-                   "that of another tensor, as in device=images.device")
+            refuse(f"the model hard-codes a GPU device, but export runs on the CPU: {explained(error, path)}; workers choose the device, so use "
+                   "another tensor's device, as in device=images.device")
         refuse(f"{what}: {explained(error, path)}{cure(error)}{advice}")
 
 

@@ -28,7 +28,7 @@ MAX_ITEMS = 1000
 INTERNAL = frozenset(vars(nn.Module())) - {"_forward_hooks", "_forward_pre_hooks"}
 RANDOM = "the generator of `random` or NumPy"
 RANDOM_NAMES = "random|uniform|choices?|sample|shuffle|randrange|gauss|betavariate"
-CURE = "keep it in a tensor of register_buffer(), change that in place, and use torch.where instead of `if`"
+CURE = "store it with register_buffer(), update the buffer in place, and use torch.where instead of `if`"
 
 # By the path of a value, and the name by which code refers to it.
 Snapshot = dict[tuple[str, str], Any]
@@ -144,8 +144,8 @@ def refuse_if_used(changed: list[tuple[str, str]], functions: list[CodeType]) ->
         if path == RANDOM:
             # Libraries draw numbers for options that are off; `bits` sees those that matter.
             for line in mentions(name, [code for code in functions if is_users(code.co_filename)])[1]:
-                refuse(f"{line}the network draws from {RANDOM}, and workers run no Python: draw random numbers with torch")
+                refuse(f"{line}the model draws from {RANDOM}, which can't be exported: draw random numbers with torch")
             continue
         updates, uses = mentions(name, functions)
         if uses:
-            refuse(f"{(updates or uses)[0]}{path} changes from step to step, and workers run no Python: {CURE}")
+            refuse(f"{(updates or uses)[0]}{path} changes from step to step, but Python state can't be exported: {CURE}")

@@ -47,19 +47,19 @@ def load(source: str, classes: int | None, trained: bool, channels: int | None =
     library, _, name = source.partition(":")
     if library in LIBRARIES and name:
         if channels not in (None, 3) and library != "timm":
-            refuse(f"networks of {library} take 3 channels: use a timm model, or change the first layer in a Python file")
+            refuse(f"{library} models require 3 input channels: use a timm model, or change the first layer in a Python file")
         loaded = LIBRARIES[library](name, classes, trained, channels or 3)
         loaded.is_trained = trained
         return loaded
     if not source.endswith(".py"):
-        refuse(f"{source} is neither a Python file nor a network of a library, such as timm:resnet50.a1_in1k, torchvision:resnet50 or "
+        refuse(f"{source} is neither a Python file nor a library model name, such as timm:resnet50.a1_in1k, torchvision:resnet50 or "
                "hf:facebook/dinov2-small")
     return from_file(Path(source), classes)
 
 
 def from_file(path: Path, classes: int | None) -> Loaded:
     if not path.is_file():
-        refuse(f"there is no file {path}")
+        refuse(f"{path} does not exist or is not a file")
     # As if Python had been started with it.
     sys.path.insert(0, str(path.resolve().parent))
     spec = importlib.util.spec_from_file_location("convoy_network", path)
@@ -81,11 +81,11 @@ def from_file(path: Path, classes: int | None) -> Loaded:
         refuse(f"{path} has no function `model` that returns the network: add `{example}`")
     takes_classes = "classes" in inspect.signature(make).parameters
     if takes_classes and classes is None:
-        refuse(f"model() of {path} takes the number of classes: pass it with --classes")
+        refuse(f"model() in {path} takes the number of classes: pass it with --classes")
     with explaining("model() failed", path):
         network = make(classes=classes) if takes_classes else make()
     if not isinstance(network, nn.Module):
-        refuse(f"model() of {path} returns {type(network).__name__} instead of a torch.nn.Module")
+        refuse(f"model() in {path} returns {type(network).__name__} instead of a torch.nn.Module")
     return Loaded(network)
 
 
@@ -157,7 +157,9 @@ def library(name: str) -> Any:
         return importlib.import_module(name)
     except ImportError as error:
         package = name.partition(".")[0]
-        refuse(f"{sys.executable} has no {package} ({error}): install it there with `pip install {package}`, or choose another Python with --python")
+        refuse(
+            f"{package} is not installed for {sys.executable} ({error}): install it there with `pip install {package}`, or choose another Python with --python"
+        )
 
 
 def made(make: Callable[[], Any], name: str) -> Any:

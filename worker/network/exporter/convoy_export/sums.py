@@ -30,7 +30,7 @@ class Loss(Method):
         if isinstance(answer, Tensor) and answer.shape == given[0].shape[:1]:
             return answer.sum()
         if not isinstance(answer, Tensor) or answer.ndim:
-            refuse("loss() must return one number, as a tensor without dimensions, or one for each sample")
+            refuse("loss() must return a scalar tensor or one loss per sample")
         if not self.is_mean:
             return answer
         # A mean over the known targets is NaN in a data shard without any.
@@ -83,14 +83,14 @@ def check_loss(loss: Loss, example: Batch, path: Path | None) -> None:
     with explaining("loss() failed", path), torch.no_grad():
         one, two, four = (loss.train()(*(torch.cat([tensor] * copies) for tensor in example)) for copies in (1, 2, 4))
     if not one.isfinite():
-        refuse(f"loss() gives {float(one)} for made-up targets: does it divide by the size of a padded box, or take a logarithm of 0?")
+        refuse(f"loss() returns {float(one)} on synthetic test targets: does it divide by the size of a padded box, or take a logarithm of 0?")
     # Where samples are compared with each other, as triplets are, a sum is only about twice as much.
     if two.abs() >= 1.5 * one.abs() if loss.task.is_declared else torch.allclose(two, 2 * one, rtol=1e-3):
         return
     # A smoothing term fades with more samples, and a contrastive loss grows by equal steps. A part that is summed doubles its steps.
     if (four - two).abs() > 1.25 * (two - one).abs() + 1e-5 * one.abs():
-        refuse(f"{definition(loss.module.loss)}loss() is neither a sum nor a mean over the samples: it gives {float(one):.4g}, and {float(two):.4g} for "
-               "the same samples twice; reduce all its terms in the same way")
+        refuse(f"{definition(loss.module.loss)}loss() is neither a sum nor a mean over the samples: it returns {float(one):.4g} for a batch "
+               f"and {float(two):.4g} for two copies of that batch; use the same reduction for all terms")
     loss.is_mean = True
     note("loss() is a mean: each data shard's loss is weighted by its sample count")
 
@@ -101,18 +101,18 @@ def check_metrics(metrics: Metrics, example: Batch, path: Path | None) -> list[J
     with explaining("metrics() failed", path):
         found = cast(Any, module).metrics(*task.arguments(example))
     if not isinstance(found, dict) or not all(isinstance(name, str) for name in found):
-        refuse("metrics() must return a dict with the name and the sum of each metric, such as {\"top5\": hits.sum()}")
+        refuse("metrics() must return a dict that maps each metric name to its sum over the batch, such as {\"top5\": hits.sum()}")
     names = list(found)
     if not 1 <= len(names) <= MOST_METRICS:
-        refuse(f"metrics() returns {len(names)} metrics: return 1 to {MOST_METRICS}")
+        refuse(f"metrics() must return 1 to {MOST_METRICS} metrics (got {len(names)})")
     for name, value in found.items():
         if name.lower() in ("accuracy", "loss"):
-            refuse(f"metrics() returns {name}, which every evaluation has: give it another name, or leave it out")
+            refuse(f"metrics() returns {name}, which is the name of a built-in metric: rename or remove it")
         if not 1 <= len(name.encode()) <= MOST_NAME_BYTES or not name.isprintable():
-            refuse(f"metrics() returns {name!r}: a name has 1 to {MOST_NAME_BYTES} bytes without control characters")
+            refuse(f"metrics() returns {name!r}: metric names must be 1 to {MOST_NAME_BYTES} bytes long, without control characters")
         if not is_metric(value):
-            refuse(f"metrics() must return one number for {name}, the sum or mean over the samples; or a pair, of which the first sum is divided by the second; or a pair "
-                   "of such sums for each class")
+            refuse(f"metrics() must return one number for {name} (a sum or mean over the samples), or a (numerator, denominator) pair "
+                   "of sums, either overall or per class")
     rows = {name: value[0].numel() if isinstance(value, tuple) and isinstance(value[0], Tensor) else 1 for name, value in found.items()}
     # A metric that is 0 looks like a sum and like a mean.
     undecided = set(names)
@@ -127,14 +127,14 @@ def check_metrics(metrics: Metrics, example: Batch, path: Path | None) -> list[J
             if torch.allclose(whole, first + second, rtol=1e-3):
                 continue
             if isinstance(found[name], tuple) or not torch.allclose(whole.prod(), first.prod() + second.prod(), rtol=1e-3):
-                refuse(f"{name} of metrics() is neither a sum nor a mean over the samples: what it gives for two batches must add up to what it gives for "
-                       "both together; for a ratio, return a pair of sums")
+                refuse(f"the metric {name} is neither a sum nor a mean over the samples: it can't be accumulated across batches. "
+                       "For a ratio, return a (numerator, denominator) pair of sums")
             metrics.means |= {name}
         if not undecided:
             break
     for name in sorted(undecided):
         if not isinstance(found[name], tuple):
-            note(f"{name} of metrics() is 0 for all made-up samples, and is taken as a sum: if it is a mean, return the pair (sum, count)")
+            note(f"the metric {name} is 0 for all synthetic test samples, so it is assumed to be a sum: if it is a mean, return the pair (sum, count)")
     return [{"name": name, "rows": count} for name, count in rows.items()]
 
 
@@ -152,10 +152,10 @@ def check_predictions(predictions: Predictions, outputs: Tensor, path: Path | No
     with explaining("predict() failed", path):
         found = predictions.named(outputs)
     if not isinstance(found, dict) or not all(name in (*targets, "embedding") and isinstance(one, Tensor) for name, one in found.items()):
-        refuse(f"predict() must return a dict of tensors with some of the names {[*targets, 'embedding']}")
+        refuse(f"predict() must return a dict of tensors whose keys are among {[*targets, 'embedding']}")
     for name, one in found.items():
         free: dict[str, list[int | str]] = {"class": [task.classes], "boxes": ["any", 6], "text": ["any"], "embedding": ["any"]}
         wanted = [len(outputs), *(free.get(targets[name]["kind"] if name in targets else name) or task.example(targets[name], 1).shape[1:])]
         if one.ndim != len(wanted) or any(side not in ("any", own) for side, own in zip(wanted, one.shape)):
-            refuse(f"predict() returns {name} of shape {list(one.shape)} for {len(outputs)} samples: return [{', '.join(map(str, wanted))}]")
+            refuse(f"predict() returns {name} of shape {list(one.shape)} for {len(outputs)} samples: expected shape [{', '.join(map(str, wanted))}]")
     return [{"name": name, "values": one[0].numel()} for name, one in found.items()]

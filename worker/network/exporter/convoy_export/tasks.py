@@ -33,7 +33,7 @@ OPTIONS: dict[str, tuple[Callable[[Any], bool], str]] = {
     "ignore": (lambda value: value is None or type(value) is int and 0 <= value < 65_536, "a pixel value, or None"),
     "length": (lambda value: type(value) is int and 1 <= value <= 65_536, "a whole number from 1 to 65,536"),
     "nms_iou": (lambda value: type(value) in (int, float) and 0 <= value <= 1, "a number from 0 to 1"),
-    "alphabet": (lambda value: value is None or isinstance(value, str) and 0 < len(value) == len(set(value)), "a string with each character once"),
+    "alphabet": (lambda value: value is None or isinstance(value, str) and 0 < len(value) == len(set(value)), "a string of unique characters"),
 }
 
 
@@ -61,7 +61,7 @@ class Task:
         self.auxiliary: Nested | None = None
         has_classes = any(one["kind"] in ("class", "classes", "mask", "boxes") for one in self.inputs + self.targets)
         if self.is_declared and has_classes and not classes and not self.class_names:
-            refuse("the network's targets have classes: pass their number with --classes, or list them in its `class_names`")
+            refuse("the number of classes is unknown: pass --classes, or set `class_names` on the model")
 
     def example_inputs(self, samples: int) -> Batch:
         return torch.randn(samples, *self.images), *(self.example(one, samples) for one in self.inputs)
@@ -94,8 +94,8 @@ class Task:
         if found is None and self.has_loss and isinstance(answer, (tuple, list)) and answer:
             found = named_scores(answer[0])
         if found is None:
-            refuse(f"forward() returns {type(answer).__name__}: return one tensor, the scores of the classes; or a tuple that begins with them, "
-                   "and add a method loss(outputs, targets); or declare `targets`")
+            refuse(f"forward() returns {type(answer).__name__}: return one tensor of class logits, or declare `targets` on the model. "
+                   "A tuple that starts with the logits also works if the model has a method loss(outputs, targets)")
         return self.one_logit.scores(found) if self.one_logit else found
 
     def packed(self, answer: Any, is_training: bool) -> Tensor:
@@ -151,17 +151,17 @@ def declared(module: nn.Module, attribute: str) -> list[Json] | None:
     if found is None or isinstance(found, (nn.Module, Tensor, int)):
         return None
     if not isinstance(found, dict):
-        refuse(f'`{attribute}` of the network is a {type(found).__name__}: write a dict from names to kinds, such as {{"label": "class"}}')
+        refuse(f'`{attribute}` of the model is a {type(found).__name__}, but must be a dict that maps names to kinds, such as {{"label": "class"}}')
     fields = []
     for name, given in found.items():
         options = dict(given) if isinstance(given, dict) else {"kind": given}
         kind, where = str(options.pop("kind", None)), f"{attribute}[{name!r}]"
         if kind not in KINDS:
-            refuse(f"{where} has the kind {kind!r}: the kinds are {', '.join(KINDS)}")
+            refuse(f"{where} has the unknown kind {kind!r}: valid kinds are {', '.join(KINDS)}")
         options = KINDS[kind] | options
         for option, value in options.items():
             if option not in KINDS[kind]:
-                refuse(f"{where} has no option {option!r}: {kind} has {', '.join(KINDS[kind]) or 'none'}")
+                refuse(f"{where} has no option {option!r}; valid options for {kind}: {', '.join(KINDS[kind]) or 'none'}")
             is_valid, words = OPTIONS[option]
             if not is_valid(value):
                 refuse(f'{where} needs {words} as its {option}: write {{"kind": "{kind}", "{option}": ...}}')
@@ -195,7 +195,7 @@ def find_outputs(module: nn.Module, task: Task, path: Path | None) -> None:
             take_one_logit(module, task, scores)
     tensors = list(answer.values()) if isinstance(answer, dict) else [answer]
     if not tensors or not all(isinstance(one, Tensor) and one.shape[:1] == (BATCH,) for one in tensors):
-        refuse("forward() must return a tensor, or a dict of tensors, each with the samples along its first dimension")
+        refuse("forward() must return a tensor, or a dict of tensors, each with the batch as its first dimension")
     if isinstance(answer, dict):
         task.outputs = {name: (one.shape[1:], one.dtype) for name, one in answer.items()}
 
@@ -203,19 +203,19 @@ def find_outputs(module: nn.Module, task: Task, path: Path | None) -> None:
 def find_task(network: Network, classes: int | None, path: Path | None) -> None:
     """A module that declares nothing is a classifier, or a segmenter if it has scores for each pixel."""
     task = network.task
-    advice = "; set their size with --size and --channels, and take the batch from images.shape[0]"
-    with explaining(f"the network does not accept images of {'x'.join(map(str, task.images))}", path, advice), torch.no_grad():
+    advice = "; set their size with --size and --channels, and take the batch size from images.shape[0]"
+    with explaining(f"the model does not accept images of {'x'.join(map(str, task.images))}", path, advice), torch.no_grad():
         answer = network(torch.zeros(2, *task.images))
     is_segmenter = answer.ndim == 4 and answer.shape[2:] == task.images[1:]
     if answer.shape[:1] != (2,) or answer.ndim > 2 and not is_segmenter:
-        refuse(f"forward() returns a tensor of shape {list(answer.shape)} for 2 images: return the scores of the classes, [2, classes], "
-               f"or those of each pixel, [2, classes, {task.images[1]}, {task.images[2]}], or declare `targets`")
+        refuse(f"forward() returns a tensor of shape {list(answer.shape)} for 2 images: return class logits of shape [2, classes], "
+               f"or per-pixel logits of shape [2, classes, {task.images[1]}, {task.images[2]}], or declare `targets`")
     if answer.shape[1:2] in ((), (1,)):
         if classes not in (None, 1, 2):
-            refuse(f"forward() returns one score, which tells 2 classes apart instead of {classes}: return one for each class")
+            refuse(f"forward() returns a single logit, which only works for 2 classes, not {classes}: return one logit per class")
         take_one_logit(network.module, task, answer)
     elif not answer.lt(0).any() and torch.allclose(answer.sum(1), torch.ones(())):
-        refuse("forward() returns probabilities: leave the softmax out, since the loss applies it")
+        refuse("forward() returns probabilities: remove the softmax, since the loss applies it")
     elif classes not in (None, answer.shape[1]):
         refuse(f"the network has {answer.shape[1]} classes instead of {classes}: use the number that model(classes) is called with")
     task.classes = 2 if task.one_logit else int(answer.shape[1])
@@ -224,14 +224,17 @@ def find_task(network: Network, classes: int | None, path: Path | None) -> None:
         mask = {"kind": "mask", "ignore": None if task.classes == 2 else 255}
         task.is_declared, task.targets = True, [{"name": "mask", **mask}]
         task.class_names = [str(name) for name in getattr(network.module, "class_names", [])]
-        note(f"forward() returns scores for each pixel, so the network is a segmenter with targets = {({'mask': mask})}; declare `targets` to change that")
+        note(
+            f"forward() returns per-pixel logits, so this is treated as a segmentation model with targets = {({'mask': mask})}; "
+            "declare `targets` to change that"
+        )
 
 
 def take_one_logit(module: nn.Module, task: Task, logits: Tensor) -> None:
     if ends_with_sigmoid(task.scores(module(task.taken(task.example_inputs(2))))):
-        refuse("forward() returns a probability: leave the sigmoid out, since the loss applies it")
+        refuse("forward() returns a probability: remove the sigmoid, since the loss applies it")
     task.one_logit = OneLogit(logits)
-    note("forward() returns one score, which is taken as the logit of the second of two classes")
+    note("forward() returns one score, which is treated as the logit of class 1 in binary classification")
 
 
 def find_auxiliary(network: Network, path: Path | None) -> None:
@@ -255,8 +258,8 @@ def find_auxiliary(network: Network, path: Path | None) -> None:
     if reduced is not None and (whole is None or torch.allclose(whole, reduced)):
         return
     if task.is_declared:
-        refuse("loss() needs outputs that forward() returns only in training, and also computes the test loss: declare `targets`, and return "
+        refuse("loss() needs outputs that forward() returns only in training, but loss() also runs in evaluation: declare `targets`, and return "
                "a dict with the same names in both modes")
     task.auxiliary = Nested(answer)
     if any(one.shape[:1] != (BATCH,) for one in task.auxiliary.columns(answer, BATCH)):
-        refuse("each tensor that forward() returns must have the samples along its first dimension, or no dimensions")
+        refuse("each tensor that forward() returns must be a scalar or have the batch as its first dimension")

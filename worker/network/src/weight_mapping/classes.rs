@@ -85,12 +85,12 @@ impl fmt::Display for ClassMatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let matched = "the last layer is matched by class name";
         match self {
-            Self::Unnamed => f.write_str("the last layer is taken as it is, since the file names no classes"),
+            Self::Unnamed => f.write_str("the last layer is loaded unchanged, since the file has no class names"),
             Self::NoLastLayer => f.write_str(
-                "warning: the file is for other classes, and the network has no last layer to replace: its outputs start with their old meanings",
+                "warning: the weights were trained on different classes, but no classifier layer was found to reset, so the model initially predicts the old classes",
             ),
             Self::ByName(new_classes) if new_classes.is_empty() => f.write_str(matched),
-            Self::ByName(new_classes) => write!(f, "{matched}, and starts anew for {}", TruncatedList(new_classes, "name")),
+            Self::ByName(new_classes) => write!(f, "{matched}, and is newly initialised for {}", TruncatedList(new_classes, "name")),
         }
     }
 }

@@ -127,7 +127,9 @@ fn match_tensor(
     found: Option<TensorDescription<'_>>,
 ) -> Result<TensorSource, String> {
     let Some(found) = found else {
-        return Err(format!("{name}, F32 {expected:?}, is missing in the file"));
+        return Err(format!(
+            "{name}, F32 {expected:?}, is missing from the file"
+        ));
     };
     // A network for greyscale images can use RGB kernels by summing their three channels.
     let sums_channels = match (found.shape, expected) {

@@ -39,7 +39,7 @@ pub(super) fn mismatch_hint(spec: &ModelSpec, images: [usize; 3], file: &Weights
                 Stem::Imagenet => "without model.stem",
                 Stem::Cifar => "with model.stem = \"cifar\"",
             };
-            format!("it fits model.name = \"{name}\" {stem}")
+            format!("the weights match model.name = \"{name}\" {stem}")
         }
         None => "set model.name and model.stem to the file's architecture, use images with the same number of channels, or leave \
                  model.init out"
@@ -69,7 +69,7 @@ impl fmt::Display for WeightMapping {
             tensors => write!(f, "{tensors} tensors")?,
         }
         if self.sources.values().any(|source| source.sums_channels) {
-            f.write_str("; kernels for red, green and blue are added up, as the images are grey")?;
+            f.write_str("; the RGB input kernels are summed, as the images are greyscale")?;
         }
         let (singular, plural) = match self.keeps_existing_weights {
             true => (
@@ -86,7 +86,7 @@ impl fmt::Display for WeightMapping {
             )?,
             Some(NewLayers::ClassNamesDiffer) => write!(
                 f,
-                "; the last layer {singular}, as the file has other classes"
+                "; the last layer {singular}, as the file has different classes"
             )?,
             Some(NewLayers::LastMissing) => {
                 write!(f, "; the last layer {singular}, as the file has none")?

@@ -91,7 +91,7 @@ fn common_prefix<'n>(
     match (best.next(), best.next()) {
         // A tie is an error unless it includes the empty prefix, which sorts first.
         (Some((first, _)), Some((second, _))) if !first.is_empty() => Err(vec![format!(
-            "it has several such networks, whose names begin with {first:?} and {second:?}: save only the one that you want"
+            "the file contains several matching models, under the prefixes {first:?} and {second:?}: save only the one that you want"
         )]),
         (best, _) => Ok(best.map_or("", |(prefix, _)| *prefix)),
     }

@@ -132,8 +132,7 @@ fn head_with_another_class_count_is_reinitialised() {
 #[test]
 fn rgb_weights_load_for_grey_images_but_not_vice_versa() {
     let spec = ModelSpec::new(ModelName::Resnet18, 4);
-    let expected =
-        "102 tensors; kernels for red, green and blue are added up, as the images are grey";
+    let expected = "102 tensors; the RGB input kernels are summed, as the images are greyscale";
     assert_mapping(&spec, GREY, &state_dict(&spec, COLOUR), expected);
     let error = describe_mapping(&spec, COLOUR, &state_dict(&spec, GREY)).unwrap_err();
     let expected_part = "conv1.weight is F32 [64, 1, 7, 7] in the file and F32 [64, 3, 7, 7] in the model; set model.name";
@@ -190,16 +189,16 @@ fn other_network_is_rejected_and_identified_if_built_in() {
     let error = describe_mapping(&small, GREY, &state_dict(&large, GREY)).unwrap_err();
     let start = "w.safetensors does not fit model.name resnet18 with 4 classes: layer1.2.bn1.bias, F32 [64], is only in the file; ";
     assert!(error.starts_with(start), "{error}");
-    let end = "; it fits model.name = \"resnet34\" without model.stem";
+    let end = "; the weights match model.name = \"resnet34\" without model.stem";
     assert!(error.ends_with(end), "{error}");
     let error = describe_mapping(&large, GREY, &state_dict(&small, GREY)).unwrap_err();
-    assert!(error.contains("resnet34 with 4 classes: layer1.2.conv1.weight, F32 [64, 64, 3, 3], is missing in the file; "), "{error}");
+    assert!(error.contains("resnet34 with 4 classes: layer1.2.conv1.weight, F32 [64, 64, 3, 3], is missing from the file; "), "{error}");
     let cifar = ModelSpec {
         stem: Stem::Cifar,
         ..small.clone()
     };
     let error = describe_mapping(&small, GREY, &state_dict(&cifar, GREY)).unwrap_err();
-    let end = "; it fits model.name = \"resnet18\" with model.stem = \"cifar\"";
+    let end = "; the weights match model.name = \"resnet18\" with model.stem = \"cifar\"";
     assert!(error.ends_with(end), "{error}");
 }
 
@@ -220,7 +219,7 @@ fn mismatch_error_lists_the_differences_and_a_hint() {
     assert_eq!(
         describe_mapping(&small_cnn(4), GREY, &tensors).unwrap_err(),
         "w.safetensors does not fit model.name small_cnn with 4 classes: \
-         bn1.weight, F32 [32], is missing in the file; \
+         bn1.weight, F32 [32], is missing from the file; \
          conv2.weight is F32 [32, 64, 3, 3] in the file and F32 [64, 32, 3, 3] in the model; \
          fc1.bias is I32 [256] in the file and F32 [256] in the model; \
          norm.weight, F32 [32], is only in the file; \
@@ -247,8 +246,7 @@ fn file_with_two_prefixed_networks_is_rejected() {
     add_prefix(&mut tensors, "student.");
     tensors.extend(teacher);
     let error = describe_mapping(&small_cnn(4), GREY, &tensors).unwrap_err();
-    let expected_part =
-        "it has several such networks, whose names begin with \"student.\" and \"teacher.\"";
+    let expected_part = "the file contains several matching models, under the prefixes \"student.\" and \"teacher.\"";
     assert!(error.contains(expected_part), "{error}");
 }
 
@@ -294,12 +292,12 @@ fn summary_reports_how_classes_were_matched() {
     for (file_classes, expected) in [
         (&["a", "b", "c", "d"][..], "102 tensors"),
         (&["d", "c", "b", "a"], "is matched by class name"),
-        (&["b", "c", "d", "e"], "and starts anew for a"),
+        (&["b", "c", "d", "e"], "and is newly initialised for a"),
         (
             &["e", "f", "g", "h"],
-            "newly initialised, as the file has other classes",
+            "newly initialised, as the file has different classes",
         ),
-        (&[], "since the file names no classes"),
+        (&[], "since the file has no class names"),
     ] {
         let text = match_classes(&spec, file_classes).to_string();
         assert!(text.ends_with(expected), "{text}");
