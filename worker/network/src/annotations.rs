@@ -1,4 +1,4 @@
-//! Adds what helps to debug an exported network, and has no part in what it computes.
+//! Adds debugging information to an exported model. It does not affect the results.
 
 use std::collections::BTreeMap;
 

@@ -1,3 +1,3 @@
-"""The Python half of the engine for scripts. `replica.Replica` is what the Rust half calls, and
-`convoy_native` what it offers.
+"""The Python half of the script engine. Rust calls `replica.Replica`, and Python calls Rust through
+`convoy_native`.
 """

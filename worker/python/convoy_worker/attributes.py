@@ -100,7 +100,7 @@ def is_derived(module: torch.nn.Module, name: str) -> bool:
 
 
 def public_items(value: Any) -> list[tuple[str, Any]]:
-    # The type is asked, since `__getattr__` of an object without attributes may do anything.
+    # Inspect the type, since a missing attribute would run the object's own `__getattr__`.
     members = vars(value) if type(value).__dictoffset__ else {}
     return [(name, item) for name, item in list(members.items()) if not str(name).startswith("__")]
 

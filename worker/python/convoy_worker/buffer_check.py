@@ -13,7 +13,7 @@ from .errors import list_names
 from .tensors import digest
 
 STATISTICS = ("running_mean", "running_var", "num_batches_tracked")
-# A prime, so that it meets updates of any usual period.
+# A prime, so that checks eventually coincide with buffer updates of any common period.
 CHECK_EVERY_STEPS = 17
 # Far more than the rounding of the mean in fixed point.
 TOLERANCE = 1e-5
@@ -27,7 +27,7 @@ class BufferCheck:
         self.watched = {name: slot for name, slot in slots if data_shards > 1 and not is_statistic(*slot)}
 
     def digests(self) -> Snapshot:
-        """Of the values that the watched buffers have now."""
+        """Hashes the current values of the watched buffers."""
         return {name: digest([module._buffers[key]]) for name, (module, key) in self.watched.items() if module._buffers.get(key) is not None}
 
     def compare_with_mean(self, step: int, ends_epoch: bool) -> None:

@@ -192,8 +192,8 @@ class Checks(ABC):
         return list_names(names)
 
     def blame_state(self, step: int, probes: list[Probe], drifts: list[Snapshot]) -> None:
-        """The workers hold different states. A faulty node leaves all others equal, and changes no
-        attribute.
+        """Looks for a script bug when workers' states differ. A hardware fault would affect only
+        one worker, and no attributes.
         """
         suspects = explaining(drifts, probes)
         if suspects or 2 < len(probes) == len({hash_of(probe) for probe in probes}):

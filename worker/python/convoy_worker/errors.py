@@ -1,4 +1,4 @@
-"""Turns exceptions into the cause of a job's or a worker's end."""
+"""Converts exceptions into the failure reason of a job or worker."""
 
 import contextlib
 import re
@@ -13,7 +13,7 @@ MAX_CAUSE_BYTES = 4000
 MAX_SUMMARY_BYTES = 1500
 MAX_SAMPLE_BYTES = 1000
 MAX_LISTED_NAMES = 5
-# Of an exception: describes the sample that a dataset was reading.
+# The exception attribute that describes the sample that the dataset was reading.
 SAMPLE_ATTRIBUTE = "convoy_sample"
 
 # As in `common/src/script_failure.rs`.
@@ -24,10 +24,10 @@ NODE_ERRORS = (OSError, ImportError, MemoryError)
 DEVICE_ERROR = re.compile(r"CUDA (driver )?error|CUDNN_STATUS|CUBLAS_STATUS|NVIDIA driver|No CUDA GPUs|out of memory|DefaultCPUAllocator")
 # These may be only the consequence of a kernel that failed earlier.
 LIBRARY_ERROR = re.compile("CUDNN_STATUS|CUBLAS_STATUS")
-# A kernel found an invalid argument, which any GPU would.
+# A kernel got an invalid argument. This would fail on any GPU, so the node is not at fault.
 DEVICE_ASSERT = "device-side assert triggered"
 NONDETERMINISTIC_OPERATOR = "does not have a deterministic implementation"
-# By a part of the exception's type or message.
+# Keyed by a substring of the exception's type or message.
 HINTS = {
     DEVICE_ASSERT: "A label or an index is probably out of range, and the traceback may show a later line. Run on the CPU to see the invalid value.",
     NONDETERMINISTIC_OPERATOR: 'This operator is nondeterministic, and the startup check did not reach it. Avoid it, or set training.reproducibility = "fast".',
@@ -41,7 +41,7 @@ RANDOMNESS_CURE = "Draw random numbers from torch, random, np.random or a genera
 
 
 class ConvoyError(Exception):
-    """An error whose message says all; it is shown without a traceback."""
+    """An error with a self-contained message, shown without a traceback."""
 
 
 class ScriptError(ConvoyError):

@@ -6,7 +6,8 @@ from typing import Any
 from .attributes import Attributes, container_of
 from .errors import list_names
 
-# They read a pipe, or need threads, which a fork leaves behind. Named, so that none is imported.
+# These types read a pipe or need threads, which don't survive a fork. They are listed by name to
+# avoid importing them.
 UNSAFE_TYPES = frozenset(
     {
         "concurrent.futures.process.ProcessPoolExecutor",

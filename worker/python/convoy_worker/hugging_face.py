@@ -108,7 +108,7 @@ class Adapter:
         return trainer.optimizer, {"scheduler": trainer.lr_scheduler, "interval": "step"}
 
     def set_position(self, steps: int) -> None:
-        """A subclass may schedule its loss by these."""
+        """Updates the Trainer's progress, which a subclass may use to schedule its loss."""
         steps_per_pass = math.ceil(len(self.train_loader.dataset) / self.script.training["global_batch"])
         self.trainer.state.global_step = steps
         self.trainer.state.epoch = steps / steps_per_pass
@@ -179,7 +179,7 @@ def sums_accumulated_losses(trainer: Any, items: Any) -> bool:
 
 
 def wrap_forward(model: Any, decorate: Callable[[Any], Any]) -> None:
-    """A method stays one, so that a copy of the model runs its own weights."""
+    """Keeps `forward` a bound method, so that a copy of the model uses its own weights."""
     if isinstance(model.forward, MethodType):
         model.forward = MethodType(decorate(model.forward.__func__), model.forward.__self__)
     else:

@@ -21,7 +21,7 @@ UNUSED_ARGUMENTS = (
     "torch_compile",
 )
 UNUSED_METHODS = ("training_step", "evaluate", "evaluation_loop", "save_model", "_maybe_log_save_evaluate", "_save_checkpoint")
-# Convoy does their work.
+# Callbacks that Convoy's own features replace.
 REPLACED_CALLBACKS = ("DefaultFlowCallback", "EarlyStoppingCallback", "NotebookProgressCallback", "PrinterCallback", "ProgressCallback")
 
 

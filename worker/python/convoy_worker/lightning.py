@@ -91,7 +91,7 @@ class Adapter:
         self.has_evaluate = "evaluate" in script.functions
         strategy = SimpleNamespace(all_gather=self.all_gather, barrier=lambda *_: None)
         self.trainer = Trainer(current_epoch=0, global_step=0, datamodule=None, optimizers=[], strategy=strategy)
-        # They would stay 0 in a loader process.
+        # Remove the progress counters in loader processes, where they would never advance.
         os.register_at_fork(after_in_child=lambda: [vars(self.trainer).pop(name, None) for name in ("current_epoch", "global_step")])
         self.logged: list[Any] = []
         # What each rank has logged in the training step that it is in.
@@ -175,8 +175,8 @@ class Adapter:
         path = os.path.join(tempfile.gettempdir(), f"convoy-{os.getuid()}-{name}.lock")
         with open(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_NOFOLLOW, 0o600), "w") as lock:
             fcntl.lockf(lock, fcntl.LOCK_EX)
-            # Only the first process has work to do, and its random numbers must not differ for
-            # that.
+            # Only the first process prepares the data, so keep this from advancing its random
+            # generators.
             with self.utilities.seed.isolate_rng(include_cuda=False):
                 owner.prepare_data()
             owner.setup("fit")
@@ -299,7 +299,8 @@ class Adapter:
         if self.has_evaluate or (not self.script.has_data and self.validation_loader is None):
             reason = "the script defines evaluate()" if self.has_evaluate else "there is no val_dataloader() or validation_dataset()"
             self.warn(
-                f"these hooks are not run, since {reason}", [hook for hook in ("validation_step", "on_validation_epoch_end") if self.overrides(self.module, hook)]
+                f"these hooks are not run, since {reason}",
+                [hook for hook in ("validation_step", "on_validation_epoch_end") if self.overrides(self.module, hook)],
             )
         return self.module_for_rank() if self.script.has_ranks else self.module
 
@@ -353,7 +354,9 @@ class Adapter:
         return owners[2].on_after_batch_transfer(owners[1].transfer_batch_to_device(batch, model.device, 0), 0)
 
     def reset_training_metrics(self) -> None:
-        """They would keep growing, with the shards of this worker only."""
+        """Resets the training metrics, which would otherwise keep accumulating this worker's
+        shards.
+        """
         for metric in self.module_metrics.values():
             if metric.update_called:
                 metric.reset()

@@ -28,7 +28,7 @@ class LightningRecipe:
         self.recipe = recipe
         self.call = call
         self.module = module
-        # What is left of them has no effect.
+        # Options are removed as they are handled. Any that remain are reported as having no effect.
         self.options = {name: value for name, value in call.options.items() if name not in HANDLED_OPTIONS}
 
     def state(self, loader: Any) -> int | None:

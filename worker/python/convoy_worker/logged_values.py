@@ -1,4 +1,4 @@
-"""The further values that `loss()` or `step()` returns, which become curves."""
+"""The extra values that `loss()` or `step()` returns, which are recorded as training curves."""
 
 import functools
 from collections.abc import Callable, Mapping
@@ -14,7 +14,7 @@ from .gpu_tensors import read_vectors
 MAX_NAME_BYTES = 64
 # Convoy has curves of these names already.
 RESERVED_NAMES = ("loss", "learning_rate")
-# The names of all curves of training get this.
+# The name prefix of all training curves.
 PREFIX = "train/"
 NAME_WARNING = f"a logged value is not recorded, since its name is not a string of 1 to {MAX_NAME_BYTES} printable bytes"
 

@@ -26,7 +26,7 @@ from .tensors import Tensors
 
 
 class RunResults(NamedTuple):
-    # Of the gradients.
+    # The largest absolute value of each gradient.
     magnitudes: list[float]
     # These two have an entry for each shard.
     losses: list[float]
@@ -82,7 +82,7 @@ class LossReplica(Replica):
         return list(self.state.describe("")[1]["extra"])
 
     def train_without_peers(self) -> None:
-        # The mean over one shard says nothing.
+        # With a single shard, buffers always equal their mean, so there is nothing to check.
         self.buffer_check.watched.clear()
 
     def begin_run(self, scales: list[float], limit: float, idle_buckets: list[int]) -> None:

@@ -54,11 +54,11 @@ class Optimization:
                 "the optimizer has a parameter that the model lacks: "
                 "make it an attribute of the model, so that it is saved in checkpoints and copied to new workers"
             )
-        # An optimizer's state goes by position.
+        # Optimizer state is indexed by parameter position, so the order must be stable.
         self.order = [names[id(parameter)] for parameter in self.parameters()]
         optimized = set(self.order)
         self.trained = {name: p for name, p in model.named_parameters() if name in optimized and p.numel() and p.is_floating_point()}
-        # True of skipped steps and of forks, and harmless.
+        # Skipped steps and forks trigger this warning, which is harmless there.
         warnings.filterwarnings("ignore", "Detected call of `lr_scheduler.step")
 
     def parameters(self) -> list[torch.Tensor]:

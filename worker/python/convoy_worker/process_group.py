@@ -134,7 +134,7 @@ def new_group(ranks: Iterable[int] | None = None, *_arguments: Any, **_options: 
 
 
 def do_nothing(*_arguments: Any, **_options: Any) -> None:
-    """Convoy begins and ends the group."""
+    """Replaces process group setup and teardown, which Convoy does itself."""
 
 
 def join_world(world: World, warn: Callable[[str], None]) -> None:

@@ -71,7 +71,7 @@ class Rank:
         self.backward_depth = 0
         # The optimizers that have made an update.
         self.updated: list[Any] = []
-        # That of the first optimizer that has made an update.
+        # The learning rate of the first optimizer that has made an update.
         self.learning_rate: float | None = None
         self.observer = RankObserver()
         # If set, receives a digest of each contribution.
@@ -107,9 +107,9 @@ class Call:
     made theirs.
     """
 
-    # Otherwise the rank goes on at once, and gets no answer.
+    # If False, the rank continues immediately and gets no result.
     is_blocking = True
-    # Otherwise Convoy makes the call itself.
+    # False for calls that Convoy makes itself.
     is_from_script = True
 
     def __init__(self, signature: str) -> None:
@@ -124,7 +124,7 @@ class Call:
         return lockstep.send(self) if lockstep else self.answer_outside_step()
 
     def answer_outside_step(self) -> Any:
-        """A worker builds each of its ranks alone, whenever it needs it."""
+        """Fails by default: outside a step, ranks are built independently and can't communicate."""
         raise ScriptError(
             f"{self.line}: {self.signature} is called outside a step, where ranks can only call barrier() and broadcast from rank 0. "
             "Move it into the step, or compute the value on each rank: all start from the same seed. "
@@ -132,7 +132,7 @@ class Call:
         )
 
     def digest(self) -> str:
-        """Of what this rank contributes."""
+        """Hashes this rank's contribution."""
         return ""
 
     def measure(self, calls: list[Any]) -> list[float]:

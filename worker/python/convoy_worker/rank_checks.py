@@ -85,7 +85,7 @@ class RankChecks(Checks):
         return RankInspection(self.rank_replica, source, ShardInStep(*where))
 
     def review_first_batches(self) -> None:
-        """`check_ranks` has what is to be said of them."""
+        """Does nothing, since `check_ranks` covers the first batches."""
 
     def probe_batch(self, batch: Any, step: int, shard: int) -> str:
         local = self.ranks.get(0)
@@ -206,7 +206,9 @@ class RankChecks(Checks):
         return {**weights, "the optimizers or schedulers": self.replica.digest(captured.shared.values())}
 
     def compare_own_ranks(self) -> None:
-        """The snapshot has the weights of only the first."""
+        """Checks that this worker's ranks agree, since the snapshot stores only the first rank's
+        weights.
+        """
         current = [local for local in self.ranks.built.values() if local.version == self.ranks.snapshot.version]
         if len(current) > 1:
             self.require_equal_weights(current)
@@ -239,7 +241,9 @@ class RankChecks(Checks):
         self.harmless_drift.update(map(container_of, drift))
 
     def find_changed_metrics(self, validation: ValidationBatch, step: int) -> list[str]:
-        """After a loss, a new rank may evaluate before any step has set its attributes."""
+        """Finds metrics that differ on a rebuilt rank. After a worker is lost, such a rank may
+        evaluate before any step has set its attributes.
+        """
         trained = self.probe_evaluation(validation, step)
         self.ranks.build(0)
         with noting(f"This evaluation passed after a step but fails on a new rank, which lacks the attributes that steps set. {EVALUATION_CURE}"):

@@ -52,7 +52,7 @@ class RankInspection(Inspection):
         )
 
     def largest_weights(self) -> list[tuple[str, float]]:
-        """Those before the step."""
+        """The largest weights as they were before the step."""
         self.model = self.rank_replica.ranks.get(self.where.shard).state
         return super().largest_weights()
 

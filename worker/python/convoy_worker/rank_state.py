@@ -134,7 +134,7 @@ class RankState:
         return any(optimizer.state.get(parameter) for _, parameter in self.named_parameters())
 
     def capture(self, with_shared: bool = True) -> Captured:
-        """Copies nothing."""
+        """Returns the state without copying its tensors."""
         self.require_same_structure()
         weights, buffers, private = self.describe()
         check_dtypes(weights | buffers)

@@ -37,7 +37,7 @@ class RankThread:
         self.orders.get()
 
     def take_result(self) -> Any:
-        """Of work that has ended. Raises its exception if it had one."""
+        """Returns the result of the finished work, or raises its exception."""
         result = self.result
         error = self.error
         self.result = None

@@ -37,7 +37,7 @@ def save_images(returned: Any, steps: int, warn: Callable[[str], None]) -> None:
 
 
 def save_model_files(script: Script) -> None:
-    """Each worker that reports does that once, since the nodes of earlier ones may be gone."""
+    """Every reporting worker saves these files once, since earlier copies may be on lost nodes."""
     if script.save_model_files:
         try:
             script.save_model_files(OUTPUT_FOLDER)

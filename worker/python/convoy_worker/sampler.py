@@ -117,7 +117,7 @@ class Sampler:
         self.script.warnings.append(f"{problem}; if that is not intended, {cure}")
 
     def covers_dataset(self, batches: list[Keys]) -> bool:
-        """Apart from the samples that fill no step."""
+        """Whether the batches cover the dataset, apart from a remainder too small for a step."""
         indexes = {index for keys in batches if isinstance(keys, array.array) for index in keys}
         return len(indexes) > max(len(self.dataset) - self.shard_size * self.data_shards, 0)
 
@@ -134,7 +134,8 @@ class Sampler:
         return hasher.hexdigest()
 
     def list_planned_batches(self, epoch: int) -> list[Keys]:
-        """As many as in the first pass, which has decided the length of all."""
+        """Lists as many batches as the first pass had, since all passes must have the same length.
+        """
         batches = self.list_pass(epoch)
         if not batches:
             raise ScriptError(f"sampler() draws no full batch in epoch {epoch}")

@@ -48,7 +48,8 @@ class Recipe(NamedTuple):
 
 
 class Update(NamedTuple):
-    """What a step makes of the snapshot. The weights and the shared part are not copied yet."""
+    """A step's pending change to the snapshot. The weights and the shared part are not copied yet.
+    """
 
     weights: Tensors
     shared: Tensors

@@ -14,9 +14,9 @@ from .flags import Flags
 from .optimization import Optimization
 from .tensors import DTYPE_NAMES, Tensors, digest, to_text
 
-# Raised when the content of `State.describe` changes; stored checkpoints must stay readable.
+# Increment when the content of `State.describe` changes; stored checkpoints must stay readable.
 VERSION = 1
-# That of a script with ranks; see `snapshot`.
+# The format version for a script with ranks; see `snapshot`.
 RANKS_VERSION = 2
 MODEL_PREFIX = "model."
 

@@ -17,7 +17,9 @@ Values = dict[str, dict[Any, Any]]
 
 
 class StateValues:
-    """Leaves out what is as `setup()` left it, so that a fork's own parameters count."""
+    """Omits entries that are unchanged since `setup()`, so that a fork's new parameters take
+    effect.
+    """
 
     def __init__(self, initial: StateParts, global_ids: Container[int]) -> None:
         """`global_ids` identifies the objects that all of a worker's ranks share."""

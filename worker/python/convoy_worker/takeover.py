@@ -81,7 +81,8 @@ class Takeover:
         elif name in LIGHTNING:
             self.stop_at(module.Trainer, "fit", is_lightning=True)
         if self.is_main and name == HUGGING_FACE_ARGUMENTS:
-            # It takes Convoy's process group for a mistake, and advises torchrun.
+            # The library warns about Convoy's process group and suggests torchrun, so hide that
+            # warning.
             logging.getLogger(name).addFilter(lambda record: "process group is initialized" not in str(record.msg))
             self.replace(module.TrainingArguments, "__post_init__", on_device(module.TrainingArguments.__post_init__, self.on_gpu))
         elif self.is_main and name in LIGHTNING:

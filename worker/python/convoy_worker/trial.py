@@ -33,7 +33,7 @@ class Trial:
         self.checks = checks
         self.replica = checks.replica
         self.replica.train_without_peers()
-        # The hooks are those of the check.
+        # The check installs these hooks itself, so the warning would mislead the user.
         warnings.filterwarnings("ignore", ".*when there are global hooks on modules")
 
     def save_state(self, engine: str) -> None:

@@ -17,8 +17,8 @@ use crate::interpreter::{Object, call, invoke};
 use crate::spares::PendingChecks;
 use crate::state::digest_of_text;
 
-/// Raised when a script's workers on GPUs can't train with older ones, because their kernels, their
-/// buckets, their digests or their handovers differ.
+/// Increment this when a change to kernels, buckets, digests or state transfer makes GPU workers
+/// incompatible with older ones.
 const GPU_STEP_VERSION: u32 = 2;
 
 /// Short descriptions by name: the digests of a probe, or the values of attributes.
@@ -28,7 +28,7 @@ pub(crate) type Snapshot = BTreeMap<String, String>;
 /// with the same results. The names are part of the checkpoint format.
 #[derive(Serialize, Deserialize)]
 struct StoredProbe {
-    /// Workers of another kind get other bits anyway.
+    /// Identifies the numerics class. Probes are only comparable within the same class.
     canary: String,
     step: u64,
     probe: Snapshot,
@@ -77,7 +77,7 @@ impl ScriptEngine {
         }
         let canary = digest_of_text(&format!("{description} {results}"));
         if !self.on_gpu {
-            // Not in the canary: many models of CPU compute the same bits.
+            // The canary omits the CPU model, since many models give bit-identical results.
             description = format!("{description}, {}", cpu_model());
         }
         tracing::info!(declared = description, %canary, "numerics class");
@@ -142,10 +142,11 @@ impl ScriptEngine {
         }
         let drifts = self.gather_drift(group)?;
         if self.spec.has_ranks() {
-            // It may be the script's ranks that differ.
+            // Check first whether the script itself makes its ranks diverge.
             self.check_ranks(self.latest_request(step).step)?;
         } else if group.shards.is_empty() {
-            // A spare misses what `loss` does to the state, which is no fault of its node.
+            // Spares don't call `loss`, so a `loss` that changes the state would look like a node
+            // fault.
             self.require_loss_keeps_state(step)?;
         }
         invoke(&self.checks, "blame_state", (step.0, states, drifts))
@@ -175,7 +176,8 @@ impl ScriptEngine {
         invoke(&self.checks, "require_unchanged", (state, "loss()"))
     }
 
-    /// A new worker lacks whatever the script keeps outside the state, so all compute one shard.
+    /// Has all members compute the same shard and compare results. This detects values that the
+    /// script keeps outside the state, which a new worker lacks.
     pub(crate) fn compare_after_handover(
         &mut self,
         step: StepIndex,

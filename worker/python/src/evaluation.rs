@@ -32,7 +32,8 @@ impl ScriptEngine {
         if let Some(batch) = self.first_validation_batch(EpochIndex(0))? {
             let state: Object = call(&self.checks, "state_digests", ())?;
             results = match self.evaluate_alone([Ok(batch)]) {
-                // Such a metric may need every class, or every sample.
+                // A metric computed from all outputs may fail on one batch, which can lack some
+                // classes.
                 Err(_) if call(&self.replica, "evaluation.summarizes_outputs", ())? => {
                     let requests = self.validation_requests();
                     self.evaluate_alone(requests.map(|request| self.batches.load(request)))?
@@ -92,7 +93,7 @@ impl ScriptEngine {
         match names.first() {
             None if uses_ranking || training.best_by.is_some() => Err("training.patience, training.best_by and checkpoints.keep_best need a metric: define validation_dataset()".to_owned()),
             None => Ok(()),
-            // Nothing tells whether more of a custom metric is better.
+            // For a custom metric, we can't tell whether higher or lower is better.
             Some(first) if uses_ranking && training.best_by.is_none() && !is_reserved(first) => Err(format!("no metric is selected for choosing the best epoch: set training.best_by to one of {names:?}, and also set training.best_is if lower is better")),
             Some(_) => RankingMetric::from_spec(training, names).map(drop).map_err(|error| error.to_string()),
         }
@@ -213,7 +214,7 @@ fn value_of(results: &NamedValues, wanted: &str) -> Option<f64> {
         .find_map(|(name, value)| (name == wanted).then_some(*value))
 }
 
-/// Jobs record it as a number of correct samples, so it must be a share.
+/// Accuracy is stored as a count of correct samples, so it must be between 0 and 1.
 fn accuracy(results: &NamedValues) -> Result<f64, EngineError> {
     match value_of(results, ACCURACY).unwrap_or(0.0) {
         value if value.is_nan() || (0.0..=1.0).contains(&(value as f32)) => Ok(value),

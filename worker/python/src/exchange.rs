@@ -23,11 +23,11 @@ const CONFIRMATION: usize = 2;
 pub(crate) struct Slots {
     sum: Arc<Slot>,
     max: Arc<Slot>,
-    /// Its sum proves the results before it; see `Collective::needs_confirmation`.
+    /// An extra reduction that validates the earlier ones; see `Collective::needs_confirmation`.
     confirmation: Arc<HostBuffer<i64>>,
 }
 
-/// The reductions of one step. Clones are the same; any rank's thread may use it.
+/// The reductions of one step. Clones share their state, and any rank's thread may use them.
 #[pyclass(frozen)]
 #[derive(Clone)]
 pub(crate) struct Exchange {
@@ -77,7 +77,7 @@ impl Exchange {
         py.detach(|| self.finish()).map_err(group_broken)
     }
 
-    /// Like `wait`, but also proves the results.
+    /// Like `wait`, but also confirms that the results are valid.
     fn confirm(&self, py: Python<'_>) -> PyResult<()> {
         self.wait(py)?;
         if !self.link.needs_confirmation() {

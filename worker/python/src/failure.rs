@@ -1,4 +1,4 @@
-//! Adds to the exception of a script where the job was, and with which samples.
+//! Adds the step and the samples being processed to a script's error message.
 
 use convoy_common::ids::StepIndex;
 use convoy_common::script_failure::{FailedStep, with_second_line};

@@ -13,7 +13,7 @@ pyo3::create_exception!(
     "Ends a backward pass whose group has failed."
 );
 
-/// The reductions of one run of a step. Clones are the same; autograd may use any thread.
+/// The reductions of one run of a step. Clones share their state; autograd may use any thread.
 #[pyclass(frozen)]
 #[derive(Clone)]
 pub(crate) struct Link {

@@ -65,7 +65,7 @@ impl ScriptEngine {
             });
         let (outcome, step) = match result {
             Err(error) if error.is_group_failure() => {
-                // The first failure says more.
+                // Ignore any error here, since the original one is more informative.
                 let _ = exchange.finish();
                 self.batches.put_back(batches);
                 return invoke(&self.replica, "roll_back", ()).and(Err(error));

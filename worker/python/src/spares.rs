@@ -14,7 +14,7 @@ use crate::interpreter::call;
 /// A new spare computes this shard in its first step, at the same time as the shard's owner.
 pub(crate) const COMPARED_SHARD: ShardIndex = ShardIndex(0);
 
-/// What remains to be checked. It outlasts a group that fails first.
+/// The checks that are still due. They carry over to the next group if this one fails.
 #[derive(Default)]
 pub(crate) struct PendingChecks {
     pub(crate) received_state: bool,
@@ -64,7 +64,8 @@ impl ScriptEngine {
         let counts = (group.sum)(own)?;
         let has = |role: Role| counts[role as usize] > 0;
         if self.pending.was_spare && !has(Role::EarlierOwner) {
-            // All have missed the same calls of `loss`, so no comparison would show it.
+            // All members missed the same calls of `loss`, so comparing them can't reveal side
+            // effects.
             self.require_loss_keeps_state(step)?;
         }
         if self.spec.recompute_every_steps() == 0 || group.world == 1 {

@@ -1,5 +1,6 @@
-//! Digests, hands over, saves and restores the state of a script's job. Python lists it as named
-//! tensors (`convoy_worker.state`), with Rust's part inside.
+//! Hashes, transfers, saves and restores the training state of a Python job. The Python module
+//! `convoy_worker.state` represents that state as named tensors, one of which contains
+//! [`EngineState`] as JSON.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,8 @@ use crate::engine::ScriptEngine;
 use crate::interpreter::{Object, call, invoke, module, with_python};
 use crate::tensor::{TensorBuffer, TensorMemory};
 
-/// The tensor of a checkpoint with [`ScriptEngine::checkpoint_probe`]. It is no part of the state.
+/// Name of the checkpoint tensor that stores [`ScriptEngine::checkpoint_probe`]. It is only used to
+/// verify a restore, and is not part of the training state.
 const PROBE_NAME: &str = "state.probe";
 
 /// The part of the replicated state that Rust holds.
@@ -32,11 +34,11 @@ pub(crate) struct EngineState {
     pub(crate) accounting: Accounting,
     pub(crate) best: BestEvaluation,
     pub(crate) loss_scale: LossScale,
-    /// Each parameter's running magnitude; infinite before the first step.
+    /// Running magnitude of each parameter's gradient; infinite before the first step.
     pub(crate) magnitudes: Vec<f32>,
 }
 
-/// [`EngineState`] as JSON. The names are part of the checkpoint format.
+/// [`EngineState`] as JSON. The field names are part of the checkpoint format.
 #[derive(Serialize, Deserialize)]
 struct StoredState {
     updates: u64,
@@ -103,12 +105,12 @@ impl EngineState {
 }
 
 impl ScriptEngine {
-    /// A dict of the live tensors.
+    /// Returns the current training state as a Python dict of tensors, without copying the weights.
     pub(crate) fn state_tensors(&self) -> Result<Object, EngineError> {
         call(&self.replica, "state_tensors", (self.state.to_json()?,))
     }
 
-    /// Digests the values of a dict.
+    /// Hashes the tensors in a Python dict, ignoring their names.
     pub(crate) fn digest_of_tensors(&self, tensors: &Object) -> Result<StateDigest, EngineError> {
         let values: Object = call(tensors, "values", ())?;
         let digits: String = call(&self.replica, "digest", (values,))?;
@@ -120,7 +122,8 @@ impl ScriptEngine {
         self.state.load_json(&json)
     }
 
-    /// Sends the state's length first, because a fresh optimizer has none to receive into.
+    /// Sends the state to another worker. The length is sent first so that the receiver can
+    /// allocate a buffer: a new optimizer has no state tensors yet from which to infer the size.
     pub(crate) fn send_packed(&self, copy: &mut CopyBuffers<'_>) -> Result<(), EngineError> {
         let tensors = self.state_tensors()?;
         let words: i64 = call(&self.replica, "handover.count_words", (&tensors,))?;
@@ -141,7 +144,8 @@ impl ScriptEngine {
         let words = length.values()[0];
         let packed: Object = call(&self.replica, "handover.allocate", (words,))?;
         copy_each(&call(&self.replica, "handover.incoming", (&packed,))?, copy)?;
-        // A header that was damaged on its way is no fault of the script.
+        // Unpacking fails if the header was corrupted in transit, so report a worker error rather
+        // than a script error.
         let tensors: Object =
             call(&module("tensors")?, "unpack", (packed,)).map_err(EngineError::fatal)?;
         let actual = self.digest_of_tensors(&tensors)?;
@@ -149,11 +153,11 @@ impl ScriptEngine {
             return Ok(actual);
         }
         match self.load_tensors(&tensors, false) {
-            // The source runs the same script.
+            // The sender runs the same script, so a state mismatch must be a bug in that script.
             Err(EngineError::Restore(reason)) => return Err(EngineError::Script(reason)),
             loaded => loaded?,
         }
-        // With the GIL, the tensors are freed at once.
+        // Drop the tensors while holding the GIL. Otherwise PyO3 would defer freeing them.
         with_python(|_| {
             drop(tensors);
             Ok(())
@@ -222,7 +226,8 @@ impl ScriptEngine {
         for tensor in stored {
             tensors.insert(tensor.name, to_tensor(*tensor)?);
         }
-        // Only a fork is given a state before its canary.
+        // A forked job loads its parent's checkpoint before the startup check sets `canary`. All
+        // other restores happen after that check.
         let is_fork = self.canary.is_none();
         self.load_tensors(
             &with_python(|py| pyo3::IntoPyObjectExt::into_py_any(tensors, py))?,
@@ -233,7 +238,7 @@ impl ScriptEngine {
     }
 }
 
-/// A copy as a tensor of torch.
+/// Copies a checkpoint tensor into a new `torch.Tensor`.
 pub(crate) fn to_tensor(tensor: TensorView<'_>) -> Result<Object, EngineError> {
     let bytes = with_python(|py| Ok(PyByteArray::new(py, tensor.bytes).unbind()))?;
     call(
@@ -243,7 +248,7 @@ pub(crate) fn to_tensor(tensor: TensorView<'_>) -> Result<Object, EngineError> {
     )
 }
 
-/// Copies the tensors of a Python iterator, one after the other.
+/// Sends or receives each tensor of a Python iterator by calling `copy` on it.
 fn copy_each(buffers: &Object, copy: &mut CopyBuffers<'_>) -> Result<(), EngineError> {
     let next_buffer = |py: Python<'_>| {
         let next = buffers.bind(py).try_iter()?.next();

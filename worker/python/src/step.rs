@@ -99,7 +99,8 @@ impl ScriptEngine {
         let link = Link::new(Arc::clone(&self.reducer), step.request.tag);
         let counts = match self.compute_shards(step, &link) {
             Ok((counts, logged)) => self.reduce_step(counts, &step.batches, logged, &link)?,
-            // A worker that goes on needs its buffers back. One that fails waits for nobody.
+            // After a group failure the worker continues, so it must wait to get its buffers back.
+            // After any other error it exits without waiting.
             Err(error) if error.is_group_failure() => {
                 return link.finish().map_err(Into::into).and(Err(error));
             }

@@ -131,7 +131,7 @@ fn try_steps(
     })
 }
 
-/// Trains the step before `step`, and ends the epoch if that does.
+/// Trains the step before `step`, and finishes the epoch if that step was its last.
 fn train_up_to(engine: &mut ScriptEngine, step: StepIndex) -> Result<(), EngineError> {
     if let Some(before) = step.0.checked_sub(1) {
         train_one_shard(engine, StepIndex(before))?;

@@ -1,4 +1,4 @@
-//! Ends the check of a script that hangs, and says where. A job has its leader for that.
+//! Aborts the script check if it hangs, and reports where. In a job, the leader detects hangs.
 #![expect(
     unsafe_code,
     reason = "std can't exit without running the handlers of libraries"
@@ -18,7 +18,7 @@ use crate::stacks;
 /// The activity of Convoy's readers while they list a dataset, which may take any time.
 pub(crate) const OPENING_DATA: &str = "opening the data";
 
-/// The check has only one.
+/// The check runs a single worker.
 const WORKER: WorkerId = WorkerId(0);
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);

@@ -13,7 +13,7 @@ use crate::inspection::{
 const MAX_PLAUSIBLE_INPUT: f64 = 1e9;
 /// The weights of trained networks stay below about 100.
 const MAX_PLAUSIBLE_WEIGHT: f64 = 300.0;
-/// From here on even a single failing sample is put down to the weights.
+/// At this weight magnitude, even a single failing sample is attributed to divergence.
 const DIVERGED_WEIGHT: f64 = 1e5;
 /// In a deep network, weights that are each plausible can still multiply up to an overflow.
 const MAX_PLAUSIBLE_ACTIVATION: f64 = 1e12;
@@ -35,7 +35,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// As in JSON.
+    /// The name used in JSON output.
     pub fn name(self) -> &'static str {
         match self {
             Self::BadSample => "bad_sample",
@@ -58,7 +58,7 @@ pub struct Diagnosis {
     pub source: Option<String>,
     /// One sentence with all of the above but the step.
     pub summary: String,
-    /// What helps.
+    /// The suggested fix.
     pub hint: String,
 }
 

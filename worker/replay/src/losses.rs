@@ -110,7 +110,7 @@ pub struct ShardLosses {
     predictions: Vec<u32>,
 }
 
-/// What the network made of one sample in a training step.
+/// The model's result for one sample in a training step.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct SampleLoss {
     /// The index in the training split.
@@ -129,7 +129,7 @@ impl ShardLosses {
             Vec::from_iter(classes.map(|class| class.map_or(0, |class| class.saturating_add(1))))
         };
         let narrow = |sample: &SampleLoss| {
-            // A finite loss stays finite.
+            // Clamp finite losses so that they don't overflow to infinity in f16.
             let limit = match sample.loss.is_finite() {
                 true => f16::MAX.to_f32(),
                 false => f32::INFINITY,
@@ -177,7 +177,7 @@ pub fn read(file: &[u8]) -> Result<impl Iterator<Item = StepLosses>, NotALossFil
     Ok(records.take_while(|record| record.step > 0))
 }
 
-/// What an engine has of a data shard after a step, at no cost to the step.
+/// The results of a data shard that are available after a step without extra computation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ShardOutputs {
     pub shard: u32,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::diagnosis::Diagnosis;
 use crate::inspection::{InspectedSample, LayerSizes, SampleDescription};
 
-/// Begins the name of a [`PartDigest`] that is of an evaluation.
+/// Name prefix of each [`PartDigest`] that describes an evaluation metric.
 pub const METRIC_PREFIX: &str = "the metric ";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -106,9 +106,9 @@ pub struct StepInspection {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StateComparison {
-    /// Of the worker's weights, as in a manifest.
+    /// The hash of the worker's weights, computed as for a checkpoint manifest.
     pub weights_sha256: [u8; 32],
-    /// The file's tensors, of the weights or the optimizer, that the worker has with other bits.
+    /// The weight and optimizer tensors that differ between the file and the worker.
     pub different_tensors: Vec<String>,
     /// The norm of the difference of the weights, relative to that of the file's weights.
     pub distance: Option<f64>,

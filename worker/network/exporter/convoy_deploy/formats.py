@@ -16,9 +16,9 @@ from .model import Deployed
 
 Runner = Callable[[Sequence[Tensor]], list[Tensor]]
 
-# Under this name a file says how images are prepared for it, and what its classes are.
+# The metadata key for the model's image preprocessing and class names.
 METADATA_KEY = "convoy"
-# Protocol Buffers end at 2 GiB.
+# A Protocol Buffers message is limited to 2 GiB.
 MAX_ONNX_BYTES = 2_000_000_000
 
 
@@ -43,7 +43,7 @@ def write(model: Deployed, example: Sequence[Tensor], metadata: Any, path: Path)
         refuse(f"PyTorch can't convert the model to ONNX: {explained(first_cause(error), None)}; export to a .pt2 file instead")
     for value in (*exported.model.graph.inputs, *exported.model.graph.outputs):
         value.shape = type(value.shape)(["batch", *value.shape[1:]])
-    # They hold the paths of this machine.
+    # Node metadata contains local file paths, so remove it.
     for node in exported.model.graph:
         node.metadata_props.clear()
     exported.model.metadata_props[METADATA_KEY] = json.dumps(metadata)
@@ -61,7 +61,7 @@ def load(path: Path) -> Runner:
     import onnxruntime
 
     options = onnxruntime.SessionOptions()
-    # Workers decode images on the same CPUs.
+    # Don't busy-wait, since workers decode images on the same CPUs.
     options.add_session_config_entry("session.intra_op.allow_spinning", "0")
     session = onnxruntime.InferenceSession(path, options, providers=["CPUExecutionProvider"])
     return lambda given: [torch.from_numpy(one) for one in session.run(None, feed(session.get_inputs(), given))]

@@ -52,7 +52,9 @@ def quantise(plan: Any, model: Deployed, source: Path, path: Path) -> list[str]:
 
 
 def inner_nodes(nodes: Sequence[Any]) -> list[str]:
-    """From the first layers up to the last ones. Those, the normalisation and all that follows stay in float32, since they cost most accuracy."""
+    """The nodes between the first and last layers. All others stay in float32, since quantising
+    them costs the most accuracy.
+    """
 
     def reached(order: Iterable[Any], sources: str, targets: str) -> set[str]:
         values: set[str] = set()

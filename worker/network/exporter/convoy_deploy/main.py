@@ -18,14 +18,15 @@ from .int8 import quantise
 from .model import Deployed
 from .worker import exchange
 
-# Of the largest value. Rounding in float32 stays far below it, and a wrong operator far above.
+# Relative to the largest output. Rounding errors are far smaller, and a wrong operator's far
+# larger.
 TOLERANCE = 1e-3
 # Rounding may tip the choice between two classes, as at the borders in a mask.
 MAX_TIPPED_SHARE = 0.01
 
 
 def deploy(plan_file: str) -> None:
-    """Writes the plan's `out`, and prints what there is to say of it."""
+    """Writes the model to the plan's `out` path, and prints a summary."""
     warnings.simplefilter("ignore")
     logging.disable(logging.WARNING)
     try:
@@ -63,7 +64,9 @@ def export(plan: Any) -> list[str]:
 
 
 def compare(model: Deployed, batch: Sequence[Tensor], answers: Sequence[Tensor]) -> float:
-    """Refuses answers that are not the worker's, which end the batch. Returns the difference of the outputs."""
+    """Fails unless the results match the worker's, which are at the end of the batch. Returns the
+    relative difference of the outputs.
+    """
     outputs, samples = batch[-2], len(answers[-1])
     if not outputs.isfinite().all():
         refuse("the model's outputs are not finite, so its training diverged: export an earlier checkpoint with --step or --best")

@@ -12,7 +12,7 @@ from torch import Tensor
 
 ARITHMETIC: dict[str, Any] = {f"number::{name}": function for function, name in NUMBERS.items()}
 ARITHMETIC["number::getitem"] = lambda items, index: items[index]
-# They change nothing of an evaluation in float32.
+# These operators have no effect on an evaluation in float32.
 SWITCHES = ("grad::enable", "autocast::enable", AUXILIARY)
 # Files have numbers for the values of these types.
 ENUMERATIONS: dict[str, dict[int, Any]] = {
@@ -23,7 +23,7 @@ ENUMERATIONS: dict[str, dict[int, Any]] = {
 
 
 def read_tensors(path: str) -> dict[str, Tensor]:
-    """Of a safetensors file that `convoy` has checked."""
+    """Reads a safetensors file that `convoy` has already validated."""
     dtypes = {name: dtype for dtype, name in STORED.items()}
     tensors = {}
     with open(path, "rb") as file:

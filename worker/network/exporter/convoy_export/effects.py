@@ -192,7 +192,9 @@ class Effects:
         refuse(f"{line}{name} is set in the first pass only, which can't be exported: initialise it in model()")
 
     def check_repeatable(self, one: Pass, writes: dict[str, str]) -> None:
-        """As `clamp_` is: making them again, or on other samples, must change nothing."""
+        """Checks that the writes are idempotent, like `clamp_`: repeating them, even on other
+        samples, must change nothing.
+        """
         def results(*runs: Callable[[], Tensor]) -> list[Tensor]:
             with restoring(self.module) as before:
                 for run in runs:

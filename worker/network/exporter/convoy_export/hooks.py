@@ -24,7 +24,7 @@ REGISTRATIONS = (
     (nn.Module, "register_full_backward_hook"),
     (nn.Module, "register_full_backward_pre_hook"),
 )
-# How the methods begin that Lightning calls during training, besides `training_step`.
+# Name prefixes of the methods that Lightning calls during training, besides `training_step`.
 CALLBACKS = ("configure_", "on_train_", "on_before_", "on_after_", "optimizer_")
 # The lines that have registered hooks during this export.
 REGISTERED: set[str] = set()

@@ -1,4 +1,4 @@
-"""State that a network keeps in Python. A trace holds its value of one moment for ever."""
+"""Detects state that a model keeps in Python, which tracing would freeze at its current value."""
 from __future__ import annotations
 
 import collections
@@ -22,7 +22,7 @@ from .problems import refuse
 
 # Levels of containers and objects below a layer. State that lies deeper shows only where it changes a result.
 MAX_DEPTH = 5
-# Of one container; its length is always seen.
+# Items inspected per container. Its length is always compared.
 MAX_ITEMS = 1000
 # What every module has, such as its parameters and hooks.
 INTERNAL = frozenset(vars(nn.Module())) - {"_forward_hooks", "_forward_pre_hooks"}

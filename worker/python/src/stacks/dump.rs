@@ -18,7 +18,7 @@ const GIL_TIMEOUT: Duration = Duration::from_millis(700);
 /// Ends a dump. `faulthandler` escapes it.
 pub(super) const END: u8 = 0;
 
-/// Libraries take the first few real-time signals.
+/// The signal that triggers a dump. It skips the first real-time signals, which libraries use.
 fn signal() -> i32 {
     libc::SIGRTMIN() + 11
 }
