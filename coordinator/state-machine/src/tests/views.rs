@@ -1,6 +1,6 @@
 //! Tests of what views say about spares, the cost of a loss, and many workers.
 
-use convoy_common::ids::WorkerId;
+use convoy_common::ids::{Generation, StepIndex, WorkerId};
 use convoy_common::worker_stage::WorkerStage;
 
 use super::fixtures::*;
@@ -87,4 +87,34 @@ fn stored_event_text_keeps_its_original_wording() {
     };
     assert!(text(ClusterVersion::EVENTS).ends_with("got 2 slots"));
     assert!(text(ClusterVersion::NEWEST).ends_with("was assigned 2 slots"));
+
+    let stored = |fact, step| {
+        let subject = EventSubject {
+            job: Some(job("digits-1")),
+            generation: Some(Generation(3)),
+            step: Some(StepIndex(step)),
+            ..EventSubject::default()
+        };
+        Event::new(ClusterVersion::EVENTS, 0, fact, subject).text()
+    };
+    let restored = || Fact::JobRestored {
+        reason: "a disk failed".to_owned(),
+    };
+    assert_eq!(
+        stored(restored(), 0),
+        "job digits-1 starts again from step 0: a disk failed"
+    );
+    assert_eq!(
+        stored(restored(), 20),
+        "job digits-1 goes back to the checkpoint of step 20: a disk failed"
+    );
+    let planned = |workers, spares| Fact::GenerationPlanned { workers, spares };
+    assert_eq!(
+        stored(planned(0, 0), 20),
+        "all workers are leaving: generation 3 begins once others are there"
+    );
+    assert_eq!(
+        stored(planned(2, 1), 20),
+        "generation 3 will follow without a pause: 2 workers and 1 spare"
+    );
 }
